@@ -45,6 +45,9 @@ const USAGE: &str =
        sim --churn [--peers K,L,...] [--minutes M] [--seed N] [--delay-ms D] [--original] [--write]
        sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D] [--write]";
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 struct Args {
     setting: Setting,
     histories: u64,

@@ -1,6 +1,8 @@
 //! What the simulated world asks of an allocator, ours or one that behaves as the original's.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
 use std::time::Instant;
 
 use ipam::status::IpamStatus;
@@ -44,6 +46,42 @@ pub trait Allocator {
     fn status(&self) -> IpamStatus;
     /// Panics if its books contradict each other.
     fn assert_invariants(&self);
+}
+
+/// An allocator that runs. The checker reads its status many times for each change, so that is kept until the next one.
+pub struct Running {
+    allocator: Box<dyn Allocator>,
+    status: OnceCell<IpamStatus>,
+}
+
+impl Running {
+    /// One that was just started.
+    pub fn new(allocator: impl Allocator + 'static) -> Self {
+        Self {
+            allocator: Box::new(allocator),
+            status: OnceCell::new(),
+        }
+    }
+
+    /// What an operator sees.
+    pub fn status(&self) -> &IpamStatus {
+        self.status.get_or_init(|| self.allocator.status())
+    }
+}
+
+impl Deref for Running {
+    type Target = dyn Allocator;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.allocator
+    }
+}
+
+impl DerefMut for Running {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.status.take();
+        &mut *self.allocator
+    }
 }
 
 impl Allocator for Ipam {

@@ -96,7 +96,9 @@ impl Users {
 /// What a peer owns by its own ring.
 pub fn owned(peer: &Peer) -> Vec<Range> {
     let status = peer.ipam.as_ref().map(|ipam| ipam.status());
-    let entries = status.and_then(|status| status.entries).unwrap_or_default();
+    let entries = status
+        .and_then(|status| status.entries.as_deref())
+        .unwrap_or_default();
     let own = entries.iter().filter(|entry| entry.peer == peer.site.name);
     let ranges = own.map(|entry| Range::new(entry.token, entry.token + entry.size));
     ipam::address::merge_ranges(ranges.collect())
@@ -152,7 +154,7 @@ impl World<'_> {
         let clashes = if are_ours {
             BTreeSet::new()
         } else {
-            let displaced = ipam.status().displaced.into_iter();
+            let displaced = ipam.status().displaced.iter();
             let clashes = displaced.filter(|lost| lost.clash.is_some());
             clashes.map(|lost| lost.cidr.address().to_bits()).collect()
         };
@@ -316,7 +318,7 @@ impl World<'_> {
                     peer.number, status.contested, status.unconfirmed
                 ));
             }
-            self.check_displaced(peer, &status)?;
+            self.check_displaced(peer, status)?;
             for waiting in peer.waiting.values() {
                 let may_be_unlucky = peer.site.is_original && self.is_lured(peer, &waiting.request);
                 if !may_be_unlucky && self.can_be_served(peer, &waiting.request) {
@@ -334,8 +336,8 @@ impl World<'_> {
     pub(super) fn rings_agree(&self, peers: &[&Peer]) -> Result<(), Violation> {
         let ring = |peer: &Peer| {
             let status = peer.ipam.as_ref().map(|ipam| ipam.status());
-            let entries = status.and_then(|status| status.entries)?;
-            let entries = entries.into_iter().map(|e| (e.token, e.peer, e.version));
+            let entries = status.and_then(|status| status.entries.as_deref())?;
+            let entries = entries.iter().map(|e| (e.token, e.peer, e.version));
             Some(entries.collect::<Vec<_>>())
         };
         let Some((first, rest)) = peers.split_first() else {

@@ -11,7 +11,7 @@ use ipam::status::EntryStatus;
 use ipam::{Allocate, Claim, Init, Ipam, IpamConfig, Patience, Refusal, Request, Ticket};
 use wire::{Namesake, PeerName, Range, Trace};
 
-use super::allocator::Allocator;
+use super::allocator::Running;
 use super::ledger::Promises;
 use super::original::Original;
 use super::plan::{Plan, Site};
@@ -83,7 +83,7 @@ pub struct Peer {
     /// Its number.
     pub number: usize,
     /// Its allocator, while it runs.
-    pub ipam: Option<Box<dyn Allocator>>,
+    pub ipam: Option<Running>,
     /// How often it was started.
     pub run: u32,
     /// What is durable.
@@ -218,10 +218,10 @@ impl Peer {
         };
         let local = self.local(now);
         self.ipam = Some(if self.site.is_original {
-            Box::new(Original::new(config, &self.rows, seed, local)?)
+            Running::new(Original::new(config, &self.rows, seed, local)?)
         } else {
             let rows = self.rows.clone().into_iter().collect();
-            Box::new(Ipam::new(config, rows, seed, local).map_err(|error| error.to_string())?)
+            Running::new(Ipam::new(config, rows, seed, local).map_err(|error| error.to_string())?)
         });
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Peer {
         if !self.is_running() {
             return;
         }
-        self.left_ring = self.ring();
+        self.left_ring = self.ring().to_vec();
         self.ipam = None;
         self.armed = None;
         self.doomed = None;
@@ -305,7 +305,7 @@ impl Peer {
     /// What somebody here uses that is not known to be ours.
     pub(super) fn displaced_of(&self, ident: &str) -> Vec<u32> {
         let status = self.ipam.as_ref().map(|ipam| ipam.status());
-        let displaced = status.into_iter().flat_map(|status| status.displaced);
+        let displaced = status.into_iter().flat_map(|status| &status.displaced);
         let displaced = displaced.filter(|lost| lost.ident == ident);
         displaced
             .map(|lost| lost.cidr.address().to_bits())
@@ -330,11 +330,11 @@ impl Peer {
     }
 
     /// Its ring, as it is or was when it last ended; empty if it has none.
-    pub(super) fn ring(&self) -> Vec<EntryStatus> {
+    pub(super) fn ring(&self) -> &[EntryStatus] {
         let Some(ipam) = &self.ipam else {
-            return self.left_ring.clone();
+            return &self.left_ring;
         };
-        ipam.status().entries.unwrap_or_default()
+        ipam.status().entries.as_deref().unwrap_or_default()
     }
 
     /// Whether it knows a ring, and does if it is started again: a crash may have come before its disk had one.
@@ -356,12 +356,12 @@ impl Peer {
             let own = ring.iter().filter(|entry| entry.peer == self.site.name);
             own.map(EntryStatus::generation).max()
         };
-        latest(&self.ring()) > latest(&self.left_ring).or(Some(0))
+        latest(self.ring()) > latest(&self.left_ring).or(Some(0))
     }
 
     /// The entry of its ring with this address.
-    pub(super) fn entry_around(&self, address: u32) -> Option<EntryStatus> {
-        let mut ring = self.ring().into_iter();
+    pub(super) fn entry_around(&self, address: u32) -> Option<&EntryStatus> {
+        let mut ring = self.ring().iter();
         ring.find(|entry| (entry.token..entry.token + entry.size).contains(&address))
     }
 
@@ -383,13 +383,17 @@ impl Peer {
             return Vec::new();
         };
         let contested = status.contested.iter().map(|contest| contest.range);
-        merge_ranges(contested.chain(status.unconfirmed).collect())
+        merge_ranges(
+            contested
+                .chain(status.unconfirmed.iter().copied())
+                .collect(),
+        )
     }
 
     /// How many addresses of a range it owns but does not use yet.
     pub(super) fn held_in(&self, range: Range) -> u32 {
         let status = self.ipam.as_ref().map(|ipam| ipam.status());
-        let held = status.map_or_else(Vec::new, |status| status.unconfirmed);
+        let held = status.map_or_else(Vec::new, |status| status.unconfirmed.clone());
         let inside = merge_ranges(held)
             .into_iter()
             .filter_map(|held| held.intersection(range));

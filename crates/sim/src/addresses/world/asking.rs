@@ -198,7 +198,7 @@ impl World<'_> {
         let name = self.peers[n].site.name;
         let others = self.peers.iter().filter(|peer| peer.number != except);
         let statuses = others.filter_map(|peer| peer.ipam.as_ref());
-        let entries = statuses.filter_map(|ipam| ipam.status().entries);
+        let entries = statuses.filter_map(|ipam| ipam.status().entries.as_ref());
         entries.flatten().any(|entry| entry.peer == name)
     }
 
@@ -230,7 +230,7 @@ impl World<'_> {
             self.disputed.extend(had);
         }
         let name = self.peers[victim].site.name;
-        let ring = self.peers[at].ring().into_iter();
+        let ring = self.peers[at].ring().iter();
         let gained = ring.filter(|entry| entry.peer == name);
         let gained = gained.map(|entry| Range::new(entry.token, entry.token + entry.size));
         let gained: Vec<_> = gained.map(|range| (range, self.now)).collect();
@@ -424,7 +424,7 @@ impl World<'_> {
         let is_managed = self.plan.universe.contains(address);
         let is_kept = || {
             let ipam = self.peers[n].ipam.as_ref().expect("it runs");
-            let mut displaced = ipam.status().displaced.into_iter();
+            let mut displaced = ipam.status().displaced.iter();
             displaced.any(|lost| lost.ident == ident && lost.cidr.address() == cidr.address())
         };
         let is_new = is_managed && !is_held && !self.users.are_used_by(n, address) && !is_kept();
@@ -450,7 +450,7 @@ impl World<'_> {
             // range was taken over.
             let ipam = self.peers[n].ipam.as_ref().expect("it runs");
             let mut held = ipam.owned(ident);
-            let displaced = ipam.status().displaced.into_iter();
+            let displaced = ipam.status().displaced.iter();
             held.extend(
                 displaced
                     .filter(|lost| lost.ident == ident)

@@ -61,7 +61,7 @@ impl World<'_> {
         for other in (0..self.peers.len()).filter(|other| *other != taker) {
             let peer = &self.peers[other];
             // Of who died just as it was given something the ring alone says so.
-            let ring = peer.ring().into_iter();
+            let ring = peer.ring().iter();
             let owned = ring.filter(|entry| entry.peer == peer.site.name);
             let both = owned.flat_map(|entry| {
                 let own = Range::new(entry.token, entry.token + entry.size);
@@ -90,7 +90,7 @@ impl World<'_> {
     /// removed, or left, or lost its disk, or was voted on. Nothing else makes two peers own it.
     pub(super) fn note_cause(&mut self, n: usize) {
         let peer = &self.peers[n];
-        let ring = peer.ring().into_iter();
+        let ring = peer.ring().iter();
         let own = ring.filter(|entry| entry.peer == peer.site.name);
         let own = own.map(|entry| Range::new(entry.token, entry.token + entry.size));
         self.causes.extend(own);
@@ -282,7 +282,7 @@ impl World<'_> {
                 })
             };
             // It may be about a part.
-            let both = self.peers[other].ring().into_iter().chain(peer.ring());
+            let both = self.peers[other].ring().iter().chain(peer.ring());
             let tokens: Vec<u32> = both.map(|entry| entry.token).collect();
             peer.owned.iter().all(|range| {
                 let mut parts = tokens.iter().filter(|token| range.contains(**token));
@@ -328,9 +328,7 @@ impl World<'_> {
             let may_be = peer.is_outlaw || has_strayed(&entry.peer);
             entry.peer != peer.site.name && is_inside && may_be
         };
-        self.heeds_the_dead(peer)
-            || self.was_misled(peer)
-            || entries.any(|entry| is_refused(&entry))
+        self.heeds_the_dead(peer) || self.was_misled(peer) || entries.any(is_refused)
     }
 
     /// Whether all that a peer contests is with originals that have it from somebody who had lost it and could not know:

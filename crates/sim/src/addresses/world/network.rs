@@ -126,13 +126,13 @@ impl World<'_> {
     fn is_voted_off(&self, n: usize) -> bool {
         let others = (0..self.peers.len()).filter(|other| *other != n);
         let mut others = others.map(|other| self.peers[other].ring());
-        others.any(|ring| self.has_voted(&ring, n))
+        others.any(|ring| self.has_voted(ring, n))
     }
 
     /// Whether a ring gives to others by vote what a peer owns by its own.
     fn has_voted(&self, ring: &[EntryStatus], victim: usize) -> bool {
         let peer = &self.peers[victim];
-        let own = peer.ring().into_iter();
+        let own = peer.ring().iter();
         let mut own = own.filter(|entry| entry.peer == peer.site.name);
         own.any(|own| {
             let range = Range::new(own.token, own.token + own.size);
@@ -149,8 +149,7 @@ impl World<'_> {
         let (side, ring) = (self.peers[n].side, self.peers[n].ring());
         let is_candidate = |peer: &Peer| peer.is_running() && !peer.is_taken_over;
         let others = self.peers.iter().filter(|peer| peer.side != side);
-        let victims =
-            others.filter(|peer| is_candidate(peer) && self.has_voted(&ring, peer.number));
+        let victims = others.filter(|peer| is_candidate(peer) && self.has_voted(ring, peer.number));
         let victims: Vec<_> = victims.map(|peer| (side, peer.number)).collect();
         self.voted_off.extend(victims);
         let is_ours = |victim: &usize| is_candidate(&self.peers[*victim]);
@@ -337,7 +336,10 @@ impl World<'_> {
             Body::Weft(from, payload) => ipam.handle_weft(*from, payload, local),
         }
         self.after_input(to)?;
-        if let (Body::Allocation(delivery, _), Some(state)) = (&message.body, self.state(to)) {
+        if let Body::Allocation(delivery, _) = &message.body
+            && !message.relay.is_empty()
+            && let Some(state) = self.state(to)
+        {
             let body = Body::Allocation(*delivery, state);
             for &next in &message.relay {
                 self.send(to, next, &body, &[]);
