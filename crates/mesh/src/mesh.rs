@@ -337,7 +337,7 @@ impl Mesh {
         let (rng, outputs) = (&mut self.rng, &mut self.outputs);
         match duty {
             Duty::Links => self.links().tend(now),
-            Duty::Dials => self.dials.give_up(now, rng, outputs),
+            Duty::Dials => self.links().make_room(now),
             Duty::Clone => self.clones.forget(self.config.name),
             Duty::Routes => self.calculate_routes(),
             Duty::Collection => self.topology.collect_as_due(now, rng, outputs),

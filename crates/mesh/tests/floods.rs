@@ -5,8 +5,9 @@
 
 mod net;
 
-use mesh::TokenBucket;
+use mesh::{DirectPeer, Mesh, MeshOutput, TokenBucket};
 use net::{Net, Stranger, encrypted, name, secs};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use wire::LinkId;
 use wire::handshake::{Features, encode_header};
@@ -188,4 +189,32 @@ fn a_message_that_never_ends_costs_one_message() {
     assert!(!large.is_closed(&net));
     net.inject(0, large.link, &10_485_761_u32.to_be_bytes());
     assert!(large.is_closed(&net));
+}
+
+/// The kernel of a frozen daemon does that.
+#[test]
+fn targets_that_accept_and_say_nothing_give_way_to_those_that_wait() {
+    let start = net::base();
+    let mut mesh = Mesh::new(net::config(0), [1; 32], start);
+    let addresses = (1..=1001).map(|n| Ipv4Addr::from_bits(0x0a63_0000 + n));
+    let peers = addresses.map(|ip| DirectPeer::new(ip.to_string(), ip.into(), None));
+    mesh.connect(peers.collect(), false, start);
+    let (local, last) = (
+        SocketAddr::new(net::ip(0), 40_000),
+        Ipv4Addr::new(10, 99, 3, 233),
+    );
+    let mut now = start;
+    while now < start + secs(3) {
+        mesh.handle_timeout(now);
+        while let Some(output) = mesh.poll_output() {
+            if let MeshOutput::Dial { link, remote } = output {
+                if remote.ip() == last {
+                    return;
+                }
+                mesh.handle_link_connected(link, local, remote, net::seed(link.number()), now);
+            }
+        }
+        now = mesh.poll_timeout().unwrap().0.max(now);
+    }
+    panic!("the last one is not dialled before {:?}", now - start);
 }

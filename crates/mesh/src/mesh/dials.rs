@@ -28,6 +28,9 @@ pub(super) struct Dials {
     /// Number of the next link we dial.
     next: u64,
     pending: BTreeMap<LinkId, Dial>,
+    /// Links that were accepted by somebody who has not said its header yet, and since when. The kernel of a frozen daemon
+    /// accepts too, so they give way as dials do.
+    mute: BTreeMap<LinkId, Instant>,
     /// Whether the maker must look again.
     is_stale: bool,
 }
@@ -44,6 +47,7 @@ impl Dials {
             maker,
             next: 0,
             pending: BTreeMap::new(),
+            mute: BTreeMap::new(),
             is_stale: false,
         }
     }
@@ -60,13 +64,29 @@ impl Dials {
 
     /// When the first dial is given up.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let oldest = self.pending.values().map(|dial| dial.since).min()?;
+        let oldest = self.unanswered().map(|(since, _)| since).min()?;
         let crowded_at = self.maker.crowd().min();
         let gives_way = crowded_at.map(|at| at.max(oldest + GIVES_WAY_AFTER));
         [Some(oldest + DIAL_DEADLINE), gives_way]
             .into_iter()
             .flatten()
             .min()
+    }
+
+    /// Since when each dial, and each link that is mute, waits for a word.
+    fn unanswered(&self) -> impl Iterator<Item = (Instant, LinkId)> {
+        let pending = self.pending.iter().map(|(link, dial)| (dial.since, *link));
+        pending.chain(self.mute.iter().map(|(link, since)| (*since, *link)))
+    }
+
+    /// A link stands, and the header of its other end is awaited.
+    pub(super) fn await_header(&mut self, link: LinkId, now: Instant) {
+        self.mute.insert(link, now);
+    }
+
+    /// It came, or the link ended.
+    pub(super) fn stop_awaiting(&mut self, link: LinkId) {
+        self.mute.remove(&link);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -110,21 +130,27 @@ impl Dials {
         self.maker.attempt_failed(address, error, now, rng);
     }
 
-    /// Gives up dials the shell never answered, and the oldest ones while other targets wait.
-    pub(super) fn give_up(&mut self, now: Instant, rng: &mut StdRng, outputs: &mut Outputs) {
+    /// Gives up dials the shell never answered, and the oldest ones while other targets wait. Returns the mute links among
+    /// them, which the caller ends.
+    pub(super) fn give_up(
+        &mut self,
+        now: Instant,
+        rng: &mut StdRng,
+        outputs: &mut Outputs,
+    ) -> Vec<LinkId> {
         let mut crowd = self.maker.crowd().filter(|at| *at <= now).count();
-        let mut oldest: Vec<(&LinkId, &Dial)> = self.pending.iter().collect();
-        oldest.sort_by_key(|(_, dial)| dial.since);
-        let mut gives_way = |dial: &Dial| {
-            let gives_way = crowd > 0 && dial.since + GIVES_WAY_AFTER <= now;
+        let mut oldest: Vec<(Instant, LinkId)> = self.unanswered().collect();
+        oldest.sort_unstable();
+        let mut gives_way = |since: Instant| {
+            let gives_way = crowd > 0 && since + GIVES_WAY_AFTER <= now;
             crowd -= usize::from(gives_way);
             gives_way
         };
-        let overdue = oldest
-            .into_iter()
-            .filter(|(_, dial)| dial.since + DIAL_DEADLINE <= now || gives_way(dial));
-        let overdue = overdue.map(|(id, _)| *id).collect();
-        self.end(overdue, NOT_ANSWERED, now, rng, outputs);
+        oldest.retain(|(since, _)| *since + DIAL_DEADLINE <= now || gives_way(*since));
+        let overdue = oldest.into_iter().map(|(_, link)| link);
+        let (mute, pending) = overdue.partition(|link| self.mute.contains_key(link));
+        self.end(pending, NOT_ANSWERED, now, rng, outputs);
+        mute
     }
 
     /// The operator names these peers. Whoever is there by now would not be asked by what is under way for long: the

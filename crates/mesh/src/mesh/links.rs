@@ -124,6 +124,7 @@ impl Links<'_> {
         };
         self.dials
             .answered(attempt.address, now, self.rng, self.outputs);
+        self.dials.await_header(id, now);
         // Everybody is told the address that was dialled, and its target is found by it.
         let addresses = (canonical(local), attempt.address);
         self.start(id, addresses, attempt.direct, seed, now);
@@ -187,7 +188,18 @@ impl Links<'_> {
 
     /// Ends links that were silent too long, sends heartbeats.
     pub(super) fn tend(&mut self, now: Instant) {
-        for id in self.table.overdue(now) {
+        self.time_out(self.table.overdue(now), now);
+        self.table.beat(now, self.outputs);
+    }
+
+    /// Ends attempts that nobody answers, for the sake of targets that wait.
+    pub(super) fn make_room(&mut self, now: Instant) {
+        let mute = self.dials.give_up(now, self.rng, self.outputs);
+        self.time_out(mute, now);
+    }
+
+    fn time_out(&mut self, links: Vec<LinkId>, now: Instant) {
+        for id in links {
             let link = self.table.get(id);
             let link = link.expect("ending one link leaves the others");
             let (error, ending) = match &link.farewell {
@@ -196,7 +208,6 @@ impl Links<'_> {
             };
             self.end(id, &error, ending, now);
         }
-        self.table.beat(now, self.outputs);
     }
 
     /// Asks the shell for the connections the maker wants.
@@ -238,6 +249,7 @@ impl Links<'_> {
         let progress = handshake.push(bytes);
         let output = handshake.take_output();
         if awaited_header && !handshake.awaits_header() {
+            self.dials.stop_awaiting(id);
             link.deadline = now + READ_DEADLINE;
         }
         self.table.send(id, output, self.outputs);
@@ -581,6 +593,7 @@ impl Links<'_> {
             self.outputs
                 .push(MeshOutput::ConnectionRemoved { link: id });
         }
+        self.dials.stop_awaiting(id);
         let maker = &mut self.dials.maker;
         maker.connection_ended(id, link.remote, ending, error, now, self.rng);
         link
