@@ -149,6 +149,10 @@ impl Batches {
 
     /// The device refuses batches. Whether that is news.
     pub fn handle_refused(&mut self, now: Instant) -> bool {
+        if self.are_untried() {
+            // It was sent on the path before, and there is nothing to try again yet.
+            return false;
+        }
         let is_news = self.state != State::Refused;
         self.state = State::Refused;
         self.whole_at = Some(now + TRY_INTERVAL);
@@ -224,6 +228,15 @@ mod tests {
         assert_eq!(due, now + TRY_INTERVAL);
         assert_eq!(batches.handle_timeout(due), (Some(test), false));
         assert!(batches.are_carried());
+    }
+
+    #[test]
+    fn a_refusal_from_the_path_before_does_not_keep_batches_from_being_tried() {
+        let (now, mut batches) = (base(), Batches::default());
+        batches.path_is_known(1438, 1472, now).unwrap();
+        batches.doubt();
+        assert!(!batches.handle_refused(now));
+        assert!(batches.are_untried());
     }
 
     #[test]
