@@ -204,9 +204,9 @@ async fn look_after_names(handle: Handle) {
         };
         let status = snapshot.status(clock::now()).mesh;
         let connections = status.connections.iter();
-        let connected: BTreeSet<IpAddr> = connections.map(|c| c.remote_address.ip()).collect();
+        let connected: Vec<SocketAddr> = connections.map(|c| c.remote_address).collect();
         let is_connected =
-            |addresses: &Vec<SocketAddr>| addresses.iter().any(|a| connected.contains(&a.ip()));
+            |addresses: &Vec<SocketAddr>| addresses.iter().any(|a| is_among(*a, &connected));
         let wanted = status.direct_peers.into_iter().filter(|text| is_name(text));
         let wanted: BTreeSet<String> = wanted.collect();
         known.retain(|text, _| wanted.contains(text));
@@ -232,6 +232,13 @@ async fn look_after_names(handle: Handle) {
             }
         }
     }
+}
+
+/// Whether one of these connections is to a peer. A port that was given counts: several may share the address of a NAT.
+fn is_among(peer: SocketAddr, connected: &[SocketAddr]) -> bool {
+    let is_it =
+        |remote: &SocketAddr| remote.ip() == peer.ip() && [0, remote.port()].contains(&peer.port());
+    connected.iter().any(is_it)
 }
 
 /// Whether a peer was given by a name that has to be looked up.
@@ -281,6 +288,13 @@ fn is_ip(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_peer_is_not_connected_because_another_port_of_its_address_is() {
+        let at = |port| SocketAddr::from(([10, 0, 0, 1], port));
+        let found = [0, 7000, 7001].map(|port| is_among(at(port), &[at(7000)]));
+        assert_eq!(found, [true, true, false]);
+    }
 
     #[test]
     fn peers_are_host_with_an_optional_port() {
