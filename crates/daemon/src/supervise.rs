@@ -223,6 +223,13 @@ async fn keep_running(plan: Plan) -> anyhow::Result<u8> {
         if !was_ready || !plan.restart {
             let _ = std::fs::remove_file(&notify_path);
             let code = status.and_then(|status| status.code());
+            // One that gave up by itself at its start has said why, and that stays the last word.
+            if was_ready || code.is_none() {
+                let how = in_words(status);
+                crate::log::warn_line(&format!(
+                    "the daemon ended ({how}), and is not started again"
+                ));
+            }
             return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
         }
         crate::log::warn_line(&format!(

@@ -60,6 +60,9 @@ fn assert_comes_of(host: &Host, victim: Victim, how: Signal, outcome: Outcome) {
         }
         Nothing => {
             wait_until("both to be gone", || host.processes().is_empty());
+            let log = std::fs::read_to_string(host.path("run/weft.log")).expect("a log");
+            let is_told = log.contains("), and is not started again");
+            assert_eq!(is_told, matches!(victim, Daemon), "{log}");
             host.launch(&[]);
         }
         Both => holds_for(Duration::from_millis(500), "they run", || {
