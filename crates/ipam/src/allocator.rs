@@ -35,6 +35,8 @@ use tracing::{debug, info, warn};
 use wire::message::Delivery;
 use wire::{Ipv4Cidr, Namesake, PeerName, Range};
 
+pub use waiting::WAITING_MAX;
+
 use crate::address::{merge_ranges, overlaps_any};
 use crate::refusal::Peer;
 use crate::ring::Ring;

@@ -375,23 +375,33 @@ impl Ring {
     /// Makes everything of one peer another's, and says what that was, ascending. All of it counts as free: who
     /// uses some at once has the newer word than somebody else who took over the same and does not.
     pub fn transfer(&mut self, from: PeerName, to: PeerName) -> Vec<Range> {
-        self.pass(from, to, TAKEOVER_GENERATIONS)
+        self.pass(from, to, TAKEOVER_GENERATIONS, &[])
     }
 
-    /// The same, to an heir and of ourselves.
-    pub fn leave_to(&mut self, heir: PeerName) -> Vec<Range> {
-        self.pass(self.us, heir, HEIR_GENERATIONS)
+    /// The same, to an heir and of ourselves; but for entries with any of the `held` ranges (ascending).
+    pub fn leave_to(&mut self, heir: PeerName, held: &[Range]) -> Vec<Range> {
+        self.pass(self.us, heir, HEIR_GENERATIONS, held)
     }
 
     /// The same as a majority decided, which says more than one operator or a peer that leaves: those may be cut off.
     pub fn transfer_by_vote(&mut self, from: PeerName, to: PeerName) -> Vec<Range> {
-        self.pass(from, to, VOTE_GENERATIONS)
+        self.pass(from, to, VOTE_GENERATIONS, &[])
     }
 
-    fn pass(&mut self, from: PeerName, to: PeerName, generations: u32) -> Vec<Range> {
-        let ranges = self.owned_ranges(from);
+    fn pass(
+        &mut self,
+        from: PeerName,
+        to: PeerName,
+        generations: u32,
+        held: &[Range],
+    ) -> Vec<Range> {
+        let mut ranges = self.owned_ranges(from);
+        let wraps_into_held = overlaps_any(held, self.below_first());
         for index in 0..self.entries.len() {
-            if self.entries[index].peer == from {
+            let Entry { token, peer, .. } = self.entries[index];
+            let is_held = overlaps_any(held, Range::new(token, self.end_of(index)))
+                || (wraps_into_held && index + 1 == self.entries.len());
+            if peer == from && !is_held {
                 let free = self.distance(index);
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
                 entry.peer = to;
@@ -399,6 +409,7 @@ impl Ring {
                 entry.version = later(entry.version, generations);
             }
         }
+        ranges.retain(|range| self.owner(range.start) == Some(to));
         ranges
     }
 

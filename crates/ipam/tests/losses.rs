@@ -5,7 +5,7 @@ mod cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::{Cluster, allocate, allocate_soon, cidr, claim};
+use cluster::{Cluster, allocate, allocate_soon, cidr, claim, config};
 use ipam::{Answer, Init, Request, TakeOver};
 use proptest::prelude::*;
 use wire::Ipv4Cidr;
@@ -35,9 +35,9 @@ fn held(c: &Cluster, n: u8) -> BTreeSet<Ipv4Cidr> {
 }
 
 /// All agree, nothing is held back, and nobody uses what another one uses.
-fn assert_whole(c: &Cluster) {
+fn assert_whole(c: &Cluster, peers: u8) {
     let mut all = BTreeSet::new();
-    for n in 1..=3 {
+    for n in 1..=peers {
         assert_eq!(c.ring(1), c.ring(n));
         let status = c.status(n);
         assert_eq!(status.contested, []);
@@ -56,6 +56,7 @@ proptest! {
     fn a_removed_peer_that_returns_takes_nothing_from_who_has_its_ranges_now(
         unheard in prop::collection::btree_set(0_u8..8, 0..3),
         used in prop::collection::btree_set(1_u8..128, 0..6),
+        passed_on in prop::collection::btree_set(1_u8..128, 0..4),
         is_back_first in any::<bool>(),
     ) {
         let mut c = cluster();
@@ -74,6 +75,17 @@ proptest! {
             }
         }
         let kept = held(&c, 2);
+        c.join(4, ipam::IpamConfig { init: Init::Observer, ..config(4, "10.32.0.0/24") }, 1);
+        c.heal();
+        for host in passed_on.difference(&used) {
+            let text = format!("10.32.0.{host}/24");
+            if !given.contains(&cidr(&text)) {
+                c.ask(4, claim(&format!("passed{host}"), &text));
+                c.pass_secs(6);
+                prop_assert!(held(&c, 4).contains(&cidr(&text)));
+            }
+        }
+        let passed_on = held(&c, 4);
         for n in if is_back_first { [1, 3] } else { [3, 1] } {
             c.restart(n);
             c.heal();
@@ -82,7 +94,8 @@ proptest! {
         }
         c.pass_secs(60);
         c.gossip();
-        assert_whole(&c);
+        assert_whole(&c, 4);
+        prop_assert_eq!(held(&c, 4), passed_on);
         prop_assert!(held(&c, 2).is_superset(&kept));
         prop_assert_eq!(held(&c, 3), given);
     }
@@ -111,7 +124,7 @@ proptest! {
         }
         c.pass_secs(60);
         c.gossip();
-        assert_whole(&c);
+        assert_whole(&c, 3);
         prop_assert!(tickets.iter().all(|ticket| c.answer(1, *ticket).is_some()));
     }
 }

@@ -190,7 +190,7 @@ impl Cluster {
         }
         let peer = &mut self.peers[p];
         peer.in_use.clear();
-        peer.ring.leave_to(name(heir));
+        peer.ring.leave_to(name(heir), &[]);
         for q in 0..PEERS {
             self.tell(p, q);
         }

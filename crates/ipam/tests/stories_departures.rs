@@ -231,6 +231,19 @@ fn who_lost_its_disk_uses_nothing_it_may_have_given_away_until_every_owner_has_t
 }
 
 #[test]
+fn who_leaves_hands_over_nothing_that_it_holds_back() {
+    let mut c = forgetful();
+    let new = c.allocate(2, "new");
+    assert_eq!(c.status(2).unconfirmed.len(), 1);
+    assert_eq!(c.get(2, Request::Leave), Ok(Answer::Done));
+    c.crash(2);
+    let in_use_at_3 = c.ask(1, claim("x", "10.32.0.130/24"));
+    c.pass_secs(60);
+    assert!(!matches!(c.answer(1, in_use_at_3), Some(Ok(_))));
+    assert_eq!(c.claim(1, "y", &format!("{new}/24")), Ok(Answer::Done));
+}
+
+#[test]
 fn who_lost_its_disk_also_holds_back_what_it_hears_late_that_it_owned() {
     let mut c = Cluster::seeded(3, "10.32.0.0/24");
     c.join(4, config(4, "10.32.0.0/24"), 1);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tracing::info;
+use tracing::{info, warn};
 use wire::{PeerName, Range};
 
 use super::Ipam;
@@ -32,7 +32,8 @@ impl Ipam {
         }
     }
 
-    /// Hands everything to an heir and ends.
+    /// Hands what we may use to an heir and ends. An heir uses at once what it is left, so what is held back stays ours
+    /// until we are removed.
     pub(super) fn leave(&mut self) -> Answer {
         self.event.is_leaving = true;
         self.cancel_all();
@@ -49,7 +50,12 @@ impl Ipam {
             self.holdings.remove(&ident, cidr.address());
         }
         self.space.clear();
-        let given = self.ring.leave_to(heir);
+        let held = merge_ranges(self.disputes.unconfirmed());
+        let given = self.ring.leave_to(heir, &held);
+        for range in self.ring.owned_ranges(self.config.name) {
+            warn!(%range, "not handed over, as it may be another's: run rmpeer on a peer that stays");
+            self.space.own(range);
+        }
         if given.is_empty() {
             return Answer::Done;
         }
@@ -65,7 +71,7 @@ impl Ipam {
         Answer::Done
     }
 
-    /// Who gets what we leave: an owner in reach, anybody in reach, any owner, anybody.
+    /// Who gets what we leave: an owner in reach, anybody in reach, any owner, anybody; nobody of another ring.
     fn heir(&self) -> Option<PeerName> {
         let us = self.config.name;
         let known = |peer: &PeerName| self.mesh.known.contains(peer);
@@ -75,7 +81,7 @@ impl Ipam {
         };
         let named = || {
             let names = self.mesh.nicknames.keys().copied();
-            names.filter(|peer| *peer != us)
+            names.filter(|peer| *peer != us && !self.disputes.refused().contains_key(peer))
         };
         owners()
             .find(known)

@@ -206,7 +206,11 @@ impl Disputes {
         let (before, absent) = (self.fence.len(), &self.absent);
         let is_kept = |former: &PeerName| absent.get(former).is_none_or(|at| now < *at + ABANDONED);
         self.fence.retain(|(_, former)| is_kept(former));
-        before != self.fence.len()
+        let is_less = self.fence.len() < before;
+        if is_less {
+            tracing::debug!("who owns nothing and is gone is not awaited any more");
+        }
+        is_less
     }
 
     /// Ranges that are ours no more need no fence; returns whether there were any. If they are again, we did not take them.
@@ -265,7 +269,11 @@ impl Disputes {
         let asked = &self.asked;
         self.fence
             .retain(|(_, former)| asked[former] <= ASKED_MAX || owners.contains(former));
-        self.fence.len() < before
+        let is_less = self.fence.len() < before;
+        if is_less {
+            tracing::debug!("who owns nothing and is silent is not awaited any more");
+        }
+        is_less
     }
 
     /// Those whose word is awaited about something we took over and who may not know of it: they are

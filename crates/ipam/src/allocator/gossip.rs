@@ -259,6 +259,9 @@ impl Ipam {
             // Its owner took it over or began it anew since, perhaps without hearing that it had been given to us.
             let start = gain.range.start;
             let is_old = self.ring.generation(start) < before.generation(start);
+            if is_old {
+                debug!(range = %gain.range, "a gift of an earlier generation");
+            }
             let former = gain
                 .from
                 .filter(|former| is_old || self.mesh.known.contains(former))

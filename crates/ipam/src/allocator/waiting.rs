@@ -8,7 +8,7 @@ use crate::address::Subnet;
 use crate::{PATIENCE, Patience, Ticket};
 
 /// Most requests that wait at a time, of all kinds together.
-pub(super) const WAITING_MAX: usize = 16 * 1024;
+pub const WAITING_MAX: usize = 16 * 1024;
 
 /// A request that could not be served yet.
 #[derive(Debug, Clone)]

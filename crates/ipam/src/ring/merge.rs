@@ -330,6 +330,9 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         let clipped = self.clipped(theirs);
         let is_ours = [mine.peer, theirs.peer] == [self.ring.us; 2];
         let is_uncut = is_ours && mine.version == theirs.version && clipped.free < theirs.free;
+        if is_uncut {
+            tracing::trace!("our entry is believed uncut");
+        }
         Entry {
             version: clipped.version.saturating_add(u32::from(is_uncut)),
             ..clipped
@@ -339,14 +342,21 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
     /// Which of two entries of one token stays.
     fn choose(&mut self, mine: Entry, theirs: Entry) -> Entry {
         if mine.peer != self.ring.us {
+            if mine.peer != theirs.peer {
+                tracing::trace!("an entry has two other owners");
+            }
             return rank_max(mine, theirs);
         }
         if theirs.version < mine.version {
+            tracing::trace!("an older word about our entry");
             return mine;
         }
         if theirs.peer == mine.peer {
             // We did that and forgot it. The content is ours to say; the version must beat theirs.
             let is_newer = theirs.version > mine.version;
+            if is_newer {
+                tracing::trace!("a word of ours that we forgot");
+            }
             let version = theirs.version.saturating_add(u32::from(is_newer));
             return Entry { version, ..mine };
         }

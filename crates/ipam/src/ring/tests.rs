@@ -321,7 +321,7 @@ fn a_transfer_begins_a_later_generation_and_cuts_stay_in_it() {
 #[test]
 fn a_majority_has_the_newer_word_than_an_operator_and_both_than_an_owner_that_leaves() {
     let [mut left, mut taken, mut voted] = [(); 3].map(|()| ring("0 A v7 f256"));
-    left.leave_to(B);
+    left.leave_to(B, &[]);
     taken.transfer(A, C);
     voted.transfer_by_vote(A, D);
     assert_eq!(written(&left), "0 B v262144 f256");
