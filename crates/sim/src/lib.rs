@@ -155,6 +155,19 @@ pub fn run(setting: Setting, trace: Option<Trace>) -> Result<Summary, Failure> {
     })
 }
 
+/// The history of the same seed with the fewest events that breaks a rule too.
+pub fn shrink(failure: Failure) -> Failure {
+    let most = failure.setting.events.unwrap_or(plan::EVENTS_MAX);
+    let shorter = (0..=most).find_map(|events| {
+        let setting = Setting {
+            events: Some(events),
+            ..failure.setting
+        };
+        run(setting, None).err()
+    });
+    shorter.unwrap_or(failure)
+}
+
 fn live(world: &mut World, plan: &Plan, setting: Setting) -> Result<Summary, Violation> {
     world.run_until(plan.calm_at)?;
     world.calm_down()?;

@@ -111,7 +111,10 @@ fn main() -> ExitCode {
         };
         let outcome = sim::run(setting, trace);
         outcome
-            .inspect_err(|failure| println!("FAILED: {failure}"))
+            .inspect_err(|failure| {
+                println!("FAILED: {failure}");
+                println!("shorter: {}", sim::shrink(failure.clone()));
+            })
             .ok()
     };
     say_total(args.histories, history, sim::Total::add).1

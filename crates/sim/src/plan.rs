@@ -22,6 +22,8 @@ pub const PORT: u16 = 6783;
 pub const INTERFACE_MTU_BYTES: usize = 1500;
 /// Connection limit unless a history has a small one.
 pub const CONN_LIMIT_DEFAULT: usize = 200;
+/// Most events that are drawn for a history.
+pub(crate) const EVENTS_MAX: usize = 12;
 /// From this many peers on, discovery is off and the mesh is sparse: a full one of a hundred peers
 /// exchanges gigabytes of topology.
 const SPARSE_FROM: usize = 40;
@@ -257,7 +259,7 @@ impl Plan {
     pub fn draw(setting: Setting) -> Self {
         let mut rng = StdRng::seed_from_u64(setting.seed);
         let drawn_peers = rng.random_range(3..=12);
-        let drawn_events = rng.random_range(0..=12);
+        let drawn_events = rng.random_range(0..=EVENTS_MAX);
         let peers = setting.peers.unwrap_or(drawn_peers).clamp(1, 250);
         let events = setting.events.unwrap_or(drawn_events);
         let mut sites = draw_sites(&mut rng, peers);

@@ -1,7 +1,7 @@
 //! `cargo xtask histories`: simulated histories from a seed that nobody has tried yet.
 //!
 //! Of addresses alone, of whole meshes, and of meshes among liars. Those that break a rule are printed
-//! with what repeats them, shortened where the simulator can, and end none of the others.
+//! with what repeats them, shortened, and end none of the others.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, ExitCode, Stdio};
@@ -52,7 +52,11 @@ pub(crate) fn run_histories(arguments: &[&str]) -> ExitCode {
 fn histories(plan: &Plan) -> Outcome<bool> {
     println!("from seed {}", plan.seed);
     let kinds = [
-        ("of addresses", &["--addresses", "--shrink"][..], 1),
+        (
+            "of addresses",
+            &["--addresses", "--shrink", "--rules"][..],
+            1,
+        ),
         ("of the mesh", &[], 10),
         ("of the mesh, hostile", &["--hostile"], 1000),
     ];

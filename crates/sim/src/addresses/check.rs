@@ -58,6 +58,12 @@ impl Users {
         self.by_address.range(range.start..range.end).count() + outlawed.len()
     }
 
+    /// The addresses of the universe that a peer used when that was last looked at.
+    fn of(&self, n: usize) -> impl Iterator<Item = u32> {
+        let all = self.by_peer[n].iter().chain(&self.outlawed[n]).copied();
+        all.filter(|address| self.universe.contains(*address))
+    }
+
     /// Whether a peer used an address when that was last looked at.
     pub fn are_used_by(&self, n: usize, address: u32) -> bool {
         self.by_peer[n].contains(&address) || self.outlawed[n].contains(&address)
@@ -130,6 +136,14 @@ impl World<'_> {
             return Err(format!("{n} does not answer {:?} in time", waiting.request));
         }
         peer.promises.expire(local);
+        if peer.is_touched || peer.has_displaced {
+            let displaced = &ipam.status().displaced;
+            peer.has_displaced = !displaced.is_empty();
+            for lost in displaced.iter().filter(|lost| lost.clash.is_some()) {
+                peer.promises
+                    .free(&lost.ident, lost.cidr.address().to_bits());
+            }
+        }
         let is_touched = std::mem::take(&mut peer.is_touched) && peer.fate == Fate::Here;
         if !waits && !is_touched {
             return Ok(());
@@ -207,16 +221,8 @@ impl World<'_> {
         let addresses = addresses.filter(|address| !clashes.contains(address));
         let mut addresses: Vec<u32> = addresses.collect();
         addresses.sort_unstable();
-        if self.peers[n].is_outlaw && !self.is_back_in_order(n, &addresses) {
-            self.peers[n].promises.clear();
-            self.users.outlaw(n, addresses);
-            return Ok(());
-        }
         self.note_known(n, holdings);
         if let Some((ident, address)) = self.peers[n].promises.broken(holdings) {
-            if self.excuse_heir(n, Range::single(address)) {
-                return self.check_holdings(n, holdings, clashes);
-            }
             let address = Ipv4Addr::from(address);
             return Err(format!("{n} lost {address} of {ident}"));
         }
@@ -232,6 +238,10 @@ impl World<'_> {
                 return Err(format!("{n} gave {address} to two"));
             }
             addresses.dedup();
+        }
+        if self.peers[n].is_outlaw && !self.is_back_in_order(n, &addresses) {
+            self.users.outlaw(n, addresses);
+            return Ok(());
         }
         for (address, other) in self.users.clashes(n, &addresses) {
             if !self.peers[other].is_outlaw && !self.excuse(n, other, Range::single(address)) {
@@ -300,6 +310,7 @@ impl World<'_> {
         let bound = bound.filter(|peer| !self.clings(peer) && !self.is_wronged(peer));
         let bound: Vec<&Peer> = bound.collect();
         self.rings_agree(&bound)?;
+        self.check_single(&bound)?;
         if !self.has_ring() {
             return if self.can_elect() {
                 Err("there is no ring".to_owned())
@@ -326,6 +337,24 @@ impl World<'_> {
                         "{} does not serve {:?}",
                         peer.number, waiting.request
                     ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// At rest nobody has an excuse: an address that two of these use is told as displaced by one of them.
+    fn check_single(&self, peers: &[&Peer]) -> Result<(), Violation> {
+        let mut users = BTreeMap::new();
+        for peer in peers {
+            let (n, status) = (peer.number, peer.ipam.as_ref().expect("it runs").status());
+            for address in self.users.of(n).map(Ipv4Addr::from) {
+                let is_told = status
+                    .displaced
+                    .iter()
+                    .any(|lost| lost.cidr.address() == address);
+                if !is_told && let Some(other) = users.insert(address, n) {
+                    return Err(format!("{address} stays in use at {n} and {other}"));
                 }
             }
         }

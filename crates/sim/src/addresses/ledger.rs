@@ -1,7 +1,7 @@
 //! What a peer promised: the addresses it acknowledged and nobody gave back.
 //!
 //! A promise begins with the answer and ends with the first request to give the address back, however
-//! that ends, or thirty seconds after the death of its container.
+//! that ends, thirty seconds after the death of its container, or when `status ipam` says that it clashes.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

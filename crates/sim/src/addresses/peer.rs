@@ -128,6 +128,8 @@ pub struct Peer {
     pub asked: BTreeSet<PeerName>,
     /// Whether its holdings may have changed since they were checked.
     pub is_touched: bool,
+    /// Whether it uses addresses of other owners, of which it may say at any step that they clash.
+    pub has_displaced: bool,
     /// Whether its ranges were taken over although it may still use them: then no promise binds it or
     /// others about them.
     pub is_outlaw: bool,
@@ -178,6 +180,7 @@ impl Peer {
             blank_run: 0,
             asked: BTreeSet::new(),
             is_touched: false,
+            has_displaced: false,
             is_outlaw: false,
             has_strayed: false,
             is_taken_over: false,

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipam::address::Subnet;
-use ipam::{ContainerEvent, Init, Patience};
+use ipam::{ContainerEvent, Init, Patience, WAITING_MAX};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -144,6 +144,8 @@ pub enum Event {
     Perish(usize, Option<Duration>),
     /// Another machine with the name of this peer is there, or is gone again.
     Namesake(usize, bool),
+    /// A peer meets a machine of another cluster for some seconds.
+    Stranger(usize),
     /// A peer says once that something of another one is its own.
     Rumour {
         /// Who says it.
@@ -360,9 +362,27 @@ impl Draw<'_> {
         if self.rng.random_bool(0.1) && !is_mixed {
             self.crowd();
         }
+        if !is_mixed {
+            self.oddities();
+        }
         for _ in 0..count {
             let at = self.moment();
             self.event(at);
+        }
+    }
+
+    /// What is rare: a machine of another cluster, and more requests than may wait.
+    fn oddities(&mut self) {
+        let site = self.rng.random_range(0..self.plan.sites.len());
+        if self.rng.random_bool(0.02) {
+            let at = self.moment();
+            self.add(at, Event::Stranger(site));
+            self.add(at, Event::Mistake(site, Some(site)));
+            self.add(at, Event::Ask(site, vec![Ask::Prime(Patience::Short)]));
+        }
+        if self.rng.random_bool(0.000_2) {
+            let asks = vec![Ask::Prime(Patience::Short); WAITING_MAX + 1];
+            self.add(self.plan.sites[site].start_at, Event::Ask(site, asks));
         }
     }
 
@@ -381,14 +401,17 @@ impl Draw<'_> {
         }
     }
 
-    /// Puts events in order. Then everything becomes calm.
+    /// Puts events in order. Everything becomes calm when the last one is back.
     fn finish(&mut self) {
         self.plan.events.sort_by_key(|(at, _)| *at);
-        let last = self
-            .plan
-            .events
-            .last()
-            .map_or(Duration::ZERO, |(at, _)| *at);
+        let ends = self.plan.events.iter().map(|(at, event)| {
+            if let Event::Perish(_, Some(back)) | Event::Leave(_, Some(back)) = event {
+                *at + *back
+            } else {
+                *at
+            }
+        });
+        let last = ends.max().unwrap_or_default();
         let starts = self.plan.sites.iter().map(|site| site.start_at);
         let last_start = starts.max().expect("there are sites");
         self.plan.calm_at = last.max(last_start) + Duration::from_millis(1);

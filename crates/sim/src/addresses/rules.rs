@@ -1,6 +1,7 @@
 //! How often each rule of allocation was met: an event that never happens in a million histories is not shown to be
 //! right by them.
 
+use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -11,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 23] = [
+const RULES: [(&str, &str); 31] = [
     ("giving space", "space is given to who asks for it"),
     (
         "contest",
@@ -32,6 +33,34 @@ const RULES: [(&str, &str); 23] = [
     (
         "giving a range back that its owner did not give",
         "a former owner objects",
+    ),
+    (
+        "an entry has two other owners",
+        "of two other owners of an entry the later one stays",
+    ),
+    (
+        "an older word about our entry",
+        "an older word about an entry of ours is left out",
+    ),
+    (
+        "a word of ours that we forgot",
+        "a newer one that we forgot is outbid",
+    ),
+    (
+        "our entry is believed uncut",
+        "an entry of ours that is believed uncut is said anew",
+    ),
+    (
+        "a gift of an earlier generation",
+        "a gift comes from an earlier generation",
+    ),
+    (
+        "who owns nothing and is gone is not awaited any more",
+        "who owns nothing is not awaited when it is gone",
+    ),
+    (
+        "who owns nothing and is silent is not awaited any more",
+        "nor when it is silent",
     ),
     ("taking over", "a peer is removed"),
     (
@@ -71,6 +100,10 @@ const RULES: [(&str, &str); 23] = [
     ),
     ("handing everything over", "who leaves has an heir"),
     (
+        "not handed over, as it may be another's: run rmpeer on a peer that stays",
+        "but not for what it holds back",
+    ),
+    (
         "calling a ballot on a peer that is gone",
         "a vote on who is long gone",
     ),
@@ -83,6 +116,30 @@ const RULES: [(&str, &str); 23] = [
         "releasing addresses of a dead container",
         "the dead lose their addresses",
     ),
+];
+
+/// The codes of all that an allocator refuses. `disabled` is said by a node that has none, and `not-managed` would take a
+/// subnet of fewer than four addresses, which does not parse.
+const REFUSALS: [&str; 19] = [
+    "ambiguous-peer",
+    "cancelled",
+    "disputed",
+    "exhausted",
+    "in-use",
+    "is-us",
+    "name-taken",
+    "no-ring",
+    "not-held",
+    "nothing-held",
+    "other-range",
+    "out-of-range",
+    "owned-elsewhere",
+    "owned-here",
+    "peer-in-reach",
+    "peers-silent",
+    "peers-unreachable",
+    "too-many-waiting",
+    "unknown-peer",
 ];
 
 static COUNTS: [AtomicU64; RULES.len()] = [const { AtomicU64::new(0) }; RULES.len()];
@@ -116,8 +173,10 @@ pub fn table(histories: &Summary) -> String {
     for ((_, rule), count) in RULES.iter().zip(&COUNTS) {
         let _ = writeln!(table, "| {rule} | {} |", count.load(Relaxed));
     }
+    let mut refusals = BTreeMap::from(REFUSALS.map(|code| (code, 0)));
+    refusals.extend(&histories.refusals);
     for (head, counts) in [
-        ("refused as", &histories.refusals),
+        ("refused as", &refusals),
         ("what befell peers", &histories.faults),
     ] {
         let _ = writeln!(table, "\n| {head} | times |\n|---|---|");

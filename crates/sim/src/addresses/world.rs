@@ -5,6 +5,7 @@ mod beyond;
 mod living;
 mod network;
 mod rumour;
+mod stranger;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +26,7 @@ use network::Message;
 /// Timer calls in a row that may leave a timer due: more is a busy loop.
 const TIMER_REPEATS_MAX: usize = 8;
 /// Outputs one input may cause.
-const OUTPUTS_MAX: usize = 2_000;
+const OUTPUTS_MAX: usize = 2_000 + ipam::WAITING_MAX;
 /// How long a peer that handed its ranges over runs on.
 const LEAVE_TAKES: Duration = Duration::from_millis(500);
 
@@ -86,7 +87,7 @@ pub struct World<'a> {
     overtaken: Vec<(usize, Range)>,
     /// What was given away, by whom and to whom.
     gifts: Vec<Gift>,
-    /// Originals that took somebody over, and whom.
+    /// Who took somebody over, and whom.
     takers: Vec<(usize, usize)>,
     /// When an original last got an address: it asks by chance, and may do so for minutes.
     pub lucky_at: Duration,
@@ -252,6 +253,7 @@ impl<'a> World<'a> {
             Event::Perish(site, back) => self.perish(site, back),
             Event::Mistake(site, victim) => return self.mistake(site, victim),
             Event::Namesake(site, is_there) => return self.namesake(site, is_there),
+            Event::Stranger(site) => return self.stranger(site),
             Event::Rumour { from, about } => return self.rumour(from, about),
             Event::TakeOver {
                 at,
@@ -261,12 +263,7 @@ impl<'a> World<'a> {
                 if !self.take_over(at, victim, false)? {
                     return Ok(());
                 }
-                // Two originals would both use what they took: `rmpeer` is for one of them.
-                let is_safe = |also_at: &usize| {
-                    let both = [at, *also_at].map(|taker| self.peers[taker].site.is_original);
-                    !self.plan.has_originals() || both != [true, true] && self.reaches(at, *also_at)
-                };
-                if let Some(at) = also_at.filter(is_safe) {
+                if let Some(at) = also_at.filter(|also_at| self.may_both_take_over(at, *also_at)) {
                     let after = self.now + Duration::from_millis(self.rng.random_range(0..3_000));
                     self.queue.push(after, Happening::TakeOver { at, victim });
                 }
@@ -355,8 +352,17 @@ impl<'a> World<'a> {
         if self.peers[n].is_running() {
             self.befell("crash", || format!("{n} crashes"));
             self.stop(n);
-            let promised = self.peers[n].promises.iter();
-            let promised: Vec<u32> = promised.map(|(_, address)| address).collect();
+            self.use_promised(n);
+        }
+    }
+
+    /// The containers of a peer that is down go on with what they were promised.
+    fn use_promised(&mut self, n: usize) {
+        let promised = self.peers[n].promises.iter();
+        let promised: Vec<u32> = promised.map(|(_, address)| address).collect();
+        if self.peers[n].is_outlaw {
+            self.users.outlaw(n, promised);
+        } else {
             self.users.replace(n, &promised);
         }
     }
@@ -379,26 +385,32 @@ impl<'a> World<'a> {
         let peer = &mut self.peers[n];
         peer.fate = Fate::Perished;
         peer.comes_back = back.is_some();
-        peer.promises.clear();
         peer.living.clear();
-        self.users.replace(n, &[]);
-        if let Some(back) = back {
-            self.queue.push(self.now + back, Happening::Revive(n));
+        match back {
+            Some(back) => self.queue.push(self.now + back, Happening::Revive(n)),
+            None => peer.promises.clear(),
         }
+        self.use_promised(n);
     }
 
     /// A peer everybody gave up comes back with all it had.
     fn revive(&mut self, n: usize) -> Result<(), Violation> {
-        let peer = &mut self.peers[n];
-        // A removed original never gives up what it uses: whoever ran it has to reset it first.
-        if peer.fate != Fate::Perished
-            || !peer.comes_back
-            || (peer.site.is_original && peer.is_taken_over)
-        {
+        if self.peers[n].fate != Fate::Perished || !self.may_come_back(n) {
             return Ok(());
         }
+        let peer = &mut self.peers[n];
         peer.fate = Fate::Here;
         peer.is_outlaw |= peer.is_taken_over;
+        if peer.is_taken_over {
+            let mut others = self.peers.iter().filter(|other| other.is_running());
+            let is_second = others.any(|other| other.is_taken_over);
+            let what = if is_second {
+                "revive when removed, beside another"
+            } else {
+                "revive when removed"
+            };
+            *self.faults.entry(what).or_default() += 1;
+        }
         self.befell("revive", || format!("{n} was not dead after all"));
         self.start(n)
     }

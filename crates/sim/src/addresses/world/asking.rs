@@ -222,9 +222,11 @@ impl World<'_> {
         let kind = if again { "takeover again" } else { "takeover" };
         self.befell(kind, || format!("{at} takes {victim} over"));
         self.peers[victim].is_taken_over = true;
-        if self.peers[at].site.is_original {
-            self.takers.push((at, victim));
+        self.users.outlaw(victim, Vec::new());
+        if self.takers.iter().any(|(taker, _)| *taker == victim) {
+            *self.faults.entry("takeover of a taker").or_default() += 1;
         }
+        self.takers.push((at, victim));
         if again {
             let had = self.peers[victim].left.clone();
             self.disputed.extend(had);
@@ -309,6 +311,9 @@ impl World<'_> {
             Ok(Answer::Addresses(_) | Answer::List(_) | Answer::TakenOver(_)) => "facts",
             Err(Refusal::Cancelled) if waiting.may_be_cancelled || has_left => "cancelled",
             Err(Refusal::Cancelled) => return Err(format!("{n} cancels {:?}", waiting.request)),
+            Err(Refusal::TooManyWaiting { limit }) if self.peers[n].waiting.len() > limit / 2 => {
+                "unavailable"
+            }
             Err(refusal) if refusal.is_passing() => {
                 if !says_what_is_missing(refusal) || !is_short(&waiting.request) {
                     return Err(format!(

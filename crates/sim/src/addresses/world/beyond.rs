@@ -1,7 +1,27 @@
 //! What no protocol can hold, in one place: facts that are lost with every copy that could be reached.
 //!
 //! Some of it is kept from happening, the rest is found when two peers clash, and the one that cannot know better is
-//! bound by no rule from then on ([`Peer::is_outlaw`]).
+//! bound by no rule from then on ([`Peer::is_outlaw`]) about what others use. It still has to keep what it acknowledged, gives
+//! nothing out twice, and has no excuse at rest.
+//!
+//! All that is left out, by name, and what does it (docs/ipam-safety.md says why):
+//!
+//! | case | left out by |
+//! |---|---|
+//! | removed while it lived, until it has heard so | `take_over` and `revive` outlaw it, `is_back_in_order` ends that |
+//! | voted off while it lived, likewise | `note_absence` |
+//! | a gift that its taker never heard of | `excuse`, `excuse_overtaken` |
+//! | removed in two parts of a network | `excuse_equals` |
+//! | a gift lost with a disk and all who knew of it | `has_forgotten` |
+//! | a gift of who had lost it and could not know | `excuse_heir` |
+//! | a voter that forgets the first election | `would_divide_again` |
+//! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
+//! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
+//! | who was reset and is back before all know that it left | `return_blank` |
+//! | the tail of a disk: an old snapshot, or writes that were said to be durable | never drawn |
+//! | originals that lose a disk, are removed or take over unheard | `may_lose_disk`, `may_come_back`, `may_take_over`, `may_both_take_over`, `note_outdone`; no vote and no `clean_up` beside them |
+//! | originals that refuse a ring for good | `clings`, `is_wronged` |
+//! | originals that ask the wrong peer, or each other, for space | `is_lured`, `can_be_served` |
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,6 +63,18 @@ impl World<'_> {
         };
         let is_final = !self.peers[victim].comes_back && !self.gifts.iter().any(is_unheard);
         !self.peers[at].site.is_original || is_final
+    }
+
+    /// Whether the same peer may be removed at two. Two originals would both use what they took.
+    pub(super) fn may_both_take_over(&self, one: usize, two: usize) -> bool {
+        let both = [one, two].map(|taker| self.peers[taker].site.is_original);
+        !self.plan.has_originals() || both != [true, true] && self.reaches(one, two)
+    }
+
+    /// Whether a peer that perished comes back. A removed original never gives up what it uses: it has to be reset first.
+    pub(super) fn may_come_back(&self, n: usize) -> bool {
+        let peer = &self.peers[n];
+        peer.comes_back && !(peer.site.is_original && peer.is_taken_over)
     }
 
     /// Whether a peer knows another one, as it runs now, for long enough to have its ring.
@@ -384,7 +416,10 @@ impl World<'_> {
     pub(in crate::addresses) fn note_outdone(&mut self, victim: usize) {
         let (takers, peers) = (&self.takers, &self.peers);
         let outdone = takers.iter().filter(|(taker, taken)| {
-            *taken == victim && peers[victim].blank_run > 0 && !peers[*taker].is_outlaw
+            *taken == victim
+                && peers[*taker].site.is_original
+                && peers[victim].blank_run > 0
+                && !peers[*taker].is_outlaw
         });
         let outdone = outdone.filter_map(|&(taker, _)| {
             let is_later = |at: u32| peers[victim].generation(at) > peers[taker].generation(at);

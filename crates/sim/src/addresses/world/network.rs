@@ -174,9 +174,7 @@ impl World<'_> {
                 met.push(other);
             }
         }
-        let everybody = self.peers[n].known.iter().chain([&n]);
-        let known = everybody.map(|other| (self.peers[*other].site.name, nickname(*other)));
-        let known: BTreeMap<_, _> = known.collect();
+        let known = self.known_to(n);
         self.trace(|| format!("{n} knows {:?}", self.peers[n].known));
         let local = self.peers[n].local(self.now);
         let Some(ipam) = &mut self.peers[n].ipam else {
@@ -188,6 +186,14 @@ impl World<'_> {
         met.truncate(GREETED_MAX);
         self.tell(n, &met);
         Ok(())
+    }
+
+    /// Whom the mesh of a peer knows, itself included, with their nicknames.
+    pub(super) fn known_to(&self, n: usize) -> BTreeMap<PeerName, String> {
+        let everybody = self.peers[n].known.iter().chain([&n]);
+        everybody
+            .map(|other| (self.peers[*other].site.name, nickname(*other)))
+            .collect()
     }
 
     pub(super) fn gossip(&mut self, n: usize) -> Result<(), Violation> {
