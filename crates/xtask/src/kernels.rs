@@ -36,10 +36,11 @@ const ASLEEP: u64 = 30;
 const GRACE: &str = "--kill-after=70";
 
 /// A kernel, and the release of Debian that has it.
-const DEBIAN: [(&str, &str); 3] = [
+const DEBIAN: [(&str, &str); 4] = [
     ("5.10", "bullseye"),
     ("6.1", "bookworm"),
     ("6.12", "trixie"),
+    ("6.18", "trixie-backports"),
 ];
 
 /// What was asked for on the command line.

@@ -47,7 +47,7 @@ usage: cargo xtask <command>
   test [word]...       every test there is, or the test programs whose name contains a word;
                        ends with `N passed, N failed, N skipped`
   test --vm [--kernel VERSION]... [--asleep SECONDS] [--weft PATH]
-                       one script on this machine's kernel and on Debian's 5.10, 6.1 and 6.12, which are
+                       one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
                        sleep (for 30 s); or on the kernels of these versions only. If WEFT_PEER_WEAVER names the
                        original router's daemon, also both in one network by the kernel alone, on 6.1

@@ -18,8 +18,6 @@ const INIT: &str = include_str!("init.sh");
 
 const MIRROR: &str = "http://deb.debian.org/debian";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// The package that depends on the newest kernel of a release.
-const NEWEST: &str = "linux-image-amd64";
 
 /// Of a kernel's package, what is needed.
 const PARTS: [&str; 10] = [
@@ -90,14 +88,14 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// The newest kernel of a release, or the one that was fetched earlier.
+    /// The newest patch of a kernel that a release has, or the one that was fetched earlier.
     pub(super) fn get(version: &str, suite: &str) -> Outcome<Self> {
         let directory = workspace_root().join("target/vm").join(version);
         if !directory.is_dir() {
             println!("    fetching it into {}", directory.display());
             let part = directory.with_extension("part");
             let _ = fs::remove_dir_all(&part);
-            fetch(&part, suite)?;
+            fetch(&part, version, suite)?;
             explain(&part, fs::rename(&part, &directory))?;
         }
         Ok(Self { directory })
@@ -141,7 +139,7 @@ fn explain<T>(path: &Path, result: io::Result<T>) -> Outcome<T> {
 }
 
 /// Downloads a kernel and leaves `kernel` and `modules.cpio` in a directory.
-fn fetch(directory: &Path, suite: &str) -> Outcome<()> {
+fn fetch(directory: &Path, version: &str, suite: &str) -> Outcome<()> {
     let lists = directory.join("lists/partial");
     explain(&lists, fs::create_dir_all(&lists))?;
     let sources = directory.join("sources.list");
@@ -173,17 +171,30 @@ fn fetch(directory: &Path, suite: &str) -> Outcome<()> {
         run(&mut command)
     };
     apt("apt-get", &["update", "-qq"])?;
-    let depends = apt("apt-cache", &["depends", NEWEST])?;
-    let name = depends
-        .lines()
-        .find_map(|line| line.trim().strip_prefix("Depends: "));
-    let name = name.ok_or_else(|| format!("Debian {suite} has no {NEWEST}"))?;
+    let names = apt(
+        "apt-cache",
+        &["pkgnames", &format!("linux-image-{version}.")],
+    )?;
+    let name = newest(&names).ok_or_else(|| format!("Debian {suite} has no kernel {version}"))?;
     apt("apt-get", &["download", "-qq", name])?;
     unpack(directory, name)?;
     for part in ["lists", "cache", "root"] {
         let _ = fs::remove_dir_all(directory.join(part));
     }
     Ok(())
+}
+
+/// Of packages of kernels, one in a line, the newest that is of no flavour such as `cloud` or `rt`.
+fn newest(names: &str) -> Option<&str> {
+    let is_plain = |name: &&str| {
+        let release = name.strip_suffix("-amd64");
+        release.is_some_and(|release| release.ends_with(|last: char| last.is_ascii_digit()))
+    };
+    let numbers = |name: &&str| -> Vec<u32> {
+        let parts = name.split(|next: char| !next.is_ascii_digit());
+        parts.filter_map(|part| part.parse().ok()).collect()
+    };
+    names.lines().filter(is_plain).max_by_key(numbers)
 }
 
 fn unpack(directory: &Path, name: &str) -> Outcome<()> {
@@ -272,5 +283,22 @@ impl Drop for Guest {
     fn drop(&mut self) {
         // It is large, and made anew each time.
         let _ = fs::remove_file(self.directory.join(MEMORY));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_kernel_is_found_by_numbers_and_has_no_flavour() {
+        let ends = [
+            "9+deb13-amd64",
+            "15+deb13-amd64",
+            "16+deb13-rt-amd64",
+            "16+deb13-amd64-dbg",
+        ];
+        let names = ends.map(|end| format!("linux-image-6.18.{end}"));
+        assert_eq!(newest(&names.join("\n")), Some(names[1].as_str()));
     }
 }
