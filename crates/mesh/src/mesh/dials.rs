@@ -140,7 +140,8 @@ impl Dials {
     ) -> Vec<LinkId> {
         let mut crowd = self.maker.crowd().filter(|at| *at <= now).count();
         let mut oldest: Vec<(Instant, LinkId)> = self.unanswered().collect();
-        oldest.sort_unstable();
+        // Who accepted may live and be busy.
+        oldest.sort_by_key(|(since, link)| (self.mute.contains_key(link), *since));
         let mut gives_way = |since: Instant| {
             let gives_way = crowd > 0 && since + GIVES_WAY_AFTER <= now;
             crowd -= usize::from(gives_way);
