@@ -241,6 +241,27 @@ fn who_leaves_hands_over_nothing_that_it_holds_back() {
     c.pass_secs(60);
     assert!(!matches!(c.answer(1, in_use_at_3), Some(Ok(_))));
     assert_eq!(c.claim(1, "y", &format!("{new}/24")), Ok(Answer::Done));
+    // Launched again under its name, it is one that lost its disk.
+    let blank = c.restart_as(2, config(2, "10.32.0.0/24"), BTreeMap::new());
+    blank.expect("it starts");
+    c.heal();
+    c.pass_secs(60);
+    assert_eq!(c.status(2).unconfirmed.len(), 1);
+    c.restart(3);
+    c.heal();
+    c.pass_secs(60);
+    assert_eq!(c.status(2).unconfirmed, []);
+    assert_eq!(c.held(3).len(), 2);
+}
+
+#[test]
+fn who_leaves_hands_over_nothing_that_is_contested() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.allocate(2, "b");
+    let rival = ring_of(&[(0, 1, 0), (128, 3, 9), (192, 3, 0)], 3);
+    c.deliver(2, Delivery::Neighbour(name(3)), &rival);
+    assert_eq!(c.get(2, Request::Leave), Ok(Answer::Done));
+    assert!(c.shares(1).contains_key(&2));
 }
 
 #[test]

@@ -50,8 +50,7 @@ impl Ipam {
             self.holdings.remove(&ident, cidr.address());
         }
         self.space.clear();
-        let held = merge_ranges(self.disputes.unconfirmed());
-        let given = self.ring.leave_to(heir, &held);
+        let given = self.ring.leave_to(heir, &self.disputes.blocked());
         for range in self.ring.owned_ranges(self.config.name) {
             warn!(%range, "not handed over, as it may be another's: run rmpeer on a peer that stays");
             self.space.own(range);
@@ -59,7 +58,7 @@ impl Ipam {
         if given.is_empty() {
             return Answer::Done;
         }
-        info!(%heir, ranges = given.len(), "handing everything over");
+        info!(%heir, ranges = given.len(), "handing ranges over");
         for range in given {
             self.disputes.lose(range);
         }

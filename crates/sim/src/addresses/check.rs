@@ -119,6 +119,7 @@ impl World<'_> {
             // What was reclaimed is used some time after it was taken.
             self.check_owned(n)?;
         }
+        self.note_clashes(n);
         let now = self.now();
         let peer = &mut self.peers[n];
         let speaks = !peer.has_namesake && !peer.site.is_original;
@@ -136,14 +137,6 @@ impl World<'_> {
             return Err(format!("{n} does not answer {:?} in time", waiting.request));
         }
         peer.promises.expire(local);
-        if peer.is_touched || peer.has_displaced {
-            let displaced = &ipam.status().displaced;
-            peer.has_displaced = !displaced.is_empty();
-            for lost in displaced.iter().filter(|lost| lost.clash.is_some()) {
-                peer.promises
-                    .free(&lost.ident, lost.cidr.address().to_bits());
-            }
-        }
         let is_touched = std::mem::take(&mut peer.is_touched) && peer.fate == Fate::Here;
         if !waits && !is_touched {
             return Ok(());

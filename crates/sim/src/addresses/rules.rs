@@ -98,7 +98,7 @@ const RULES: [(&str, &str); 31] = [
         "of two equal words ours stands",
         "of two who took over the same one says that it stands",
     ),
-    ("handing everything over", "who leaves has an heir"),
+    ("handing ranges over", "who leaves has an heir"),
     (
         "not handed over, as it may be another's: run rmpeer on a peer that stays",
         "but not for what it holds back",

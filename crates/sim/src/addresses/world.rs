@@ -25,8 +25,8 @@ use network::Message;
 
 /// Timer calls in a row that may leave a timer due: more is a busy loop.
 const TIMER_REPEATS_MAX: usize = 8;
-/// Outputs one input may cause.
-const OUTPUTS_MAX: usize = 2_000 + ipam::WAITING_MAX;
+/// Outputs one input may cause, besides an answer to each who waits.
+const OUTPUTS_MAX: usize = 2_000;
 /// How long a peer that handed its ranges over runs on.
 const LEAVE_TAKES: Duration = Duration::from_millis(500);
 
@@ -461,7 +461,7 @@ impl<'a> World<'a> {
 
     /// Carries all outputs out, or dies meanwhile.
     fn drain(&mut self, n: usize) -> Result<(), Violation> {
-        let mut count = 0;
+        let (mut count, most) = (0, OUTPUTS_MAX + self.peers[n].waiting.len());
         loop {
             let Some(ipam) = &mut self.peers[n].ipam else {
                 return Ok(());
@@ -471,10 +471,8 @@ impl<'a> World<'a> {
                 return Ok(());
             }
             count += outputs.len();
-            if count > OUTPUTS_MAX {
-                return Err(format!(
-                    "{n} has more than {OUTPUTS_MAX} outputs for one input"
-                ));
+            if count > most {
+                return Err(format!("{n} has more than {most} outputs for one input"));
             }
             if self.peers[n].site.is_batched {
                 outputs.sort_by_key(|output| !matches!(output, IpamOutput::Persist(_)));

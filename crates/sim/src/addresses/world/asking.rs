@@ -311,7 +311,10 @@ impl World<'_> {
             Ok(Answer::Addresses(_) | Answer::List(_) | Answer::TakenOver(_)) => "facts",
             Err(Refusal::Cancelled) if waiting.may_be_cancelled || has_left => "cancelled",
             Err(Refusal::Cancelled) => return Err(format!("{n} cancels {:?}", waiting.request)),
-            Err(Refusal::TooManyWaiting { limit }) if self.peers[n].waiting.len() > limit / 2 => {
+            // Some who waited when it asked may have been answered in the same turn.
+            Err(Refusal::TooManyWaiting { limit })
+                if self.peers[n].waiting.len() > limit * 9 / 10 =>
+            {
                 "unavailable"
             }
             Err(refusal) if refusal.is_passing() => {

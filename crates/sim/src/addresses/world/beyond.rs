@@ -17,7 +17,7 @@
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
-//! | who was reset and is back before all know that it left | `return_blank` |
+//! | who was reset and is back while rings give it something; drawn as a lost disk instead | `return_blank` |
 //! | the tail of a disk: an old snapshot, or writes that were said to be durable | never drawn |
 //! | originals that lose a disk, are removed or take over unheard | `may_lose_disk`, `may_come_back`, `may_take_over`, `may_both_take_over`, `note_outdone`; no vote and no `clean_up` beside them |
 //! | originals that refuse a ring for good | `clings`, `is_wronged` |
@@ -129,6 +129,26 @@ impl World<'_> {
         let gifts = self.gifts.iter().filter(|gift| gift.giver == n);
         self.causes.extend(gifts.map(|gift| gift.range));
         self.causes = merge_ranges(std::mem::take(&mut self.causes));
+    }
+
+    /// A peer need not keep what it says to clash, if something happened to that range.
+    pub(in crate::addresses) fn note_clashes(&mut self, n: usize) {
+        let peer = &self.peers[n];
+        let Some(ipam) = peer
+            .ipam
+            .as_ref()
+            .filter(|_| peer.is_touched || peer.has_displaced)
+        else {
+            return;
+        };
+        let displaced = ipam.status().displaced.clone();
+        self.peers[n].has_displaced = !displaced.is_empty();
+        for lost in displaced.iter().filter(|lost| lost.clash.is_some()) {
+            let address = lost.cidr.address().to_bits();
+            if self.peers[n].is_outlaw || self.has_cause(Range::single(address)) {
+                self.peers[n].promises.free(&lost.ident, address);
+            }
+        }
     }
 
     fn has_cause(&self, range: Range) -> bool {

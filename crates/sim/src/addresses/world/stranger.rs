@@ -1,5 +1,5 @@
 //! A machine of another cluster that a peer meets by mistake. It has the nickname of that peer, and a ring of another range,
-//! or of the same range divided among others. Its ring has to be refused by name, and to change nothing.
+//! or of the same range divided among others. Its ring has to be refused, and to give it nothing.
 
 use std::time::Duration;
 
