@@ -146,7 +146,7 @@ impl Client {
 
     /// `GET`s a value of our JSON API.
     pub(crate) fn get_json<A: DeserializeOwned>(&self, path: &str) -> Result<A, Failure> {
-        decode(&self.get(path)?)
+        decode(&self.call("GET", path, Some("application/json"), None)?)
     }
 
     /// `DELETE`s something of our JSON API.

@@ -163,6 +163,14 @@ pub(crate) fn still_on_network(program: CalledAs, containers: &[String]) -> Stri
     )
 }
 
+/// A reset leaves so many addresses with this peer.
+pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> String {
+    format!(
+        "WARNING: {count} addresses not handed over: another host may use some. Once all that \
+         stay are in reach, run '{program} rmpeer {peer}' on one of them, unless one has that name too."
+    )
+}
+
 /// What to do when a reset cannot tell the others.
 pub(crate) fn reset_needs_force(program: CalledAs) -> String {
     match program {

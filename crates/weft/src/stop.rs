@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::report::Report;
 use api::v1::Guests;
 use daemon::store::Lock;
 use daemon::supervise::{SUPERVISOR_LOCK, end_process};
@@ -65,6 +66,19 @@ fn hand_over(client: &Client) {
     match client.call("DELETE", "/peer", None, None) {
         Ok(_) => std::thread::sleep(FAREWELL),
         Err(failure) => eprintln!("WARNING: addresses not handed over: {failure}"),
+    }
+    let Ok(Report { router, ipam, .. }) = client.get_json("/report") else {
+        return;
+    };
+    let ring = ipam.and_then(|ipam| ipam.entries).unwrap_or_default();
+    let (left, others): (Vec<_>, Vec<_>) = ring.iter().partition(|entry| entry.peer == router.name);
+    // The last host of a network has nobody to give them to.
+    if !left.is_empty() && !others.is_empty() {
+        let count = left.iter().map(|entry| u64::from(entry.size)).sum();
+        eprintln!(
+            "{}",
+            hints::not_handed_over(client.program, count, &router.name)
+        );
     }
 }
 

@@ -276,6 +276,33 @@ fn the_share_of_a_dead_host_can_be_taken_over() {
     assert!(said.ends_with(" IPs taken over from c\n"), "{said}");
 }
 
+#[test]
+fn a_reset_says_what_it_cannot_hand_over() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let seed = ["--ipalloc-init", "seed=::1,::2,::3"];
+    launch(&hosts[0], &seed, &[]);
+    // It begins without a ring, and the third owner never says what it was given.
+    launch(&hosts[1], &["--ipalloc-init", "observer"], &[&hosts[0]]);
+    hosts[1].weft(&["prime"]).ok();
+    assert!(hosts[1].status("ipam").contains("unconfirmed"));
+    let (name, held) = (hosts[1].peer_name(), share(&hosts[0], &hosts[1]));
+    let answer = hosts[1].weft(&["reset"]);
+    assert_eq!(answer.code, 0, "{answer:?}");
+    for words in [
+        format!("{held} addresses not handed over"),
+        format!("rmpeer {name}"),
+    ] {
+        assert!(answer.err.contains(&words), "{answer:?}");
+    }
+    hosts[0].wait_peers(1);
+    let said = hosts[0].weft(&["rmpeer", &name]).ok();
+    assert!(
+        said.starts_with(&format!("{held} IPs taken over")),
+        "{said}"
+    );
+}
+
 /// T340.
 #[test]
 fn observers_do_not_vote() {
