@@ -106,3 +106,14 @@ fn the_same_seed_gives_the_same_history_of_addresses() {
         assert_eq!(describe(), describe());
     }
 }
+
+#[test]
+fn a_network_that_is_whole_for_a_moment_ends_no_absence() {
+    let setting = Setting {
+        seed: 1_724_120_005_188,
+        ..Setting::default()
+    };
+    if let Err(failure) = addresses::run(&setting, None) {
+        panic!("{failure}");
+    }
+}

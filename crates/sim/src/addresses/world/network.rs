@@ -98,7 +98,12 @@ impl World<'_> {
         let Some(patience) = self.plan.reclaim_after else {
             return;
         };
-        for peer in &mut self.peers {
+        for n in 0..self.peers.len() {
+            // An absence ends when meshes notice that, not when the network is whole for a moment.
+            let misses =
+                |other: &Peer| other.number != n && other.is_running() && !other.known.contains(&n);
+            let is_missed = self.peers[n].absent_since.is_some() && self.peers.iter().any(misses);
+            let peer = &mut self.peers[n];
             let (ours, theirs) = match peer.side {
                 0 => (counts[0], counts[1]),
                 _ => (counts[1], counts[0]),
@@ -110,7 +115,7 @@ impl World<'_> {
             if peer.absent_since.is_some_and(is_long) {
                 peer.missed_until = self.now + NEWS_TAKE;
             }
-            let is_absent = !peer.is_running() || theirs >= ours || peer.is_parted;
+            let is_absent = !peer.is_running() || theirs >= ours || peer.is_parted || is_missed;
             peer.absent_since = is_absent.then(|| peer.absent_since.unwrap_or(self.now));
         }
         for n in 0..self.peers.len() {
