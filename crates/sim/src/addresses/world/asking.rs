@@ -359,7 +359,6 @@ impl World<'_> {
 
     /// Whether the answer fits, and what it promises.
     fn served(&mut self, n: usize, waiting: &Waiting, answer: &Answer) -> Result<(), Violation> {
-        let universe = self.plan.universe.range();
         match (&waiting.request, answer) {
             (
                 Request::Allocate(Allocate {
@@ -391,7 +390,7 @@ impl World<'_> {
             ) => {
                 // Whoever has no name may claim what others hold, and it stays theirs.
                 let is_kept = ident != ANONYMOUS && !no_error_on_unknown && !waiting.is_void;
-                if is_kept && universe.contains(u32::from(cidr.address())) {
+                if is_kept {
                     self.promise(n, ident, cidr.address(), *is_container);
                 }
             }
@@ -477,7 +476,11 @@ impl World<'_> {
         }
     }
 
+    /// Only of what is managed: an address given by hand outside of that is not kept for the dead.
     fn promise(&mut self, n: usize, ident: &str, address: Ipv4Addr, is_container: bool) {
+        if !self.plan.universe.contains(address.to_bits()) {
+            return;
+        }
         let promises = &mut self.peers[n].promises;
         promises.add(ident, u32::from(address), is_container);
         self.peers[n].is_touched = true;
