@@ -93,15 +93,21 @@ impl Engine {
     /// No registry is needed for an image of one program.
     fn import_image(&self) -> Outcome<()> {
         let bin = self.directory.join("root/bin");
+        let busybox = setup::find("busybox").unwrap_or_default();
         let made = || -> std::io::Result<()> {
             fs::create_dir_all(&bin)?;
-            let busybox = setup::find("busybox").unwrap_or_default();
-            fs::copy(busybox, bin.join("busybox"))?;
+            fs::copy(&busybox, bin.join("busybox"))?;
             PROGRAMS
                 .iter()
                 .try_for_each(|name| symlink("busybox", bin.join(name)))
         };
         made().map_err(|error| format!("{}: {error}", bin.display()))?;
+        // The busybox that most machines have for their boot is not a static one.
+        for library in setup::libraries(&busybox) {
+            run(Command::new("cp")
+                .arg("--parents")
+                .args([library, self.directory.join("root")]))?;
+        }
         let mut tar = Command::new("tar");
         tar.arg("-C").arg(self.directory.join("root"));
         let mut tar = start(tar.args(["-c", "."]))?;

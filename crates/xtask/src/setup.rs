@@ -150,6 +150,15 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
+/// The shared libraries of a program, its loader among them.
+pub(crate) fn libraries(program: &Path) -> Vec<PathBuf> {
+    let listed = Command::new("ldd").arg(program).output();
+    let listed = listed.map(|output| output.stdout).unwrap_or_default();
+    let listed = String::from_utf8_lossy(&listed);
+    let words = listed.split_whitespace().map(PathBuf::from);
+    words.filter(|word| word.is_absolute()).collect()
+}
+
 fn install(packages: &[&str]) {
     let steps: [&[&str]; 2] = [
         &["update", "-q"],

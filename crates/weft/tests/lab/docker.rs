@@ -94,7 +94,16 @@ impl Engine {
             .map(|directory| PathBuf::from(directory).join("busybox"))
             .find(|path| path.is_file())
             .expect("busybox is installed");
-        std::fs::copy(busybox, bin.join("busybox")).expect("busybox can be copied");
+        std::fs::copy(&busybox, bin.join("busybox")).expect("busybox can be copied");
+        // The busybox that most machines have for their boot is not a static one.
+        let listed = text(&run(Command::new("ldd").arg(&busybox)).stdout);
+        for library in listed
+            .split_whitespace()
+            .filter(|word| word.starts_with('/'))
+        {
+            let copied = run(Command::new("cp").args(["--parents", library]).arg(&root));
+            assert!(copied.status.success(), "{}", text(&copied.stderr));
+        }
         for name in PROGRAMS {
             std::os::unix::fs::symlink("busybox", bin.join(name)).expect("a new name");
         }

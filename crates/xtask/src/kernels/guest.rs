@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::limited;
-use crate::setup::{find, search_path};
+use crate::setup::{find, libraries, search_path};
 use crate::stage::{Outcome, run};
 use crate::tidy::workspace_root;
 
@@ -251,13 +251,8 @@ fn pack_programs(root: &Path, archive: &Path, load: &Load<'_>) -> Outcome<()> {
     for program in own.chain(load.files.iter().cloned().map(Ok)) {
         let (path, place) = program?;
         add(&path, &place)?;
-        // A program without libraries is told by an error.
-        let listed = run(Command::new("ldd").arg(&path)).unwrap_or_default();
-        for library in listed
-            .split_whitespace()
-            .filter(|word| word.starts_with('/'))
-        {
-            add(Path::new(library), library)?;
+        for library in libraries(&path) {
+            add(&library, &library.to_string_lossy())?;
         }
     }
     for (name, text) in [("init", INIT), ("script.sh", load.script)] {
