@@ -17,7 +17,7 @@ fn an_image_of_one_program_and_nothing_else_joins() {
         return;
     };
     let engine = &place.engine;
-    engine.bare_image("lab/scratch", &["ENTRYPOINT [\"/busybox\"]"]);
+    engine.bare_image("lab/scratch");
     let options = ["run", "--rm", "--name", "web", "lab/scratch"];
     let said = engine.through(&[&options[..], &["ip", "-4", "addr", "show", "ethwe"]].concat());
     assert!(said.contains("inet 10.32.0.1/12 "), "{said}");

@@ -96,12 +96,8 @@ impl Engine {
             .expect("busybox is installed");
         std::fs::copy(&busybox, bin.join("busybox")).expect("busybox can be copied");
         // The busybox that most machines have for their boot is not a static one.
-        let listed = text(&run(Command::new("ldd").arg(&busybox)).stdout);
-        for library in listed
-            .split_whitespace()
-            .filter(|word| word.starts_with('/'))
-        {
-            let copied = run(Command::new("cp").args(["--parents", library]).arg(&root));
+        for library in libraries(&busybox) {
+            let copied = run(Command::new("cp").args(["--parents", &library]).arg(&root));
             assert!(copied.status.success(), "{}", text(&copied.stderr));
         }
         for name in PROGRAMS {
@@ -321,19 +317,22 @@ impl Engine {
         assert!(self.is_ready(), "the engine does not start again");
     }
 
-    /// Makes an image of one program, `/busybox`, with changes in the words of a Dockerfile.
-    pub(crate) fn bare_image(&self, name: &str, changes: &[&str]) {
-        let bin = self.directory.join("root/bin");
+    /// Makes an image of one program, `/busybox`, which is its entry point. If it needs libraries they lie beside it, where
+    /// no other program looks for them.
+    pub(crate) fn bare_image(&self, name: &str) {
+        let busybox = self.directory.join("root/bin/busybox");
+        let libraries = libraries(&busybox);
         let archive = self.directory.join("bare.tar");
         let mut tar = Command::new("tar");
-        let packed = run(tar
-            .arg("-C")
-            .arg(bin)
-            .arg("-cf")
-            .arg(&archive)
-            .arg("busybox"));
+        tar.args(["--dereference", "--transform=s|.*/||", "-cf"]);
+        let packed = run(tar.args([&archive, &busybox]).args(&libraries));
         assert!(packed.status.success(), "{}", text(&packed.stderr));
-        self.import(&archive, name, changes);
+        let loader = libraries
+            .iter()
+            .find_map(|path| path.get(path.find("/ld-")?..));
+        let mut entry = loader.map_or_else(Vec::new, |loader| vec![loader, "--library-path", "/"]);
+        entry.push("/busybox");
+        self.import(&archive, name, &[&format!("ENTRYPOINT {entry:?}")]);
     }
 
     /// Makes an image of the usual one with changes in the words of a Dockerfile.
@@ -349,4 +348,13 @@ impl Engine {
         let archive = archive.to_string_lossy();
         self.docker(&[&words[..], &[&archive, name]].concat());
     }
+}
+
+/// The paths of the shared libraries of a program, its loader among them.
+fn libraries(program: &Path) -> Vec<String> {
+    let listed = text(&run(Command::new("ldd").arg(program)).stdout);
+    let paths = listed
+        .split_whitespace()
+        .filter(|word| word.starts_with('/'));
+    paths.map(str::to_owned).collect()
 }
