@@ -306,7 +306,7 @@ INLINE int to_tap(struct __sk_buff *skb, const struct settings *our, u32 what, u
 
 /* Hands a frame on to a peer this way. `from` is the short id of its origin, `via` where it came from, or 0. */
 INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, u16 from, u64 destination,
-		 const struct way *way, const u32 *via)
+		 const struct way *way, const u32 *via, u32 hook)
 {
 	if (!way || !way->by)
 		return drop(NO_ROUTE);
@@ -318,7 +318,7 @@ INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 		return drop(NO_ROUTE);
 	note_traffic(way);
 	count(FRAMES_OUT);
-	return redirect(our->port, 0);
+	return hook == AT_OUTWARD ? PASS : redirect(our->port, 0);
 }
 
 /* What becomes of a frame itself once its copies are made; `rest` is for the daemon to do. */
@@ -390,7 +390,7 @@ int spread(struct __sk_buff *skb)
 
 /* A frame out of the bridge. */
 SECTION("classifier")
-int outward(struct __sk_buff *skb)
+int weft_outward(struct __sk_buff *skb)
 {
 	struct tunnel_key key;
 	struct ethernet ethernet;
@@ -417,7 +417,7 @@ int outward(struct __sk_buff *skb)
 		/* Of a peer that is gone nothing is known: the machine may be elsewhere. */
 		struct way *way = lookup(&ways, &peer);
 		if (way)
-			return carry(skb, our, us, our->short_id, peer, way, nowhere);
+			return carry(skb, our, us, our->short_id, peer, way, nowhere, AT_OUTWARD);
 	}
 	return flood(skb, our, us, nowhere, AT_OUTWARD);
 }
@@ -435,7 +435,7 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	if (destination != us) {
 		struct way *from = lookup(&ways, &origin);
 		u16 from_id = from ? from->short_id : NO_SHORT_ID;
-		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via);
+		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook);
 	}
 	u64 time = now();
 	learn(number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
@@ -448,7 +448,7 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 
 /* A frame out of a VXLAN packet, or one that from_daemon has let in. */
 SECTION("classifier")
-int inward(struct __sk_buff *skb)
+int weft_inward(struct __sk_buff *skb)
 {
 	struct tunnel_key key;
 	u32 zero = 0;

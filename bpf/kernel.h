@@ -31,8 +31,8 @@ struct __sk_buff {
 	u32 cb[5];
 };
 
-/* Verdicts. */
-enum { PASS = 0, DROP = 2 };
+/* Verdicts. What passes is shown to the programs of others, if there are any (TC_ACT_UNSPEC, TCX_NEXT). */
+enum { PASS = -1, DROP = 2 };
 
 /* A map of the section "maps". */
 struct map {

@@ -398,7 +398,7 @@ fn bring_up(
         events,
     };
     let host_handle = HostHandle::start(host_side, tasks)?;
-    plane.plane.check_hairpin();
+    plane.plane.reconcile();
     store.put(BRIDGE, &host.bridge)?;
     own.remember(store)?;
     undo.disarm();

@@ -1,6 +1,7 @@
 //! The fast datapath of the kernel: a VXLAN device as a port of the bridge, and programs on it and on the TAP
 //! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/fastdp.md` draws a frame's way.
 
+mod hook;
 mod leftover;
 
 use std::collections::BTreeMap;
@@ -9,9 +10,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
-use aya::programs::tc::{
-    NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
-};
 use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfError, EbpfLoader, Pod, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -20,6 +18,7 @@ use wire::PeerName;
 use wire::ethernet::MacAddr;
 
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
+use hook::Hook;
 use leftover::Leftover;
 
 /// The programs, as `cargo xtask bpf` makes them of their source.
@@ -53,7 +52,10 @@ const NO_SHORT_ID: u16 = u16::MAX;
 /// Why there is no fast datapath here.
 #[derive(Debug, thiserror::Error)]
 pub enum FastdpError {
-    /// The kernel has no VXLAN, or the port is in use.
+    /// Another program has the UDP port.
+    #[error("UDP port {0} is in use; end what has it, then stop and launch again")]
+    PortTaken(u16),
+    /// The kernel has no VXLAN.
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The kernel does not take the programs.
@@ -303,6 +305,8 @@ fn take(ebpf: &mut Ebpf, name: &str) -> Map {
 /// The fast datapath of one host. Dropping it removes the device and with it the programs.
 pub struct Fastdp {
     port: Link,
+    tap: Link,
+    hooks: Vec<Hook>,
     ways: Table<u64, Way>,
     floods: Table<u64, Flood>,
     neighbours: Table<[u32; 4], Neighbour>,
@@ -345,22 +349,26 @@ impl Fastdp {
         let _ = setrlimit(Resource::Memlock, all);
         let mut ebpf = EbpfLoader::new().load(OBJECT).map_err(Box::new)?;
         let mut netlink = Netlink::open()?;
-        let tap_index = netlink.need_link(tap)?.index;
-        let (left, link, settings) = take_port(&mut netlink, port, udp_port, (us, tap_index))?;
+        let tap = netlink.need_link(tap)?;
+        let (left, link, settings) = take_port(&mut netlink, port, udp_port, (us, tap.index))?;
         let undo = Undo(&link);
         let table = |error| failed("settings", error);
         let mut our = Array::try_from(take(&mut ebpf, "settings")).map_err(table)?;
         our.set(0, settings, 0).map_err(table)?;
         let table = |error| failed("programs", error);
         let mut programs = ProgramArray::try_from(take(&mut ebpf, "programs")).map_err(table)?;
-        let spread = load(&mut ebpf, "spread")?;
-        let spread = spread.fd().expect("it is loaded");
+        let spread = with_program(&mut ebpf, "spread", |spread| {
+            spread.load()?;
+            spread.fd()
+        })?;
         programs.set(0, spread, 0).map_err(table)?;
         let array = |ebpf: &mut Ebpf, name| {
             Array::try_from(take(ebpf, name)).map_err(|error| failed(name, error))
         };
         let mut fastdp = Self {
             port: link.clone(),
+            tap,
+            hooks: Vec::new(),
             ways: Table::of(&mut ebpf, "ways")?,
             floods: Table::of(&mut ebpf, "floods")?,
             neighbours: Table::of(&mut ebpf, "neighbours")?,
@@ -383,27 +391,70 @@ impl Fastdp {
             tracing::info!(port, "the kernel goes on as for the daemon before us");
             fastdp.take_over(left)?;
         }
-        fastdp.attach(port, tap, is_taken_over)?;
+        fastdp.attach(is_taken_over)?;
         // Now the UDP port is taken, if it is free.
-        netlink.change(&link, &[LinkProperty::Up(true)])?;
-        Ok(fastdp)
+        match netlink.change(&link, &[LinkProperty::Up(true)]) {
+            Ok(()) => Ok(fastdp),
+            Err(error) if error.errno() == Some(libc::EADDRINUSE) => {
+                Err(FastdpError::PortTaken(udp_port))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Has the programs run; on the port perhaps in the place of others.
-    fn attach(&mut self, port: &str, tap: &str, is_taken_over: bool) -> Result<(), FastdpError> {
-        for (name, interface, way, is_there) in [
-            ("to_daemon", tap, TcAttachType::Egress, false),
-            ("from_daemon", tap, TcAttachType::Ingress, false),
-            ("inward", port, TcAttachType::Ingress, is_taken_over),
-            ("outward", port, TcAttachType::Egress, is_taken_over),
+    fn attach(&mut self, is_taken_over: bool) -> Result<(), FastdpError> {
+        for (name, interface, direction, is_there) in [
+            ("to_daemon", &self.tap, TcAttachType::Egress, false),
+            ("from_daemon", &self.tap, TcAttachType::Ingress, false),
+            (
+                "weft_inward",
+                &self.port,
+                TcAttachType::Ingress,
+                is_taken_over,
+            ),
+            (
+                "weft_outward",
+                &self.port,
+                TcAttachType::Egress,
+                is_taken_over,
+            ),
         ] {
-            let program = load(&mut self.programs.0, name)?;
-            run(program, interface, way, is_there).map_err(|error| FastdpError::Program {
-                name,
-                source: Box::new(error),
+            let hook = Hook::new(name, interface, direction);
+            with_program(&mut self.programs.0, name, |program| {
+                program.load()?;
+                if is_there {
+                    hook.replace(program)
+                } else {
+                    hook.attach(program).map(drop)
+                }
             })?;
+            self.hooks.push(hook);
         }
         Ok(())
+    }
+
+    /// Puts right what others did to the programs and the TAP. `false`: the port is gone, and only a new start helps.
+    pub fn reconcile(&mut self) -> Result<bool, FastdpError> {
+        let mut netlink = Netlink::open()?;
+        let port = netlink.link(&self.port.name)?;
+        if port.is_none_or(|port| port.index != self.port.index) {
+            return Ok(false);
+        }
+        if !netlink.need_link(&self.tap.name)?.up {
+            netlink.change(&self.tap, &[LinkProperty::Up(true)])?;
+        }
+        for hook in &self.hooks {
+            if with_program(&mut self.programs.0, hook.program, |program| {
+                hook.attach(program)
+            })? {
+                tracing::warn!(
+                    program = hook.program,
+                    "attached again: somebody had detached it"
+                );
+            }
+        }
+        Ok(true)
     }
 
     /// Goes on with what a killed daemon had.
@@ -606,44 +657,18 @@ pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), 
 /// More than a label has.
 const LABEL_ROOM_BYTES: u32 = 64;
 
-fn load<'e>(
+/// Does something with the program of this name.
+fn with_program<'e, T>(
     ebpf: &'e mut Ebpf,
     name: &'static str,
-) -> Result<&'e mut SchedClassifier, FastdpError> {
+    work: impl FnOnce(&'e mut SchedClassifier) -> Result<T, ProgramError>,
+) -> Result<T, FastdpError> {
     let program = ebpf.program_mut(name).expect("there is this program");
-    let program: Result<&mut SchedClassifier, _> = program.try_into();
-    let failed = |error| FastdpError::Program {
+    let done = program.try_into().and_then(work);
+    done.map_err(|error| FastdpError::Program {
         name,
         source: Box::new(error),
-    };
-    let program = program.map_err(failed)?;
-    program.load().map_err(failed)?;
-    Ok(program)
-}
-
-/// Attaches a program to the queueing discipline of an interface, where it stays when we are killed; or puts it in the place
-/// of the one that is there, at once.
-fn run(
-    program: &mut SchedClassifier,
-    interface: &str,
-    way: TcAttachType,
-    is_there: bool,
-) -> Result<(), ProgramError> {
-    let (priority, handle) = (1, TcHandle::new(0, 1));
-    if is_there {
-        let there = SchedClassifierLink::attached(interface, way, priority, handle, None);
-        let there = there.map_err(TcError::IoError)?;
-        return program.attach_to_link(there).map(|_| ());
-    }
-    // It may be there for the other direction; if it cannot be made, the program says why.
-    let _ = qdisc_add_clsact(interface);
-    let place = NlOptions {
-        priority,
-        handle,
-        classid: None,
-    };
-    let done = program.attach_with_options(interface, way, TcAttachOptions::Netlink(place));
-    done.map(|_| ())
+    })
 }
 
 /// Which network namespace the calling thread is in.

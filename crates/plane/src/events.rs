@@ -20,6 +20,9 @@ pub enum Ended {
     /// It was told to.
     #[error("the data plane was stopped")]
     Stopped,
+    /// Somebody took out of the kernel what only a new start makes.
+    #[error("somebody removed {0}")]
+    Removed(&'static str),
     /// A thread met an error it cannot go on with.
     #[error("data-plane thread {thread}: {source}")]
     Failed {

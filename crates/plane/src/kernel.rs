@@ -16,7 +16,7 @@ use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
 
 use crate::clock;
-use crate::events::{Sender, lock};
+use crate::events::{Ended, Sender, lock};
 use crate::graceful_restart::GracefulRestart;
 use crate::label::{Address, Label, What};
 
@@ -139,6 +139,16 @@ impl Kernel {
             connection_uid,
         };
         Some(heard.on(neighbour.link))
+    }
+
+    /// Puts right what others did to it. An error if that takes a new start.
+    pub(crate) fn reconcile(&self) -> Result<(), Ended> {
+        match lock(&self.0).fastdp.reconcile() {
+            Ok(true) => {}
+            Ok(false) => return Err(Ended::Removed("the VXLAN device")),
+            Err(error) => tracing::warn!(%error, "the fast datapath is not looked after"),
+        }
+        Ok(())
     }
 
     /// Ends forwarding.

@@ -82,6 +82,7 @@ pub struct Config {
 pub struct Plane {
     port_name: &'static str,
     hairpin: HairpinWatch,
+    trouble: Option<String>,
     shared: Arc<Shared>,
     compiler: Mutex<Compiler>,
     probes: Mutex<(Train<SleeveFraming>, Port)>,
@@ -118,7 +119,18 @@ impl Plane {
         if let Some(notice) = name_notice(port_name) {
             tracing::warn!("{notice}");
         }
-        let (taps, kernel) = open(port_name, &config)?;
+        let behind = config
+            .fastdp
+            .map(|wanted| open_behind_kernel(port_name, &config, wanted));
+        let (taps, kernel, trouble) = match behind {
+            None => (open_as_port(port_name, &config)?, None, None),
+            Some(Ok((tap, kernel))) => (vec![tap], Some(kernel), None),
+            Some(Err(why)) => (
+                open_as_port(port_name, &config)?,
+                None,
+                Some(complain(&why)),
+            ),
+        };
         let taps: Vec<Arc<Tap>> = taps.into_iter().map(Arc::new).collect();
         silence_ipv6(port_name);
         let sockets = Arc::new(bind(config.listen, config.port, taps.len())?);
@@ -160,6 +172,7 @@ impl Plane {
         let plane = Self {
             port_name,
             hairpin: HairpinWatch::new(port_name),
+            trouble,
             shared,
             compiler: Mutex::new(compiler),
             probes: Mutex::new((Train::new(), probe_port)),
@@ -178,10 +191,18 @@ impl Plane {
         }]
     }
 
-    /// Complains in the log if somebody switched hairpin mode of a port on. Blocks for a moment, and
-    /// wants to be called now and then in the network namespace the data plane was started in.
-    pub fn check_hairpin(&self) {
+    /// Looks at what others may have changed: complains of hairpin mode, puts programs back, and ends if its devices are
+    /// gone. Blocks for a moment, and wants to be called now and then in the network namespace it was started in.
+    pub fn reconcile(&self) {
         self.hairpin.check();
+        if let Some(Err(why)) = self.shared.kernel.as_ref().map(Kernel::reconcile) {
+            self.shared.stop(why);
+        }
+    }
+
+    /// Why there is no fast datapath although one is wanted, in a line for the operator.
+    pub fn trouble(&self) -> Option<String> {
+        self.trouble.clone()
     }
 
     /// Publishes a snapshot; the threads follow it from their next batch on.
@@ -408,21 +429,15 @@ pub fn remove_leftovers() -> Result<(), LinkError> {
         .try_for_each(remove_leftover)
 }
 
-/// Makes the TAP, behind the kernel's programs if they are wanted and the kernel takes them.
-fn open(port: &str, config: &Config) -> Result<(Vec<Tap>, Option<Kernel>), TapError> {
-    if let Some(gso_max_bytes) = config.fastdp {
-        match open_behind_kernel(port, config, gso_max_bytes) {
-            Ok((tap, kernel)) => return Ok((vec![tap], Some(kernel))),
-            Err(why) => tracing::warn!(%why, "no fast datapath: all traffic goes by sleeve"),
-        }
-    }
+/// Makes a TAP that is itself the port of the bridge.
+fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
     if let Err(error) = remove_leftover(port) {
         tracing::warn!(port, %error, "a port was left behind");
     }
-    let taps = Tap::create_queues(port, Layer::Frames, config.queues)?;
-    Ok((taps, None))
+    Tap::create_queues(port, Layer::Frames, config.queues)
 }
 
+/// Makes a TAP behind the kernel's programs.
 fn open_behind_kernel(
     port: &str,
     config: &Config,
@@ -443,6 +458,14 @@ fn open_behind_kernel(
         remove_leftover(other).map_err(FastdpError::from)?;
     }
     Ok((tap, Kernel::start(&interfaces, udp_port, config.name)?))
+}
+
+/// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.
+fn complain(why: &StartError) -> String {
+    tracing::warn!(%why, "no fast datapath: all traffic goes by sleeve");
+    let why = why.to_string();
+    let why = why.lines().next().unwrap_or_default();
+    format!("no fast datapath, all traffic goes by sleeve: {why}")
 }
 
 /// Something a thread waits on beside its descriptors.

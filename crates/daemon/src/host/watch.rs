@@ -58,7 +58,7 @@ fn keep_looking(
         }
         let plane = Arc::clone(plane);
         let look = move |host: &mut Host| {
-            plane.check_hairpin();
+            plane.reconcile();
             Ok(host.look())
         };
         due = host.call_and_wait(look)?;

@@ -22,7 +22,7 @@ impl Leftover {
     /// with it: the kernel forgets what programs call when nobody holds the list of them.
     pub(super) fn find(ours: &Settings, us: PeerName) -> Option<Self> {
         let programs = loaded_programs().filter_map(Result::ok);
-        let mut inward = programs.filter(|program| program.name_as_str() == Some("inward"));
+        let mut inward = programs.filter(|program| program.name_as_str() == Some("weft_inward"));
         inward.find_map(|program| {
             let maps = program.map_ids().ok()??;
             let our: Array<MapData, Settings> =

@@ -1,6 +1,9 @@
 //! Kernel tests of the fast datapath: what the kernel forwards between hosts that do not encrypt (docs/fastdp.md).
 
+#[path = "../lab/mod.rs"]
 mod lab;
+
+mod meddling;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -226,6 +229,8 @@ fn where_its_port_is_taken_everything_goes_by_sleeve() {
     hosts[0].launch(&[]);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| wait_by(host, "sleeve", 1));
+    let status = hosts[0].weft(&["status"]).ok();
+    assert!(status.contains("UDP port 6784 is in use"), "{status}");
 }
 
 #[test]

@@ -1,0 +1,132 @@
+//! Where a program runs: one direction of an interface, in front of the programs of others.
+//!
+//! It is the interface that holds it, by TCX since Linux 6.6 and by a `clsact` discipline before. So it outlives a killed
+//! daemon and goes with the interface, without a link that would have to be pinned in a file system.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+
+use aya::programs::tc::{
+    NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
+};
+use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
+
+use crate::netlink::Link;
+
+// linux/bpf.h
+const PROG_ATTACH: libc::c_int = 8;
+const TCX_INGRESS: u32 = 46;
+const TCX_EGRESS: u32 = 47;
+const REPLACE: u32 = 1 << 2;
+const BEFORE: u32 = 1 << 3;
+
+/// Our place among the filters of a discipline: the first.
+const FIRST: NlOptions = NlOptions {
+    priority: 1,
+    handle: TcHandle::new(0, 1),
+    classid: None,
+};
+
+/// The place of one program.
+pub(super) struct Hook {
+    /// Name of the program.
+    pub(super) program: &'static str,
+    interface: Link,
+    direction: TcAttachType,
+    has_tcx: bool,
+}
+
+impl Hook {
+    /// Finds out how this kernel attaches.
+    pub(super) fn new(program: &'static str, interface: &Link, direction: TcAttachType) -> Self {
+        Self {
+            program,
+            interface: interface.clone(),
+            direction,
+            has_tcx: SchedClassifier::query_tcx(&interface.name, direction).is_ok(),
+        }
+    }
+
+    /// Has the program run here. Whether it did not before.
+    pub(super) fn attach(&self, program: &mut SchedClassifier) -> Result<bool, ProgramError> {
+        if self.has_tcx {
+            return match self.attach_by_tcx(program.fd()?.as_fd(), None) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+                done => Ok(done.map(|()| true)?),
+            };
+        }
+        let name = &self.interface.name;
+        // It may be there; if it cannot be made, the program says why.
+        let _ = qdisc_add_clsact(name);
+        match program.attach_with_options(name, self.direction, TcAttachOptions::Netlink(FIRST)) {
+            Err(ProgramError::TcError(TcError::NetlinkError(error)))
+                if error.raw_os_error() == Some(libc::EEXIST) =>
+            {
+                Ok(false)
+            }
+            link => {
+                leave_to_interface(program.take_link(link?)?);
+                Ok(true)
+            }
+        }
+    }
+
+    /// Puts the program into the place of the one of its name that a killed daemon left: no frame meets neither.
+    pub(super) fn replace(&self, program: &mut SchedClassifier) -> Result<(), ProgramError> {
+        let name = &self.interface.name;
+        if self.has_tcx {
+            let (_, all) = SchedClassifier::query_tcx(name, self.direction)?;
+            let old = all
+                .iter()
+                .find(|old| old.name_as_str() == Some(self.program));
+            let old = old.ok_or(ProgramError::NotAttached)?.fd()?;
+            return Ok(self.attach_by_tcx(program.fd()?.as_fd(), Some(old.as_fd()))?);
+        }
+        let old = SchedClassifierLink::attached(
+            name,
+            self.direction,
+            FIRST.priority,
+            FIRST.handle,
+            None,
+        )?;
+        let link = program.attach_to_link(old)?;
+        leave_to_interface(program.take_link(link)?);
+        Ok(())
+    }
+
+    /// `aya` attaches to TCX by links alone.
+    fn attach_by_tcx(
+        &self,
+        program: BorrowedFd<'_>,
+        old: Option<BorrowedFd<'_>>,
+    ) -> io::Result<()> {
+        let number = |fd: BorrowedFd<'_>| fd.as_raw_fd().cast_unsigned();
+        let is_ingress = self.direction == TcAttachType::Ingress;
+        // `union bpf_attr`: target_ifindex, attach_bpf_fd, attach_type, attach_flags, replace_bpf_fd.
+        let words = [
+            self.interface.index,
+            number(program),
+            if is_ingress { TCX_INGRESS } else { TCX_EGRESS },
+            if old.is_some() { REPLACE } else { BEFORE },
+            old.map_or(0, number),
+        ];
+        // SAFETY: the kernel reads as many bytes as the array has, and none of them is a pointer.
+        let result = unsafe {
+            libc::syscall(
+                libc::SYS_bpf,
+                PROG_ATTACH,
+                words.as_ptr(),
+                size_of_val(&words),
+            )
+        };
+        if result < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(())
+    }
+}
+
+/// A filter's link is a few numbers, and dropping it would remove the filter.
+const fn leave_to_interface(link: SchedClassifierLink) {
+    std::mem::forget(link);
+}

@@ -1,0 +1,52 @@
+//! What others do to the devices and programs of the fast datapath.
+
+use crate::lab::Lab;
+use crate::lab::host::Host;
+use crate::lab::patience::wait_until;
+use crate::lab::traffic::{assert_no_pings, wait_ping};
+use crate::{pair, wait_by};
+
+fn shell(host: &Host, line: &str) -> String {
+    host.namespace.run("sh", &["-c", line])
+}
+
+#[test]
+fn what_somebody_breaks_is_made_again() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    for deed in [
+        "tc qdisc replace dev vethwe-bridge clsact; tc qdisc del dev vethwe-bridge clsact",
+        "ip link set vethwe-bridge down",
+        "ip link delete vethwe-bridge",
+        "ip link set weft-sleeve down",
+        "ip link delete weft-sleeve",
+        "ip link delete weave",
+    ] {
+        shell(&hosts[0], deed);
+        let is_up = || shell(&hosts[0], "ip link show up").contains("weft-sleeve");
+        wait_until(deed, is_up);
+        wait_ping(&a.namespace, "10.32.0.2");
+        hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
+    }
+}
+
+#[test]
+fn the_filter_of_another_product_has_its_say_and_outlives_a_daemon() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    wait_ping(&a.namespace, "10.32.0.2");
+    let place = "dev vethwe-bridge ingress pref 7";
+    shell(&hosts[0], "tc qdisc replace dev vethwe-bridge clsact");
+    // One instruction: return TC_ACT_SHOT.
+    shell(
+        &hosts[0],
+        &format!("tc filter add {place} bpf da bytecode '1,6 0 0 2'"),
+    );
+    assert_no_pings(&a.namespace, "10.32.0.2");
+    hosts[0].kill_everything();
+    hosts[0].launch(&[]);
+    wait_by(&hosts[0], "fastdp", 1);
+    assert_no_pings(&a.namespace, "10.32.0.2");
+    shell(&hosts[0], &format!("tc filter del {place}"));
+    wait_ping(&a.namespace, "10.32.0.2");
+}
