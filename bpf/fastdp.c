@@ -52,10 +52,36 @@ struct way {
 	u32 local[4]; /* where it expects us */
 };
 
-/* From where packets are taken, and what went there. */
+/* What is counted: the order is that of linux::fastdp. */
+enum counter {
+	FRAMES_OUT,
+	FRAMES_IN,
+	FLOODS,
+	TO_DAEMON,
+	MALFORMED_FRAME,
+	SPANNING_TREE,
+	LOCAL_DESTINATION,
+	INJECTED,
+	UNKNOWN_PEER, /* from here to NO_ROUTE: also by neighbour */
+	OWN_ORIGIN,
+	RELAY_LOOP,
+	NO_ROUTE,
+	UNKNOWN_SENDER,
+};
+
+/* What went one way. A buffer with many segments is as many packets. */
+struct volume {
+	u64 buffers;
+	u64 packets;
+	u64 bytes;
+};
+
+/* From where packets are taken, what went there, and what came. */
 struct neighbour {
 	u64 peer;
-	u64 packets;
+	struct volume out;
+	struct volume in;
+	u64 dropped[NO_ROUTE - UNKNOWN_PEER + 1];
 };
 
 /* Who gets a copy of what a peer floods. */
@@ -101,35 +127,17 @@ struct label {
 
 enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4 };
 
-#define MAP(name, type, key, value, most) \
-	struct map SECTION("maps") name = { .kind = type, .key_bytes = key, .value_bytes = value, .entries = most }
+#define MAP(name, ...) struct map SECTION("maps") name = { .kind = __VA_ARGS__ }
 MAP(settings, ARRAY, sizeof(u32), sizeof(struct settings), 1);
 MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS);
 MAP(short_ids, ARRAY, sizeof(u32), sizeof(u64), SHORT_IDS);
 MAP(floods, HASH, sizeof(u64), sizeof(struct flood), PEERS);
 MAP(copies, ARRAY, sizeof(u32), sizeof(struct way), COPIES);
-MAP(neighbours, HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS);
+MAP(neighbours, PER_CPU_HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS, GROWS);
 MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), ADDRESSES);
 MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
 MAP(programs, PROGRAMS, sizeof(u32), sizeof(u32), 1);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
-
-/* What is counted: the order is that of linux::fastdp. */
-enum counter {
-	FRAMES_OUT,
-	FRAMES_IN,
-	FLOODS,
-	TO_DAEMON,
-	MALFORMED_FRAME,
-	SPANNING_TREE,
-	LOCAL_DESTINATION,
-	INJECTED,
-	UNKNOWN_PEER,
-	OWN_ORIGIN,
-	RELAY_LOOP,
-	NO_ROUTE,
-	UNKNOWN_SENDER,
-};
 
 INLINE void count(u32 what)
 {
@@ -142,6 +150,15 @@ INLINE int drop(u32 why)
 {
 	count(why);
 	return DROP;
+}
+
+/* The same for a frame that may have come from a neighbour. */
+INLINE int drop_from(const u32 *via, u32 why)
+{
+	struct neighbour *neighbour = lookup(&neighbours, via);
+	if (neighbour)
+		neighbour->dropped[why - UNKNOWN_PEER] += 1;
+	return drop(why);
 }
 
 struct ethernet {
@@ -270,12 +287,20 @@ INLINE int address(struct __sk_buff *skb, u32 id, u32 how, const u32 *to, const 
 	return failed ? set_tunnel_key(skb, &key, OLD_KEY_BYTES, how) : 0;
 }
 
-/* Notes that frames go there. */
-INLINE void note_traffic(const struct way *way)
+INLINE void add(struct volume *volume, const struct __sk_buff *skb)
+{
+	u32 segments = skb->gso_segs;
+	volume->buffers += 1;
+	volume->packets += segments ? segments : 1;
+	volume->bytes += skb->len;
+}
+
+/* Notes that a frame goes there. */
+INLINE void note_traffic(const struct __sk_buff *skb, const struct way *way)
 {
 	struct neighbour *neighbour = lookup(&neighbours, way->address);
 	if (neighbour)
-		__sync_fetch_and_add(&neighbour->packets, 1);
+		add(&neighbour->out, skb);
 }
 
 INLINE u32 tunnel_id(u16 destination, u16 origin)
@@ -295,7 +320,8 @@ INLINE void note(struct __sk_buff *skb, u32 what, u64 origin, u64 destination)
 	skb->cb[1] = origin;
 	skb->cb[2] = (origin >> 32 & 0xffff) | (destination & 0xffff) << 16;
 	skb->cb[3] = destination >> 16;
-	count(TO_DAEMON);
+	if (what != PROBE)
+		count(TO_DAEMON);
 }
 
 INLINE int to_tap(struct __sk_buff *skb, const struct settings *our, u32 what, u64 origin, u64 destination)
@@ -309,14 +335,14 @@ INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 		 const struct way *way, const u32 *via, u32 hook)
 {
 	if (!way || !way->by)
-		return drop(NO_ROUTE);
+		return drop_from(via, NO_ROUTE);
 	if (from == NO_SHORT_ID || way->by != BY_VXLAN)
 		return to_tap(skb, our, FRAME, origin, destination);
 	if (is_same(way->address, via))
-		return drop(RELAY_LOOP);
+		return drop_from(via, RELAY_LOOP);
 	if (address(skb, tunnel_id(way->short_id, from), way->how, way->address, way->local))
-		return drop(NO_ROUTE);
-	note_traffic(way);
+		return drop_from(via, NO_ROUTE);
+	note_traffic(skb, way);
 	count(FRAMES_OUT);
 	return hook == AT_OUTWARD ? PASS : redirect(our->port, 0);
 }
@@ -381,7 +407,7 @@ int spread(struct __sk_buff *skb)
 		if (is_same(way->address, errand->via))
 			continue;
 		address(skb, tunnel_id(way->short_id, errand->from), way->how, way->address, way->local);
-		note_traffic(way);
+		note_traffic(skb, way);
 		clone_redirect(skb, port, 0);
 	}
 	tail_call(skb, &programs, 0);
@@ -431,7 +457,7 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 		return drop(MALFORMED_FRAME);
 	u64 us = our->us;
 	if (origin == us)
-		return drop(OWN_ORIGIN);
+		return drop_from(via, OWN_ORIGIN);
 	if (destination != us) {
 		struct way *from = lookup(&ways, &origin);
 		u16 from_id = from ? from->short_id : NO_SHORT_ID;
@@ -468,15 +494,17 @@ int weft_inward(struct __sk_buff *skb)
 	u64 *from = lookup(&short_ids, &from_id);
 	u64 *to = lookup(&short_ids, &to_id);
 	if (!from || !to || !*from || !*to)
-		return drop(UNKNOWN_PEER);
+		return drop_from(key.address, UNKNOWN_PEER);
 	u64 origin = *from, destination = *to;
 	u8 header[14];
 	if (load_bytes(skb, 0, header, sizeof(header)))
 		return drop(MALFORMED_FRAME);
 	if (!number(header) && !number(header + 6))
 		return to_tap(skb, our, PROBE, origin, destination);
-	if (!lookup(&neighbours, key.address))
+	struct neighbour *neighbour = lookup(&neighbours, key.address);
+	if (!neighbour)
 		return drop(UNKNOWN_SENDER);
+	add(&neighbour->in, skb);
 	return arrive(skb, our, origin, destination, key.address, AT_INWARD);
 }
 

@@ -29,6 +29,8 @@ struct __sk_buff {
 	u32 ifindex;
 	u32 tc_index;
 	u32 cb[5];
+	u32 unused[24];
+	u32 gso_segs;
 };
 
 /* Verdicts. What passes is shown to the programs of others, if there are any (TC_ACT_UNSPEC, TCX_NEXT). */
@@ -45,7 +47,8 @@ struct map {
 	u32 pinning;
 };
 
-enum { HASH = 1, ARRAY = 2, PROGRAMS = 3, PER_CPU_ARRAY = 6, LRU_HASH = 9 };
+enum { HASH = 1, ARRAY = 2, PROGRAMS = 3, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9 };
+enum { GROWS = 1 }; /* BPF_F_NO_PREALLOC */
 
 /* The outer header of a packet that comes out of a tunnel or goes into one. */
 struct tunnel_key {

@@ -251,6 +251,9 @@ pub struct Attrs {
     /// `dropped` if datagrams get through one by one, but not in batches; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batches: Option<String>,
+    /// What the fast datapath carried and dropped, by a name for each count; Weft only.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub traffic: BTreeMap<String, u64>,
 }
 
 /// Learned owner of a MAC address.
@@ -324,6 +327,7 @@ mod tests {
                         cipher: None,
                         reason: None,
                         batches: None,
+                        traffic: BTreeMap::new(),
                     }),
                     ..Connection::default()
                 }],

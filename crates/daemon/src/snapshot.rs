@@ -15,8 +15,8 @@ use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
 use node::{NodeCounts, NodeStatus};
 use overlay::TunnelStatus;
 use report::metrics::{Connections, Counts};
-use wire::PeerName;
 use wire::ethernet::MacAddr;
+use wire::{LinkId, PeerName};
 
 use crate::clock::Calendar;
 
@@ -35,6 +35,8 @@ pub struct Facts {
     pub interface: String,
     /// Counters of that interface.
     pub capture_stats: BTreeMap<String, u64>,
+    /// Counters of the connections that the kernel forwards for.
+    pub traffic: BTreeMap<LinkId, BTreeMap<String, u64>>,
     /// Learned owners of MAC addresses.
     pub macs: Vec<LearnedMac>,
     /// Transactions made durable since start.
@@ -153,7 +155,7 @@ fn router(status: &NodeStatus, facts: &Facts) -> Router {
                 via: via.iter().map(ToString::to_string).collect(),
             })
             .collect(),
-        connections: connections(status, facts.unix_time),
+        connections: connections(status, facts),
         termination_count: mesh.termination_count,
         targets: mesh.direct_peers.clone(),
         overlay_diagnostics: BTreeMap::from([("sleeve".to_owned(), None)]),
@@ -196,7 +198,7 @@ fn peers(mesh: &MeshStatus, nickname: &dyn Fn(PeerName) -> String) -> Vec<Peer> 
         .collect()
 }
 
-fn connections(status: &NodeStatus, unix_time: Duration) -> Vec<Connection> {
+fn connections(status: &NodeStatus, facts: &Facts) -> Vec<Connection> {
     let tunnels: BTreeMap<_, _> = status
         .tunnels
         .iter()
@@ -206,6 +208,7 @@ fn connections(status: &NodeStatus, unix_time: Duration) -> Vec<Connection> {
         live_connection(
             connection,
             tunnels.get(&connection.link).copied(),
+            facts.traffic.get(&connection.link),
             status.mesh.encryption,
         )
     });
@@ -213,13 +216,14 @@ fn connections(status: &NodeStatus, unix_time: Duration) -> Vec<Connection> {
         .mesh
         .targets
         .iter()
-        .map(|target| target_connection(target, unix_time));
+        .map(|target| target_connection(target, facts.unix_time));
     live.chain(targets).collect()
 }
 
 fn live_connection(
     connection: &ConnectionStatus,
     tunnel: Option<&TunnelStatus>,
+    traffic: Option<&BTreeMap<String, u64>>,
     has_password: bool,
 ) -> Connection {
     let overlay = tunnel.map_or("none", |tunnel| tunnel.name);
@@ -247,6 +251,7 @@ fn live_connection(
         batches: tunnel
             .filter(|tunnel| tunnel.refuses_batches)
             .map(|_| "dropped".to_owned()),
+        traffic: traffic.cloned().unwrap_or_default(),
     };
     Connection {
         address: connection.remote_address.to_string(),

@@ -3,6 +3,7 @@
 
 mod hook;
 mod leftover;
+mod neighbours;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,6 +21,7 @@ use wire::ethernet::MacAddr;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use hook::Hook;
 use leftover::Leftover;
+use neighbours::Neighbours;
 
 /// The programs, as `cargo xtask bpf` makes them of their source.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
@@ -220,14 +222,6 @@ struct Flood {
     rest: u32,
 }
 
-/// `struct neighbour`.
-#[repr(C)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Neighbour {
-    peer: u64,
-    packets: u64,
-}
-
 /// `struct place`.
 #[repr(C)]
 #[derive(Debug, Clone, Copy)]
@@ -238,7 +232,7 @@ struct Place {
     others: [u64; 3],
 }
 
-// SAFETY: five structs of integers without padding, of the sizes that the programs state.
+// SAFETY: four structs of integers without padding, of the sizes that the programs state.
 unsafe impl Pod for Way {}
 // SAFETY: as above.
 unsafe impl Pod for Settings {}
@@ -246,9 +240,6 @@ unsafe impl Pod for Settings {}
 unsafe impl Pod for Flood {}
 // SAFETY: as above.
 unsafe impl Pod for Place {}
-
-// SAFETY: as above.
-unsafe impl Pod for Neighbour {}
 
 const _: () = assert!(size_of::<Way>() == 40 && size_of::<Settings>() == 32);
 const _: () = assert!(size_of::<Flood>() == 12 && size_of::<Place>() == 40);
@@ -309,7 +300,7 @@ pub struct Fastdp {
     hooks: Vec<Hook>,
     ways: Table<u64, Way>,
     floods: Table<u64, Flood>,
-    neighbours: Table<[u32; 4], Neighbour>,
+    neighbours: Neighbours,
     short_ids: Array<MapData, u64>,
     copies: Array<MapData, Way>,
     places: HashMap<MapData, u64, Place>,
@@ -371,7 +362,8 @@ impl Fastdp {
             hooks: Vec::new(),
             ways: Table::of(&mut ebpf, "ways")?,
             floods: Table::of(&mut ebpf, "floods")?,
-            neighbours: Table::of(&mut ebpf, "neighbours")?,
+            neighbours: Neighbours::of(take(&mut ebpf, "neighbours"))
+                .map_err(|error| failed("neighbours", error))?,
             short_ids: array(&mut ebpf, "short_ids")?,
             copies: Array::try_from(take(&mut ebpf, "copies"))
                 .map_err(|error| failed("copies", error))?,
@@ -497,13 +489,9 @@ impl Fastdp {
             }
         }
         let neighbours = tables.neighbours.iter();
-        // What was written is not what is there, for the programs count; what is another peer's counts anew.
-        let neighbour = |peer: &PeerName| Neighbour {
-            peer: number(peer.to_bytes()),
-            packets: 0,
-        };
-        let neighbours = neighbours.map(|(&ip, peer)| (key_of(ip).1, neighbour(peer)));
-        self.neighbours.write(neighbours.collect())?;
+        let neighbours = neighbours.map(|(&ip, peer)| (key_of(ip).1, number(peer.to_bytes())));
+        let done = self.neighbours.write(neighbours.collect());
+        done.map_err(|error| failed("neighbours", error))?;
         if tables.floods != self.written.floods {
             self.write_floods(&tables.floods)?;
         }
@@ -551,10 +539,9 @@ impl Fastdp {
         drop(Undo(&self.port));
     }
 
-    /// How many packets with frames went to this neighbour.
-    pub fn packets_to(&self, ip: IpAddr) -> u64 {
-        let neighbour = self.neighbours.map.get(&key_of(ip).1, 0);
-        neighbour.map_or(0, |neighbour| neighbour.packets)
+    /// What went to this neighbour and came from it, heartbeats aside, and what of that was dropped: by a name for each.
+    pub fn counters_of(&self, ip: IpAddr) -> BTreeMap<&'static str, u64> {
+        self.neighbours.counters(&key_of(ip).1)
     }
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.

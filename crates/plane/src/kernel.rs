@@ -31,6 +31,17 @@ struct State {
     packets: BTreeMap<LinkId, u64>,
 }
 
+/// What the kernel has forwarded for one connection.
+#[derive(Debug)]
+pub struct Traffic {
+    /// The connection.
+    pub link: LinkId,
+    /// Its other end.
+    pub peer: PeerName,
+    /// Packets, bytes and buffers each way, and drops by cause (docs/fastdp.md).
+    pub counters: BTreeMap<String, u64>,
+}
+
 /// What a kernel forwards between.
 pub(crate) struct Interfaces<'a> {
     /// The port of the bridge, to be made.
@@ -110,7 +121,8 @@ impl Kernel {
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link)?;
         let lane = lane(neighbour)?;
-        let packets = state.fastdp.packets_to(lane.remote_address.ip());
+        let counters = state.fastdp.counters_of(lane.remote_address.ip());
+        let packets = counters.get("packets_out").copied().unwrap_or_default();
         if state.packets.insert(link, packets) != Some(packets) && packets > 0 {
             events.send(FastdpEvent::Busy.on(link));
         }
@@ -159,6 +171,23 @@ impl Kernel {
     /// Known Ethernet addresses, where each was last seen, and how long ago.
     pub(crate) fn macs(&self) -> Vec<(MacAddr, PeerName, Duration)> {
         lock(&self.0).fastdp.places()
+    }
+
+    /// What the programs counted for each connection that they serve.
+    pub(crate) fn traffic(&self) -> Vec<Traffic> {
+        let table = Arc::clone(&lock(&self.0).table);
+        let counted = |neighbour: &Arc<Neighbour>| {
+            let ip = lane(neighbour)?.remote_address.ip();
+            let counters = lock(&self.0).fastdp.counters_of(ip).into_iter();
+            Some(Traffic {
+                link: neighbour.link,
+                peer: neighbour.remote,
+                counters: counters
+                    .map(|(name, count)| (name.to_owned(), count))
+                    .collect(),
+            })
+        };
+        table.neighbours.values().filter_map(counted).collect()
     }
 
     /// What the programs counted.

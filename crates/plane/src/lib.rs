@@ -21,4 +21,5 @@ mod threads;
 
 pub use bridge_port::{BridgePort, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name};
 pub use events::{Ended, Events};
+pub use kernel::Traffic;
 pub use plane::{Config, Plane, StartError, remove_leftovers};

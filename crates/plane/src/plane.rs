@@ -49,7 +49,7 @@ use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
 };
 use crate::events::{self, Ended, Events, lock};
-use crate::kernel::{self, Interfaces, Kernel};
+use crate::kernel::{self, Interfaces, Kernel, Traffic};
 use crate::outlet::{Port, Sockets};
 use crate::shared::Shared;
 use crate::{clock, threads};
@@ -367,6 +367,15 @@ impl Plane {
             *sums.entry(name.to_owned()).or_insert(0) += value;
         }
         sums
+    }
+
+    /// The same of each connection, as far as the kernel forwards for it.
+    pub fn traffic(&self) -> Vec<Traffic> {
+        self.shared
+            .kernel
+            .iter()
+            .flat_map(Kernel::traffic)
+            .collect()
     }
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.

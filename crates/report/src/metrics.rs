@@ -31,6 +31,8 @@ pub struct Counts {
     pub state_commits: u64,
     /// Frames, packets and datagrams by what became of them.
     pub datapath: BTreeMap<String, u64>,
+    /// The same by neighbour, of what the kernel forwards.
+    pub traffic: BTreeMap<String, BTreeMap<String, u64>>,
     /// Address allocation; zeros while it is off.
     pub allocation: Allocation,
     /// Names registered on this host that live; 0 while there are none (`--no-dns`).
@@ -139,9 +141,28 @@ pub fn render(counts: &Counts) -> String {
     for (event, count) in &counts.datapath {
         let _ = writeln!(text, "{name}{{event=\"{}\"}} {count}", escape(event));
     }
+    traffic(&mut text, &counts.traffic);
     questions(&mut text, counts.questions);
     process(&mut text, &counts.process);
     text
+}
+
+fn traffic(text: &mut String, peers: &BTreeMap<String, BTreeMap<String, u64>>) {
+    let name = "weft_fastdp_events_total";
+    if !peers.is_empty() {
+        head(
+            text,
+            name,
+            "counter",
+            "What the kernel carried and dropped, by neighbour.",
+        );
+    }
+    for (peer, counters) in peers {
+        for (event, count) in counters {
+            let (event, peer) = (escape(event), escape(peer));
+            let _ = writeln!(text, "{name}{{event=\"{event}\",peer=\"{peer}\"}} {count}");
+        }
+    }
 }
 
 fn questions(text: &mut String, counts: Questions) {

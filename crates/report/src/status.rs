@@ -169,6 +169,9 @@ fn attributes(attrs: &Attrs) -> String {
     if let Some(batches) = &attrs.batches {
         words.push(format!("batches={batches}"));
     }
+    let traffic = attrs.traffic.iter();
+    let shown = traffic.filter(|(name, count)| **count > 0 && !name.starts_with("buffers"));
+    words.extend(shown.map(|(name, count)| format!("{name}={count}")));
     words.join(" ")
 }
 

@@ -165,10 +165,14 @@ impl Reading {
         let reading = Arc::clone(self);
         let made = aside(turn, move || {
             let dns = reading.services.dns.as_ref();
+            let traffic = reading.plane.traffic().into_iter();
             make(&Counts {
                 version: reading.version.clone(),
                 state_commits: reading.driver.commits(),
                 datapath: reading.plane.counters(),
+                traffic: traffic
+                    .map(|of| (of.peer.to_string(), of.counters))
+                    .collect(),
                 process: process::read(),
                 questions: dns.map(Dns::questions).unwrap_or_default(),
                 ..snapshot::counts(&counts)
@@ -183,12 +187,14 @@ impl Reading {
         let mut troubles = self.host.troubles();
         troubles.extend(self.plane.trouble());
         troubles.extend(dns.iter().flat_map(Dns::troubles));
+        let traffic = self.plane.traffic().into_iter();
         Facts {
             version: self.version.clone(),
             ready: self.ready.load(Ordering::Acquire),
             port: self.port,
             interface: self.plane.interface(),
             capture_stats: self.plane.counters(),
+            traffic: traffic.map(|of| (of.link, of.counters)).collect(),
             macs: macs
                 .map(|(mac, owner, age)| LearnedMac { mac, owner, age })
                 .collect(),

@@ -6,7 +6,8 @@ use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use aya::programs::loaded_programs;
 use wire::PeerName;
 
-use super::{NO_SHORT_ID, Neighbour, Place, Settings, Tables, Way, ip_of, six_bytes};
+use super::neighbours::Neighbours;
+use super::{NO_SHORT_ID, Place, Settings, Tables, Way, ip_of, six_bytes};
 
 /// Ethernet addresses that the programs remember.
 const PLACES: usize = 65_536;
@@ -41,8 +42,7 @@ impl Leftover {
             HashMap::try_from(map_of(maps, "ways", Map::HashMap)?).ok()?;
         let short_ids: Array<_, u64> =
             Array::try_from(map_of(maps, "short_ids", Map::Array)?).ok()?;
-        let neighbours: HashMap<_, [u32; 4], Neighbour> =
-            HashMap::try_from(map_of(maps, "neighbours", Map::HashMap)?).ok()?;
+        let neighbours = Neighbours::of(map_of(maps, "neighbours", Map::PerCpuHashMap)?).ok()?;
         let places: HashMap<_, u64, Place> =
             HashMap::try_from(map_of(maps, "places", Map::LruHashMap)?).ok()?;
         let known_ids = (0..NO_SHORT_ID).zip(short_ids.iter());
@@ -63,9 +63,9 @@ impl Leftover {
                 .collect(),
             floods: BTreeMap::new(),
             neighbours: neighbours
+                .peers()
                 .iter()
-                .filter_map(Result::ok)
-                .map(|(ip, neighbour)| (ip_of(ip), peer(neighbour.peer)))
+                .map(|(ip, name)| (ip_of(*ip), peer(*name)))
                 .collect(),
         };
         // They change under our hands, and an iteration may begin anew for that.

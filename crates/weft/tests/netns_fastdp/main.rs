@@ -47,6 +47,14 @@ fn counter(host: &Host, name: &str) -> u64 {
     said.trim().parse().expect("a number")
 }
 
+/// One of those that it counts for its only connection.
+fn traffic(host: &Host, name: &str) -> u64 {
+    let report: serde_json::Value =
+        serde_json::from_str(&host.weft(&["report"]).ok()).expect("JSON");
+    let counters = &report["Router"]["Connections"][0]["Attrs"]["traffic"];
+    counters[name].as_u64().expect("a number")
+}
+
 /// Frames that a container got so far.
 fn frames_in(container: &Container) -> u64 {
     let path = "/sys/class/net/ethwe/statistics/rx_packets";
@@ -94,6 +102,60 @@ fn frames_travel_in_packets_that_name_both_peers_and_are_never_cut() {
     let wrong = capture.matching(&format!("{to_b} and not ({is_right})"));
     assert_eq!(wrong, "");
     assert!(counter(&hosts[0], "kernel_frames_out") > 10);
+}
+
+#[test]
+fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, b]) = pair(&lab);
+    wait_ping(&a.namespace, "10.32.0.2");
+    let by_daemons = || {
+        hosts
+            .each_ref()
+            .map(|host| counter(host, "kernel_left_to_threads"))
+    };
+    let before = by_daemons();
+    transfer(&a.namespace, &b.namespace, "10.32.0.2", 20 * MEGABYTE);
+    assert_eq!(by_daemons(), before);
+    let [packets, buffers] = ["packets_in", "buffers_in"].map(|name| traffic(&hosts[1], name));
+    assert!(
+        packets > 15_000 && packets > 8 * buffers,
+        "{packets} in {buffers}"
+    );
+    for (host, name) in hosts.iter().zip(["bytes_out", "bytes_in"]) {
+        assert!((20_000_000..30_000_000).contains(&traffic(host, name)));
+        assert!(host.status("connections").contains(&format!(" {name}=2")));
+    }
+    let metrics = hosts[0]
+        .namespace
+        .run("curl", &["-s", "http://127.0.0.1:6782/metrics"]);
+    let sent = format!(
+        "{{event=\"bytes_out\",peer=\"{}\"}} 2",
+        hosts[1].peer_name()
+    );
+    assert!(metrics.contains(&sent), "{metrics}");
+}
+
+#[test]
+fn writes_around_multiples_of_the_segment_size_lose_nothing() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, b]) = pair(&lab);
+    wait_ping(&a.namespace, "10.32.0.2");
+    // Without offloads the kernel cuts segments and makes checksums, and the receiver checks them.
+    for offloads in ["on", "off"] {
+        hosts[0]
+            .namespace
+            .run("ethtool", &["-K", "eth0", "tx", offloads]);
+        hosts[1]
+            .namespace
+            .run("ethtool", &["-K", "eth0", "rx", offloads]);
+        for whole in [1, 2, 3, 10, 48, 49, 50].map(|segments| segments * (1376 - 52)) {
+            for bytes in whole - 2..=whole + 2 {
+                transfer(&a.namespace, &b.namespace, "10.32.0.2", bytes);
+            }
+        }
+    }
+    assert!(hosts[0].status("connections").contains(" fastdp "));
 }
 
 #[test]

@@ -1,0 +1,74 @@
+//! The table of those whose packets are taken, in which each processor counts for itself what goes to and comes from them.
+
+use std::collections::BTreeMap;
+
+use aya::maps::{Map, MapData, MapError, PerCpuHashMap, PerCpuValues};
+
+/// What is counted, in the order of `struct neighbour`. Bytes are those of frames; a buffer may stand for many packets.
+const COUNTERS: [&str; 10] = [
+    "buffers_out",
+    "packets_out",
+    "bytes_out",
+    "buffers_in",
+    "packets_in",
+    "bytes_in",
+    "dropped_unknown_peer",
+    "dropped_own_origin",
+    "dropped_relay_loop",
+    "dropped_no_route",
+];
+
+/// An address, as a tunnel key has it.
+type Address = [u32; 4];
+/// `struct neighbour`: the peer, and the counters.
+type Entry = [u64; 1 + COUNTERS.len()];
+
+/// The table, and who is in it.
+pub(super) struct Neighbours {
+    map: PerCpuHashMap<MapData, Address, Entry>,
+    peers: BTreeMap<Address, u64>,
+}
+
+impl Neighbours {
+    /// Reads who is in it.
+    pub(super) fn of(map: Map) -> Result<Self, MapError> {
+        let map = PerCpuHashMap::<_, Address, Entry>::try_from(map)?;
+        let entries = map.iter().filter_map(Result::ok);
+        let peers = entries.filter_map(|(address, each)| Some((address, each.first()?[0])));
+        let peers = peers.collect();
+        Ok(Self { map, peers })
+    }
+
+    pub(super) const fn peers(&self) -> &BTreeMap<Address, u64> {
+        &self.peers
+    }
+
+    /// Has it contain these. Of those who stay the counts stay.
+    pub(super) fn write(&mut self, mut next: BTreeMap<Address, u64>) -> Result<(), MapError> {
+        for (address, _) in self
+            .peers
+            .extract_if(.., |address, _| !next.contains_key(address))
+        {
+            self.map.remove(&address)?;
+        }
+        next.retain(|address, peer| self.peers.get(address) != Some(peer));
+        for (address, peer) in next {
+            let mut entry = Entry::default();
+            entry[0] = peer;
+            let processors = aya::util::nr_cpus().map_err(|(_, error)| error)?;
+            let each = PerCpuValues::try_from(vec![entry; processors])?;
+            self.map.insert(address, each, 0)?;
+            self.peers.insert(address, peer);
+        }
+        Ok(())
+    }
+
+    /// What was counted for one; nothing if it is not there.
+    pub(super) fn counters(&self, address: &Address) -> BTreeMap<&'static str, u64> {
+        let Ok(each) = self.map.get(address, 0) else {
+            return BTreeMap::new();
+        };
+        let sums = (1..).map(|at| each.iter().map(|entry| entry[at]).sum());
+        COUNTERS.into_iter().zip(sums).collect()
+    }
+}
