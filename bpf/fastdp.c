@@ -6,10 +6,11 @@
  *   bridge ── port ──► outward ──► VXLAN to a peer, or TAP ──► to_daemon ──► the daemon (sleeve)
  *          ◄─ port ◄── inward ◄─── VXLAN from a peer
  *                  ◄── from_daemon ◄── TAP ◄── the daemon
- *
- * Names of peers and Ethernet addresses are numbers here whose first six bytes in memory are theirs, the others 0. */
+ */
 
+#include "discovery.h"
 #include "kernel.h"
+#include "values.h"
 
 /* Ethernet addresses that are remembered; the one not used for longest makes room. */
 #define ADDRESSES 65536
@@ -34,7 +35,8 @@ struct settings {
 	u64 us;
 	u32 port; /* the VXLAN device, which is a port of the bridge */
 	u32 tap;
-	u32 short_id;
+	u16 short_id;
+	u16 answers; /* whether questions for addresses are answered here */
 	/* For the next daemon: to know that all this is its own. */
 	u32 udp_port;
 	u64 namespace;
@@ -67,6 +69,7 @@ enum counter {
 	RELAY_LOOP,
 	NO_ROUTE,
 	UNKNOWN_SENDER,
+	ANSWERS,
 };
 
 /* What went one way. A buffer with many segments is as many packets. */
@@ -127,7 +130,6 @@ struct label {
 
 enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4 };
 
-#define MAP(name, ...) struct map SECTION("maps") name = { .kind = __VA_ARGS__ }
 MAP(settings, ARRAY, sizeof(u32), sizeof(struct settings), 1);
 MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS);
 MAP(short_ids, ARRAY, sizeof(u32), sizeof(u64), SHORT_IDS);
@@ -159,40 +161,6 @@ INLINE int drop_from(const u32 *via, u32 why)
 	if (neighbour)
 		neighbour->dropped[why - UNKNOWN_PEER] += 1;
 	return drop(why);
-}
-
-struct ethernet {
-	u8 destination[6];
-	u8 source[6];
-	u8 type[2];
-};
-
-INLINE u64 number(const u8 *six)
-{
-	return (u64)six[0] | (u64)six[1] << 8 | (u64)six[2] << 16 | (u64)six[3] << 24 | (u64)six[4] << 32 |
-	       (u64)six[5] << 40;
-}
-
-INLINE void six_bytes(u8 *six, u64 number)
-{
-	for (int i = 0; i < 6; i++)
-		six[i] = number >> 8 * i;
-}
-
-INLINE int is_group(u64 mac)
-{
-	return mac & 1;
-}
-
-INLINE u64 now(void)
-{
-	return time_ns() / 1000000;
-}
-
-/* Whether something was so long ago. Another processor may have noted a time that is later than ours. */
-INLINE int is_past(u64 then, u64 time, s64 millis)
-{
-	return (s64)(time - then) >= millis;
 }
 
 /* Where a machine is, unless it was not heard of for long. */
@@ -308,11 +276,6 @@ INLINE u32 tunnel_id(u16 destination, u16 origin)
 	return (u32)destination << 12 | origin;
 }
 
-INLINE int is_same(const u32 *one, const u32 *other)
-{
-	return !((one[0] ^ other[0]) | (one[1] ^ other[1]) | (one[2] ^ other[2]) | (one[3] ^ other[3]));
-}
-
 /* What to_daemon writes down: the packet's own memory keeps it that long. */
 INLINE void note(struct __sk_buff *skb, u32 what, u64 origin, u64 destination)
 {
@@ -414,6 +377,29 @@ int spread(struct __sk_buff *skb)
 	return finish(skb, our, errand->origin, errand->rest, errand->hook);
 }
 
+/* Settles a question for an address on this host, if the frame is one and the owner is known. PASS: it has to travel. */
+INLINE int resolve(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
+{
+	struct question question;
+	if (!our->answers || !overhear(skb, ethernet, &question, time))
+		return PASS;
+	struct binding *binding = recall(&question, time);
+	/* One that goes to the owner alone asks whether it lives. */
+	struct place *place = binding && is_group(ethernet->destination[0]) ? find(binding->mac, time) : 0;
+	if (!place || binding->mac == question.asker)
+		return PASS;
+	/* The bridge has shown it to the owner. */
+	if (place->peer == our->us)
+		return drop(LOCAL_DESTINATION);
+	struct way *way = lookup(&ways, &place->peer);
+	if (!way || !way->by)
+		return PASS;
+	if (answer(skb, ethernet, binding))
+		return drop(MALFORMED_FRAME);
+	count(ANSWERS);
+	return redirect(our->port, TO_INGRESS);
+}
+
 /* A frame out of the bridge. */
 SECTION("classifier")
 int weft_outward(struct __sk_buff *skb)
@@ -435,6 +421,9 @@ int weft_outward(struct __sk_buff *skb)
 		return drop(SPANNING_TREE);
 	if (!is_here(skb, &ethernet, us, time))
 		return drop(INJECTED);
+	int verdict = resolve(skb, our, &ethernet, time);
+	if (verdict != PASS)
+		return verdict;
 	struct place *place = is_group(destination) ? 0 : find(destination, time);
 	if (place) {
 		u64 peer = place->peer;
@@ -465,6 +454,9 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	}
 	u64 time = now();
 	learn(number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
+	struct question question;
+	if (our->answers)
+		overhear(skb, &ethernet, &question, time);
 	u64 to = number(ethernet.destination);
 	struct place *place = is_group(to) ? 0 : find(to, time);
 	if (place && place->peer == us)

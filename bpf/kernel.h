@@ -50,6 +50,9 @@ struct map {
 enum { HASH = 1, ARRAY = 2, PROGRAMS = 3, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9 };
 enum { GROWS = 1 }; /* BPF_F_NO_PREALLOC */
 
+/* Defines one: kind, bytes of key and of value, entries, and perhaps flags. */
+#define MAP(name, ...) struct map SECTION("maps") name = { .kind = __VA_ARGS__ }
+
 /* The outer header of a packet that comes out of a tunnel or goes into one. */
 struct tunnel_key {
 	u32 id;
@@ -71,6 +74,7 @@ enum { NOT_THERE = -22 };
 
 static void *(*lookup)(const void *map, const void *key) = (void *)1;
 static long (*update)(const void *map, const void *key, const void *value, u64 flags) = (void *)2;
+static long (*delete)(const void *map, const void *key) = (void *)3;
 static u64 (*time_ns)(void) = (void *)5;
 static long (*store_bytes)(struct __sk_buff *, u32 at, const void *from, u32 bytes, u64 flags) = (void *)9;
 static long (*tail_call)(struct __sk_buff *, const void *map, u32 at) = (void *)12;
@@ -79,5 +83,6 @@ static long (*get_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes
 static long (*set_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes, u64 flags) = (void *)21;
 static long (*redirect)(u32 interface, u64 flags) = (void *)23;
 static long (*load_bytes)(const struct __sk_buff *, u32 at, void *to, u32 bytes) = (void *)26;
+static s64 (*sum_difference)(const void *old, u32 old_bytes, const void *new, u32 new_bytes, u32 sum) = (void *)28;
 static long (*change_head)(struct __sk_buff *, u32 bytes, u64 flags) = (void *)43;
 static long (*adjust_room)(struct __sk_buff *, s32 bytes, u32 where, u64 flags) = (void *)50;

@@ -190,6 +190,8 @@ pub struct HostOptions {
     pub mtu_bytes: u32,
     /// Whether the kernel is to forward what it can.
     pub fastdp: bool,
+    /// Whether it then answers questions for known addresses on this host.
+    pub arp_answers: bool,
     /// Queues of the data plane's port, each with threads of its own.
     pub queues: usize,
     /// Where the Docker engine is; `None` when Docker is not used.

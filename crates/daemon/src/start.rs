@@ -384,7 +384,10 @@ fn bring_up(
         port: mesh.port,
         name,
         queues: host.queues,
-        fastdp: (host.fastdp && is_clear).then_some(GSO_MAX_BYTES),
+        fastdp: (host.fastdp && is_clear).then_some(plane::FastdpConfig {
+            gso_max_bytes: GSO_MAX_BYTES,
+            has_arp_answers: host.arp_answers,
+        }),
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
     let (plane, events) = Plane::start(plane_config).context("starting the data plane")?;
@@ -681,6 +684,7 @@ mod tests {
             docker_bridge: "docker0".to_owned(),
             mtu_bytes: 1376,
             fastdp: true,
+            arp_answers: true,
             queues: 1,
             docker_address: None,
             host_root: "/".into(),

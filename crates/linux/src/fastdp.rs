@@ -29,7 +29,7 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 /// Places among the copies of floods. Half of them are in use, the others are where the next table is written.
 const COPIES: u32 = 32_768;
 /// What the programs count, in their order. Words of `overlay::frame::counters` where the threads count the same.
-const COUNTERS: [&str; 13] = [
+const COUNTERS: [&str; 14] = [
     "kernel_frames_out",
     "kernel_frames_in",
     "kernel_floods",
@@ -43,6 +43,7 @@ const COUNTERS: [&str; 13] = [
     "dropped_relay_loop",
     "dropped_no_route",
     "dropped_unknown_sender",
+    "kernel_arp_answers",
 ];
 
 // linux/bpf.h: flags of a tunnel key.
@@ -206,7 +207,8 @@ struct Settings {
     us: u64,
     port: u32,
     tap: u32,
-    short_id: u32,
+    short_id: u16,
+    answers: u16,
     /// Of the device.
     udp_port: u32,
     /// The inode of the network namespace.
@@ -293,6 +295,21 @@ fn take(ebpf: &mut Ebpf, name: &str) -> Map {
     ebpf.take_map(name).expect("the programs have this table")
 }
 
+/// What a fast datapath is started with.
+#[derive(Debug, Clone, Copy)]
+pub struct Setup<'a> {
+    /// The port of the bridge, to be made.
+    pub port: &'a str,
+    /// The TAP, which exists.
+    pub tap: &'a str,
+    /// Where packets go and arrive.
+    pub udp_port: u16,
+    /// Our name.
+    pub us: PeerName,
+    /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host.
+    pub has_arp_answers: bool,
+}
+
 /// The fast datapath of one host. Dropping it removes the device and with it the programs.
 pub struct Fastdp {
     port: Link,
@@ -318,20 +335,26 @@ impl Fastdp {
     /// Makes the port, in the network namespace of the calling thread, for packets to this UDP port, and has the programs
     /// run on it and on the TAP, which exists. Nothing is forwarded before [`Self::program`], unless a daemon of this name
     /// was killed: then its port is taken over, and all goes on as it was ([`Self::tables`]).
-    pub fn start(port: &str, tap: &str, udp_port: u16, us: PeerName) -> Result<Self, FastdpError> {
-        let is_there = Netlink::open()?.link(port)?.is_some();
-        let started = Self::start_on(port, tap, udp_port, us);
+    pub fn start(setup: &Setup<'_>) -> Result<Self, FastdpError> {
+        let is_there = Netlink::open()?.link(setup.port)?.is_some();
+        let started = Self::start_on(setup);
         // What a killed daemon left may be less than it seems. It is gone now.
         match started {
             Err(error) if is_there => {
                 tracing::warn!(%error, "beginning anew");
-                Self::start_on(port, tap, udp_port, us)
+                Self::start_on(setup)
             }
             started => started,
         }
     }
 
-    fn start_on(port: &str, tap: &str, udp_port: u16, us: PeerName) -> Result<Self, FastdpError> {
+    fn start_on(setup: &Setup<'_>) -> Result<Self, FastdpError> {
+        let Setup {
+            port,
+            tap,
+            udp_port,
+            ..
+        } = *setup;
         // Before Linux 5.11 tables count as locked memory.
         let all = Rlimit {
             current: None,
@@ -341,7 +364,7 @@ impl Fastdp {
         let mut ebpf = EbpfLoader::new().load(OBJECT).map_err(Box::new)?;
         let mut netlink = Netlink::open()?;
         let tap = netlink.need_link(tap)?;
-        let (left, link, settings) = take_port(&mut netlink, port, udp_port, (us, tap.index))?;
+        let (left, link, settings) = take_port(&mut netlink, setup, tap.index)?;
         let undo = Undo(&link);
         let table = |error| failed("settings", error);
         let mut our = Array::try_from(take(&mut ebpf, "settings")).map_err(table)?;
@@ -469,8 +492,8 @@ impl Fastdp {
         let by_number = |(peer, way): (&PeerName, &Way)| (number(peer.to_bytes()), *way);
         self.ways
             .write(tables.ways.iter().map(by_number).collect())?;
-        let own = tables.ways.get(&tables.us).map(|way| way.short_id.into());
-        let short_id = own.unwrap_or_else(|| NO_SHORT_ID.into());
+        let own = tables.ways.get(&tables.us).map(|way| way.short_id);
+        let short_id = own.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
             self.settings.short_id = short_id;
             let done = self.our.set(0, self.settings, 0);
@@ -588,15 +611,18 @@ impl Drop for Undo<'_> {
 /// Makes the port, or takes over that of a killed daemon with our name, with what it had.
 fn take_port(
     netlink: &mut Netlink,
-    port: &str,
-    udp_port: u16,
-    (us, tap): (PeerName, u32),
+    setup: &Setup<'_>,
+    tap: u32,
 ) -> Result<(Option<Leftover>, Link, Settings), FastdpError> {
+    let Setup {
+        port, udp_port, us, ..
+    } = *setup;
     let settings = Settings {
         us: number(us.to_bytes()),
         port: 0,
         tap,
-        short_id: NO_SHORT_ID.into(),
+        short_id: NO_SHORT_ID,
+        answers: setup.has_arp_answers.into(),
         udp_port: udp_port.into(),
         namespace: namespace(),
     };

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use linux::fastdp::{Fastdp, FastdpError, Rest, Tables, Way, prepare_tap};
+use linux::fastdp::{Fastdp, FastdpError, Rest, Setup, Tables, Way};
 use overlay::fastdp::{FastdpEvent, FastdpLane, FastdpProbe};
 use overlay::forward::Envelope;
 use overlay::kernel::{self, KernelTable};
@@ -42,33 +42,10 @@ pub struct Traffic {
     pub counters: BTreeMap<String, u64>,
 }
 
-/// What a kernel forwards between.
-pub(crate) struct Interfaces<'a> {
-    /// The port of the bridge, to be made.
-    pub(crate) port: &'a str,
-    /// The TAP, which exists.
-    pub(crate) tap: &'a str,
-    /// Largest IP packet of the bridge, bytes.
-    pub(crate) mtu_bytes: u32,
-    /// Largest segmentation-offload packet, bytes.
-    pub(crate) gso_max_bytes: u32,
-}
-
 impl Kernel {
     /// Has the kernel take packets at this port and forward nothing yet.
-    pub(crate) fn start(
-        interfaces: &Interfaces<'_>,
-        udp_port: u16,
-        us: PeerName,
-    ) -> Result<Self, FastdpError> {
-        let Interfaces {
-            port,
-            tap,
-            mtu_bytes,
-            gso_max_bytes,
-        } = *interfaces;
-        prepare_tap(tap, mtu_bytes, gso_max_bytes)?;
-        let fastdp = Fastdp::start(port, tap, udp_port, us)?;
+    pub(crate) fn start(setup: &Setup<'_>) -> Result<Self, FastdpError> {
+        let fastdp = Fastdp::start(setup)?;
         Ok(Self(Mutex::new(State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
             fastdp,

@@ -22,4 +22,4 @@ mod threads;
 pub use bridge_port::{BridgePort, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name};
 pub use events::{Ended, Events};
 pub use kernel::Traffic;
-pub use plane::{Config, Plane, StartError, remove_leftovers};
+pub use plane::{Config, FastdpConfig, Plane, StartError, remove_leftovers};

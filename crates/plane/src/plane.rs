@@ -23,7 +23,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{FastdpError, remove_leftover};
+use linux::fastdp::{FastdpError, Setup, prepare_tap, remove_leftover};
 use linux::netlink::LinkError;
 use linux::tap::{Layer, Tap, TapError};
 use linux::udp::{UdpError, UdpPair, has_ipv6};
@@ -49,7 +49,7 @@ use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
 };
 use crate::events::{self, Ended, Events, lock};
-use crate::kernel::{self, Interfaces, Kernel, Traffic};
+use crate::kernel::{self, Kernel, Traffic};
 use crate::outlet::{Port, Sockets};
 use crate::shared::Shared;
 use crate::{clock, threads};
@@ -74,8 +74,17 @@ pub struct Config {
     pub name: PeerName,
     /// Queues of the TAP, at least one.
     pub queues: usize,
-    /// Whether the kernel is to forward what it can, with segmentation-offload packets of so many bytes.
-    pub fastdp: Option<u32>,
+    /// Whether the kernel is to forward what it can.
+    pub fastdp: Option<FastdpConfig>,
+}
+
+/// How the kernel is to forward.
+#[derive(Debug, Clone)]
+pub struct FastdpConfig {
+    /// Largest segmentation-offload packet, bytes.
+    pub gso_max_bytes: u32,
+    /// Whether questions for known addresses are answered on this host.
+    pub has_arp_answers: bool,
 }
 
 /// A running data plane. Dropping it ends the threads and removes the TAP.
@@ -119,9 +128,8 @@ impl Plane {
         if let Some(notice) = name_notice(port_name) {
             tracing::warn!("{notice}");
         }
-        let behind = config
-            .fastdp
-            .map(|wanted| open_behind_kernel(port_name, &config, wanted));
+        let wanted = config.fastdp.as_ref();
+        let behind = wanted.map(|wanted| open_behind_kernel(port_name, &config, wanted));
         let (taps, kernel, trouble) = match behind {
             None => (open_as_port(port_name, &config)?, None, None),
             Some(Ok((tap, kernel))) => (vec![tap], Some(kernel), None),
@@ -450,23 +458,25 @@ fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
 fn open_behind_kernel(
     port: &str,
     config: &Config,
-    gso_max_bytes: u32,
+    wanted: &FastdpConfig,
 ) -> Result<(Tap, Kernel), StartError> {
     let tap = Tap::create(SLEEVE_NAME, Layer::Frames)?;
     silence_ipv6(SLEEVE_NAME);
-    let interfaces = Interfaces {
+    let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
+    prepare_tap(SLEEVE_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
+    let setup = Setup {
         port,
         tap: SLEEVE_NAME,
-        mtu_bytes: u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX),
-        gso_max_bytes,
+        udp_port: Kind::Fastdp.port(config.port),
+        us: config.name,
+        has_arp_answers: wanted.has_arp_answers,
     };
-    let udp_port = Kind::Fastdp.port(config.port);
     // The name may have been another one.
     let names = [TAP_NAME, TAP_NAME_BESIDE].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    Ok((tap, Kernel::start(&interfaces, udp_port, config.name)?))
+    Ok((tap, Kernel::start(&setup)?))
 }
 
 /// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.

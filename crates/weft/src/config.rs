@@ -184,6 +184,7 @@ impl<'a> Options<'a> {
             docker_bridge: flags.docker_bridge.clone(),
             mtu_bytes: mtu(flags)?,
             fastdp: fastdp()? && !flags.no_fastdp,
+            arp_answers: !flags.no_arp_answers,
             queues: queues()?,
             docker_address: unless_empty(&flags.docker_api),
             host_root: PathBuf::from(or(&flags.host_root, "/")),

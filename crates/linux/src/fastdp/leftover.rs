@@ -52,7 +52,7 @@ impl Leftover {
             .filter_map(Result::ok)
             .map(|(name, way)| (peer(name), way))
             .collect();
-        let own_id = u16::try_from(our.short_id).ok();
+        let own_id = Some(our.short_id);
         ways.insert(us, Way::closed(own_id.filter(|id| *id != NO_SHORT_ID)));
         let tables = Tables {
             us,

@@ -170,6 +170,9 @@ pub(crate) struct HostFlags {
     /// Without the fast datapath; MTU 65535 unless given.
     #[arg(long, env = "WEAVE_NO_FASTDP")]
     pub(crate) no_fastdp: bool,
+    /// The fast datapath sends every ARP request and neighbour solicitation on.
+    #[arg(long)]
+    pub(crate) no_arp_answers: bool,
     /// Where the host's file system is mounted.
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) host_root: String,

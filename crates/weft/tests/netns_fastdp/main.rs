@@ -3,6 +3,7 @@
 #[path = "../lab/mod.rs"]
 mod lab;
 
+mod answers;
 mod meddling;
 
 use std::rc::Rc;
@@ -30,9 +31,14 @@ fn wait_by(host: &Host, kind: &str, count: usize) {
 
 /// Two hosts, joined by the kernel, with a container each.
 fn pair(lab: &Lab) -> ([Rc<Host>; 2], [Container; 2]) {
+    pair_with(lab, &[])
+}
+
+/// The same, the first launched with these flags.
+fn pair_with(lab: &Lab, flags: &[&str]) -> ([Rc<Host>; 2], [Container; 2]) {
     let hosts = lab.hosts(["a", "b"]);
     switch_on(&hosts);
-    hosts[0].launch(&[]);
+    hosts[0].launch(flags);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
     let containers = [("10.32.0.1/24", &hosts[0]), ("10.32.0.2/24", &hosts[1])]

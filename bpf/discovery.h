@@ -1,0 +1,194 @@
+/* Address resolution, ARP (RFC 826) and neighbour discovery (RFC 4861), overheard and answered so that a question need not
+ * go to every host (RFC 9161). Whatever is in doubt travels: docs/fastdp.md, "Questions for addresses".
+ *
+ * Addresses of IPv4 are kept as those of IPv6 that stand for them, ::ffff:a.b.c.d. */
+
+#pragma once
+
+#include "values.h"
+
+#define BINDINGS 32768
+/* For how long what was heard is known, and who has asked is remembered; milliseconds. */
+#define BINDING_LIFE 60000
+
+#define BIG16 __builtin_bswap16
+#define BIG32 __builtin_bswap32
+
+struct arp {
+	u32 spaces;
+	u16 lengths;
+	u16 operation;
+	u8 sender_mac[6];
+	u8 sender[4];
+	u8 target_mac[6];
+	u8 target[4];
+};
+
+enum { ETHERNET_AND_IPV4 = 0x00010800, THEIR_LENGTHS = 0x0604, REQUEST = 1, REPLY = 2 };
+
+/* A solicitation or an advertisement with its IPv6 header and one option. */
+struct nd {
+	u32 flow;
+	u16 length;
+	u8 next;
+	u8 hops;
+	u32 source[4];
+	u32 destination[4];
+	u8 type;
+	u8 code;
+	u16 checksum;
+	u8 flags;
+	u8 reserved[3];
+	u32 target[4];
+	u16 option;
+	u8 mac[6];
+};
+
+enum { ICMP6 = 58, SOLICITATION = 135, ADVERTISEMENT = 136 };
+enum { BARE_BYTES = 24, WITH_MAC_BYTES = 32, SOURCE_MAC = 0x0101, TARGET_MAC = 0x0201 };
+/* Flags of an advertisement. */
+enum { ROUTER = 0x80, SOLICITED = 0x40, OVERRIDE = 0x20 };
+
+/* Who has an address. */
+struct binding {
+	u64 mac;
+	u64 stated; /* when it said all that an answer needs, or 0 */
+	u64 flags;
+};
+
+struct question {
+	u32 target[4];
+	u64 asker;
+};
+
+MAP(bindings, LRU_HASH, 4 * sizeof(u32), sizeof(struct binding), BINDINGS);
+/* When each was asked last. */
+MAP(questions, LRU_HASH, sizeof(struct question), sizeof(u64), BINDINGS);
+
+/* Notes who has an address. Whether that was known: else others may have to learn it from this frame too. */
+INLINE int bind(const u32 *address, u64 mac, u64 stated, u8 flags)
+{
+	struct binding *old = lookup(&bindings, address);
+	struct binding new = { mac, stated, flags };
+	if (!old || old->mac != mac) {
+		update(&bindings, address, &new, 0);
+		return 0;
+	}
+	if (stated)
+		*old = new;
+	return 1;
+}
+
+/* Of an address that is about to be another's, or is spoken for by others, nothing is known. */
+INLINE int unbind(const u32 *address)
+{
+	delete(&bindings, address);
+	return 0;
+}
+
+INLINE int overhear_arp(struct __sk_buff *skb, struct question *question, u64 time)
+{
+	struct arp arp;
+	if (load_bytes(skb, 14, &arp, sizeof(arp)) || arp.spaces != BIG32(ETHERNET_AND_IPV4) ||
+	    arp.lengths != BIG16(THEIR_LENGTHS))
+		return 0;
+	u32 sender[4] = { 0, 0, BIG32(0xffff) };
+	__builtin_memcpy(question->target, sender, sizeof(sender));
+	__builtin_memcpy(&question->target[3], arp.target, 4);
+	__builtin_memcpy(&sender[3], arp.sender, 4);
+	if (!sender[3])
+		return unbind(question->target);
+	if (number(arp.sender_mac) != question->asker)
+		return unbind(sender);
+	return bind(sender, question->asker, time, 0) && arp.operation == BIG16(REQUEST) &&
+	       sender[3] != question->target[3];
+}
+
+INLINE int overhear_nd(struct __sk_buff *skb, struct question *question, u64 time)
+{
+	struct nd nd;
+	u32 bare = __builtin_offsetof(struct nd, option);
+	if (load_bytes(skb, 14, &nd, bare) || nd.next != ICMP6 || nd.hops != 255 || nd.code)
+		return 0;
+	int names_itself = nd.length == BIG16(WITH_MAC_BYTES) && !load_bytes(skb, 14, &nd, sizeof(nd)) &&
+			   number(nd.mac) == question->asker;
+	if (nd.type == ADVERTISEMENT) {
+		/* Those for anycast addresses and of proxies do not override. One without options says nothing new. */
+		if (names_itself && nd.option == BIG16(TARGET_MAC) && nd.flags & OVERRIDE)
+			bind(nd.target, question->asker, time, nd.flags & ROUTER);
+		else if (nd.length != BIG16(BARE_BYTES))
+			unbind(nd.target);
+		return 0;
+	}
+	if (nd.type != SOLICITATION)
+		return 0;
+	if (!(nd.source[0] | nd.source[1] | nd.source[2] | nd.source[3]))
+		return unbind(nd.target);
+	__builtin_memcpy(question->target, nd.target, sizeof(nd.target));
+	/* It does not say whether its sender is a router. */
+	return names_itself && nd.option == BIG16(SOURCE_MAC) && bind(nd.source, question->asker, 0, 0);
+}
+
+/* Learns from a frame. Whether it is nothing but a question, which is then written down. A VLAN has addresses of its own. */
+INLINE int overhear(struct __sk_buff *skb, const struct ethernet *ethernet, struct question *question, u64 time)
+{
+	int is_arp = ethernet->type[0] == 8 && ethernet->type[1] == 6;
+	int is_ipv6 = ethernet->type[0] == 0x86 && ethernet->type[1] == 0xdd;
+	if (!(is_arp || is_ipv6) || skb->vlan_present)
+		return 0;
+	question->asker = number(ethernet->source);
+	return is_arp ? overhear_arp(skb, question, time) : overhear_nd(skb, question, time);
+}
+
+/* What is known for an answer. Who asks again was not content with what it had, and has to hear the owner. */
+INLINE struct binding *recall(const struct question *question, u64 time)
+{
+	u64 *asked = lookup(&questions, question);
+	int is_repeated = asked && !is_past(*asked, time, BINDING_LIFE);
+	update(&questions, question, &time, 0);
+	struct binding *binding = is_repeated ? 0 : lookup(&bindings, question->target);
+	return binding && binding->stated && !is_past(binding->stated, time, BINDING_LIFE) ? binding : 0;
+}
+
+INLINE long answer_arp(struct __sk_buff *skb, u64 mac)
+{
+	struct arp asked;
+	if (load_bytes(skb, 14, &asked, sizeof(asked)))
+		return 1;
+	struct arp arp = { .spaces = asked.spaces, .lengths = asked.lengths, .operation = BIG16(REPLY) };
+	six_bytes(arp.sender_mac, mac);
+	__builtin_memcpy(arp.sender, asked.target, 4);
+	__builtin_memcpy(arp.target_mac, asked.sender_mac, 6);
+	__builtin_memcpy(arp.target, asked.sender, 4);
+	return store_bytes(skb, 14, &arp, sizeof(arp), 0);
+}
+
+/* As a proxy's it does not override what the owner says (RFC 4861, 7.2.8). */
+INLINE long answer_nd(struct __sk_buff *skb, u64 mac, u8 flags)
+{
+	struct nd nd;
+	if (load_bytes(skb, 14, &nd, sizeof(nd)))
+		return 1;
+	__builtin_memcpy(nd.destination, nd.source, sizeof(nd.source));
+	__builtin_memcpy(nd.source, nd.target, sizeof(nd.source));
+	nd.type = ADVERTISEMENT;
+	nd.checksum = 0;
+	nd.flags = SOLICITED | flags;
+	nd.option = BIG16(TARGET_MAC);
+	six_bytes(nd.mac, mac);
+	u32 sum = sum_difference(0, 0, nd.source, 2 * sizeof(nd.source) + WITH_MAC_BYTES, BIG16(WITH_MAC_BYTES + ICMP6));
+	sum = (sum & 0xffff) + (sum >> 16);
+	nd.checksum = ~(sum + (sum >> 16));
+	return store_bytes(skb, 14, &nd, sizeof(nd), 0);
+}
+
+/* Makes the answer of a question, as from the owner. 0 if that worked. */
+INLINE long answer(struct __sk_buff *skb, const struct ethernet *ethernet, const struct binding *binding)
+{
+	u64 mac = binding->mac;
+	u8 addresses[12];
+	__builtin_memcpy(addresses, ethernet->source, 6);
+	six_bytes(addresses + 6, mac);
+	return store_bytes(skb, 0, addresses, sizeof(addresses), 0) ||
+	       (ethernet->type[0] == 8 ? answer_arp(skb, mac) : answer_nd(skb, mac, binding->flags));
+}
