@@ -119,7 +119,7 @@ enum { AT_OUTWARD, AT_INWARD, AT_FROM_DAEMON };
 /* What the daemon and we say of a frame to each other. Behind the Ethernet header on the way here, in front of it on
  * the way there. */
 struct label {
-	u16 type; /* the frame's own, where another stands in its place */
+	u16 type; /* to us: the frame's own, where another stands in its place; from us: that of its VLAN tag, or 0 */
 	u16 what;
 	u8 origin[6];
 	u8 destination[6];
@@ -478,6 +478,9 @@ int weft_inward(struct __sk_buff *skb)
 		key.address[1] = key.address[2] = key.address[3] = 0;
 	} else if (get_tunnel_key(skb, &key, OLD_KEY_BYTES, KEY_IPV6)) {
 		return drop(MALFORMED_FRAME);
+	} else if (!(key.address[1] | key.address[2] | key.address[3])) {
+		/* It would pass for one of IPv4. */
+		return drop(UNKNOWN_SENDER);
 	}
 	struct settings *our = lookup(&settings, &zero);
 	if (!our)
@@ -532,7 +535,7 @@ int to_daemon(struct __sk_buff *skb)
 {
 	u64 origin = skb->cb[1] | (u64)(skb->cb[2] & 0xffff) << 32;
 	u64 destination = skb->cb[2] >> 16 | (u64)skb->cb[3] << 16;
-	struct label label = { .what = skb->cb[0] };
+	struct label label = { .type = skb->vlan_present ? skb->vlan_proto : 0, .what = skb->cb[0] };
 	struct tunnel_key key;
 
 	six_bytes(label.origin, origin);

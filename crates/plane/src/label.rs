@@ -6,7 +6,7 @@
 //! label      type of the frame (2) | what (2) | origin (6) | destination (6) | flags of the address (4) | address (16) | ours (16)
 //! ```
 //!
-//! Types, names and IPv6 addresses are in network order, the rest in that of this machine.
+//! From them the type is that of a VLAN tag, or 0. Types, names and IPv6 addresses are in network order, the rest in that of this machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -57,8 +57,22 @@ pub(crate) struct Label {
 }
 
 impl Label {
-    /// Of a frame that the programs hand over.
-    pub(crate) fn parse(bytes: &[u8; LABEL_BYTES]) -> Option<Self> {
+    /// Parts what the programs hand over into label and frame.
+    ///
+    /// The kernel keeps a VLAN tag beside a frame, and a TAP writes it behind the first twelve bytes: into the label.
+    pub(crate) fn split(bytes: &mut [u8]) -> Option<(Self, &mut [u8])> {
+        const TAG_AT: usize = 12;
+        const TAG_BYTES: usize = 4;
+        if *bytes.first_chunk()? != [0, 0] {
+            bytes
+                .get_mut(TAG_AT..LABEL_BYTES + TAG_AT + TAG_BYTES)?
+                .rotate_left(TAG_BYTES);
+        }
+        let (label, frame) = bytes.split_first_chunk_mut()?;
+        Some((Self::parse(label)?, frame))
+    }
+
+    fn parse(bytes: &[u8; LABEL_BYTES]) -> Option<Self> {
         let word = |at: usize| u32::from_ne_bytes(std::array::from_fn(|n| bytes[at + n]));
         let name = |at: usize| PeerName::from_bytes(std::array::from_fn(|n| bytes[at + n]));
         let what = match u16::from_ne_bytes([bytes[2], bytes[3]]) {

@@ -360,7 +360,7 @@ impl Capture {
             let port = &mut self.port;
             match &shared.kernel {
                 Some(kernel) => {
-                    let Some((label, frame)) = labelled(frame) else {
+                    let Some((label, frame)) = Label::split(frame) else {
                         counters.count(DropReason::MalformedFrame);
                         continue;
                     };
@@ -392,12 +392,6 @@ impl Capture {
         self.path.flush(counters, &mut self.port);
         Ok(batch)
     }
-}
-
-/// The label of a frame that the kernel's programs hand over, and the frame.
-fn labelled(frame: &mut [u8]) -> Option<(Label, &mut [u8])> {
-    let (label, frame) = frame.split_first_chunk_mut()?;
-    Some((Label::parse(label)?, frame))
 }
 
 /// What is left to do for a frame; `None`: it is a probe.

@@ -4,6 +4,7 @@
 mod lab;
 
 mod answers;
+mod frames;
 mod meddling;
 
 use std::rc::Rc;

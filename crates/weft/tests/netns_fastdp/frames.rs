@@ -1,0 +1,154 @@
+//! Frames that no container's stack would make, from machines that are plugged into the bridge.
+
+use std::io::IoSlice;
+use std::net::{Ipv6Addr, UdpSocket};
+
+use linux::tap::{Layer, READ_BYTES, Tap};
+
+use crate::lab::Lab;
+use crate::lab::host::Host;
+use crate::lab::patience::wait_until;
+use crate::lab::traffic::{assert_pings, wait_ping};
+use crate::{counter, pair, short_id, switch_on, traffic, wait_by};
+
+/// What stands in front of a frame that wants no offloads.
+const PLAIN: [u8; 10] = [0; 10];
+
+/// A virtual machine's end of a cable.
+struct Machine(Tap);
+
+impl Machine {
+    fn on(host: &Host) -> Self {
+        let tap = host
+            .namespace
+            .within(|| Tap::create("guest", Layer::Frames));
+        host.namespace
+            .ip(&["link", "set", "guest", "master", "weave", "up"]);
+        Self(tap.expect("a TAP"))
+    }
+
+    fn send(&self, frame: &[u8]) {
+        self.0
+            .write(&[&PLAIN, frame].map(IoSlice::new))
+            .expect("it is up");
+    }
+
+    fn has_got(&self, frame: &[u8]) -> bool {
+        let mut buffer = vec![0; READ_BYTES];
+        while let Ok(bytes) = self.0.read(&mut buffer) {
+            if buffer[PLAIN.len()..bytes] == *frame {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn wait_heard_by(&self, other: &Self, frame: &[u8]) {
+        wait_until(&format!("{frame:02x?} arrives"), || {
+            self.send(frame);
+            other.has_got(frame)
+        });
+    }
+}
+
+/// A frame of an experimental type between two machines that have these numbers.
+fn frame(from: u32, to: u32, tags: &[u8]) -> Vec<u8> {
+    let (from, to) = (from.to_be_bytes(), to.to_be_bytes());
+    [
+        &[2, 0][..],
+        &to,
+        &[2, 0],
+        &from,
+        tags,
+        &[0x88, 0xb5],
+        &[7; 64],
+    ]
+    .concat()
+}
+
+#[test]
+fn tagged_frames_arrive_as_they_were_by_the_kernel_and_by_sleeve_behind_it() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.line(["a", "b", "c"]);
+    switch_on(&hosts[..2]);
+    hosts[1].launch(&[]);
+    hosts[0].launch(&[&hosts[1].address(0)]);
+    hosts[2].launch(&[&hosts[1].address(1)]);
+    wait_by(&hosts[0], "fastdp", 1);
+    wait_by(&hosts[2], "sleeve", 1);
+    let machines = hosts.each_ref().map(|host| Machine::on(host));
+    for tags in [
+        &[][..],
+        &[0x81, 0, 0x20, 5],
+        &[0x88, 0xa8, 0, 9, 0x81, 0, 0, 5],
+    ] {
+        for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)] {
+            machines[from as usize].wait_heard_by(&machines[to as usize], &frame(from, to, tags));
+        }
+    }
+}
+
+#[test]
+fn more_machines_than_the_table_holds_keep_nobody_out() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    let [near, far] = hosts.each_ref().map(|host| Machine::on(host));
+    far.wait_heard_by(&near, &frame(0, 1, &[]));
+    (1..80_000).for_each(|number| near.send(&frame(number, 0, &[])));
+    assert!(traffic(&hosts[0], "packets_out") > 70_000);
+    near.wait_heard_by(&far, &frame(80_000, 0, &[]));
+    assert_pings(&a.namespace, "10.32.0.2");
+}
+
+/// A VXLAN packet with a frame between peers that have these short ids.
+fn packet(from: u32, to: u32) -> Vec<u8> {
+    let id = ((to << 12 | from) << 8).to_be_bytes();
+    [&[8, 0, 0, 0][..], &id, &frame(1, 2, &[])].concat()
+}
+
+fn socket(host: &Host, address: &str) -> UdpSocket {
+    host.namespace
+        .within(|| UdpSocket::bind((address, 0)))
+        .expect("it has the address")
+}
+
+#[test]
+fn what_a_neighbour_should_not_have_sent_is_counted_against_it() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, _containers) = pair(&lab);
+    let [a, b] = hosts.each_ref().map(|host| short_id(host));
+    let socket = socket(&hosts[1], "0.0.0.0");
+    for (packet, why) in [
+        (packet(a, a), "dropped_own_origin"),
+        (packet(b, b), "dropped_relay_loop"),
+    ] {
+        wait_until(why, || {
+            socket
+                .send_to(&packet, "192.168.77.1:6784")
+                .expect("a route");
+            traffic(&hosts[0], why) > 0
+        });
+    }
+}
+
+#[test]
+fn an_ipv6_address_that_begins_as_that_of_a_neighbour_is_a_strangers() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, _containers) = pair(&lab);
+    let [a, b] = hosts.each_ref().map(|host| short_id(host));
+    // 192.168.77.2 as a tunnel key has it.
+    let twin = Ipv6Addr::from_bits(0x024d_a8c0 << 96).to_string();
+    lab.network("fd77::", &[&hosts[0], &hosts[1]]);
+    hosts[1]
+        .namespace
+        .ip(&["address", "add", &twin, "dev", "eth1", "nodad"]);
+    wait_ping(&hosts[1].namespace, "fd77::1");
+    let socket = socket(&hosts[1], &twin);
+    let before = counter(&hosts[0], "dropped_unknown_sender");
+    wait_until("it is dropped", || {
+        socket
+            .send_to(&packet(b, a), "[fd77::1]:6784")
+            .expect("a route");
+        counter(&hosts[0], "dropped_unknown_sender") > before
+    });
+}
