@@ -89,10 +89,11 @@ fn add_words(places: impl Iterator<Item = i32>) -> Vec<Instruction> {
     places.flat_map(add).collect()
 }
 
-fn program(has_ethernet: bool) -> Vec<Instruction> {
-    let (front, mut whole, is_v4, is_v6) = if has_ethernet {
-        let kind = vec![act(LOAD_HALF, RESULT, ETHERNET_BYTES - 2)];
-        (ETHERNET_BYTES, kind, 0x0800, 0x86dd)
+fn program(frame_at: Option<u8>) -> Vec<Instruction> {
+    let (front, mut whole, is_v4, is_v6) = if let Some(at) = frame_at {
+        let front = i32::from(at) + ETHERNET_BYTES;
+        let kind = vec![act(LOAD_HALF, RESULT, front - 2)];
+        (front, kind, 0x0800, 0x86dd)
     } else {
         let version = vec![act(LOAD_BYTE, RESULT, 0), act(SHIFT_RIGHT, RESULT, 4)];
         (0, version, 4, 6)
@@ -133,8 +134,8 @@ fn program(has_ethernet: bool) -> Vec<Instruction> {
     whole
 }
 
-/// Gives the kernel the program for interfaces whose packets have an Ethernet header in front, or have none.
-pub(crate) fn load(has_ethernet: bool) -> io::Result<OwnedFd> {
+/// Gives the kernel the program for interfaces whose packets have an Ethernet header at this byte, or have none.
+pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
     /// The beginning of `union bpf_attr` for this call; the kernel takes the rest for zero.
     #[repr(C)]
     struct Request {
@@ -143,7 +144,7 @@ pub(crate) fn load(has_ethernet: bool) -> io::Result<OwnedFd> {
         instructions: u64,
         license: u64,
     }
-    let program = program(has_ethernet);
+    let program = program(frame_at);
     let request = Request {
         kind: SOCKET_FILTER,
         count: u32::try_from(program.len()).unwrap_or_default(),

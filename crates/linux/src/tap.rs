@@ -57,7 +57,7 @@ struct NumberRequest {
 impl Layer {
     const fn flag(self) -> c_int {
         match self {
-            Self::Frames => libc::IFF_TAP,
+            Self::Frames | Self::FramesBehind(_) => libc::IFF_TAP,
             Self::Packets => libc::IFF_TUN,
         }
     }
@@ -106,6 +106,8 @@ pub fn queues(told: Option<usize>) -> usize {
 pub enum Layer {
     /// Frames of Ethernet: a TAP.
     Frames,
+    /// The same with so many bytes in front of each that is read.
+    FramesBehind(u8),
     /// Packets of IP: a TUN.
     Packets,
 }
@@ -126,7 +128,12 @@ impl Tap {
 
     /// Creates it with so many queues, or with one where the kernel cannot keep flows in theirs.
     pub fn create_queues(name: &str, layer: Layer, count: usize) -> Result<Vec<Self>, TapError> {
-        let steering = (count > 1).then(|| steering::load(layer == Layer::Frames));
+        let frame_at = match layer {
+            Layer::Frames => Some(0),
+            Layer::FramesBehind(bytes) => Some(bytes),
+            Layer::Packets => None,
+        };
+        let steering = (count > 1).then(|| steering::load(frame_at));
         let steering = steering.and_then(|loaded| {
             let failed = |error: &io::Error| tracing::info!(%error, "one queue only, without eBPF");
             loaded.inspect_err(failed).ok()

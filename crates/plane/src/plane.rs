@@ -50,6 +50,7 @@ use crate::bridge_port::{
 };
 use crate::events::{self, Ended, Events, lock};
 use crate::kernel::{self, Kernel, Traffic};
+use crate::label::LABEL_BYTES;
 use crate::outlet::{Port, Sockets};
 use crate::shared::Shared;
 use crate::{clock, threads};
@@ -132,7 +133,7 @@ impl Plane {
         let behind = wanted.map(|wanted| open_behind_kernel(port_name, &config, wanted));
         let (taps, kernel, trouble) = match behind {
             None => (open_as_port(port_name, &config)?, None, None),
-            Some(Ok((tap, kernel))) => (vec![tap], Some(kernel), None),
+            Some(Ok((taps, kernel))) => (taps, Some(kernel), None),
             Some(Err(why)) => (
                 open_as_port(port_name, &config)?,
                 None,
@@ -459,8 +460,9 @@ fn open_behind_kernel(
     port: &str,
     config: &Config,
     wanted: &FastdpConfig,
-) -> Result<(Tap, Kernel), StartError> {
-    let tap = Tap::create(SLEEVE_NAME, Layer::Frames)?;
+) -> Result<(Vec<Tap>, Kernel), StartError> {
+    let layer = Layer::FramesBehind(LABEL_BYTES as u8);
+    let taps = Tap::create_queues(SLEEVE_NAME, layer, config.queues)?;
     silence_ipv6(SLEEVE_NAME);
     let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
     prepare_tap(SLEEVE_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
@@ -476,7 +478,7 @@ fn open_behind_kernel(
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    Ok((tap, Kernel::start(&setup)?))
+    Ok((taps, Kernel::start(&setup)?))
 }
 
 /// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.
