@@ -180,7 +180,7 @@ async fn take_ports(
     http: &HttpOptions,
 ) -> anyhow::Result<Sockets> {
     let sockets = Sockets::bind(mesh, host, http).await?;
-    if !host.fastdp || mesh.password.is_some() {
+    if !host.fastdp || mesh.password.is_some() || linux::ipsec::is_there() {
         end_forwarding()?;
     }
     Ok(sockets)
@@ -376,18 +376,15 @@ fn bring_up(
         ports,
     };
     let mut host_side = Host::new(host_config, store.clone())?;
-    // The kernel cannot encrypt, so it has nothing to carry where everything is encrypted.
-    let is_clear = mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
+    let fastdp = fastdp_config(mesh, host);
+    node_config.has_ipsec = fastdp.as_ref().is_some_and(|of| of.ipsec_outside.is_some());
     let plane_config = plane::Config {
         bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
         listen: mesh.listen,
         port: mesh.port,
         name,
         queues: host.queues,
-        fastdp: (host.fastdp && is_clear).then_some(plane::FastdpConfig {
-            gso_max_bytes: GSO_MAX_BYTES,
-            has_arp_answers: host.arp_answers,
-        }),
+        fastdp,
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
     let (plane, events) = Plane::start(plane_config).context("starting the data plane")?;
@@ -409,6 +406,19 @@ fn bring_up(
         node,
         plane,
         host: host_handle,
+    })
+}
+
+/// How the kernel is to forward, if it has anything to carry.
+fn fastdp_config(mesh: &MeshOptions, host: &HostOptions) -> Option<plane::FastdpConfig> {
+    let say = |why: &_| tracing::info!(%why, "all that is encrypted goes by sleeve");
+    let seals =
+        host.fastdp && mesh.password.is_some() && linux::ipsec::probe().inspect_err(say).is_ok();
+    let is_clear = mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
+    (host.fastdp && (is_clear || seals)).then(|| plane::FastdpConfig {
+        gso_max_bytes: GSO_MAX_BYTES,
+        has_arp_answers: host.arp_answers,
+        ipsec_outside: seals.then(|| mesh.trusted_subnets.clone()),
     })
 }
 

@@ -80,6 +80,7 @@ impl Scene {
             protection: key.map_or(Protection::Clear, |key| {
                 Protection::Sealed(key, Cipher::Secretbox)
             }),
+            ipsec_as: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,

@@ -18,6 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
+use crate::ipsec::IpsecError;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use hook::Hook;
 use leftover::Leftover;
@@ -61,6 +62,9 @@ pub enum FastdpError {
     /// The kernel has no VXLAN.
     #[error(transparent)]
     Link(#[from] LinkError),
+    /// The kernel does not seal.
+    #[error(transparent)]
+    Ipsec(#[from] IpsecError),
     /// The kernel does not take the programs.
     #[error("eBPF: {0}")]
     Load(#[from] Box<EbpfError>),
@@ -558,8 +562,8 @@ impl Fastdp {
     }
 
     /// Removes the port: nothing is forwarded any more. Safe to repeat.
-    pub fn remove(&self) {
-        drop(Undo(&self.port));
+    pub fn remove(&self) -> Result<(), LinkError> {
+        Netlink::open()?.delete_link(&self.port).map(drop)
     }
 
     /// What went to this neighbour and came from it, heartbeats aside, and what of that was dropped: by a name for each.
@@ -592,7 +596,7 @@ impl Fastdp {
 
 impl Drop for Fastdp {
     fn drop(&mut self) {
-        self.remove();
+        drop(Undo(&self.port));
     }
 }
 

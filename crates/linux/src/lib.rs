@@ -23,6 +23,7 @@ pub mod endpoint;
 pub mod expose;
 pub mod fastdp;
 pub mod inside;
+pub mod ipsec;
 pub mod iptables;
 pub mod kernel;
 mod namespace_id;

@@ -10,6 +10,7 @@ mod link;
 mod route;
 mod socket;
 mod watch;
+pub(crate) mod xfrm;
 
 pub use host::{Link, LinkKind};
 pub use link::{LinkProperty, VethConfig};

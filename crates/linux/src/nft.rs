@@ -346,11 +346,11 @@ fn refused(output: &Output) -> NftError {
 }
 
 /// Adding before deleting makes the deletion succeed whether or not the table exists.
-fn removing(table: &str) -> String {
+pub(crate) fn removing(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 
-fn replacing(table: &str) -> String {
+pub(crate) fn replacing(table: &str) -> String {
     format!("{}table {table} {{\n", removing(table))
 }
 

@@ -4,6 +4,7 @@
 
 use crate::attachments::find_attachments;
 use crate::inside::unguard;
+use crate::ipsec::{self, IpsecError};
 use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
@@ -18,6 +19,9 @@ pub enum ResetError {
     /// Our own firewall table.
     #[error(transparent)]
     Nft(#[from] NftError),
+    /// Associations, policies or their guard.
+    #[error(transparent)]
+    Ipsec(#[from] IpsecError),
     /// Rules in foreign tables.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
@@ -38,6 +42,10 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         }
     }
     match remove_links(bridge, own_links) {
+        // As long as something may forward, it is sealed.
+        Ok(failed) if failed.is_empty() => {
+            ipsec::remove_all().unwrap_or_else(|error| note(error.into()))
+        }
         Ok(failed) => failed.into_iter().map(ResetError::Link).for_each(&mut note),
         Err(error) => note(error.into()),
     }

@@ -21,6 +21,7 @@
 
 #![forbid(unsafe_code)]
 
+mod esp;
 mod gcm;
 mod key;
 mod lengths;
@@ -28,6 +29,7 @@ mod secretbox;
 #[cfg(test)]
 mod wiped;
 
+pub use esp::EspKey;
 pub use gcm::GcmKeys;
 pub use key::{KeyPair, SessionKey, WeakKeyError};
 pub use lengths::{KEY_BYTES, NONCE_BYTES, NONCE_PREFIX_BYTES, TAG_BYTES};

@@ -4,9 +4,10 @@
     reason = "a test that unwraps in vain has failed as it should"
 )]
 
-use nacl::{DirectionKey, KeyPair, OpenError, SessionKey, TAG_BYTES, WeakKeyError};
+use nacl::{DirectionKey, EspKey, KeyPair, OpenError, SessionKey, TAG_BYTES, WeakKeyError};
 use proptest::prelude::*;
 use serde_json::Value as Json;
+use wire::fastdp::Announcement;
 use wire::gob::{StreamReader, Value};
 use wire::handshake::Features;
 use wire::message::{FrameReader, Message, encode_frame, encode_frame_v1};
@@ -282,5 +283,29 @@ proptest! {
         prop_assert_eq!(direction.open_in_place(counter ^ 1, &mut sealed), Err(OpenError));
         prop_assert_eq!(direction.open_in_place(counter, &mut sealed[..at]), Err(OpenError));
         prop_assert_eq!(direction.open_in_place(counter, &mut sealed), Ok(&mut plaintext.clone()[..]));
+    }
+}
+
+#[test]
+fn keys_and_announcements_of_ipsec_are_the_originals() {
+    for vector in load("testdata/ipsec.json", "hkdf") {
+        let input = &vector["input"];
+        let session = SessionKey::from_bytes(key_bytes(&input["session_key"]));
+        let receiver = bytes(&input["info"])[2..].try_into().unwrap();
+        let key = EspKey::derive(&session, receiver, &key_bytes(&input["nonce_salt"]));
+        assert_eq!(
+            key.expose_bytes()[..],
+            bytes(&vector["expect"]["key_and_salt"])
+        );
+    }
+    for vector in load("testdata/ipsec.json", "initsa") {
+        let announcement = Announcement {
+            nonce: key_bytes(&vector["input"]["nonce"]),
+            spi: u32::from_be_bytes(bytes(&vector["input"]["spi"]).try_into().unwrap()),
+        };
+        let body = bytes(&vector["expect"]);
+        assert_eq!(announcement.encode(), body);
+        assert_eq!(Announcement::parse(&body), Some(announcement));
+        assert_eq!(Announcement::parse(&body[1..]), None);
     }
 }

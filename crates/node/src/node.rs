@@ -43,6 +43,8 @@ pub struct Config {
     pub tunnels: Vec<Kind>,
     /// Largest IP packet that the bridge takes, bytes.
     pub mtu_bytes: usize,
+    /// Whether the kernel seals by IPsec what it forwards to addresses outside the trusted subnets.
+    pub has_ipsec: bool,
     /// What we offer to do where the other end offers it too, if we are announced as a Weft at all.
     pub capabilities: Capabilities,
     /// Address allocation, as the shell restored it. Without, what others say about addresses is
@@ -60,6 +62,7 @@ impl Config {
             mesh,
             tunnels: vec![Kind::COMPATIBLE],
             mtu_bytes: MTU_BYTES,
+            has_ipsec: false,
             capabilities: Capabilities::default(),
             ipam: None,
             names: None,
@@ -107,6 +110,7 @@ impl Node {
             mesh: mut mesh_config,
             tunnels: kinds,
             mtu_bytes,
+            has_ipsec,
             capabilities,
             ipam,
             names,
@@ -116,7 +120,7 @@ impl Node {
         let of_names = names.iter().map(|_| CAPABILITY.to_owned());
         mesh_config.weft_capabilities.extend(of_names);
         let us = mesh_config.name;
-        let tunnels = Tunnels::new(kinds, capabilities, mtu_bytes, &mesh_config);
+        let tunnels = Tunnels::new(kinds, capabilities, mtu_bytes, has_ipsec, &mesh_config);
         let mut mesh = Mesh::new(mesh_config, seed, now);
         let allocation = ipam.map(|ipam| Allocation::new(ipam, &mut mesh));
         let names = names.map(|config| Names::new(config, &mut mesh, now));

@@ -9,7 +9,7 @@ use overlay::kind::{Kind, TunnelEvent};
 use overlay::tunnel::Local;
 use overlay::{ConnectionParams, Overlay, OverlayOutput, TunnelStatus};
 use wire::message::OverlayControl;
-use wire::{Cidr, LinkId};
+use wire::{Cidr, LinkId, PeerName};
 
 use crate::forwarding::Forwarding;
 
@@ -22,6 +22,8 @@ pub(crate) struct Tunnels {
     /// Whether that may be outdated.
     is_touched: bool,
     encrypts: bool,
+    /// Our name, if the kernel has IPsec.
+    ipsec_as: Option<PeerName>,
     trusted_subnets: Vec<Cidr>,
 }
 
@@ -32,6 +34,7 @@ impl Tunnels {
         kinds: Vec<Kind>,
         capabilities: Capabilities,
         mtu_bytes: usize,
+        has_ipsec: bool,
         mesh: &MeshConfig,
     ) -> Self {
         let local = Local {
@@ -48,6 +51,7 @@ impl Tunnels {
             due: None,
             is_touched: true,
             encrypts: mesh.password.is_some(),
+            ipsec_as: has_ipsec.then_some(mesh.name),
             trusted_subnets: mesh.trusted_subnets.clone(),
         }
     }
@@ -103,6 +107,8 @@ impl Tunnels {
             connection.data_key.is_some() || !self.encrypts || is_trusted,
             "a data plane that should be encrypted has a key"
         );
+        // Wefts have faster ways with each other, and nothing guards the way to a trusted subnet against clear text.
+        let is_for_ipsec = connection.features.weft.is_none() && !self.trusts(&connection);
         let weft = connection.features.weft;
         let words = weft.map_or_else(Vec::new, |weft| weft.capabilities);
         let params = ConnectionParams {
@@ -114,6 +120,7 @@ impl Tunnels {
             outbound: connection.link.is_outbound(),
             uid: connection.uid,
             key: connection.data_key,
+            ipsec_as: self.ipsec_as.filter(|_| is_for_ipsec),
             capabilities: Capabilities::of_words(&words),
             overlays: connection.features.overlays,
         };

@@ -1,7 +1,8 @@
 //! The control machine of one connection's tunnel by the kernel: frames in VXLAN, which programs in the
 //! kernel forward (docs/fastdp.md). It finds out whether frames of full size get through.
 //!
-//! Format and timers: spec/fastdp.md 2. A kernel cannot encrypt them yet, so an encrypted connection has none.
+//! Format and timers: spec/fastdp.md 2. An encrypted connection has one only with IPsec (4): each end announces how it
+//! wants to be reached, and heartbeats wait for that.
 //!
 //! ```text
 //!               they say that they hear us, and we hear them
@@ -18,13 +19,14 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use tracing::{debug, info};
+use nacl::EspKey;
+use tracing::info;
 use wire::canonical;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
-use wire::fastdp::overhead_bytes;
+use wire::fastdp::{Announcement, esp_overhead_bytes, overhead_bytes};
 
 use crate::capabilities::Capability;
-use crate::protection::Protection;
+use crate::protection::{Cipher, Protection};
 use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
 
 /// Wait after the first heartbeat, which may be there before the far end knows of the connection.
@@ -52,11 +54,22 @@ pub const fn port(router_port: u16) -> u16 {
     router_port.wrapping_add(1)
 }
 
+/// What the two security associations of a lane are made of, besides the session key and the names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Esp {
+    /// Of packets to us.
+    pub ours: Announcement,
+    /// Of packets to the neighbour.
+    pub theirs: Announcement,
+}
+
 /// How to reach one neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FastdpLane {
-    /// Always in clear.
+    /// In clear, or sealed by IPsec.
     pub protection: Protection,
+    /// What it is sealed by, once both ends have said. Invariant: a sealed lane carries nothing before, and this never changes.
+    pub esp: Option<Esp>,
     /// Where packets go; the port is that of all.
     pub remote_address: SocketAddr,
     /// The address of ours it knows us by, of the same family.
@@ -70,7 +83,11 @@ pub struct FastdpLane {
 impl FastdpLane {
     /// Bytes from an overlay IP packet to the underlay one.
     pub const fn overhead_bytes(&self) -> usize {
-        overhead_bytes(self.remote_address.is_ipv6())
+        let sealing = match self.protection {
+            Protection::Clear => 0,
+            Protection::Sealed(..) => esp_overhead_bytes(self.mtu_bytes),
+        };
+        overhead_bytes(self.remote_address.is_ipv6()) + sealing
     }
 }
 
@@ -126,6 +143,9 @@ impl FastdpEvent {
 pub struct Fastdp {
     config: TunnelConfig,
     remote: IpAddr,
+    /// Of IPsec: what we announce, on an encrypted connection, and what the far end did.
+    ours: Option<Announcement>,
+    theirs: Option<Announcement>,
     /// When the next heartbeat is due; `None` before the first and after the end.
     heartbeat_at: Option<Instant>,
     /// Until the next heartbeat, while they are fast.
@@ -146,9 +166,14 @@ impl Fastdp {
     /// Prepares a tunnel; nothing is sent before [`Self::confirm`].
     pub fn new(config: TunnelConfig) -> Result<Self, Unusable> {
         let remote = canonical(config.remote_address);
-        if config.protection.cipher().is_some() {
-            return Err(Unusable::Encrypted);
-        }
+        let ours = match (config.protection.key(), config.ipsec_as) {
+            (None, _) => None,
+            (Some(_), None) => return Err(Unusable::Encrypted),
+            (Some(key), Some(us)) => {
+                let (nonce, spi) = EspKey::nonce_and_spi(key, us.to_bytes());
+                Some(Announcement { nonce, spi })
+            }
+        };
         if remote.is_ipv6() && !config.capabilities.contains(Capability::Fastdp) {
             return Err(Unusable::NotIpv4(remote.ip()));
         }
@@ -157,6 +182,8 @@ impl Fastdp {
         }
         Ok(Self {
             remote: remote.ip(),
+            ours,
+            theirs: None,
             heartbeat_at: None,
             heartbeat_wait: FIRST_HEARTBEAT,
             hold_at: None,
@@ -170,14 +197,20 @@ impl Fastdp {
         })
     }
 
-    /// The connection is registered: starts heartbeats.
+    /// The connection is registered: starts heartbeats, or IPsec.
     pub fn confirm(&mut self, now: Instant) {
         self.hold_at = Some(now + HEARTBEAT_TIMEOUT);
-        self.send_heartbeat(now);
+        match self.ours {
+            None => self.send_heartbeat(now),
+            Some(ours) => self.outputs.push_back(TunnelOutput::Control {
+                tag: TAG_SECURITY_ASSOCIATION,
+                body: ours.encode(),
+            }),
+        }
     }
 
     /// A control message of the other end's machine.
-    pub fn handle_control(&mut self, tag: u8, now: Instant) {
+    pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         let peer = &self.config.remote_label;
         match tag {
             TAG_HEARD if self.heartbeat_at.is_some() => {
@@ -192,7 +225,7 @@ impl Fastdp {
                 self.say_established();
             }
             TAG_HEARD => {}
-            TAG_SECURITY_ASSOCIATION => debug!(peer, "IPsec is not spoken"),
+            TAG_SECURITY_ASSOCIATION => self.handle_announcement(body, now),
             _ => info!(peer, tag, "ignoring unknown control message tag"),
         }
     }
@@ -269,8 +302,13 @@ impl Fastdp {
     /// What the data plane needs to know.
     pub fn lane(&self) -> FastdpLane {
         let local_ip = self.config.local_ip.map(|ip| ip.to_canonical());
+        let key = self.config.protection.key().cloned();
+        let both = self.ours.zip(self.theirs);
         FastdpLane {
-            protection: Protection::Clear,
+            protection: key.map_or(Protection::Clear, |key| {
+                Protection::Sealed(key, Cipher::AesGcm)
+            }),
+            esp: both.map(|(ours, theirs)| Esp { ours, theirs }),
             remote_address: SocketAddr::new(self.remote, port(self.config.local.port)),
             local_ip: local_ip.filter(|ip| ip.is_ipv4() == self.remote.is_ipv4()),
             mtu_bytes: self.config.local.mtu_bytes,
@@ -278,9 +316,29 @@ impl Fastdp {
         }
     }
 
+    /// The first counts: by another the kernel would number packets anew, perhaps under the same key.
+    fn handle_announcement(&mut self, body: &[u8], now: Instant) {
+        let is_awaited = self.ours.is_some() && self.theirs.is_none();
+        let Some(theirs) = Announcement::parse(body).filter(|_| is_awaited) else {
+            let peer = &self.config.remote_label;
+            return info!(
+                peer,
+                bytes = body.len(),
+                "ignoring an announcement of IPsec"
+            );
+        };
+        self.theirs = Some(theirs);
+        self.outputs.push_back(TunnelOutput::Changed);
+        self.send_heartbeat(now);
+    }
+
     fn handle_heartbeat(&mut self, from: SocketAddr, now: Instant) {
         let from = canonical(from).ip();
         if self.remote != from {
+            // Security associations are between two addresses.
+            if self.ours.is_some() {
+                return;
+            }
             let peer = &self.config.remote_label;
             info!(peer, was = %self.remote, is = %from, "Peer IP address changed");
             self.remote = from;
@@ -354,6 +412,7 @@ mod tests {
             outbound: true,
             uid: UID,
             protection: Protection::Clear,
+            ipsec_as: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,
@@ -420,7 +479,7 @@ mod tests {
                 self.near.handle_event(FastdpEvent::Busy, self.now);
             }
             if self.hears && (self.is_weft || self.heartbeats == 1) {
-                self.near.handle_control(TAG_HEARD, self.now);
+                self.near.handle_control(TAG_HEARD, &[], self.now);
             }
         }
     }
@@ -460,6 +519,45 @@ mod tests {
     }
 
     #[test]
+    fn a_sealed_tunnel_waits_for_one_announcement_and_keeps_to_it_and_to_its_address() {
+        let mut config = config("192.0.2.2:6783", false);
+        let key = nacl::SessionKey::from_bytes([7; 32]);
+        config.protection = Protection::Sealed(key.into(), Cipher::Secretbox);
+        config.ipsec_as = Some(wire::PeerName::from_bytes([1; 6]));
+        let (mut near, now) = (Fastdp::new(config).expect("it is usable"), base());
+        near.confirm(now);
+        let Some(TunnelOutput::Control { tag: 1, body }) = near.poll_output() else {
+            panic!("no announcement");
+        };
+        let ours = Announcement::parse(&body).expect("well formed");
+        near.handle_control(1, &[0; 63], now);
+        near.handle_control(TAG_HEARD, &[], now);
+        assert_eq!((near.poll_output(), near.lane().esp), (None, None));
+
+        let theirs = Announcement {
+            nonce: [9; 32],
+            spi: 999,
+        };
+        near.handle_control(1, &theirs.encode(), now);
+        assert_eq!(near.poll_output(), Some(TunnelOutput::Changed));
+        assert!(matches!(near.poll_output(), Some(TunnelOutput::Probe(_))));
+        let lane = near.lane();
+        assert_eq!(lane.esp, Some(Esp { ours, theirs }));
+        assert_eq!(near.packet_bytes(), 1460);
+
+        near.handle_control(1, &body, now);
+        let from = "192.0.2.66:1".parse().expect("an address");
+        near.handle_event(
+            FastdpEvent::Heard {
+                from,
+                connection_uid: UID,
+            },
+            now,
+        );
+        assert_eq!((near.poll_output(), near.lane()), (None, lane));
+    }
+
+    #[test]
     fn only_wefts_are_reached_over_ipv6_and_nobody_encrypted_or_by_another_port() {
         let unusable = |config| Fastdp::new(config).expect_err("it is not usable");
         let far = "[fd00::2]:6783";
@@ -469,7 +567,7 @@ mod tests {
         assert_eq!(other, Unusable::OtherPort(7000));
         let mut sealed = config("192.0.2.2:6783", true);
         let key = nacl::SessionKey::from_bytes([7; 32]);
-        sealed.protection = Protection::Sealed(key.into(), crate::protection::Cipher::AesGcm);
+        sealed.protection = Protection::Sealed(key.into(), Cipher::AesGcm);
         assert_eq!(unusable(sealed), Unusable::Encrypted);
     }
 }

@@ -181,6 +181,7 @@ mod tests {
             outbound: true,
             uid: n,
             protection: Protection::Clear,
+            ipsec_as: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,
@@ -188,6 +189,7 @@ mod tests {
             capabilities: Capabilities::default(),
         };
         let fastdp = Lane::Fastdp(FastdpLane {
+            esp: None,
             protection: Protection::Clear,
             remote_address: (ip(n), 6784).into(),
             local_ip: None,

@@ -164,9 +164,22 @@ impl Lanes {
         *slot = Some(Arc::new(lane));
     }
 
+    /// Takes the lane of a kind away.
+    pub fn remove(&mut self, kind: Kind) {
+        self.0[kind as usize] = None;
+    }
+
     /// All lanes there are, in the order of their kinds.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Lane>> {
         self.0.iter().flatten()
+    }
+
+    /// The lane of the fast datapath.
+    pub fn fastdp(&self) -> Option<&FastdpLane> {
+        match &**self.get(Kind::Fastdp)? {
+            Lane::Fastdp(lane) => Some(lane),
+            Lane::Sleeve(_) => None,
+        }
     }
 
     /// The lane of sleeve.
@@ -364,6 +377,7 @@ mod tests {
         let lanes = Kind::ALL.iter().enumerate();
         assert!(lanes.into_iter().all(|(n, kind)| *kind as usize == n));
         let fastdp = Lane::Fastdp(FastdpLane {
+            esp: None,
             protection: Protection::Clear,
             remote_address: "192.0.2.2:6784".parse().unwrap(),
             local_ip: None,

@@ -42,7 +42,7 @@ impl Machine {
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_control(tag, body, now),
-            Self::Fastdp(fastdp) => fastdp.handle_control(tag, now),
+            Self::Fastdp(fastdp) => fastdp.handle_control(tag, body, now),
         }
     }
 

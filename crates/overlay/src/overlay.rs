@@ -37,6 +37,8 @@ pub struct ConnectionParams {
     pub uid: u64,
     /// Key of the data plane; `None` leaves it in clear. The mesh decides whether (password, trust).
     pub key: Option<Arc<SessionKey>>,
+    /// Our name, if the kernel may seal for this connection by IPsec.
+    pub ipsec_as: Option<PeerName>,
     /// What the other end announced of what we know.
     pub capabilities: Capabilities,
     /// Overlay names the other end announced; `None` for compatibility mode.
@@ -160,6 +162,7 @@ impl Overlay {
             outbound: params.outbound,
             uid: params.uid,
             protection: common.protection(params.key),
+            ipsec_as: params.ipsec_as,
             local: self.local,
             capabilities: common,
         };
@@ -358,6 +361,7 @@ mod tests {
 
     fn params(id: u64, overlays: Option<&str>) -> ConnectionParams {
         ConnectionParams {
+            ipsec_as: None,
             link: LinkId::outbound(id),
             remote: BRAVO,
             remote_label: "bravo".into(),

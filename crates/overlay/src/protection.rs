@@ -11,7 +11,7 @@ pub enum Cipher {
     /// XSalsa20-Poly1305, the original's (spec/sleeve.md 3).
     #[default]
     Secretbox,
-    /// AES-256-GCM, between two Wefts that both offer it (docs/sleeve-cipher.md).
+    /// AES-256-GCM, between two Wefts that both offer it (docs/sleeve-cipher.md), and in IPsec.
     AesGcm,
 }
 

@@ -4,6 +4,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use wire::PeerName;
+
 use crate::capabilities::Capabilities;
 use crate::protection::Protection;
 
@@ -31,6 +33,8 @@ pub struct TunnelConfig {
     pub uid: u64,
     /// How datagrams are sealed.
     pub protection: Protection,
+    /// Our name, if the kernel may seal for this connection by IPsec.
+    pub ipsec_as: Option<PeerName>,
     /// This host.
     pub local: Local,
     /// What both ends are capable of.
@@ -100,7 +104,7 @@ pub enum Unusable {
     /// Nobody has built its machine.
     #[error("not part of this build")]
     NotBuilt,
-    /// The kind cannot encrypt.
+    /// The kind cannot encrypt it.
     #[error("the connection is encrypted")]
     Encrypted,
     /// The kind uses one port for all peers.

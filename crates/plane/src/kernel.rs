@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use linux::fastdp::{Fastdp, FastdpError, Rest, Setup, Tables, Way};
-use overlay::fastdp::{FastdpEvent, FastdpLane, FastdpProbe};
+use linux::ipsec::{self, Ipsec};
+use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::Envelope;
 use overlay::kernel::{self, KernelTable};
-use overlay::kind::{Kind, Lane};
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
@@ -19,12 +19,15 @@ use crate::clock;
 use crate::events::{Ended, Sender, lock};
 use crate::graceful_restart::GracefulRestart;
 use crate::label::{Address, Label, What};
+use crate::seals::{Seals, needs_seal};
 
 /// The programs and what they were told.
 pub(crate) struct Kernel(Mutex<State>);
 
 struct State {
     fastdp: Fastdp,
+    /// Behind the programs, to be dropped after them.
+    seals: Seals,
     table: Arc<ForwardingTable>,
     graceful_restart: GracefulRestart,
     /// Packets with frames at the last heartbeat to each neighbour.
@@ -44,33 +47,27 @@ pub struct Traffic {
 
 impl Kernel {
     /// Has the kernel take packets at this port and forward nothing yet.
-    pub(crate) fn start(setup: &Setup<'_>) -> Result<Self, FastdpError> {
+    pub(crate) fn start(setup: &Setup<'_>, ipsec: Option<Ipsec>) -> Result<Self, FastdpError> {
         let fastdp = Fastdp::start(setup)?;
         Ok(Self(Mutex::new(State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
             fastdp,
+            seals: Seals::new(ipsec),
             table: Arc::default(),
             packets: BTreeMap::new(),
         })))
     }
 
     /// Publishes a snapshot. Tunnels that the kernel does not take are given up, and others carry their traffic.
-    pub(crate) fn program(&self, table: Arc<ForwardingTable>, events: &Sender) {
+    pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
         let mut state = lock(&self.0);
         let is_there = |link: &LinkId, _: &mut u64| table.neighbour(*link).is_some();
         state.packets.retain(is_there);
-        state.table = table;
-        let said = tables(&KernelTable::new(&state.table));
-        let others = state.table.neighbours.values();
-        let others = others.filter(|neighbour| lane(neighbour).is_none());
-        let address = |neighbour: &Neighbour| {
-            let mut lanes = neighbour.lanes.iter();
-            lanes.find_map(|lane| lane.remote_address())
-        };
-        let refused = others.map(|other| (other.remote, address(other).map(|at| at.ip())));
-        let refused = refused.collect();
-        let told = state.graceful_restart.follow(said, refused, clock::now());
-        state.tell(told, events);
+        // The programs forget a lane before it loses its seal, and hear of one after it got it.
+        state.follow(table, events);
+        if state.seals.follow(table, events) {
+            state.follow(table, events);
+        }
     }
 
     /// The short id that the programs have for us.
@@ -97,7 +94,7 @@ impl Kernel {
         let mut state = lock(&self.0);
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link)?;
-        let lane = lane(neighbour)?;
+        let lane = neighbour.lanes.fastdp()?;
         let counters = state.fastdp.counters_of(lane.remote_address.ip());
         let packets = counters.get("packets_out").copied().unwrap_or_default();
         if state.packets.insert(link, packets) != Some(packets) && packets > 0 {
@@ -132,17 +129,29 @@ impl Kernel {
 
     /// Puts right what others did to it. An error if that takes a new start.
     pub(crate) fn reconcile(&self) -> Result<(), Ended> {
-        match lock(&self.0).fastdp.reconcile() {
-            Ok(true) => {}
-            Ok(false) => return Err(Ended::Removed("the VXLAN device")),
-            Err(error) => tracing::warn!(%error, "the fast datapath is not looked after"),
+        let mut state = lock(&self.0);
+        for (what, is_there) in [
+            ("the VXLAN device", state.fastdp.reconcile()),
+            (
+                "our part of IPsec",
+                state.seals.reconcile().map_err(Into::into),
+            ),
+        ] {
+            match is_there {
+                Ok(true) => {}
+                Ok(false) => return Err(Ended::Removed(what)),
+                Err(error) => tracing::warn!(what, %error, "not looked after"),
+            }
         }
         Ok(())
     }
 
-    /// Ends forwarding.
-    pub(crate) fn stop(&self) {
-        lock(&self.0).fastdp.remove();
+    /// Ends forwarding, and only then what kept it secret.
+    pub(crate) fn stop(&self) -> Result<(), FastdpError> {
+        let mut state = lock(&self.0);
+        state.fastdp.remove()?;
+        state.seals = Seals::default();
+        Ok(ipsec::remove_all()?)
     }
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
@@ -154,7 +163,7 @@ impl Kernel {
     pub(crate) fn traffic(&self) -> Vec<Traffic> {
         let table = Arc::clone(&lock(&self.0).table);
         let counted = |neighbour: &Arc<Neighbour>| {
-            let ip = lane(neighbour)?.remote_address.ip();
+            let ip = neighbour.lanes.fastdp()?.remote_address.ip();
             let counters = lock(&self.0).fastdp.counters_of(ip).into_iter();
             Some(Traffic {
                 link: neighbour.link,
@@ -174,11 +183,37 @@ impl Kernel {
 }
 
 impl State {
+    fn follow(&mut self, table: &Arc<ForwardingTable>, events: &Sender) {
+        let before = std::mem::replace(&mut self.table, self.seals.safe(table));
+        let said = tables(&KernelTable::new(&self.table));
+        let others = self
+            .table
+            .neighbours
+            .values()
+            .filter(|neighbour| neighbour.lanes.fastdp().is_none());
+        // A seal ends with its connection.
+        let sealed = before
+            .neighbours
+            .values()
+            .filter(|neighbour| needs_seal(neighbour));
+        let address = |neighbour: &Neighbour| {
+            let mut lanes = neighbour.lanes.iter();
+            lanes.find_map(|lane| lane.remote_address())
+        };
+        let refused = sealed
+            .chain(others)
+            .map(|other| (other.remote, address(other).map(|at| at.ip())));
+        let told = self
+            .graceful_restart
+            .follow(said, refused.collect(), clock::now());
+        self.tell(told, events);
+    }
+
     fn tell(&mut self, tables: Tables, events: &Sender) {
         if let Err(error) = self.fastdp.program(tables) {
             tracing::error!(%error, "the kernel does not forward as it should");
             let neighbours = self.table.neighbours.values();
-            for neighbour in neighbours.filter(|n| lane(n).is_some()) {
+            for neighbour in neighbours.filter(|n| n.lanes.fastdp().is_some()) {
                 events.send(FastdpEvent::Broken.on(neighbour.link));
             }
         }
@@ -188,13 +223,6 @@ impl State {
 /// The frame of a heartbeat.
 pub(crate) fn heartbeat(probe: FastdpProbe) -> Vec<u8> {
     wire::fastdp::heartbeat_frame(probe.connection_uid, probe.mtu_bytes)
-}
-
-fn lane(neighbour: &Neighbour) -> Option<&FastdpLane> {
-    match &**neighbour.lanes.get(Kind::Fastdp)? {
-        Lane::Fastdp(lane) => Some(lane),
-        Lane::Sleeve(_) => None,
-    }
 }
 
 fn tables(table: &KernelTable) -> Tables {

@@ -16,6 +16,7 @@ mod lookout;
 mod outlet;
 mod plane;
 mod rhythm;
+mod seals;
 mod shared;
 mod threads;
 

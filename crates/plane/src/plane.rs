@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use linux::fastdp::{FastdpError, Setup, prepare_tap, remove_leftover};
-use linux::netlink::LinkError;
+use linux::ipsec::{self, Ipsec};
 use linux::tap::{Layer, Tap, TapError};
 use linux::udp::{UdpError, UdpPair, has_ipv6};
 use overlay::fastdp::FastdpProbe;
@@ -43,7 +43,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
 use wire::ethernet::MacAddr;
 use wire::sleeve::{PMTU_DISCOVERY_BYTES, heartbeat_frame};
-use wire::{LinkId, PeerName};
+use wire::{Cidr, LinkId, PeerName};
 
 use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
@@ -86,6 +86,8 @@ pub struct FastdpConfig {
     pub gso_max_bytes: u32,
     /// Whether questions for known addresses are answered on this host.
     pub has_arp_answers: bool,
+    /// Whether it seals by IPsec, and then the only subnets that are reached in clear.
+    pub ipsec_outside: Option<Vec<Cidr>>,
 }
 
 /// A running data plane. Dropping it ends the threads and removes the TAP.
@@ -219,7 +221,7 @@ impl Plane {
         let plan = lock(&self.compiler).compile(&table);
         self.shared.plan.store(Arc::new(plan));
         if let Some(kernel) = &self.shared.kernel {
-            kernel.program(table, &self.shared.events);
+            kernel.program(&table, &self.shared.events);
             self.renew_later(kernel);
         }
     }
@@ -409,8 +411,8 @@ impl Plane {
 
     /// Ends what the kernel forwards, which would go on without us. Safe to repeat.
     pub fn end_fastdp(&self) {
-        if let Some(kernel) = &self.shared.kernel {
-            kernel.stop();
+        if let Some(Err(error)) = self.shared.kernel.as_ref().map(Kernel::stop) {
+            tracing::warn!(%error, "part of the fast datapath is left behind");
         }
     }
 
@@ -441,15 +443,16 @@ fn is_beyond(hop: &Hop<SleeveFraming>, probe: SleeveProbe) -> bool {
 }
 
 /// Ends what the kernel forwards for a daemon that was killed, in the network namespace of the calling thread.
-pub fn remove_leftovers() -> Result<(), LinkError> {
+pub fn remove_leftovers() -> Result<(), FastdpError> {
     [TAP_NAME, TAP_NAME_BESIDE]
         .into_iter()
-        .try_for_each(remove_leftover)
+        .try_for_each(remove_leftover)?;
+    Ok(ipsec::remove_all()?)
 }
 
 /// Makes a TAP that is itself the port of the bridge.
 fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
-    if let Err(error) = remove_leftover(port) {
+    if let Err(error) = remove_leftovers() {
         tracing::warn!(port, %error, "a port was left behind");
     }
     Tap::create_queues(port, Layer::Frames, config.queues)
@@ -478,7 +481,10 @@ fn open_behind_kernel(
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    Ok((taps, Kernel::start(&setup)?))
+    let trusted = wanted.ipsec_outside.as_deref();
+    let ipsec = trusted.map(|trusted| Ipsec::guard(setup.udp_port, trusted));
+    let ipsec = ipsec.transpose().map_err(FastdpError::from)?;
+    Ok((taps, Kernel::start(&setup, ipsec)?))
 }
 
 /// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.

@@ -26,6 +26,39 @@ pub const fn overhead_bytes(ipv6_underlay: bool) -> usize {
 
 const _: () = assert!(overhead_bytes(false) == 50 && overhead_bytes(true) == 70);
 
+/// Bytes that ESP adds where the overlay IP packet has so many: header, IV, trailer, ICV, and padding to whole words.
+pub const fn esp_overhead_bytes(mtu_bytes: usize) -> usize {
+    8 + 8 + 2 + 16 + mtu_bytes.wrapping_neg() % 4
+}
+
+const _: () = assert!(esp_overhead_bytes(1376) == 34 && esp_overhead_bytes(1377) == 37);
+
+/// How a peer wants to be reached by IPsec (spec/fastdp.md 4.2): `nonce (32) | SPI (4) | zero (28)`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Announcement {
+    /// Goes into the key.
+    pub nonce: [u8; 32],
+    /// Security parameters index of packets to it.
+    pub spi: u32,
+}
+
+impl Announcement {
+    const PADDING: [u8; 28] = [0; 28];
+
+    /// The body of its control message.
+    pub fn encode(&self) -> Vec<u8> {
+        [&self.nonce[..], &self.spi.to_be_bytes(), &Self::PADDING].concat()
+    }
+
+    /// `None`: the body has another length.
+    pub fn parse(body: &[u8]) -> Option<Self> {
+        let (&nonce, rest) = body.split_first_chunk()?;
+        let (&spi, rest) = rest.split_first_chunk()?;
+        let spi = u32::from_be_bytes(spi);
+        (rest.len() == Self::PADDING.len()).then_some(Self { nonce, spi })
+    }
+}
+
 /// The heartbeat of a connection, where the largest overlay IP packet has so many bytes.
 pub fn heartbeat_frame(connection_uid: u64, mtu_bytes: usize) -> Vec<u8> {
     let length = (ETHERNET_HEADER_BYTES + mtu_bytes).max(HEARTBEAT_HEAD_BYTES);

@@ -29,7 +29,7 @@ const MIXED: usize = 1;
 /// Names the daemon of an original.
 const PEER: &str = "WEFT_PEER_WEAVER";
 /// No kernel may take longer, in seconds, time asleep not counted; emulation is slow.
-const TIME_MAX: u64 = 600;
+const TIME_MAX: u64 = 1200;
 /// How long an emulated machine sleeps if nothing else was asked for, in seconds.
 const ASLEEP: u64 = 30;
 /// How long the script gets to clean up after that.
@@ -129,10 +129,14 @@ impl Plan {
             _ if !self.wants(version) => {}
             None => println!("\nskipped: kernels between Weft and originals; {PEER} names none"),
             Some(original) => {
-                println!("\n== with originals, on kernel {version}, emulated");
                 let guest = Guest::get(version, suite)?;
-                let load = Load::new(MIXES, &weft, &xtask).with_original(Path::new(&original))?;
-                reports.push(run_script(&mut guest.command(&load, 0)?)?);
+                for (how, sealed) in [("in clear", ""), ("by IPsec", "yes")] {
+                    println!("\n== with originals {how}, on kernel {version}, emulated");
+                    let script = format!("SEALED={sealed}\n{MIXES}");
+                    let load =
+                        Load::new(&script, &weft, &xtask).with_original(Path::new(&original))?;
+                    reports.push(run_script(&mut guest.command(&load, 0)?)?);
+                }
             }
         }
         println!();

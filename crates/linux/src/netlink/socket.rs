@@ -185,13 +185,13 @@ enum Consistency {
     Torn,
 }
 
-struct MessageHeader {
+pub(super) struct MessageHeader {
     flags: u16,
     sequence: u32,
 }
 
 /// Cuts one message off the front; `None` at the end or when what remains is no message.
-fn split_message<'a>(rest: &mut &'a [u8]) -> Option<(MessageHeader, &'a [u8])> {
+pub(super) fn split_message<'a>(rest: &mut &'a [u8]) -> Option<(MessageHeader, &'a [u8])> {
     let head = rest.get(..HEADER_LEN)?;
     let length = u32::from_ne_bytes(head[..4].try_into().ok()?) as usize;
     let header = MessageHeader {
@@ -231,11 +231,11 @@ pub fn check_name(name: &str) -> Result<(), LinkError> {
 }
 
 /// The kernel answers at once; only a broken one keeps us longer.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lists come in parts of at most 32 KiB; one link with all the names it may have takes up to 64 KiB.
-const RECEIVED_BYTES_MAX: usize = 128 << 10;
+pub(super) const RECEIVED_BYTES_MAX: usize = 128 << 10;
 const DUMP_ATTEMPTS: usize = 4;
-const HEADER_LEN: usize = 16;
+pub(super) const HEADER_LEN: usize = 16;
 
 #[cfg(test)]
 mod tests {

@@ -37,6 +37,7 @@ fn sleeve(outbound: bool, encrypted: bool) -> Sleeve {
         outbound,
         uid: UID,
         protection: protection(encrypted),
+        ipsec_as: None,
         local: Local {
             port: 6783,
             mtu_bytes: 1376,

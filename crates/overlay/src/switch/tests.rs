@@ -55,6 +55,7 @@ fn switch(ours: &[Kind], theirs: Option<&str>) -> Result<Switch, SwitchError> {
         outbound: true,
         uid: UID,
         protection: Protection::Clear,
+        ipsec_as: None,
         local: Local {
             port: 6783,
             mtu_bytes: 1376,

@@ -39,11 +39,12 @@ const MEMORY: &str = "memory.cpio";
 
 /// Programs of this machine that the emulated one gets, and where; the kernel itself looks for `modprobe`. What
 /// else the script calls is in busybox.
-const PROGRAMS: [(&str, &str); 6] = [
+const PROGRAMS: [(&str, &str); 7] = [
     ("sh", "bin/sh"),
     ("busybox", "bin/busybox"),
     ("kmod", "sbin/modprobe"),
     ("ip", "bin/ip"),
+    ("tc", "bin/tc"),
     ("nft", "bin/nft"),
     ("ping", "bin/ping"),
 ];

@@ -216,6 +216,17 @@ grep -q '^40 packets transmitted, 40 ' "$HERE/pings" || fail "without a daemon: 
 try "another daemon takes over what the kernel has" is_fast b
 works "the kernel goes on while a daemon is killed and started again"
 
+# Before Linux 6.6 the programs go with the discipline.
+on a tc qdisc replace dev vethwe-bridge clsact && on a tc qdisc del dev vethwe-bridge clsact || fail "tc"
+try "traffic after programs were detached" answers one 10.32.0.2
+[ "$(cat "$HERE/"?/run/*.log | grep -c -e 'attached again' -e 'not looked after')" -le 2 ] || fail "programs do not stay"
+works "programs outlive a foreign tc qdisc del, or are attached again"
+
+weft b attach 10.32.0.3/24 --netns "$NAME-two" >"$HERE/said" 2>&1 || fail "attach: $(cat "$HERE/said")"
+try "an address that was announced" answers one 10.32.0.3
+weft a report | grep -q '"kernel_arp_answers": *[1-9]' || fail "no ARP request was answered"
+works "the kernel answers an ARP request for an address of another host"
+
 for host in a b; do
 	weft $host reset >"$HERE/said" 2>&1 || fail "reset: $(cat "$HERE/said")"
 	is_empty() {

@@ -6,11 +6,13 @@
 #
 # with a container each. WEFT, XTASK and ORIGINAL are the programs. Prints a line for each thing that worked, and PASS or
 # `FAIL <what>` last. The original forwards by Open vSwitch, which the kernel has to have.
+#
+# SEALED=yes gives all a passphrase: connections with originals then go by IPsec, and no cable may see VXLAN.
 set -u
 : "${WEFT:?}" "${XTASK:?}" "${ORIGINAL:?}"
 HERE=$(mktemp -d)
 TRIES=240
-export WEFT_FASTDP=on CHECKPOINT_DISABLE=1 WEAVE_PASSWORD=
+export WEFT_FASTDP=on CHECKPOINT_DISABLE=1 WEAVE_PASSWORD="${SEALED:+a-long-passphrase-for-these-three-hosts}"
 echo "kernel $(uname -r)"
 for module in openvswitch vport-vxlan dummy; do modprobe $module 2>/dev/null; done
 
@@ -63,6 +65,21 @@ cable() { # host, host, network
 	ip -n "$2" link set "to-$1" up
 }
 
+set_tripwire() { # host
+	for cable in $(on "$1" ls /sys/class/net | grep '^to-'); do
+		on "$1" nft "add table netdev tripwire { chain $cable {
+			type filter hook ingress device $cable priority 0; ip frag-off & 0x1fff == 0 udp dport 6784 counter; }; }" || fail "a tripwire"
+	done
+}
+
+has_counted() { # host, table or chain
+	on "$1" nft list "$2" | grep -q 'packets [1-9]'
+}
+
+is_tripped() {
+	for watcher in x y z; do has_counted $watcher "table netdev tripwire" && return; done
+}
+
 start() { # kind, host, number, peers
 	kind=$1 host=$2 number=$3
 	shift 3
@@ -90,6 +107,18 @@ are_fast() { # host, how many connections
 	[ "$(grep -c ' established fastdp ' "$HERE/connections")" = "$2" ]
 }
 
+fast() { # kind, kinds of its neighbours: to how many the kernel forwards. Wefts seal by sleeve.
+	own=$1 count=0
+	shift
+	for other; do [ "${SEALED:-}$own$other" = yesweftweft ] || count=$((count + 1)); done
+	echo $count
+}
+
+is_heard_once() { # from: the two others and itself answer a broadcast
+	on "$1" ping -b -c 2 -i 2 10.32.0.255 >"$HERE/pings" 2>&1
+	[ "$(awk '/icmp_seq=1 / { print $4 }' "$HERE/pings" | sort | tr -d '\n')" = 10.32.0.1:10.32.0.2:10.32.0.3: ]
+}
+
 answers() { # from, address, bytes
 	on "$1" ping -q -c 1 -W 1 -M do -s "$3" "$2"
 }
@@ -103,35 +132,117 @@ transfer() { # megabytes from x to z, compared at both ends
 	cmp -s "$HERE/sent" "$HERE/received" || fail "$(cat "$HERE/sent") became $(cat "$HERE/received")"
 }
 
+daemon() { # of y
+	for pid in $(ip netns pids y); do
+		if cat "/proc/$pid/cmdline" 2>/dev/null | tr '\0' ' ' | grep -q 'weft daemon'; then echo "$pid"; fi
+	done
+}
+
+has_objects() { # how many associations y has, and how many policies
+	for what in state policy; do [ "$(ip -n y xfrm $what | grep -c '^src')" = "$1" ] || return; done
+}
+
+recovers() { # from what, with how many objects
+	try "$1" are_fast y 2
+	try "$1" answers in-x 10.32.0.3 1348
+	try "$1" has_objects "$2"
+	is_tripped && fail "$1: VXLAN in clear"
+	echo "ok $1"
+}
+
+# The original's test 111, and more: y is a Weft between two originals, whose container talks all the time. So does a stranger
+# with the address of x, in clear.
+try_faults() {
+	on in-y ping -q -b -i 0.1 10.32.0.255 >/dev/null 2>&1 &
+	ip netns add stranger
+	cable stranger y 198.18.4
+	ip -n stranger -batch - <<-END || fail "a stranger"
+		address add 198.18.1.1/32 dev to-y
+		route add 198.18.1.2 via 198.18.4.2
+		link add tunnel up type vxlan id 1 local 198.18.1.1 remote 198.18.1.2 dstport 6784
+		address add 10.32.0.9/24 dev tunnel
+	END
+	on stranger ping -q -b -i 0.5 10.32.0.255 >/dev/null 2>&1 &
+
+	old=$(daemon)
+	kill -STOP "$old"
+	on y nft delete table ip weft_esp_guard
+	try "a policy keeps the stranger out" on y grep 'XfrmInTmplMismatch.*[1-9]' /proc/net/xfrm_stat
+	try "an answer without the guard" answers in-y 10.32.0.1 56
+	kill -CONT "$old"
+	try "the guard is back and keeps the stranger out" has_counted y "chain ip weft_esp_guard input"
+	recovers "policies alone let nothing pass in clear" 4
+
+	kill -STOP "$old"
+	ip -n y xfrm policy flush
+	try "the guard holds frames back" has_counted y "chain ip weft_esp_guard output"
+	kill -CONT "$old"
+	is_new() { [ "$(daemon)" != "$old" ]; }
+	try "another daemon" is_new
+	recovers "nor does the guard alone" 4
+
+	foreign="src 192.0.2.1 dst 192.0.2.2"
+	ip -n y xfrm state add $foreign proto esp spi 999 aead 'rfc4106(gcm(aes))' 0123456789abcdefghij 128
+	ip -n y xfrm policy add $foreign dir out tmpl proto esp
+	kill -9 "$(daemon)"
+	recovers "what a killed daemon left of IPsec is removed" 5
+
+	on y nft 'add table ip blocked { chain in { type filter hook input priority 0; ip protocol esp drop; };
+		chain out { type filter hook output priority 0; ip protocol esp drop; }; }'
+	try "sleeve takes over" are_fast y 0
+	try "an answer by sleeve" answers in-x 10.32.0.3 56
+	on y nft delete table ip blocked
+	recovers "sleeve carries while ESP is blocked" 5
+
+	kill -9 $(ip netns pids z)
+	try "nothing is left of a peer that is gone" has_objects 3
+	weft y stop
+	has_objects 1 && ! on y nft list tables | grep -q esp || fail "after a stop: $(ip -n y xfrm policy)"
+	sleep 1
+	kill -9 $(ip netns pids in-y) $(ip netns pids stranger)
+	echo "ok a stop leaves nothing of IPsec but what is foreign"
+}
+
 run() { # shape, kinds of x, y and z
 	mix="$*"
-	shape=$1 ends=1
+	shape=$1
 	for host in x y z; do
 		for space in $host in-$host; do
 			ip netns add $space && ip -n $space link set lo up || fail "network namespaces"
 		done
+		on in-$host sh -c 'echo 0 >/proc/sys/net/ipv4/icmp_echo_ignore_broadcasts'
 	done
 	cable x y 198.18.1
 	cable y z 198.18.2
+	[ "$shape" = line ] || cable z x 198.18.3
+	for host in x y z; do set_tripwire $host; done
 	start "$3" y 2
 	if [ "$shape" = triangle ]; then
-		ends=2
-		cable z x 198.18.3
+		of_x=$(fast $2 $3 $4) of_z=$(fast $4 $3 $2)
 		start "$2" x 1 198.18.1.2
 		start "$4" z 3 198.18.2.1 198.18.3.2
 	else
+		of_x=$(fast $2 $3) of_z=$(fast $4 $3)
 		start "$2" x 1 198.18.1.2
 		start "$4" z 3 198.18.2.1
 	fi
-	try "both by the kernel" are_fast y 2
-	try "by the kernel" are_fast x $ends
-	try "by the kernel" are_fast z $ends
+	try "by the kernel" are_fast y "$(fast $3 $2 $4)"
+	try "by the kernel" are_fast x "$of_x"
+	try "by the kernel" are_fast z "$of_z"
 	for pair in "x 3" "z 1" "x 2" "y 3"; do
 		set -- $pair
 		try "an answer" answers "in-$1" "10.32.0.$2" 56
 		try "an answer of full size" answers "in-$1" "10.32.0.$2" 1348
 	done
 	transfer
+	try "a broadcast" is_heard_once in-x
+	try "a broadcast" is_heard_once in-z
+	if [ -z "${SEALED:-}" ]; then
+		is_tripped || fail "the tripwire sees nothing"
+	else
+		[ "$mix" != "line original weft original" ] || try_faults
+		is_tripped && fail "VXLAN in clear"
+	fi
 	echo "ok $mix"
 	for host in x y z; do
 		kill -9 $(ip netns pids $host) 2>/dev/null

@@ -1,0 +1,132 @@
+//! IPsec around the fast datapath (spec/fastdp.md 4), in the network namespace of the calling thread.
+//!
+//! Two things keep clear text off the wire, each enough by itself: the policies of a connection, and a firewall table that lets
+//! nothing to or from the port pass without IPsec, trusted subnets aside. Both outlive a killed daemon, as its programs do.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::io;
+use std::net::Ipv4Addr;
+
+use wire::Cidr;
+
+use crate::netlink::rules_in;
+pub use crate::netlink::xfrm::Association;
+use crate::netlink::xfrm::{self, Direction, Object};
+use crate::nft::{self, NftError};
+
+/// Name of the firewall table.
+const GUARD: &str = "weft_esp_guard";
+/// Its chains, with where each finds the other host's address and whether IPsec applies.
+const CHAINS: [(&str, &str, &str); 2] = [("input", "saddr", "meta"), ("output", "daddr", "rt")];
+
+/// Why the kernel does not seal.
+#[derive(Debug, thiserror::Error)]
+pub enum IpsecError {
+    /// It has no ESP with AES-GCM, or somebody else's object is in the way.
+    #[error("IPsec: {0}")]
+    Kernel(#[from] io::Error),
+    /// The firewall table was not loaded.
+    #[error(transparent)]
+    Nft(#[from] NftError),
+}
+
+/// A UDP port that is guarded.
+#[derive(Debug)]
+pub struct Ipsec {
+    udp_port: u16,
+    /// The transaction that makes the table.
+    guard: String,
+}
+
+/// Associations and policies of one connection. Dropping it removes them, the policies last.
+#[derive(Debug, Default)]
+pub struct Seal(Vec<Object>);
+
+/// Tries whether the kernel takes an association. No packet meets it.
+pub fn probe() -> Result<(), IpsecError> {
+    let here = Ipv4Addr::LOCALHOST;
+    let trial = Association {
+        from: here,
+        to: here,
+        spi: u32::MAX,
+        key: &[0; 36],
+    };
+    Ok(trial.add()?.remove()?)
+}
+
+impl Ipsec {
+    /// Shuts the port to clear text, until [`remove_all`].
+    pub fn guard(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
+        let mut guard = nft::replacing(&format!("ip {GUARD}"));
+        for (chain, other, source) in CHAINS {
+            let _ = write!(
+                guard,
+                "chain {chain} {{ type filter hook {chain} priority 0; udp dport {udp_port} "
+            );
+            for subnet in trusted.iter().filter(|subnet| subnet.address().is_ipv4()) {
+                let _ = write!(guard, "ip {other} != {} ", subnet.network());
+            }
+            let _ = writeln!(guard, "{source} ipsec missing counter drop; }}");
+        }
+        guard.push_str("}\n");
+        nft::load(&guard)?;
+        Ok(Self { udp_port, guard })
+    }
+
+    /// Has the kernel seal between two hosts. Once for a key: sequence numbers would begin anew.
+    pub fn seal(
+        &self,
+        inward: &Association<'_>,
+        outward: &Association<'_>,
+    ) -> Result<Seal, IpsecError> {
+        let mut seal = Seal::default();
+        seal.0.push(inward.add()?);
+        seal.0.push(outward.add()?);
+        seal.0.push(inward.require(Direction::In, self.udp_port)?);
+        seal.0.push(outward.require(Direction::Out, self.udp_port)?);
+        Ok(seal)
+    }
+
+    /// Puts the table back if it is gone. Whether the kernel still has all of these.
+    pub fn reconcile<'s>(&self, seals: impl Iterator<Item = &'s Seal>) -> Result<bool, IpsecError> {
+        for (chain, ..) in CHAINS {
+            if rules_in(GUARD, chain)? == 0 {
+                nft::load(&self.guard)?;
+            }
+        }
+        let there = BTreeSet::from_iter(xfrm::objects()?);
+        Ok(seals
+            .flat_map(|seal| &seal.0)
+            .all(|object| there.contains(object)))
+    }
+}
+
+impl Drop for Seal {
+    fn drop(&mut self) {
+        for error in self.0.iter().filter_map(|object| object.remove().err()) {
+            tracing::warn!(%error, "part of IPsec is left behind");
+        }
+    }
+}
+
+/// Whether a daemon of ours seals here, or did when it was killed.
+pub fn is_there() -> bool {
+    is_guarded() || xfrm::objects().is_ok_and(|objects| !objects.is_empty())
+}
+
+/// A kernel that cannot be asked has no tables.
+fn is_guarded() -> bool {
+    CHAINS
+        .iter()
+        .any(|(chain, ..)| rules_in(GUARD, chain).is_ok_and(|rules| rules > 0))
+}
+
+/// Removes all that any daemon of ours has made here. Nothing must be forwarded any more.
+pub fn remove_all() -> Result<(), IpsecError> {
+    xfrm::objects()?.iter().try_for_each(Object::remove)?;
+    if is_guarded() {
+        nft::load(&nft::removing(&format!("ip {GUARD}")))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,247 @@
+//! Security associations and policies of IPsec, of the one kind that Weft has: ESP in transport mode over IPv4.
+//!
+//! Layouts: `linux/xfrm.h`. They are written here because messages hold keys, others' too, and have to be wiped. What is ours
+//! is known by its request id, which also binds a policy to our associations.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_sys::protocols::NETLINK_XFRM;
+use netlink_sys::{Socket, SocketAddr};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use zeroize::Zeroizing;
+
+use super::socket::{HEADER_LEN, RECEIVED_BYTES_MAX, REPLY_TIMEOUT, split_message};
+
+const REQUEST_ID: [u8; 4] = u32::from_be_bytes(*b"weft").to_ne_bytes();
+const INET: [u8; 2] = (libc::AF_INET as u16).to_ne_bytes();
+const ESP: u8 = 50;
+const UDP: u8 = 17;
+/// Limits of bytes and packets, soft and hard: none.
+const UNLIMITED: [u8; 32] = [0xff; 32];
+const EXTENDED_SEQUENCE_NUMBERS: u8 = 128;
+const REPLAY_WINDOW_PACKETS: u32 = 256;
+const ICV_BITS: u32 = 128;
+
+// Messages.
+const NEW_ASSOCIATION: u16 = 16;
+const DELETE_ASSOCIATION: u16 = 17;
+const GET_ASSOCIATION: u16 = 18;
+const NEW_POLICY: u16 = 19;
+const DELETE_POLICY: u16 = 20;
+const GET_POLICY: u16 = 21;
+// Attributes.
+const TEMPLATE: u16 = 5;
+const AEAD: u16 = 18;
+const REPLAY_STATE: u16 = 23;
+
+/// One direction between two hosts.
+pub struct Association<'k> {
+    /// The sender.
+    pub from: Ipv4Addr,
+    /// The receiver.
+    pub to: Ipv4Addr,
+    /// Security parameters index, chosen by the receiver.
+    pub spi: u32,
+    /// Key of AES-256-GCM, and salt (RFC 4106, 8.1).
+    pub key: &'k [u8; 36],
+}
+
+/// Which packets a policy is about.
+#[derive(Clone, Copy)]
+pub(crate) enum Direction {
+    In = 0,
+    Out = 1,
+}
+
+/// An association or a policy, as the message that removes it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Object {
+    kind: u16,
+    id: Vec<u8>,
+}
+
+impl Object {
+    /// Of a `struct xfrm_usersa_info`, if it is ours.
+    fn association(state: &[u8]) -> Option<Self> {
+        (state.get(208..212)? == REQUEST_ID).then(|| Self {
+            kind: DELETE_ASSOCIATION,
+            id: [&state[56..76], &INET, &[ESP, 0]].concat(),
+        })
+    }
+
+    /// Of a `struct xfrm_userpolicy_info` with its template behind it, if it is ours.
+    fn policy(policy: &[u8]) -> Option<Self> {
+        let template = policy.get(168..)?.strip_prefix(&head(TEMPLATE, 64)[..])?;
+        (template.get(44..48)? == REQUEST_ID).then(|| Self {
+            kind: DELETE_POLICY,
+            id: record(64, &[(0, &policy[..56]), (60, &[policy[160]])]).to_vec(),
+        })
+    }
+
+    /// Removes it; not an error if it is gone.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        match exchange(self.kind, NLM_F_ACK, &self.id, |_| {}) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => {
+                Ok(())
+            }
+            done => done,
+        }
+    }
+}
+
+impl Association<'_> {
+    /// Gives it to the kernel (spec/fastdp.md 4.4).
+    pub(crate) fn add(&self) -> io::Result<Object> {
+        let state = record(
+            224,
+            &[
+                (56, &self.id()),
+                (80, &self.from.octets()),
+                (96, &UNLIMITED),
+                (208, &REQUEST_ID),
+                (212, &INET),
+                (216, &[EXTENDED_SEQUENCE_NUMBERS]),
+            ],
+        );
+        let key_bits = 8 * self.key.len() as u32;
+        let cipher = record(
+            108,
+            &[
+                (0, b"rfc4106(gcm(aes))"),
+                (64, &key_bits.to_ne_bytes()),
+                (68, &ICV_BITS.to_ne_bytes()),
+                (72, self.key),
+            ],
+        );
+        let [words, window] =
+            [REPLAY_WINDOW_PACKETS / 32, REPLAY_WINDOW_PACKETS].map(u32::to_ne_bytes);
+        let replay = record(24, &[(0, &words), (20, &window)]);
+        let parts = [
+            &state[..],
+            &head(AEAD, 108),
+            &cipher,
+            &head(REPLAY_STATE, 24),
+            &replay,
+        ];
+        exchange(
+            NEW_ASSOCIATION,
+            NLM_F_ACK,
+            &Zeroizing::new(parts.concat()),
+            |_| {},
+        )?;
+        Ok(Object::association(&state).expect("it is ours"))
+    }
+
+    /// Adds the policy that datagrams to this port, to or from the other host, pass by this association or not at all.
+    pub(crate) fn require(&self, direction: Direction, udp_port: u16) -> io::Result<Object> {
+        let (address_at, prefix_at, other) = match direction {
+            Direction::Out => (0, 42, self.to),
+            Direction::In => (16, 43, self.from),
+        };
+        let policy = record(
+            168,
+            &[
+                (address_at, &other.octets()),
+                (32, &udp_port.to_be_bytes()),
+                (34, &u16::MAX.to_be_bytes()),
+                (40, &INET),
+                (prefix_at, &[32]),
+                (44, &[UDP]),
+                (56, &UNLIMITED),
+                (160, &[direction as u8]),
+            ],
+        );
+        let any_algorithm = [0xff; 12];
+        let template = record(
+            64,
+            &[
+                (0, &self.id()),
+                (24, &INET),
+                (28, &self.from.octets()),
+                (44, &REQUEST_ID),
+                (52, &any_algorithm),
+            ],
+        );
+        let body = [&policy[..], &head(TEMPLATE, 64), &template].concat();
+        exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
+        Ok(Object::policy(&body).expect("it is ours"))
+    }
+
+    /// `struct xfrm_id`.
+    fn id(&self) -> Vec<u8> {
+        [
+            &self.to.octets()[..],
+            &[0; 12],
+            &self.spi.to_be_bytes(),
+            &[ESP],
+        ]
+        .concat()
+    }
+}
+
+/// All that is ours in the network namespace of the calling thread; nothing where the kernel has no IPsec.
+pub(crate) fn objects() -> io::Result<Vec<Object>> {
+    let mut all = Vec::new();
+    let listed = exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
+        all.extend(Object::association(state))
+    });
+    match listed {
+        Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(all),
+        listed => listed?,
+    }
+    exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
+        all.extend(Object::policy(policy))
+    })?;
+    Ok(all)
+}
+
+/// A struct of so many bytes with these fields at their offsets, and zeros elsewhere.
+fn record(bytes: usize, fields: &[(usize, &[u8])]) -> Zeroizing<Vec<u8>> {
+    let mut record = Zeroizing::new(vec![0; bytes]);
+    for (at, field) in fields {
+        record[*at..at + field.len()].copy_from_slice(field);
+    }
+    record
+}
+
+/// What stands in front of an attribute of so many bytes.
+fn head(kind: u16, bytes: u16) -> Vec<u8> {
+    [bytes + 4, kind].map(u16::to_ne_bytes).concat()
+}
+
+/// Sends one request on a socket of its own, and shows the body of each answer.
+fn exchange(kind: u16, flags: u16, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    let socket = Socket::new(NETLINK_XFRM)?;
+    // From now on nobody but the kernel can send to it.
+    socket.connect(&SocketAddr::new(0, 0))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
+    let bytes = HEADER_LEN + body.len();
+    let request = record(
+        bytes,
+        &[
+            (0, &(bytes as u32).to_ne_bytes()),
+            (4, &kind.to_ne_bytes()),
+            (6, &(NLM_F_REQUEST | flags).to_ne_bytes()),
+            (HEADER_LEN, body),
+        ],
+    );
+    socket.send(&request, 0)?;
+    let mut received = Zeroizing::new(Vec::with_capacity(RECEIVED_BYTES_MAX));
+    loop {
+        received.clear();
+        socket.recv(&mut *received, 0)?;
+        let mut rest = &received[..];
+        while let Some((_, message)) = split_message(&mut rest) {
+            let body = &message[HEADER_LEN..];
+            if let NLMSG_DONE | NLMSG_ERROR = u16::from_ne_bytes([message[4], message[5]]) {
+                return match body.first_chunk().copied().map(i32::from_ne_bytes) {
+                    Some(0) | None => Ok(()),
+                    Some(code) => Err(io::Error::from_raw_os_error(code.saturating_abs())),
+                };
+            }
+            each(body);
+        }
+    }
+}

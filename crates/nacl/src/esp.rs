@@ -1,0 +1,54 @@
+//! Keys of IPsec, by which the kernel seals the fast datapath towards originals (spec/fastdp.md 4.1).
+
+use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
+use zeroize::{Zeroize, ZeroizeOnDrop};
+
+use crate::key::SessionKey;
+
+/// Separates what is announced from all keys made of session keys, whose salts have 32 bytes.
+const ANNOUNCEMENT: &[u8] = b"weft esp announcement, which is no key";
+/// Lower SPIs are reserved (RFC 4303, 2.1).
+const SPI_MIN: u32 = 256;
+
+/// An AES-256 key and the salt of its nonces (RFC 4106, 8.1). Never printed.
+#[derive(Zeroize, ZeroizeOnDrop)]
+pub struct EspKey([u8; 36]);
+
+impl EspKey {
+    /// The key of packets to the peer of this name, who announced this nonce.
+    pub fn derive(session: &SessionKey, receiver: [u8; 6], nonce: &[u8; 32]) -> Self {
+        let mut key = Self([0; 36]);
+        expand(session, nonce, receiver, &mut key.0);
+        key
+    }
+
+    /// Nonce and SPI for a peer to announce. No two connections have one session key, so they are as good as drawn.
+    pub fn nonce_and_spi(session: &SessionKey, receiver: [u8; 6]) -> ([u8; 32], u32) {
+        let mut bytes = [0; 36];
+        expand(session, ANNOUNCEMENT, receiver, &mut bytes);
+        let [nonce @ .., a, b, c, d] = bytes;
+        (nonce, u32::from_be_bytes([a, b, c, d]).max(SPI_MIN))
+    }
+
+    /// The key itself, for the kernel. Do not print or store.
+    pub const fn expose_bytes(&self) -> &[u8; 36] {
+        &self.0
+    }
+}
+
+struct Length(usize);
+
+impl KeyType for Length {
+    fn len(&self) -> usize {
+        self.0
+    }
+}
+
+fn expand(session: &SessionKey, salt: &[u8], receiver: [u8; 6], out: &mut [u8; 36]) {
+    let secret = Salt::new(HKDF_SHA256, salt).extract(session.expose_bytes());
+    let name = [&[0, 0][..], &receiver];
+    let done = secret
+        .expand(&name, Length(out.len()))
+        .and_then(|bytes| bytes.fill(out));
+    done.expect("HKDF gives far more than that");
+}

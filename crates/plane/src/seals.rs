@@ -1,0 +1,129 @@
+//! Which encrypted lanes the kernel seals by IPsec. Of the others its programs never hear.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use linux::ipsec::{Association, Ipsec, IpsecError, Seal};
+use nacl::EspKey;
+use overlay::fastdp::{Esp, FastdpEvent, FastdpLane};
+use overlay::kind::Kind;
+use overlay::table::{ForwardingTable, Neighbour};
+use wire::{LinkId, PeerName};
+
+use crate::events::Sender;
+
+/// The seals of all connections.
+#[derive(Default)]
+pub(crate) struct Seals {
+    ipsec: Option<Ipsec>,
+    /// `None`: the kernel refused, and is not asked again.
+    tried: BTreeMap<LinkId, Option<Seal>>,
+}
+
+impl Seals {
+    pub(crate) const fn new(ipsec: Option<Ipsec>) -> Self {
+        Self {
+            ipsec,
+            tried: BTreeMap::new(),
+        }
+    }
+
+    /// The table without the encrypted lanes that have no seal.
+    pub(crate) fn safe(&self, table: &Arc<ForwardingTable>) -> Arc<ForwardingTable> {
+        let mut safe = Arc::clone(table);
+        for neighbour in table
+            .neighbours
+            .values()
+            .filter(|neighbour| needs_seal(neighbour))
+        {
+            if !matches!(self.tried.get(&neighbour.link), Some(Some(_))) {
+                let mut without = Neighbour::clone(neighbour);
+                without.lanes.remove(Kind::Fastdp);
+                Arc::make_mut(&mut safe)
+                    .neighbours
+                    .insert(neighbour.remote, without.into());
+            }
+        }
+        safe
+    }
+
+    /// Removes the seals of connections that are gone, of which the programs must know nothing any more, and makes those of
+    /// new ones. Whether there were new ones.
+    pub(crate) fn follow(&mut self, table: &ForwardingTable, events: &Sender) -> bool {
+        let mut old = std::mem::take(&mut self.tried);
+        let staying = table
+            .neighbours
+            .values()
+            .filter_map(|neighbour| old.remove_entry(&neighbour.link));
+        self.tried = staying.collect();
+        drop(old);
+        let before = self.tried.len();
+        for neighbour in table.neighbours.values() {
+            let Neighbour {
+                link, remote: peer, ..
+            } = **neighbour;
+            if let Some(lane) = neighbour.lanes.fastdp()
+                && let Some(esp) = lane.esp
+                && !self.tried.contains_key(&link)
+            {
+                let seal = self.seal(lane, esp, table.us, peer);
+                if let Err(error) = &seal {
+                    tracing::warn!(%peer, %error, "the kernel does not seal");
+                    events.send(FastdpEvent::Broken.on(link));
+                }
+                self.tried.insert(link, seal.ok());
+            }
+        }
+        self.tried.len() > before
+    }
+
+    /// Puts right what can be. Whether all seals are whole.
+    pub(crate) fn reconcile(&self) -> Result<bool, IpsecError> {
+        let seals = self.tried.values().flatten();
+        self.ipsec
+            .as_ref()
+            .map_or(Ok(true), |ipsec| ipsec.reconcile(seals))
+    }
+
+    fn seal(
+        &self,
+        lane: &FastdpLane,
+        esp: Esp,
+        us: PeerName,
+        peer: PeerName,
+    ) -> Result<Seal, IpsecError> {
+        let (Some(ipsec), Some(session), Some(IpAddr::V4(here)), IpAddr::V4(there)) = (
+            &self.ipsec,
+            lane.protection.key(),
+            lane.local_ip,
+            lane.remote_address.ip(),
+        ) else {
+            return Err(io::Error::from(ErrorKind::Unsupported).into());
+        };
+        let ours = EspKey::derive(session, us.to_bytes(), &esp.ours.nonce);
+        let theirs = EspKey::derive(session, peer.to_bytes(), &esp.theirs.nonce);
+        let inward = Association {
+            from: there,
+            to: here,
+            spi: esp.ours.spi,
+            key: ours.expose_bytes(),
+        };
+        let outward = Association {
+            from: here,
+            to: there,
+            spi: esp.theirs.spi,
+            key: theirs.expose_bytes(),
+        };
+        ipsec.seal(&inward, &outward)
+    }
+}
+
+/// Whether it has a lane by the kernel that is not in clear.
+pub(crate) fn needs_seal(neighbour: &Neighbour) -> bool {
+    neighbour
+        .lanes
+        .get(Kind::Fastdp)
+        .is_some_and(|lane| lane.is_sealed())
+}
