@@ -2,7 +2,7 @@
 //! neighbour whose connection ends may be back in a second, as its daemon was killed or replaced, and its kernel forwards all
 //! the time. So does ours when we were.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ pub(crate) struct GracefulRestart {
     told: Tables,
     /// Peers with connections that the kernel has no part in, and where they are: nothing to them goes on in clear.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
+    /// Neighbours that have said farewell.
+    parting: BTreeSet<PeerName>,
     /// Neighbours that are gone, and until when they are served.
     gone: BTreeMap<IpAddr, Instant>,
     /// Those that are back and reached by the daemon first, and until when frames for them go as before.
@@ -62,7 +64,12 @@ impl GracefulRestart {
         self.renew(now)
     }
 
-    /// The same once some time has passed.
+    /// Nothing is to be kept for this neighbour, whether its connection has ended or is about to.
+    pub(crate) fn part_from(&mut self, peer: PeerName) {
+        self.parting.insert(peer);
+    }
+
+    /// What to tell the kernel once some time has passed.
     pub(crate) fn renew(&mut self, now: Instant) -> Tables {
         self.forget(now);
         let mut tables = self.said.clone();
@@ -106,6 +113,7 @@ impl GracefulRestart {
             said,
             told,
             refused,
+            parting,
             gone,
             back,
             ids,
@@ -119,7 +127,9 @@ impl GracefulRestart {
             let peer = told.neighbours.get(ip);
             let is_other = said.neighbours.get(ip).is_some_and(|new| Some(new) != peer);
             let is_there = refused.values().any(|other| other.as_ref() == Some(ip));
-            is_other || is_there || peer.is_none_or(|peer| refused.contains_key(peer))
+            is_other
+                || is_there
+                || peer.is_none_or(|peer| refused.contains_key(peer) || parting.contains(peer))
         };
         let is_same = |ip: &IpAddr, way: &Way| {
             let old = told.neighbours.get(ip).and_then(|peer| told.ways.get(peer));
@@ -141,6 +151,7 @@ impl GracefulRestart {
                 way.is_some_and(|way| way.vxlan_address().is_none() && is_same(ip, way));
             is_by_daemon && *until > now && !is_refused(ip)
         });
+        parting.retain(|peer| said.neighbours.values().any(|other| other == peer));
         ids.retain(|id, (_, until)| !said.short_ids.contains_key(id) && *until > now);
     }
 

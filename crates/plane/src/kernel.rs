@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use linux::fastdp::{Fastdp, FastdpError, Rest, Setup, Tables, Way};
 use linux::ipsec::{self, Ipsec};
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
@@ -13,6 +14,7 @@ use overlay::forward::Envelope;
 use overlay::kernel::{self, KernelTable};
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::ethernet::MacAddr;
+use wire::fastdp::{farewell_frame, heartbeat_frame, parse_farewell, parse_heartbeat};
 use wire::{LinkId, PeerName};
 
 use crate::clock;
@@ -22,7 +24,13 @@ use crate::label::{Address, Label, What};
 use crate::seals::{Seals, needs_seal};
 
 /// The programs and what they were told.
-pub(crate) struct Kernel(Mutex<State>);
+pub(crate) struct Kernel {
+    state: Mutex<State>,
+    /// For the threads, which must not wait while the state is written to the kernel.
+    table: ArcSwap<ForwardingTable>,
+    /// Farewells that they heard, with the connections named in them.
+    farewells: Mutex<BTreeMap<PeerName, u64>>,
+}
 
 struct State {
     fastdp: Fastdp,
@@ -32,6 +40,8 @@ struct State {
     graceful_restart: GracefulRestart,
     /// Packets with frames at the last heartbeat to each neighbour.
     packets: BTreeMap<LinkId, u64>,
+    /// UID of the last connection to each peer that the programs know.
+    uids: BTreeMap<PeerName, u64>,
 }
 
 /// What the kernel has forwarded for one connection.
@@ -49,18 +59,25 @@ impl Kernel {
     /// Has the kernel take packets at this port and forward nothing yet.
     pub(crate) fn start(setup: &Setup<'_>, ipsec: Option<Ipsec>) -> Result<Self, FastdpError> {
         let fastdp = Fastdp::start(setup)?;
-        Ok(Self(Mutex::new(State {
+        let state = State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
             fastdp,
             seals: Seals::new(ipsec),
             table: Arc::default(),
             packets: BTreeMap::new(),
-        })))
+            uids: BTreeMap::new(),
+        };
+        Ok(Self {
+            state: Mutex::new(state),
+            table: ArcSwap::default(),
+            farewells: Mutex::default(),
+        })
     }
 
     /// Publishes a snapshot. Tunnels that the kernel does not take are given up, and others carry their traffic.
     pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
-        let mut state = lock(&self.0);
+        self.table.store(Arc::clone(table));
+        let mut state = self.informed_state();
         let is_there = |link: &LinkId, _: &mut u64| table.neighbour(*link).is_some();
         state.packets.retain(is_there);
         // The programs forget a lane before it loses its seal, and hear of one after it got it.
@@ -72,26 +89,45 @@ impl Kernel {
 
     /// The short id that the programs have for us.
     pub(crate) fn short_id(&self) -> Option<u16> {
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         let tables = state.fastdp.tables();
         tables.ways.get(&tables.us)?.short_id()
     }
 
     /// When [`Self::renew`] has something to do.
     pub(crate) fn next(&self) -> Option<Instant> {
-        lock(&self.0).graceful_restart.next()
+        let next = lock(&self.state).graceful_restart.next()?;
+        let has_news = !lock(&self.farewells).is_empty();
+        Some(if has_news { clock::now() } else { next })
+    }
+
+    /// The state, told of the farewells that name their sender's connection.
+    fn informed_state(&self) -> MutexGuard<'_, State> {
+        let farewells = std::mem::take(&mut *lock(&self.farewells));
+        let mut state = lock(&self.state);
+        for (peer, uid) in farewells {
+            if state.uids.get(&peer) == Some(&uid) {
+                state.graceful_restart.part_from(peer);
+            }
+        }
+        state
     }
 
     /// Ends what was kept of neighbours that are gone.
     pub(crate) fn renew(&self, events: &Sender) {
-        let mut state = lock(&self.0);
+        let mut state = self.informed_state();
         let told = state.graceful_restart.renew(clock::now());
         state.tell(told, events);
     }
 
-    /// What a heartbeat is labelled with, if there is a tunnel. Tells whether frames took it since the last one.
-    pub(crate) fn label(&self, link: LinkId, events: &Sender) -> Option<Label> {
-        let mut state = lock(&self.0);
+    /// A heartbeat and its label, if there is a tunnel. Tells whether frames took it since the last one.
+    pub(crate) fn heartbeat(
+        &self,
+        link: LinkId,
+        probe: FastdpProbe,
+        events: &Sender,
+    ) -> Option<(Label, Vec<u8>)> {
+        let mut state = lock(&self.state);
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link)?;
         let lane = neighbour.lanes.fastdp()?;
@@ -100,25 +136,30 @@ impl Kernel {
         if state.packets.insert(link, packets) != Some(packets) && packets > 0 {
             events.send(FastdpEvent::Busy.on(link));
         }
-        Some(Label {
-            what: What::Probe,
-            envelope: Envelope {
-                origin: table.us,
-                destination: neighbour.remote,
-            },
-            address: Some(Address {
-                ip: lane.remote_address.ip(),
-                local: lane.local_ip,
-                has_checksums: lane.has_checksums,
-            }),
-        })
+        state.uids.insert(neighbour.remote, probe.connection_uid);
+        let frame = heartbeat_frame(probe.connection_uid, probe.mtu_bytes);
+        Some((label(table.us, neighbour)?, frame))
+    }
+
+    /// A farewell for each Weft, and its label.
+    pub(crate) fn farewells(&self) -> Vec<(Label, Vec<u8>)> {
+        let state = lock(&self.state);
+        let farewell = |(peer, uid): (&PeerName, &u64)| {
+            let label = label(state.table.us, state.table.neighbours.get(peer)?)?;
+            let is_weft = label.address?.has_checksums;
+            is_weft.then(|| (label, farewell_frame(*uid)))
+        };
+        state.uids.iter().filter_map(farewell).collect()
     }
 
     /// What a heartbeat that arrived tells, if it is from a neighbour.
     pub(crate) fn heard(&self, label: &Label, frame: &[u8]) -> Option<overlay::kind::TunnelEvent> {
-        let connection_uid = wire::fastdp::parse_heartbeat(frame)?;
-        let state = lock(&self.0);
-        let neighbour = state.table.neighbours.get(&label.envelope.origin)?;
+        if let Some(uid) = parse_farewell(frame) {
+            lock(&self.farewells).insert(label.envelope.origin, uid);
+        }
+        let connection_uid = parse_heartbeat(frame)?;
+        let table = self.table.load();
+        let neighbour = table.neighbours.get(&label.envelope.origin)?;
         let ip = label.address?.ip;
         let heard = FastdpEvent::Heard {
             from: SocketAddr::new(ip, 0),
@@ -129,7 +170,7 @@ impl Kernel {
 
     /// Puts right what others did to it. An error if that takes a new start.
     pub(crate) fn reconcile(&self) -> Result<(), Ended> {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         for (what, is_there) in [
             ("the VXLAN device", state.fastdp.reconcile()),
             (
@@ -148,7 +189,7 @@ impl Kernel {
 
     /// Ends forwarding, and only then what kept it secret.
     pub(crate) fn stop(&self) -> Result<(), FastdpError> {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.fastdp.remove()?;
         state.seals = Seals::default();
         Ok(ipsec::remove_all()?)
@@ -156,15 +197,15 @@ impl Kernel {
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
     pub(crate) fn macs(&self) -> Vec<(MacAddr, PeerName, Duration)> {
-        lock(&self.0).fastdp.places()
+        lock(&self.state).fastdp.places()
     }
 
     /// What the programs counted for each connection that they serve.
     pub(crate) fn traffic(&self) -> Vec<Traffic> {
-        let table = Arc::clone(&lock(&self.0).table);
+        let table = self.table.load_full();
         let counted = |neighbour: &Arc<Neighbour>| {
             let ip = neighbour.lanes.fastdp()?.remote_address.ip();
-            let counters = lock(&self.0).fastdp.counters_of(ip).into_iter();
+            let counters = lock(&self.state).fastdp.counters_of(ip).into_iter();
             Some(Traffic {
                 link: neighbour.link,
                 peer: neighbour.remote,
@@ -178,7 +219,7 @@ impl Kernel {
 
     /// What the programs counted.
     pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
-        lock(&self.0).fastdp.counters().collect()
+        lock(&self.state).fastdp.counters().collect()
     }
 }
 
@@ -210,6 +251,7 @@ impl State {
     }
 
     fn tell(&mut self, tables: Tables, events: &Sender) {
+        self.uids.retain(|peer, _| tables.ways.contains_key(peer));
         if let Err(error) = self.fastdp.program(tables) {
             tracing::error!(%error, "the kernel does not forward as it should");
             let neighbours = self.table.neighbours.values();
@@ -220,9 +262,21 @@ impl State {
     }
 }
 
-/// The frame of a heartbeat.
-pub(crate) fn heartbeat(probe: FastdpProbe) -> Vec<u8> {
-    wire::fastdp::heartbeat_frame(probe.connection_uid, probe.mtu_bytes)
+/// What has a frame of our own go to a neighbour, if it has a lane.
+fn label(us: PeerName, neighbour: &Neighbour) -> Option<Label> {
+    let lane = neighbour.lanes.fastdp()?;
+    Some(Label {
+        what: What::Probe,
+        envelope: Envelope {
+            origin: us,
+            destination: neighbour.remote,
+        },
+        address: Some(Address {
+            ip: lane.remote_address.ip(),
+            local: lane.local_ip,
+            has_checksums: lane.has_checksums,
+        }),
+    })
 }
 
 fn tables(table: &KernelTable) -> Tables {

@@ -49,8 +49,8 @@ use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
 };
 use crate::events::{self, Ended, Events, lock};
-use crate::kernel::{self, Kernel, Traffic};
-use crate::label::LABEL_BYTES;
+use crate::kernel::{Kernel, Traffic};
+use crate::label::{LABEL_BYTES, Label};
 use crate::outlet::{Port, Sockets};
 use crate::shared::Shared;
 use crate::{clock, threads};
@@ -280,13 +280,16 @@ impl Plane {
     fn probe_fastdp(&self, link: LinkId, probe: FastdpProbe) {
         let kernel = self.shared.kernel.as_ref();
         let events = &self.shared.events;
-        let Some(label) = kernel.and_then(|kernel| kernel.label(link, events)) else {
-            return self.probe_counters.count(DropReason::NoTunnel);
-        };
-        let frame = kernel::heartbeat(probe);
+        match kernel.and_then(|kernel| kernel.heartbeat(link, probe, events)) {
+            Some((label, frame)) => self.send_by_kernel(&label, &frame),
+            None => self.probe_counters.count(DropReason::NoTunnel),
+        }
+    }
+
+    fn send_by_kernel(&self, label: &Label, frame: &[u8]) {
         let (_, port) = &mut *lock(&self.probes);
         let whole = 0..frame.len();
-        port.inject_labelled(&label, &VnetHeader::default(), &frame, &[whole]);
+        port.inject_labelled(label, &VnetHeader::default(), frame, &[whole]);
     }
 
     fn probe_sleeve(&self, link: LinkId, probe: SleeveProbe) {
@@ -411,6 +414,9 @@ impl Plane {
 
     /// Ends what the kernel forwards, which would go on without us. Safe to repeat.
     pub fn end_fastdp(&self) {
+        for (label, frame) in self.shared.kernel.iter().flat_map(Kernel::farewells) {
+            self.send_by_kernel(&label, &frame);
+        }
         if let Some(Err(error)) = self.shared.kernel.as_ref().map(Kernel::stop) {
             tracing::warn!(%error, "part of the fast datapath is left behind");
         }

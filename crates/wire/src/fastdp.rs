@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! heartbeat  zero (14) | connection UID (8) | length of the frame (2) | zero …
+//! farewell   zero (14) | connection UID (8) | zero (42)                 between Wefts
 //! ```
 //!
 //! A heartbeat is as long as a frame gets, so that one arrives only where all do.
@@ -13,6 +14,9 @@ use crate::sleeve::{UNDERLAY_IPV4_BYTES, UNDERLAY_IPV6_BYTES};
 const VXLAN_BYTES: usize = 8;
 /// Bytes of a heartbeat that mean something.
 const HEARTBEAT_HEAD_BYTES: usize = ETHERNET_HEADER_BYTES + 8 + 2;
+
+/// No heartbeat of this length says that it has none.
+const FAREWELL_TAIL: [u8; 42] = [0; 42];
 
 /// Bytes from overlay IP packet to underlay IP packet.
 pub const fn overhead_bytes(ipv6_underlay: bool) -> usize {
@@ -77,6 +81,24 @@ pub fn parse_heartbeat(frame: &[u8]) -> Option<u64> {
     (*zeros == [0; ETHERNET_HEADER_BYTES] && is_whole).then(|| u64::from_be_bytes(*uid))
 }
 
+/// What a Weft says when its kernel stops forwarding for good.
+pub fn farewell_frame(connection_uid: u64) -> Vec<u8> {
+    [
+        &[0; ETHERNET_HEADER_BYTES][..],
+        &connection_uid.to_be_bytes(),
+        &FAREWELL_TAIL,
+    ]
+    .concat()
+}
+
+/// The connection a farewell names, if it is one.
+pub fn parse_farewell(frame: &[u8]) -> Option<u64> {
+    let uid = frame
+        .strip_prefix(&[0; ETHERNET_HEADER_BYTES])?
+        .strip_suffix(&FAREWELL_TAIL)?;
+    uid.try_into().ok().map(u64::from_be_bytes)
+}
+
 /// The field has 16 bits, whatever the length.
 const fn truncated(length: usize) -> u16 {
     (length & 0xffff) as u16
@@ -100,6 +122,15 @@ mod tests {
             assert_eq!(hex, head);
             assert!(frame[24..].iter().all(|&byte| byte == 0));
             assert_eq!(parse_heartbeat(&frame), Some(uid));
+        }
+    }
+
+    #[test]
+    fn a_farewell_is_no_heartbeat_and_no_heartbeat_a_farewell() {
+        assert_eq!(parse_farewell(&farewell_frame(7)), Some(7));
+        assert_eq!(parse_heartbeat(&farewell_frame(7)), None);
+        for mtu_bytes in [0, 50, 65_522] {
+            assert_eq!(parse_farewell(&heartbeat_frame(7, mtu_bytes)), None);
         }
     }
 

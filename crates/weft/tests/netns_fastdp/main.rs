@@ -241,6 +241,31 @@ fn frames_go_on_while_a_daemon_is_killed_and_comes_back() {
     transfer(&a.namespace, &b.namespace, "10.32.0.2", MEGABYTE);
 }
 
+#[test]
+fn nothing_is_sent_to_who_has_said_farewell() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    wait_ping(&a.namespace, "10.32.0.2");
+    hosts[1].weft(&["stop"]).ok();
+    wait_by(&hosts[0], "fastdp", 0);
+    ping(&a.namespace, "10.32.0.2", 1, &[]);
+    let capture = lab.capture();
+    ping(&a.namespace, "10.32.0.2", 3, &[]);
+    assert_eq!(capture.matching("udp port 6784"), "");
+}
+
+#[test]
+fn hosts_talk_by_port_6783_and_udp_port_6784_alone() {
+    let Some(lab) = Lab::plain() else { return };
+    let capture = lab.capture();
+    let (_hosts, [a, b]) = pair(&lab);
+    wait_ping(&a.namespace, "10.32.0.2");
+    transfer(&a.namespace, &b.namespace, "10.32.0.2", MEGABYTE);
+    let is_first_fragment = "ip[6:2] & 0x1fff = 0";
+    let others = format!("{is_first_fragment} and not (port 6783 or udp dst port 6784 or igmp)");
+    assert_eq!(capture.matching(&others), "");
+}
+
 /// Also after its supervisor was killed, and so nobody is there to be stopped.
 #[test]
 fn nothing_is_forwarded_after_a_stop_whatever_was_killed_before() {
