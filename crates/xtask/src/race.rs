@@ -11,6 +11,7 @@
 
 mod contestants;
 pub(crate) mod document;
+mod fastdp;
 mod goals;
 mod guard;
 mod measure;
@@ -29,6 +30,7 @@ use crate::demo::build_release;
 use crate::setup;
 use crate::stage::{Outcome, Stage};
 use contestants::{Binaries, Ground};
+use fastdp::Loads;
 use measure::{Bench, Flood};
 use meter::Meter;
 use network::{Lane, Underlay};
@@ -157,6 +159,8 @@ fn measure_part(
     plan: &Plan,
 ) -> Outcome<(Table, String)> {
     let floods = floods(bench, lanes, part)?;
+    let loads = (part == Part::Fastdp).then(|| Loads::find(bench, &lanes[0]));
+    let loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
     let mut table = Table::new(part.columns(), &names);
     let mut missing = vec![0; lanes.len()];
@@ -168,7 +172,13 @@ fn measure_part(
                 plan.rounds,
                 lane.name
             );
-            match sample(bench, lane, part, floods.get(at), &plan.daemon()) {
+            match sample(
+                bench,
+                lane,
+                part,
+                (floods.get(at), loads.as_ref()),
+                &plan.daemon(),
+            ) {
                 Ok(values) => {
                     println!("    {values:.2?}");
                     table.add(at, values);
@@ -196,6 +206,9 @@ fn measure_part(
     if let (Part::Flows, Some(flood)) = (part, floods.first()) {
         let offered = flood.per_second as f64 / 1e3;
         text = format!("Offered: {offered:.0} thousand datagrams per second.\n\n{text}");
+    }
+    if let Some(loads) = loads {
+        text = format!("{}\n\n{text}", loads.sentence());
     }
     Ok((table, text))
 }
@@ -235,11 +248,12 @@ fn sample(
     bench: &Bench<'_>,
     lane: &Lane,
     part: Part,
-    flood: Option<&Flood>,
+    (flood, loads): (Option<&Flood>, Option<&Loads>),
     daemon: &str,
 ) -> Outcome<Vec<f64>> {
     Ok(match part {
-        Part::Tcp | Part::Fastdp | Part::Wireguard => {
+        Part::Fastdp => loads.expect("they were found").sample(bench, lane)?,
+        Part::Tcp | Part::Wireguard => {
             let (one, four) = (bench.tcp(lane, 1)?, bench.tcp(lane, 4)?);
             vec![
                 one.gbits_per_second,

@@ -57,7 +57,8 @@ pub(super) fn verdict(part: Part, underlay: Underlay, table: &Table) -> Option<(
         Part::Tcp => Some(beside_the_original(table)),
         Part::Trips => beside_the_one_before(table),
         Part::Overhead => Some(beside_the_sleeve(table)),
-        Part::Flows | Part::Packets | Part::Many | Part::Relay | Part::Fastdp => None,
+        Part::Flows | Part::Packets | Part::Many | Part::Relay => None,
+        Part::Fastdp => super::fastdp::verdict(table),
     }
 }
 

@@ -68,15 +68,20 @@ pub(super) struct Delivery {
 impl Bench<'_> {
     /// TCP from the first sender, with as many parallel streams.
     pub(super) fn tcp(&self, lane: &Lane, streams: u32) -> Outcome<Throughput> {
-        self.streams(lane, &lane.from[..1], streams)
+        self.streams(lane, &lane.from[..1], ["-P", &streams.to_string()])
+    }
+
+    /// One stream from the first sender, of so many gigabits a second.
+    pub(super) fn tcp_paced(&self, lane: &Lane, gbits: f64) -> Outcome<Throughput> {
+        self.streams(lane, &lane.from[..1], ["-b", &format!("{gbits:.1}G")])
     }
 
     /// TCP from every sender at once, a stream each.
     pub(super) fn tcp_from_all(&self, lane: &Lane) -> Outcome<Throughput> {
-        self.streams(lane, &lane.from, 1)
+        self.streams(lane, &lane.from, ["-P", "1"])
     }
 
-    fn streams(&self, lane: &Lane, from: &[Place], streams: u32) -> Outcome<Throughput> {
+    fn streams(&self, lane: &Lane, from: &[Place], option: [&str; 2]) -> Outcome<Throughput> {
         let servers = (PORT..)
             .zip(from)
             .map(|(port, _)| {
@@ -89,7 +94,7 @@ impl Bench<'_> {
             let clients: Vec<_> = (PORT..)
                 .zip(from)
                 .map(|(port, place)| {
-                    scope.spawn(move || self.iperf_client(lane, place, port, streams))
+                    scope.spawn(move || self.iperf_client(lane, place, port, option))
                 })
                 .collect();
             clients
@@ -116,14 +121,19 @@ impl Bench<'_> {
         })
     }
 
-    fn iperf_client(&self, lane: &Lane, from: &Place, port: u16, streams: u32) -> Outcome<String> {
+    fn iperf_client(
+        &self,
+        lane: &Lane,
+        from: &Place,
+        port: u16,
+        option: [&str; 2],
+    ) -> Outcome<String> {
         let patience = (self.seconds + 10).to_string();
         let (port, seconds) = (port.to_string(), self.seconds.to_string());
         wait_for("iperf3", LIMIT, || {
             let program = ["timeout", "-k", "5", &patience, "iperf3", "-J"];
             let target = ["-c", &lane.to.address, "-p", &port];
-            let load = ["-t", &seconds, "-P", &streams.to_string()];
-            let words = [&program[..], &target, &load].concat();
+            let words = [&program[..], &target, &["-t", &seconds], &option].concat();
             // With -J iperf3 ends well even when it could not connect.
             let said = run(&mut self.counted(lane, from, &words))?;
             if said.contains("\"error\":") {

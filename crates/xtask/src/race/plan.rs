@@ -244,7 +244,16 @@ impl Part {
 
     pub(super) const fn columns(self) -> &'static [Column] {
         match self {
-            Self::Tcp | Self::Wireguard | Self::Fastdp => &[
+            Self::Fastdp => &[
+                ONE_STREAM,
+                FOUR_STREAMS,
+                CPU_PACED,
+                TRIP,
+                LOST_STEADY,
+                LOST_HALF,
+                COUNTED,
+            ],
+            Self::Tcp | Self::Wireguard => &[
                 ONE_STREAM,
                 FOUR_STREAMS,
                 CPU_PER_GBIT,
@@ -301,7 +310,7 @@ impl Part {
                  own. The sleeve is there for comparison: its streams begin and end in containers behind a bridge."
             }
             Self::Fastdp => {
-                "One TCP stream, then four at once, and round trips, from a container on one host to a container on the other, \
+                "One TCP stream, four, a paced one, round trips and datagrams, from a container on one host to one on the other, \
                  by Weft's fast datapath (`docs/fastdp.md`), and by a VXLAN device and a bridge alone, as other container \
                  networks have them."
             }
@@ -544,6 +553,12 @@ pub(super) const PACKET_RATE: Column = Column::new("1 stream, 1,000 packets/s", 
 pub(super) const CIPHER: Column = Column::new("cipher, CPU ns per packet", 0);
 pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
     .ratio(Ratio::Of("the CPU time per packet besides the cipher"));
+
+/// Of `fastdp` alone.
+pub(super) const CPU_PACED: Column =
+    Column::new("CPU-s per Gbit, paced", 4).ratio(Ratio::Of("the CPU time per gigabit"));
+pub(super) const LOST_STEADY: Column = Column::new("lost at 37,000/s, %", 2);
+pub(super) const LOST_HALF: Column = Column::new("lost at half of raw, %", 2);
 
 const COUNTED: Column = Column::new("counted CPU of all", 2);
 

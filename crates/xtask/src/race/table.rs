@@ -1,6 +1,7 @@
 //! Samples to medians, and medians to a table in Markdown.
 
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 
 use super::plan::{Comparison, Contestant};
 
@@ -81,9 +82,19 @@ impl Table {
 
     /// The median of a row, if it took part.
     pub(super) fn median(&self, who: Contestant, column: &Column) -> Option<f64> {
+        self.summary(who, column).map(|summary| summary.median)
+    }
+
+    /// From its lowest value to its highest.
+    pub(super) fn spread(&self, who: Contestant, column: &Column) -> Option<RangeInclusive<f64>> {
+        self.summary(who, column)
+            .map(|summary| summary.low..=summary.high)
+    }
+
+    fn summary(&self, who: Contestant, column: &Column) -> Option<Summary> {
         let at = self.columns.iter().position(|c| c.title == column.title)?;
         let row = self.rows.iter().find(|row| row.name == who.name())?;
-        row.summary(at).map(|summary| summary.median)
+        row.summary(at)
     }
 
     /// The table, and a sentence for each comparison that has both rows.

@@ -1,0 +1,89 @@
+//! The fast datapath beside the kernel's own VXLAN: at full speed and at given rates, and whether it is no worse.
+
+use std::fmt::Write as _;
+
+use super::measure::{Bench, Flood};
+use super::network::Lane;
+use super::plan::{CPU_PACED, Comparison, FOUR_STREAMS, LOST_HALF, LOST_STEADY, ONE_STREAM, TRIP};
+use super::rates;
+use super::table::Table;
+use crate::stage::Outcome;
+
+/// The rates that all paths are offered.
+pub(super) struct Loads {
+    steady: Flood,
+    /// Half of what the raw network carries.
+    half: Flood,
+    /// Of one TCP stream: a fifth of that, and at least 2.
+    paced_gbits: f64,
+}
+
+impl Loads {
+    /// Finds them on the raw network.
+    pub(super) fn find(bench: &Bench<'_>, raw: &Lane) -> Outcome<Self> {
+        let steady = Flood {
+            flows: 1,
+            bytes: 1350,
+            per_second: 37_000,
+            millis: bench.seconds * 1000,
+        };
+        let per_second = rates::fastest(bench, raw, steady)? / 2;
+        Ok(Self {
+            steady,
+            half: Flood {
+                per_second,
+                ..steady
+            },
+            paced_gbits: (bench.tcp(raw, 1)?.gbits_per_second / 5.0).max(2.0),
+        })
+    }
+
+    /// For the reader.
+    pub(super) fn sentence(&self) -> String {
+        let (gbits, half) = (self.paced_gbits, self.half.per_second / 1000);
+        format!(
+            "Paced: {gbits:.1} Gbit/s. Datagrams have 1,350 bytes; half of raw is {half} thousand a second."
+        )
+    }
+
+    /// One round of one lane, a value for each column of the part.
+    pub(super) fn sample(&self, bench: &Bench<'_>, lane: &Lane) -> Outcome<Vec<f64>> {
+        let paced = bench.tcp_paced(lane, self.paced_gbits)?;
+        Ok(vec![
+            bench.tcp(lane, 1)?.gbits_per_second,
+            bench.tcp(lane, 4)?.gbits_per_second,
+            paced.cpu_seconds_per_gbit,
+            bench.round_trips(lane)?.median_micros,
+            bench.datagrams(lane, self.steady)?.lost * 100.0,
+            bench.datagrams(lane, self.half)?.lost * 100.0,
+            paced.counted,
+        ])
+    }
+}
+
+/// One line for each goal, and whether all are reached.
+pub(super) fn verdict(table: &Table) -> Option<(String, bool)> {
+    let rows = Comparison::FASTDP;
+    let ours = |column| table.median(rows.weft, column);
+    let is_as_high = |column| Some(ours(column)? >= *table.spread(rows.other, column)?.start());
+    let is_as_low = |column| Some(ours(column)? <= *table.spread(rows.other, column)?.end());
+    let goals = [
+        ("one stream no worse", is_as_high(&ONE_STREAM)?),
+        ("four streams no worse", is_as_high(&FOUR_STREAMS)?),
+        ("round trip no worse", is_as_low(&TRIP)?),
+        ("loss at 37,000 a second no worse", is_as_low(&LOST_STEADY)?),
+        ("loss at half of raw no worse", is_as_low(&LOST_HALF)?),
+        (
+            "less CPU time when paced",
+            table.ratio(&rows, &CPU_PACED)? < 1.0,
+        ),
+    ];
+    let mut text = String::from(
+        "Goals, beside the kernel's VXLAN; a median within its spread is no worse:\n\n",
+    );
+    for (what, is_reached) in goals {
+        let word = if is_reached { "reached" } else { "MISSED" };
+        let _ = writeln!(text, "* {what}: {word}");
+    }
+    Some((text, goals.iter().all(|(_, is_reached)| *is_reached)))
+}
