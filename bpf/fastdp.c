@@ -29,6 +29,8 @@
 #define ANNOUNCEMENT 500
 /* Times that each frame would note are that far apart, so that processors do not fight over them. */
 #define PAUSE 1000
+/* Between two heartbeats from unknown addresses that a processor hands to the daemon. */
+#define STRAY_PAUSE 10
 
 /* Who and where we are. */
 struct settings {
@@ -138,6 +140,7 @@ MAP(copies, ARRAY, sizeof(u32), sizeof(struct way), COPIES);
 MAP(neighbours, PER_CPU_HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS, GROWS);
 MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), ADDRESSES);
 MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
+MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);
 MAP(programs, PROGRAMS, sizeof(u32), sizeof(u32), 1);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
 
@@ -464,6 +467,17 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	return flood(skb, our, origin, via, hook);
 }
 
+/* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */
+INLINE int admits_stray(void)
+{
+	u32 zero = 0;
+	u64 time = now(), *last = lookup(&last_stray, &zero);
+	if (!last || !is_past(*last, time, STRAY_PAUSE))
+		return 0;
+	*last = time;
+	return 1;
+}
+
 /* A frame out of a VXLAN packet, or one that from_daemon has let in. */
 SECTION("classifier")
 int weft_inward(struct __sk_buff *skb)
@@ -494,9 +508,9 @@ int weft_inward(struct __sk_buff *skb)
 	u8 header[14];
 	if (load_bytes(skb, 0, header, sizeof(header)))
 		return drop(MALFORMED_FRAME);
-	if (!number(header) && !number(header + 6))
-		return to_tap(skb, our, PROBE, origin, destination);
 	struct neighbour *neighbour = lookup(&neighbours, key.address);
+	if (!number(header) && !number(header + 6) && (neighbour || admits_stray()))
+		return to_tap(skb, our, PROBE, origin, destination);
 	if (!neighbour)
 		return drop(UNKNOWN_SENDER);
 	add(&neighbour->in, skb);

@@ -15,10 +15,14 @@ pub use crate::netlink::xfrm::Association;
 use crate::netlink::xfrm::{self, Direction, Object};
 use crate::nft::{self, NftError};
 
-/// Name of the firewall table.
-const GUARD: &str = "weft_esp_guard";
-/// Its chains, with where each finds the other host's address and whether IPsec applies.
-const CHAINS: [(&str, &str, &str); 2] = [("input", "saddr", "meta"), ("output", "daddr", "rt")];
+/// The firewall table. The port listens for IPv6 too.
+const GUARD: &str = "inet weft_esp_guard";
+/// Its chains, with where each finds the other host's address, and what it drops. Other datagrams than of VXLAN may go to a
+/// port of that number elsewhere.
+const CHAINS: [(&str, &str, &str); 2] = [
+    ("input", "saddr", "meta ipsec missing"),
+    ("output", "daddr", "@th,64,32 0x08000000 rt ipsec missing"),
+];
 
 /// Why the kernel does not seal.
 #[derive(Debug, thiserror::Error)]
@@ -58,16 +62,21 @@ pub fn probe() -> Result<(), IpsecError> {
 impl Ipsec {
     /// Shuts the port to clear text, until [`remove_all`].
     pub fn guard(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
-        let mut guard = nft::replacing(&format!("ip {GUARD}"));
-        for (chain, other, source) in CHAINS {
-            let _ = write!(
+        let mut guard = nft::replacing(GUARD);
+        for (chain, other, is_clear) in CHAINS {
+            let _ = writeln!(
                 guard,
-                "chain {chain} {{ type filter hook {chain} priority 0; udp dport {udp_port} "
+                "chain {chain} {{ type filter hook {chain} priority 0;"
             );
-            for subnet in trusted.iter().filter(|subnet| subnet.address().is_ipv4()) {
-                let _ = write!(guard, "ip {other} != {} ", subnet.network());
+            for subnet in trusted {
+                let family = if subnet.address().is_ipv4() {
+                    "ip"
+                } else {
+                    "ip6"
+                };
+                let _ = writeln!(guard, "{family} {other} {} accept", subnet.network());
             }
-            let _ = writeln!(guard, "{source} ipsec missing counter drop; }}");
+            let _ = writeln!(guard, "udp dport {udp_port} {is_clear} counter drop; }}");
         }
         guard.push_str("}\n");
         nft::load(&guard)?;
@@ -124,9 +133,10 @@ fn is_guarded() -> bool {
 
 /// Removes all that any daemon of ours has made here. Nothing must be forwarded any more.
 pub fn remove_all() -> Result<(), IpsecError> {
-    xfrm::objects()?.iter().try_for_each(Object::remove)?;
-    if is_guarded() {
-        nft::load(&nft::removing(&format!("ip {GUARD}")))?;
+    // Who has never sealed may not be able to ask, or allowed to.
+    if is_there() {
+        xfrm::objects()?.iter().try_for_each(Object::remove)?;
+        nft::load(&nft::removing(GUARD))?;
     }
     Ok(())
 }

@@ -291,9 +291,7 @@ pub(crate) fn render_multicast_guard(
 
 /// Whether a container's namespace has the rules of [`render_multicast_guard`].
 pub(crate) fn is_guarded(interface: &str) -> io::Result<bool> {
-    let table = guard_table(interface);
-    let name = table.trim_start_matches("ip ");
-    Ok(rules_in(name, "input")? > 0)
+    Ok(rules_in(&guard_table(interface), "input")? > 0)
 }
 
 /// The transaction that removes what [`render_multicast_guard`] made.

@@ -530,7 +530,8 @@ mod tests {
             panic!("no announcement");
         };
         let ours = Announcement::parse(&body).expect("well formed");
-        near.handle_control(1, &[0; 63], now);
+        near.handle_control(1, &[1; 63], now);
+        near.handle_control(1, &[0; 64], now);
         near.handle_control(TAG_HEARD, &[], now);
         assert_eq!((near.poll_output(), near.lane().esp), (None, None));
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use linux::fastdp::{Fastdp, FastdpError, Rest, Setup, Tables, Way};
-use linux::ipsec::{self, Ipsec};
+use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::Envelope;
 use overlay::kernel::{self, KernelTable};
@@ -34,7 +34,6 @@ pub(crate) struct Kernel {
 
 struct State {
     fastdp: Fastdp,
-    /// Behind the programs, to be dropped after them.
     seals: Seals,
     table: Arc<ForwardingTable>,
     graceful_restart: GracefulRestart,
@@ -81,8 +80,7 @@ impl Kernel {
         let is_there = |link: &LinkId, _: &mut u64| table.neighbour(*link).is_some();
         state.packets.retain(is_there);
         // The programs forget a lane before it loses its seal, and hear of one after it got it.
-        state.follow(table, events);
-        if state.seals.follow(table, events) {
+        if state.follow(table, events) && state.seals.follow(table, events) {
             state.follow(table, events);
         }
     }
@@ -188,11 +186,12 @@ impl Kernel {
     }
 
     /// Ends forwarding, and only then what kept it secret.
-    pub(crate) fn stop(&self) -> Result<(), FastdpError> {
+    pub(crate) fn stop(&self) {
         let mut state = lock(&self.state);
-        state.fastdp.remove()?;
-        state.seals = Seals::default();
-        Ok(ipsec::remove_all()?)
+        let removed = state.fastdp.remove().map_err(FastdpError::from);
+        if let Err(error) = removed.and_then(|()| Ok(state.seals.end()?)) {
+            tracing::warn!(%error, "part of the fast datapath is left behind");
+        }
     }
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
@@ -223,8 +222,15 @@ impl Kernel {
     }
 }
 
+impl Drop for Kernel {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
 impl State {
-    fn follow(&mut self, table: &Arc<ForwardingTable>, events: &Sender) {
+    /// Whether the programs took all of it.
+    fn follow(&mut self, table: &Arc<ForwardingTable>, events: &Sender) -> bool {
         let before = std::mem::replace(&mut self.table, self.seals.safe(table));
         let said = tables(&KernelTable::new(&self.table));
         let others = self
@@ -247,10 +253,10 @@ impl State {
         let told = self
             .graceful_restart
             .follow(said, refused.collect(), clock::now());
-        self.tell(told, events);
+        self.tell(told, events)
     }
 
-    fn tell(&mut self, tables: Tables, events: &Sender) {
+    fn tell(&mut self, tables: Tables, events: &Sender) -> bool {
         self.uids.retain(|peer, _| tables.ways.contains_key(peer));
         if let Err(error) = self.fastdp.program(tables) {
             tracing::error!(%error, "the kernel does not forward as it should");
@@ -258,7 +264,9 @@ impl State {
             for neighbour in neighbours.filter(|n| n.lanes.fastdp().is_some()) {
                 events.send(FastdpEvent::Broken.on(neighbour.link));
             }
+            return false;
         }
+        true
     }
 }
 

@@ -414,11 +414,11 @@ impl Plane {
 
     /// Ends what the kernel forwards, which would go on without us. Safe to repeat.
     pub fn end_fastdp(&self) {
-        for (label, frame) in self.shared.kernel.iter().flat_map(Kernel::farewells) {
-            self.send_by_kernel(&label, &frame);
-        }
-        if let Some(Err(error)) = self.shared.kernel.as_ref().map(Kernel::stop) {
-            tracing::warn!(%error, "part of the fast datapath is left behind");
+        if let Some(kernel) = &self.shared.kernel {
+            for (label, frame) in kernel.farewells() {
+                self.send_by_kernel(&label, &frame);
+            }
+            kernel.stop();
         }
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use linux::ipsec::{Association, Ipsec, IpsecError, Seal};
+use linux::ipsec::{self, Association, Ipsec, IpsecError, Seal};
 use nacl::EspKey;
 use overlay::fastdp::{Esp, FastdpEvent, FastdpLane};
 use overlay::kind::Kind;
@@ -15,7 +15,6 @@ use wire::{LinkId, PeerName};
 use crate::events::Sender;
 
 /// The seals of all connections.
-#[derive(Default)]
 pub(crate) struct Seals {
     ipsec: Option<Ipsec>,
     /// `None`: the kernel refused, and is not asked again.
@@ -28,6 +27,12 @@ impl Seals {
             ipsec,
             tried: BTreeMap::new(),
         }
+    }
+
+    /// Removes all of IPsec that is ours. Safe to repeat, also when the next daemon has begun.
+    pub(crate) fn end(&mut self) -> Result<(), IpsecError> {
+        self.tried.clear();
+        self.ipsec.take().map_or(Ok(()), |_| ipsec::remove_all())
     }
 
     /// The table without the encrypted lanes that have no seal.

@@ -54,12 +54,12 @@ impl Announcement {
         [&self.nonce[..], &self.spi.to_be_bytes(), &Self::PADDING].concat()
     }
 
-    /// `None`: the body has another length.
+    /// `None`: the body has another length, or the SPI is a reserved one (RFC 4303, 2.1).
     pub fn parse(body: &[u8]) -> Option<Self> {
         let (&nonce, rest) = body.split_first_chunk()?;
         let (&spi, rest) = rest.split_first_chunk()?;
         let spi = u32::from_be_bytes(spi);
-        (rest.len() == Self::PADDING.len()).then_some(Self { nonce, spi })
+        (rest.len() == Self::PADDING.len() && spi > 255).then_some(Self { nonce, spi })
     }
 }
 

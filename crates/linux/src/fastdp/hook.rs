@@ -20,10 +20,10 @@ const TCX_EGRESS: u32 = 47;
 const REPLACE: u32 = 1 << 2;
 const BEFORE: u32 = 1 << 3;
 
-/// Our place among the filters of a discipline: the first.
+/// Our place among the filters of a discipline: the first, under a handle that nobody else would choose ("weft").
 const FIRST: NlOptions = NlOptions {
     priority: 1,
-    handle: TcHandle::new(0, 1),
+    handle: TcHandle::new(0x7765, 0x6674),
     classid: None,
 };
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
-/// How many rules a chain of an IPv4 table has in the calling thread's namespace; 0 if there is none of
+/// How many rules a chain of a table (`ip NAME` or `inet NAME`) has in the calling thread's namespace; 0 if there is none of
 /// that name. Format: `linux/netfilter/nf_tables.h`, `NFT_MSG_GETCHAIN`.
 pub(crate) fn rules_in(table: &str, chain: &str) -> io::Result<u32> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
@@ -26,7 +26,11 @@ fn question(table: &str, chain: &str) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[4..6].copy_from_slice(&(SUBSYSTEM << 8 | GET_CHAIN).to_ne_bytes());
     bytes[6..8].copy_from_slice(&REQUEST.to_ne_bytes());
-    bytes.extend([NFPROTO_IPV4, 0, 0, 0]);
+    let (family, table) = match table.strip_prefix("inet ") {
+        Some(name) => (NFPROTO_INET, name),
+        None => (NFPROTO_IPV4, table.trim_start_matches("ip ")),
+    };
+    bytes.extend([family, 0, 0, 0]);
     for (kind, text) in [(CHAIN_TABLE, table), (CHAIN_NAME, chain)] {
         let length = ATTRIBUTE_BYTES + text.len() + 1;
         let head = u16::try_from(length).expect("names are short");
@@ -75,6 +79,7 @@ const ERROR: u16 = 2;
 /// `NFNL_SUBSYS_NFTABLES` and its `NFT_MSG_GETCHAIN`.
 const SUBSYSTEM: u16 = 10;
 const GET_CHAIN: u16 = 4;
+const NFPROTO_INET: u8 = 1;
 const NFPROTO_IPV4: u8 = 2;
 /// `NFTA_CHAIN_TABLE`, `NFTA_CHAIN_NAME`, `NFTA_CHAIN_USE`.
 const CHAIN_TABLE: u16 = 1;

@@ -181,16 +181,12 @@ impl Association<'_> {
     }
 }
 
-/// All that is ours in the network namespace of the calling thread; nothing where the kernel has no IPsec.
+/// All that is ours in the network namespace of the calling thread.
 pub(crate) fn objects() -> io::Result<Vec<Object>> {
     let mut all = Vec::new();
-    let listed = exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
-        all.extend(Object::association(state))
-    });
-    match listed {
-        Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(all),
-        listed => listed?,
-    }
+    exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
+        all.extend(Object::association(state));
+    })?;
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
         all.extend(Object::policy(policy))
     })?;

@@ -152,3 +152,23 @@ fn an_ipv6_address_that_begins_as_that_of_a_neighbour_is_a_strangers() {
         counter(&hosts[0], "dropped_unknown_sender") > before
     });
 }
+
+#[test]
+fn a_storm_of_a_strangers_heartbeats_ends_in_the_kernel() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, _containers) = pair(&lab);
+    let [a, b] = hosts.each_ref().map(|host| short_id(host));
+    hosts[1]
+        .namespace
+        .ip(&["address", "add", "192.168.77.66/24", "dev", "eth0"]);
+    let socket = socket(&hosts[1], "192.168.77.66");
+    let mut heartbeat = packet(b, a);
+    heartbeat[8..].fill(0);
+    for _ in 0..20_000 {
+        socket
+            .send_to(&heartbeat, "192.168.77.1:6784")
+            .expect("a route");
+    }
+    assert!(counter(&hosts[0], "dropped_unknown_sender") > 10_000);
+    wait_by(&hosts[0], "fastdp", 1);
+}

@@ -104,7 +104,7 @@ start() { # kind, host, number, peers
 
 are_fast() { # host, how many connections
 	connections "$1" >"$HERE/connections"
-	[ "$(grep -c ' established fastdp ' "$HERE/connections")" = "$2" ]
+	[ "$(grep -c ' established .*fastdp ' "$HERE/connections")" = "$2" ]
 }
 
 fast() { # kind, kinds of its neighbours: to how many the kernel forwards. Wefts seal by sleeve.
@@ -159,23 +159,29 @@ try_faults() {
 	ip -n stranger -batch - <<-END || fail "a stranger"
 		address add 198.18.1.1/32 dev to-y
 		route add 198.18.1.2 via 198.18.4.2
-		link add tunnel up type vxlan id 1 local 198.18.1.1 remote 198.18.1.2 dstport 6784
+		address add fd77::1/64 dev to-y nodad
+		link add six up type vxlan id 2 remote fd77::2 dstport 6784
+		link add tunnel type vxlan id 1 local 198.18.1.1 remote 198.18.1.2 dstport 6784
 		address add 10.32.0.9/24 dev tunnel
 	END
+	ip -n y address add fd77::2/64 dev to-stranger nodad
+	try "the guard keeps IPv6 out" has_counted y "chain inet weft_esp_guard input"
+	ip -n stranger link delete six
+	ip -n stranger link set tunnel up
 	on stranger ping -q -b -i 0.5 10.32.0.255 >/dev/null 2>&1 &
 
 	old=$(daemon)
 	kill -STOP "$old"
-	on y nft delete table ip weft_esp_guard
+	on y nft delete table inet weft_esp_guard
 	try "a policy keeps the stranger out" on y grep 'XfrmInTmplMismatch.*[1-9]' /proc/net/xfrm_stat
 	try "an answer without the guard" answers in-y 10.32.0.1 56
 	kill -CONT "$old"
-	try "the guard is back and keeps the stranger out" has_counted y "chain ip weft_esp_guard input"
+	try "the guard is back and keeps the stranger out" has_counted y "chain inet weft_esp_guard input"
 	recovers "policies alone let nothing pass in clear" 4
 
 	kill -STOP "$old"
 	ip -n y xfrm policy flush
-	try "the guard holds frames back" has_counted y "chain ip weft_esp_guard output"
+	try "the guard holds frames back" has_counted y "chain inet weft_esp_guard output"
 	kill -CONT "$old"
 	is_new() { [ "$(daemon)" != "$old" ]; }
 	try "another daemon" is_new
@@ -190,17 +196,26 @@ try_faults() {
 	on y nft 'add table ip blocked { chain in { type filter hook input priority 0; ip protocol esp drop; };
 		chain out { type filter hook output priority 0; ip protocol esp drop; }; }'
 	try "sleeve takes over" are_fast y 0
+	for host in x z; do try "sleeve takes over" are_fast $host 0; done
+	# An original goes on using the flows it has, whatever it says; it has none for a new machine.
+	ip -n in-x link set ethwe address 02:00:00:00:00:99
 	try "an answer by sleeve" answers in-x 10.32.0.3 56
 	on y nft delete table ip blocked
 	recovers "sleeve carries while ESP is blocked" 5
 
 	kill -9 $(ip netns pids z)
 	try "nothing is left of a peer that is gone" has_objects 3
+	is_clean() { has_objects 1 && ! on y nft list tables | grep -q esp; }
 	weft y stop
-	has_objects 1 && ! on y nft list tables | grep -q esp || fail "after a stop: $(ip -n y xfrm policy)"
-	sleep 1
+	is_clean || fail "after a stop: $(ip -n y xfrm policy)"
+	weft y launch --name 00:00:00:00:00:02 --trusted-subnets 192.0.2.0/24,fd00::/8 198.18.1.1 >/dev/null
+	try "a launch after a stop" are_fast y 1
+	kill -9 $(ip netns pids y)
+	sleep 2
+	weft y reset --force
+	is_clean || fail "after a crash and a reset: $(ip -n y xfrm policy)"
 	kill -9 $(ip netns pids in-y) $(ip netns pids stranger)
-	echo "ok a stop leaves nothing of IPsec but what is foreign"
+	echo "ok stop and reset leave nothing of IPsec but what is foreign"
 }
 
 run() { # shape, kinds of x, y and z
@@ -252,7 +267,7 @@ run() { # shape, kinds of x, y and z
 	done
 }
 
-for kinds in "original weft original" "weft original weft" "weft weft original" "original original weft"; do
+for kinds in "original weft original" "weft original weft" "weft weft original" "original original weft" "weft weft weft"; do
 	run line $kinds
 done
 run triangle weft weft original
