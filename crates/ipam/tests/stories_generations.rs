@@ -208,6 +208,31 @@ fn who_begins_anew_uses_nothing_until_the_other_owners_have_heard_so() {
     assert_eq!(c.answer(1, early), Some(&Ok(Answer::Done)));
 }
 
+#[test]
+fn who_comes_into_reach_while_a_lost_disk_is_asked_about_is_asked_too() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    c.isolate(1);
+    c.lose_disk(1);
+    let told = [2, 3].map(|n| c.peers[&n].ipam.gossip_state().expect("it has a ring"));
+    let meet = |c: &mut Cluster, last: u8| {
+        let known = (1..=last).map(|n| (name(n), format!("host{n}"))).collect();
+        c.at(1, |ipam, now| ipam.handle_peers(known, now));
+    };
+    meet(&mut c, 3);
+    c.deliver(1, Delivery::Neighbour(name(2)), &told[0]);
+    let old = c.ring(1);
+    meet(&mut c, 4);
+    c.deliver(1, Delivery::Neighbour(name(3)), &told[1]);
+    assert_eq!(c.ring(1), old, "it has not begun anew");
+    c.pass_secs(40);
+    assert_ne!(
+        c.ring(1),
+        old,
+        "who owns nothing is waited for half a minute"
+    );
+}
+
 /// As an original may, for good, that has a token in its own range.
 #[test]
 fn an_owner_that_never_takes_our_ring_is_waited_for_half_a_minute() {

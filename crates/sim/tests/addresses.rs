@@ -108,12 +108,31 @@ fn the_same_seed_gives_the_same_history_of_addresses() {
 }
 
 #[test]
-fn a_network_that_is_whole_for_a_moment_ends_no_absence() {
-    let setting = Setting {
-        seed: 1_724_120_005_188,
-        ..Setting::default()
-    };
-    if let Err(failure) = addresses::run(&setting, None) {
-        panic!("{failure}");
+fn histories_that_once_failed_among_a_million_break_no_rule() {
+    for (seed, story) in [
+        (
+            1_724_120_005_188,
+            "a network that is whole for a moment ends no absence",
+        ),
+        (
+            3_486_380_261_364,
+            "who has a forgotten gift comes while the giver waits",
+        ),
+        (
+            3_486_380_697_270,
+            "an original that refuses the ring gets no space",
+        ),
+        (
+            3_486_380_988_317,
+            "a gift that the dead never heard of is taken over twice",
+        ),
+    ] {
+        let setting = Setting {
+            seed,
+            ..Setting::default()
+        };
+        if let Err(failure) = addresses::run(&setting, None) {
+            panic!("{story}: {failure}");
+        }
     }
 }

@@ -255,6 +255,24 @@ impl Disputes {
         self.asked.remove(&witness);
     }
 
+    /// Who comes into reach while ranges of unknown history are held may have been given some of them, as well as who was there
+    /// before. Owners are waited for wherever they are.
+    pub(super) fn await_newcomers(&mut self, newcomers: &[PeerName], ring: &Ring) {
+        if self.unknown.is_empty() {
+            return;
+        }
+        let (unknown, owners) = (merge_ranges(self.unknown.clone()), ring.owners());
+        let mut held = self.unconfirmed();
+        held.retain(|range| overlaps_any(&unknown, *range));
+        for &newcomer in newcomers.iter().filter(|peer| !owners.contains(peer)) {
+            let mut unasked = held.clone();
+            unasked.retain(|range| !self.awaits(newcomer, *range));
+            if !unasked.is_empty() {
+                self.await_word(newcomer, &unasked);
+            }
+        }
+    }
+
     /// Counts one more round in which those whose word is awaited are asked. Nobody awaits the word of who
     /// owns nothing and never answers: it has no part in allocation. Returns whether less is fenced.
     pub(super) fn ask_again(&mut self, owners: &BTreeSet<PeerName>) -> bool {

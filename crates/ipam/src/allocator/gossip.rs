@@ -422,7 +422,7 @@ impl Ipam {
         let us = self.config.name;
         let mut names: BTreeSet<PeerName> = known.keys().copied().collect();
         names.insert(us);
-        let has_new = names.iter().any(|name| !self.mesh.known.contains(name));
+        let new: Vec<PeerName> = names.difference(&self.mesh.known).copied().collect();
         let gone = self.mesh.known.iter().filter(|name| !names.contains(name));
         for gone in gone.copied().collect::<Vec<_>>() {
             self.event.should_retry |= self.donors.turned_down(gone);
@@ -433,7 +433,8 @@ impl Ipam {
         if self.disputes.forget_others(&self.mesh.known) {
             self.after_blocking_changed();
         }
-        if has_new {
+        if !new.is_empty() {
+            self.disputes.await_newcomers(&new, &self.ring);
             self.settle_owed();
             self.donors.forgive();
             for claim in &mut self.queues.claims {

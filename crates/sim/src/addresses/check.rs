@@ -324,7 +324,9 @@ impl World<'_> {
             }
             self.check_displaced(peer, status)?;
             for waiting in peer.waiting.values() {
-                let may_be_unlucky = peer.site.is_original && self.is_lured(peer, &waiting.request);
+                // Who refuses the ring of the others refuses their gifts with it.
+                let may_be_unlucky = peer.site.is_original
+                    && (self.clings(peer) || self.is_lured(peer, &waiting.request));
                 if !may_be_unlucky && self.can_be_served(peer, &waiting.request) {
                     return Err(format!(
                         "{} does not serve {:?}",
