@@ -45,10 +45,10 @@ pub(crate) const QUEUES: Variable = Variable {
     help: "",
 };
 
-/// Whether the kernel forwards what is not encrypted (docs/fastdp.md).
+/// Whether the kernel forwards what it can (docs/fastdp.md).
 pub(crate) const FASTDP: Variable = Variable {
     name: "WEFT_FASTDP",
-    help: "on: the kernel forwards what is not encrypted (on trial)",
+    help: "on: the kernel forwards what it can (on trial)",
 };
 
 /// All of them.
