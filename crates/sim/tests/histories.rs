@@ -88,3 +88,16 @@ fn ill_will_breaks_no_rule() {
         }
     }
 }
+
+#[test]
+fn an_answer_is_not_late_for_the_time_that_its_machine_slept() {
+    let setting = Setting {
+        seed: 9_932_140_005_949,
+        peers: None,
+        events: Some(0),
+        hostile: false,
+    };
+    if let Err(failure) = sim::run(setting, None) {
+        panic!("{failure}");
+    }
+}

@@ -162,8 +162,9 @@ impl World {
                     return Err(format!("site {site} lost {address} of {ident}"));
                 }
             }
-            let is_late =
-                |asked: &&Asked| asked.is_short() && self.now > asked.at + PATIENCE + LATE_MAX;
+            let is_late = |asked: &&Asked| {
+                asked.is_short() && host.local(self.now) > asked.local + PATIENCE + LATE_MAX
+            };
             if let Some(asked) = host.asked.values().find(is_late) {
                 return Err(format!("site {site} does not answer {:?}", asked.request));
             }
