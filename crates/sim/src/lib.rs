@@ -217,8 +217,14 @@ pub fn come_to_rest(world: &mut World, plan: &Plan) -> Result<Vec<Component>, Vi
         world.check_promises()?;
         let mut outcome = Observer::new(world, plan).check();
         if outcome.is_ok() {
+            let links = Observer::new(world, plan).links();
             world.run_until(world.now() + ROUTES_SETTLE)?;
-            outcome = Observer::new(world, plan).check();
+            let observer = Observer::new(world, plan);
+            outcome = if observer.links() == links {
+                observer.check()
+            } else {
+                Err("connections still come and go".to_owned())
+            };
         }
         if let Ok(components) = &outcome
             && let Err(violation) = world

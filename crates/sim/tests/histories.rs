@@ -90,14 +90,27 @@ fn ill_will_breaks_no_rule() {
 }
 
 #[test]
-fn an_answer_is_not_late_for_the_time_that_its_machine_slept() {
-    let setting = Setting {
-        seed: 9_932_140_005_949,
-        peers: None,
-        events: Some(0),
-        hostile: false,
-    };
-    if let Err(failure) = sim::run(setting, None) {
-        panic!("{failure}");
+fn histories_that_once_misled_the_checker_break_no_rule() {
+    for (seed, events, story) in [
+        (
+            9_932_140_005_949,
+            0,
+            "a machine sleeps while a request waits",
+        ),
+        (
+            9_932_140_009_733,
+            2,
+            "a connection comes while routes settle",
+        ),
+    ] {
+        let setting = Setting {
+            seed,
+            peers: None,
+            events: Some(events),
+            hostile: false,
+        };
+        if let Err(failure) = sim::run(setting, None) {
+            panic!("{story}: {failure}");
+        }
     }
 }
