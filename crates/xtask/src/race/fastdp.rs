@@ -49,14 +49,16 @@ impl Loads {
     /// One round of one lane, a value for each column of the part.
     pub(super) fn sample(&self, bench: &Bench<'_>, lane: &Lane) -> Outcome<Vec<f64>> {
         let paced = bench.tcp_paced(lane, self.paced_gbits)?;
+        let one = bench.tcp(lane, 1)?;
         Ok(vec![
-            bench.tcp(lane, 1)?.gbits_per_second,
+            one.gbits_per_second,
             bench.tcp(lane, 4)?.gbits_per_second,
             paced.cpu_seconds_per_gbit,
             bench.round_trips(lane)?.median_micros,
             bench.datagrams(lane, self.steady)?.lost * 100.0,
             bench.datagrams(lane, self.half)?.lost * 100.0,
-            paced.counted,
+            // The machine counts by ticks, which a paced stream may hit or miss each time.
+            one.counted,
         ])
     }
 }
