@@ -74,19 +74,29 @@ fn the_same_seed_gives_the_same_history() {
     }
 }
 
+fn is_right_among_liars(seed: u64, events: usize) {
+    let setting = Setting {
+        seed,
+        peers: None,
+        events: Some(events),
+        hostile: true,
+    };
+    if let Err(failure) = sim::run(setting, None) {
+        panic!("{failure}");
+    }
+}
+
 #[test]
 fn ill_will_breaks_no_rule() {
     for seed in 0..150 {
-        let setting = Setting {
-            seed,
-            peers: None,
-            events: Some(4),
-            hostile: true,
-        };
-        if let Err(failure) = sim::run(setting, None) {
-            panic!("{failure}");
-        }
+        is_right_among_liars(seed, 4);
     }
+}
+
+#[test]
+fn an_entry_forged_with_the_version_of_the_true_one_heals() {
+    is_right_among_liars(9_312_520_000_940, 0);
+    is_right_among_liars(9_312_520_000_790, 4);
 }
 
 #[test]
@@ -101,6 +111,11 @@ fn histories_that_once_misled_the_checker_break_no_rule() {
             9_932_140_009_733,
             2,
             "a connection comes while routes settle",
+        ),
+        (
+            9_312_520_071_842,
+            8,
+            "all that is free is held for the word of an owner that is away",
         ),
     ] {
         let setting = Setting {

@@ -10,7 +10,8 @@
 //! connection  name, u8 flags, address: 4 + 2 bytes, 16 + 2 bytes, or u8 length and text
 //! ```
 //!
-//! Names are 6 bytes, uids 8, other integers big-endian; versions and counts are varints.
+//! Names are 6 bytes, uids 8, other integers big-endian; versions and counts are varints. A change whose base is its own
+//! version tells the check alone.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 

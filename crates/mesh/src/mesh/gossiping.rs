@@ -373,6 +373,9 @@ impl Gossip<'_> {
         self.state.next_round = now + GOSSIP_INTERVAL;
         // Who goes on saying what we did not believe shall be heard again.
         self.topology.merged_lately.clear();
+        self.state.spread.offered.clear();
+        let next_hops = self.topology.gossip_unicast().clone();
+        self.topology.peers.doubts().follow(next_hops);
         for channel in self.all_channels() {
             if &*channel != TOPOLOGY {
                 self.queue_subset(&channel, None, &Item::State);

@@ -5,6 +5,7 @@
 //! connected to. What got lost is found by comparing digests: over each new connection, now and then
 //! after changes, and whenever complete state would be gossiped. Originals get what they always got.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use wire::delta::{EntryContent, EntryNews, KnownEntry, TopologyNews};
@@ -34,6 +35,8 @@ const CONNECTION_BYTES: usize = 32;
 /// News to be passed on.
 #[derive(Default)]
 pub(super) struct Spread {
+    /// Who got the digest of all entries in this round of gossip, and of which revision of the table.
+    pub(super) offered: BTreeMap<LinkId, u64>,
     /// The entries, what they were before, and which neighbour told us.
     fresh: Vec<(Changes, Option<PeerName>)>,
     /// When the next round may be.
@@ -113,6 +116,8 @@ impl Gossip<'_> {
                     self.topology.peers.compare(teller, &entries, complete, now);
                 if !lacking.is_empty() {
                     self.queue_changes(id, lacking);
+                } else if complete && applied.wanted.is_empty() {
+                    self.send_checks(id);
                 }
                 self.follow_news(id, applied, now);
             }
@@ -177,7 +182,17 @@ impl Gossip<'_> {
     /// Lets a neighbour look whether it knows the same, about both of us too.
     pub(super) fn send_digest_of_all(&mut self, id: LinkId) {
         let digest = self.topology.peers.digest_of_all();
+        let revision = self.topology.peers.revision();
+        self.state.spread.offered.insert(id, revision);
         self.send_news(id, &TopologyNews::Digest(digest));
+    }
+
+    /// A neighbour has our versions. If it says so because the digest of these very entries is not its
+    /// own, it holds a twin.
+    fn send_checks(&mut self, id: LinkId) {
+        if self.state.spread.offered.remove(&id) == Some(self.topology.peers.revision()) {
+            self.send_news(id, &TopologyNews::Entries(self.topology.peers.checks()));
+        }
     }
 
     /// Lets a neighbour look whether it knows the same.

@@ -83,14 +83,18 @@ impl Peer {
                 connections: self.connections(|_| true),
             }
         };
-        Some(EntryNews {
+        Some(self.news(name, content))
+    }
+
+    fn news(&self, name: PeerName, content: EntryContent) -> EntryNews {
+        EntryNews {
             name,
             uid: self.uid,
             version: self.version,
             short_id: self.short_id,
             told: self.history.told,
             content,
-        })
+        }
     }
 
     /// A hash over the nickname and all connections, the same in every process.
@@ -109,6 +113,27 @@ impl Peer {
         });
         // The low half is as good as any.
         mix(sum) as u32
+    }
+
+    /// Whether an entry of the same version, with this check and short id, says nothing else.
+    pub(super) fn agrees(&self, check: u32, short_id: Option<u16>) -> bool {
+        self.check() == check && (short_id.is_none() || short_id == self.short_id)
+    }
+
+    /// A hash over all that twins may differ in.
+    pub(super) fn hash_content(&self) -> u64 {
+        u64::from(self.check()) << 16 | u64::from(self.short_id.unwrap_or(SHORT_IDS))
+    }
+
+    /// A change of nothing, by whose check the holder of a twin knows that it is one.
+    pub(super) fn unchanged(&self, name: PeerName) -> EntryNews {
+        let content = EntryContent::Change {
+            base: self.version,
+            check: self.check(),
+            connections: Vec::new(),
+            removed: Vec::new(),
+        };
+        self.news(name, content)
     }
 
     /// The entry as it is after a change, without what it does not tell.

@@ -1,7 +1,7 @@
 //! How entries heal that somebody forged (spec/mesh.md 8.3 knows no such thing).
 //!
 //! The rule of the protocol is that the greater version of an entry wins. Whoever claims version
-//! 2^64-1 for another peer would pin that entry for ever. Three rules of ours undo this without any
+//! 2^64-1 for another peer would pin that entry for ever. Four rules of ours undo this without any
 //! other peer noticing:
 //!
 //! - A version nobody reaches by counting changes loses against any that can be reached.
@@ -10,6 +10,8 @@
 //! - What somebody goes on saying for long although we hold a greater version wins: honest older
 //!   news die out within a gossip interval or two. The entry that lost is not taken again for a
 //!   while, so that those who still hold it cannot bring it back before they have let go of it too.
+//! - Of *twins*, entries of one version that say different things, the one wins that the next hop
+//!   towards their peer holds. So the truth spreads from the peer outwards, hop by hop.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -72,6 +74,8 @@ pub(crate) enum Witness {
 pub(crate) struct Doubts {
     contradicted_since: BTreeMap<(PeerName, Witness), Instant>,
     refused: BTreeMap<PeerName, Refused>,
+    /// By peer, as of the last round of gossip.
+    next_hops: BTreeMap<PeerName, PeerName>,
 }
 
 #[derive(Debug)]
@@ -83,6 +87,16 @@ struct Refused {
 }
 
 impl Doubts {
+    /// Notes by which neighbour each peer is reached.
+    pub(crate) fn follow(&mut self, next_hops: BTreeMap<PeerName, PeerName>) {
+        self.next_hops = next_hops;
+    }
+
+    /// Whether a neighbour is nearer to a peer than we are, so that its twin wins.
+    pub(crate) fn is_upstream(&self, teller: Teller, name: PeerName) -> bool {
+        teller.name != name && self.next_hops.get(&name) == Some(&teller.name)
+    }
+
     /// Somebody says less than we hold. Whether it has been said for so long that it wins.
     pub(crate) fn contradict(&mut self, name: PeerName, witness: Witness, now: Instant) -> bool {
         let since = *self

@@ -30,6 +30,8 @@ pub(crate) struct Peer {
     pub(super) history: History,
     /// Revision of the table that brought the present version.
     pub(crate) revision: u64,
+    /// [`Self::hash_content`], once it is in the table; not kept of our own entry.
+    pub(super) content_hash: u64,
     /// Connections of ours to this peer; an entry in use is never collected.
     pub(super) references: u32,
 }
@@ -100,6 +102,7 @@ impl Peer {
                 .collect(),
             history: History::default(),
             revision: 0,
+            content_hash: 0,
             references: 0,
         }
     }
@@ -113,6 +116,7 @@ impl Peer {
             adjacencies: BTreeMap::new(),
             history: History::default(),
             revision: 0,
+            content_hash: 0,
             references: 0,
         }
     }

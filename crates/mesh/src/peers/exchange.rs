@@ -28,22 +28,36 @@ impl PeerTable {
     /// A hash over the versions of all entries but our own and a neighbour's, which tell each other
     /// of theirs anyway.
     pub(crate) fn digest_for(&self, neighbour: PeerName) -> u64 {
-        self.digest(|name| name != neighbour && name != self.us())
+        self.digest(|name, _| (name != neighbour && name != self.us()).then_some(0))
     }
 
-    /// A hash over the versions of all entries. Now and then both ends compare this one, so that
-    /// each learns what the other was told about it, true or not.
+    /// A hash over the versions and contents of all entries. Now and then both ends compare this one,
+    /// so that each learns what the other was told about it, true or not.
     pub(crate) fn digest_of_all(&self) -> u64 {
-        self.digest(|_| true)
+        let own = self.own().hash_content();
+        self.digest(|name, peer| {
+            Some(if name == self.us() {
+                own
+            } else {
+                peer.content_hash
+            })
+        })
     }
 
-    fn digest(&self, counts: impl Fn(PeerName) -> bool) -> u64 {
-        let entries = self.iter();
-        let entries = entries.filter(|(name, peer)| peer.version > 0 && counts(*name));
-        entries.fold(0, |sum, (name, peer)| {
-            let mixed = mix(name.to_u64() ^ mix(peer.uid ^ mix(peer.version)));
-            sum.wrapping_add(mixed)
-        })
+    /// Over the entries of which `content` gives something.
+    fn digest(&self, content: impl Fn(PeerName, &Peer) -> Option<u64>) -> u64 {
+        let entries = self.iter().filter(|(_, peer)| peer.version > 0);
+        let hashes = entries.filter_map(|(name, peer)| {
+            let told = peer.uid ^ mix(peer.version) ^ content(name, peer)?;
+            Some(mix(name.to_u64() ^ mix(told)))
+        });
+        hashes.fold(0, u64::wrapping_add)
+    }
+
+    /// The checks of all entries, for a neighbour whose digest differs although its versions do not.
+    pub(crate) fn checks(&self) -> Vec<EntryNews> {
+        let entries = self.iter().filter(|(_, peer)| peer.version > 0);
+        entries.map(|(name, peer)| peer.unchanged(name)).collect()
     }
 
     /// Which version of each entry we have. Entries nobody told us about are left out.
@@ -178,7 +192,7 @@ enum Change {
 }
 
 impl PeerTable {
-    fn judge_change(&self, teller: Teller, news: &EntryNews) -> Change {
+    fn judge_change(&mut self, teller: Teller, news: &EntryNews) -> Change {
         let EntryContent::Change {
             base,
             check,
@@ -189,6 +203,7 @@ impl PeerTable {
             return Change::Useless;
         };
         let name = news.name;
+        let is_upstream = self.doubts().is_upstream(teller, name);
         let known = self.get(name);
         let before = known.map(Peer::base).unwrap_or_default();
         let ask_since = |version| {
@@ -201,9 +216,14 @@ impl PeerTable {
         let (age_now, age_then) = (age(news.version, news.uid), age(before.version, before.uid));
         let is_first_hand = teller.name == name && teller.uid == news.uid;
         if age_now <= age_then {
-            let agrees = age_now == age_then && known.is_none_or(|known| known.check() == *check);
-            // What it says of itself is wanted whole if what we were told is something else.
-            let is_contradiction = is_first_hand && !agrees;
+            // What it says of itself is wanted whole if what we were told is something else, and so
+            // is a twin that wins.
+            let is_twin = || known.is_some_and(|known| !known.agrees(*check, news.short_id));
+            let is_contradiction = if age_now == age_then {
+                (is_first_hand || is_upstream) && is_twin()
+            } else {
+                is_first_hand
+            };
             return if is_contradiction {
                 ask_since(0)
             } else {

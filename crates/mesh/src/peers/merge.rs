@@ -68,6 +68,7 @@ impl PeerTable {
     /// has been contradicted for too long.
     fn is_news(&mut self, teller: Teller, summary: &PeerSummary, now: Instant) -> bool {
         let name = summary.name;
+        let is_upstream = self.doubts().is_upstream(teller, name);
         let Some(known) = self.get(name) else {
             return true;
         };
@@ -80,9 +81,10 @@ impl PeerTable {
             age(summary.version, summary.uid),
             age(known.version, known.uid),
         );
-        if is_first_hand && ages.0 == ages.1 {
+        if (is_first_hand || is_upstream && summary.version > 0) && ages.0 == ages.1 {
             // Somebody guessed its next version before it came.
-            return known.check() != Peer::from_summary(summary).check();
+            let new = Peer::from_summary(summary);
+            return !known.agrees(new.check(), new.short_id);
         }
         let is_less = ages.0 < ages.1;
         let is_real = summary.version > 0 && summary.uid != 0;

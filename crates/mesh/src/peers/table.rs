@@ -193,6 +193,7 @@ impl PeerTable {
         self.adjacency_count += entry.adjacencies.len();
         entry.date(self.get(name));
         entry.revision = self.revision;
+        entry.content_hash = entry.hash_content();
         if let Some(old) = self.peers.get(&name) {
             self.adjacency_count -= old.adjacencies.len();
             entry.references = old.references;

@@ -240,7 +240,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether the sites of a component own an address nobody uses.
+    /// Whether the sites of a component own an address that nobody uses, and that is not held for the word of
+    /// an owner out of reach.
     fn can_serve(&self, component: &Component) -> bool {
         let Some(first) = component.first() else {
             return false;
@@ -258,9 +259,21 @@ impl World {
         let owned = entries.iter().filter(|entry| names.contains(&entry.peer));
         let owned = owned.map(|entry| Range::new(entry.token, entry.token + entry.size));
         let hosts = universe.host_range();
+        let nodes = component
+            .iter()
+            .filter_map(|site| self.hosts[*site].node.as_ref());
+        let fences = nodes
+            .filter_map(node::Node::ipam)
+            .flat_map(|ipam| ipam.status().unconfirmed);
+        let is_owner_away = entries.iter().any(|entry| !names.contains(&entry.peer));
+        let fences: Vec<Range> = fences.filter(|_| is_owner_away).collect();
+        let is_free = |address| {
+            let is_held = fences.iter().any(|fence| fence.contains(address));
+            !is_held && !self.users.contains_key(&address)
+        };
         merge_ranges(owned.collect())
             .into_iter()
             .filter_map(|range| range.intersection(hosts))
-            .any(|range| self.users.range(range.start..range.end).count() < range.size() as usize)
+            .any(|range| (range.start..range.end).any(is_free))
     }
 }

@@ -226,3 +226,28 @@ fn a_claim_to_know_a_younger_version_of_ourselves_is_outrun() {
         assert!(applied.wanted.is_empty());
     }
 }
+
+#[test]
+fn of_twins_the_one_wins_that_the_next_hop_holds() {
+    let truth = summary(3, vec![connection(2, true)]);
+    let other_id = PeerSummary {
+        short_id: Some(8),
+        ..truth.clone()
+    };
+    for forged in [summary(3, vec![connection(66, true)]), other_id] {
+        let (mut ours, mut theirs) = (table(US), table(THEM));
+        merge(&mut ours, &forged);
+        merge(&mut theirs, &truth);
+        assert_ne!(ours.digest_of_all(), theirs.digest_of_all());
+        merge(&mut ours, &truth);
+        assert_eq!(nine(&ours), forged, "anybody's word is as good as ours");
+        assert_eq!(ours.apply(TELLER, theirs.checks(), base()).wanted, []);
+
+        ours.doubts().follow([(truth.name, THEM)].into());
+        let wanted = ours.apply(TELLER, theirs.checks(), base()).wanted;
+        let (lacking, _) = theirs.compare(Teller { name: US, uid: 1 }, &wanted, false, base());
+        ours.apply(TELLER, theirs.news_since(&lacking), base());
+        assert_eq!(nine(&ours), truth);
+        assert_eq!(ours.digest_of_all(), theirs.digest_of_all());
+    }
+}
