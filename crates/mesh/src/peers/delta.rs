@@ -6,6 +6,7 @@ use wire::delta::{EntryContent, EntryNews};
 use wire::topology::ConnectionSummary;
 
 use super::address::RemoteAddress;
+use super::doubts::PLAUSIBLE_VERSIONS;
 use super::entry::{Adjacency, Peer};
 use super::history::Base;
 use super::shortid::SHORT_IDS;
@@ -66,7 +67,8 @@ impl Peer {
         if self.version == 0 || base == self.base() {
             return None;
         }
-        let can_differ = base.uid == self.uid && base.version > 0;
+        // Nothing was made from a version out of all reason, and it is not ahead of ours either.
+        let can_differ = base.uid == self.uid && (1..PLAUSIBLE_VERSIONS).contains(&base.version);
         let content = if can_differ && self.history.knows(base.version) {
             if base.version > self.version {
                 return None;

@@ -92,8 +92,8 @@ impl Doubts {
         self.next_hops = next_hops;
     }
 
-    /// Whether a neighbour is nearer to a peer than we are, so that its twin wins.
-    pub(crate) fn is_upstream(&self, teller: Teller, name: PeerName) -> bool {
+    /// Whether a neighbour was the next hop towards another peer.
+    pub(crate) fn is_next_hop(&self, teller: Teller, name: PeerName) -> bool {
         teller.name != name && self.next_hops.get(&name) == Some(&teller.name)
     }
 

@@ -203,7 +203,7 @@ impl PeerTable {
             return Change::Useless;
         };
         let name = news.name;
-        let is_upstream = self.doubts().is_upstream(teller, name);
+        let is_upstream = self.is_upstream(teller, name);
         let known = self.get(name);
         let before = known.map(Peer::base).unwrap_or_default();
         let ask_since = |version| {

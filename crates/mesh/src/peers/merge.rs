@@ -68,7 +68,7 @@ impl PeerTable {
     /// has been contradicted for too long.
     fn is_news(&mut self, teller: Teller, summary: &PeerSummary, now: Instant) -> bool {
         let name = summary.name;
-        let is_upstream = self.doubts().is_upstream(teller, name);
+        let is_upstream = self.is_upstream(teller, name);
         let Some(known) = self.get(name) else {
             return true;
         };
@@ -100,6 +100,11 @@ impl PeerTable {
         let known = self.get(name).cloned().expect("was there just now");
         self.doubts().refuse(name, &known, summary.version, now);
         true
+    }
+
+    /// Whether a neighbour is nearer to a peer than we are, so that its twin wins.
+    pub(super) fn is_upstream(&mut self, teller: Teller, name: PeerName) -> bool {
+        self.doubts().is_next_hop(teller, name) && !self.get(name).is_some_and(Peer::is_held)
     }
 
     /// Whether an entry a neighbour claims to have has contradicted ours for so long that it shall
