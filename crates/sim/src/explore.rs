@@ -181,7 +181,7 @@ mod tests {
             let setting = Setting {
                 scene,
                 depth: DEPTH,
-                heal_every: 50,
+                heal_every: 25,
             };
             match explore(&setting) {
                 Ok(outcome) => assert!(outcome.healed > 0, "{name}: {outcome:?}"),

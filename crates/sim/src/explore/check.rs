@@ -13,14 +13,14 @@ use super::world::{Fate, World};
 /// Checks them.
 pub fn check(world: &World, scene: &Scene) -> Result<(), String> {
     one_holder(world, scene)?;
-    one_owner(world, scene)?;
+    one_owner(world, |at| is_overtaken(world, scene, at))?;
     nothing_lost(world, scene)
 }
 
 fn one_holder(world: &World, scene: &Scene) -> Result<(), String> {
     let mut holders: BTreeMap<Ipv4Addr, usize> = BTreeMap::new();
     let bound = world.peers.iter();
-    for peer in bound.filter(|peer| !is_back(world, scene, peer.number)) {
+    for peer in bound.filter(|peer| !is_removed(world, scene, peer.number)) {
         for address in peer.held()?.into_keys() {
             if let Some(other) = holders.insert(address, peer.number) {
                 return Err(format!(
@@ -50,20 +50,29 @@ fn usable(peer: &Peer) -> Vec<u32> {
         .collect()
 }
 
-/// Whether a peer came back whose ranges may be another's by now. It cannot know before it hears of that.
-fn is_back(world: &World, scene: &Scene, at: usize) -> bool {
+/// Whether somebody took over from a peer, which may be back. It cannot know before it hears of that.
+fn is_removed(world: &World, scene: &Scene, at: usize) -> bool {
     let mut wishes = scene.wishes.iter().zip(&world.fates);
     wishes.any(|(wish, fate)| {
-        matches!(*wish, Wish::Return { peer } if peer == at) && *fate != Fate::Open
+        matches!(*wish, Wish::TakeOver { of, .. } if of == at) && *fate != Fate::Open
     })
 }
 
-fn one_owner(world: &World, scene: &Scene) -> Result<(), String> {
+/// Whether a peer comes back to ranges that were taken over: its own, or a gift that the taker has not heard of.
+fn is_overtaken(world: &World, scene: &Scene, at: usize) -> bool {
+    let has_returned = |wish: &Wish| matches!(*wish, Wish::Return { peer } if peer == at);
+    scene.wishes.iter().any(has_returned) && (0..PEERS).any(|peer| is_removed(world, scene, peer))
+}
+
+/// At rest everybody has heard everything, and nobody is excused.
+pub fn check_at_rest(world: &World, scene: &Scene) -> Result<(), String> {
+    check(world, scene)?;
+    one_owner(world, |_| false)
+}
+
+fn one_owner(world: &World, is_excused: impl Fn(usize) -> bool) -> Result<(), String> {
     let mut owners: BTreeMap<u32, usize> = BTreeMap::new();
-    let bound = world
-        .peers
-        .iter()
-        .filter(|peer| !is_back(world, scene, peer.number));
+    let bound = world.peers.iter().filter(|peer| !is_excused(peer.number));
     for peer in bound {
         for address in usable(peer) {
             if let Some(other) = owners.insert(address, peer.number) {
@@ -96,7 +105,7 @@ fn nothing_lost(world: &World, scene: &Scene) -> Result<(), String> {
             }
         };
         let peer = scene.wishes[wish].peer(scene);
-        if was_given_up(world, scene, wish, peer) {
+        if world.peers[peer].is_gone() || was_given_up(world, scene, wish, peer) {
             continue;
         }
         let address = cidr
@@ -118,7 +127,7 @@ fn was_given_up(world: &World, scene: &Scene, wish: usize, peer: usize) -> bool 
     scene.wishes.iter().enumerate().any(|(other, wished)| {
         let is_meant = match *wished {
             Wish::Free { wish: of } => of == wish,
-            Wish::Leave { peer: of } | Wish::Perish { peer: of } | Wish::Vanish { peer: of } => {
+            Wish::Leave { peer: of } | Wish::Perish { peer: of } | Wish::TakeOver { of, .. } => {
                 of == peer
             }
             // What was granted before is lost then, and said to be.
@@ -126,7 +135,7 @@ fn was_given_up(world: &World, scene: &Scene, wish: usize, peer: usize) -> bool 
             | Wish::Allocate { .. }
             | Wish::Claim { .. }
             | Wish::Return { .. }
-            | Wish::TakeOver { .. } => false,
+            | Wish::Vanish { .. } => false,
         };
         is_meant && world.fates[other] != Fate::Open
     })

@@ -2,7 +2,7 @@
 //! asked is answered, nothing stays contested, all rings agree, and everybody can be given another
 //! address while there is one.
 
-use super::check::{check, held_count};
+use super::check::{check_at_rest, held_count};
 use super::scene::{HOSTS, PEERS, Scene, Wish};
 use super::world::{Action, Fate, World};
 
@@ -24,8 +24,8 @@ fn rest(world: &mut World, scene: &Scene) -> Result<(), String> {
         world.act(scene, &Action::Join(a, b), 0)?;
     }
     world.calm(scene)?;
-    take_over(world, scene)?;
-    check(world, scene)?;
+    do_as_operator(world, scene)?;
+    check_at_rest(world, scene)?;
     for (wish, fate) in world.fates.iter().enumerate() {
         if *fate == Fate::Waits {
             let peer = scene.wishes[wish].peer(scene);
@@ -39,10 +39,14 @@ fn rest(world: &mut World, scene: &Scene) -> Result<(), String> {
     probe(world, scene)
 }
 
-/// What a peer that is gone for good had is taken over, as an operator would.
-fn take_over(world: &mut World, scene: &Scene) -> Result<(), String> {
+/// What a peer that is gone for good had is taken over, and who was away comes back.
+fn do_as_operator(world: &mut World, scene: &Scene) -> Result<(), String> {
     for wish in 0..scene.wishes.len() {
-        if matches!(scene.wishes[wish], Wish::TakeOver { .. }) && world.can_ask(scene, wish) {
+        if matches!(
+            scene.wishes[wish],
+            Wish::TakeOver { .. } | Wish::Return { .. }
+        ) && world.can_ask(scene, wish)
+        {
             world.act(scene, &Action::Ask(wish), 0)?;
             world.calm(scene)?;
         }
@@ -88,7 +92,7 @@ fn probe(world: &mut World, scene: &Scene) -> Result<(), String> {
         let before = held_count(world)?;
         world.with(scene, at, 0, |peer, sent| peer.probe(sent))?;
         world.calm(scene)?;
-        check(world, scene)?;
+        check_at_rest(world, scene)?;
         if held_count(world)? == before {
             return Err(format!(
                 "peer {at} is given nothing: {}",

@@ -107,6 +107,8 @@ pub struct Scene {
     pub wishes: Vec<Wish>,
     /// So many of the first wishes were granted already, one after the other.
     pub granted: usize,
+    /// Who heard nothing of how many of those.
+    pub deaf: Option<(usize, usize)>,
     /// Times a peer dies and goes on from its rows.
     pub crashes: u8,
     /// Messages delivered twice.
@@ -133,6 +135,12 @@ impl Scene {
             Self::comeback(),
             Self::rivals(),
             Self::legacy(),
+            Self::passed_on(),
+            Self::unheard_cut(),
+            Self::absentee(),
+            Self::latecomer(),
+            Self::removal(),
+            Self::no_heir(),
         ]
     }
 
@@ -150,6 +158,7 @@ impl Scene {
                 Wish::Free { wish: 1 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 1,
             duplicates: 1,
             cuts: 1,
@@ -172,6 +181,7 @@ impl Scene {
                 Wish::Free { wish: 1 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 1,
             duplicates: 1,
             cuts: 1,
@@ -192,6 +202,7 @@ impl Scene {
                 Wish::Claim { peer: 2, host: 2 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 2,
             duplicates: 1,
             cuts: 1,
@@ -212,6 +223,7 @@ impl Scene {
                 Wish::Allocate { peer: 0 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 1,
             duplicates: 1,
             cuts: 1,
@@ -234,6 +246,7 @@ impl Scene {
                 Wish::Allocate { peer: 2 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 1,
             duplicates: 1,
             cuts: 0,
@@ -257,6 +270,7 @@ impl Scene {
                 Wish::Claim { peer: 2, host: 3 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 1,
             duplicates: 1,
             cuts: 0,
@@ -283,6 +297,7 @@ impl Scene {
                 Wish::Claim { peer: 2, host: 3 },
             ],
             granted: 0,
+            deaf: None,
             crashes: 0,
             duplicates: 1,
             cuts: 0,
@@ -307,6 +322,7 @@ impl Scene {
                 Wish::Allocate { peer: 1 },
             ],
             granted: 2,
+            deaf: None,
             crashes: 1,
             duplicates: 0,
             cuts: 0,
@@ -330,6 +346,7 @@ impl Scene {
                 Wish::Claim { peer: 2, host: 3 },
             ],
             granted: 1,
+            deaf: None,
             crashes: 1,
             duplicates: 1,
             cuts: 0,
@@ -353,12 +370,92 @@ impl Scene {
                 Wish::Allocate { peer: 2 },
             ],
             granted: 1,
+            deaf: None,
             crashes: 0,
             duplicates: 0,
             cuts: 0,
             timers: 1,
             gossips: 2,
         }
+    }
+
+    /// Part of what was taken over is a third one's by the time its first owner comes back.
+    fn passed_on() -> Self {
+        Self {
+            name: "passed-on",
+            wishes: vec![
+                Wish::Vanish { peer: 0 },
+                Wish::TakeOver { peer: 1, of: 0 },
+                Wish::Claim { peer: 2, host: 3 },
+                Wish::Return { peer: 0 },
+                Wish::Allocate { peer: 1 },
+                Wish::Claim { peer: 1, host: 3 },
+            ],
+            granted: 3,
+            ..Self::comeback()
+        }
+    }
+
+    /// Peer 0 gave an address to 2, which is away, and `then` happened. Peer 1 has not heard of the gift.
+    fn after_unheard_gift(name: &'static str, then: &[Wish], open: &[Wish]) -> Self {
+        let gift = [Wish::Claim { peer: 2, host: 3 }, Wish::Vanish { peer: 2 }];
+        let mut scene = Self {
+            name,
+            wishes: [&gift, then, open].concat(),
+            granted: gift.len() + then.len(),
+            deaf: Some((1, gift.len())),
+            ..Self::comeback()
+        };
+        // With an empty disk it would divide everything once more.
+        scene.inits[0] = Init::Observer;
+        scene
+    }
+
+    /// The giver is taken over, and the receiver comes back.
+    fn unheard_cut() -> Self {
+        let then = [Wish::Perish { peer: 0 }, Wish::TakeOver { peer: 1, of: 0 }];
+        let open = [Wish::Return { peer: 2 }, Wish::Claim { peer: 1, host: 1 }];
+        Self::after_unheard_gift("unheard-cut", &then, &open)
+    }
+
+    /// The giver loses its disk, and is asked for the very address before the receiver is back.
+    fn absentee() -> Self {
+        let open = [
+            Wish::Claim { peer: 0, host: 3 },
+            Wish::Allocate { peer: 0 },
+            Wish::Return { peer: 2 },
+        ];
+        Self::after_unheard_gift("absentee", &[Wish::Forget { peer: 0 }], &open)
+    }
+
+    /// The same, but the receiver may be back before or after any word that the giver hears.
+    fn latecomer() -> Self {
+        let open = [
+            Wish::Forget { peer: 0 },
+            Wish::Claim { peer: 0, host: 3 },
+            Wish::Return { peer: 2 },
+        ];
+        Self::after_unheard_gift("latecomer", &[], &open)
+    }
+
+    /// The receiver never comes back, and its removal ends the wait.
+    fn removal() -> Self {
+        let open = [
+            Wish::Claim { peer: 0, host: 3 },
+            Wish::TakeOver { peer: 1, of: 2 },
+        ];
+        Self::after_unheard_gift("removal", &[Wish::Forget { peer: 0 }], &open)
+    }
+
+    /// The giver leaves while it waits.
+    fn no_heir() -> Self {
+        let then = [
+            Wish::Forget { peer: 0 },
+            Wish::Leave { peer: 0 },
+            Wish::Perish { peer: 0 },
+        ];
+        let open = [Wish::Claim { peer: 1, host: 3 }, Wish::Return { peer: 2 }];
+        Self::after_unheard_gift("no-heir", &then, &open)
     }
 }
 

@@ -62,6 +62,8 @@ pub struct World {
     pub fates: Vec<Fate>,
     /// Who is out of sight of whom.
     pub cut: Option<(usize, usize)>,
+    /// Who hears nothing while a scene is set.
+    deaf: Option<usize>,
     crashes: u8,
     duplicates: u8,
     cuts: u8,
@@ -90,6 +92,7 @@ impl World {
             queue: Vec::new(),
             fates: vec![Fate::Open; scene.wishes.len()],
             cut: None,
+            deaf: None,
             crashes: scene.crashes,
             duplicates: scene.duplicates,
             cuts: scene.cuts,
@@ -98,9 +101,13 @@ impl World {
         if scene.is_settled {
             world.calm(scene)?;
             for wish in 0..scene.granted {
+                world.deaf = scene
+                    .deaf
+                    .and_then(|(peer, wishes)| (wish < wishes).then_some(peer));
                 world.ask(scene, wish, 0)?;
                 world.calm(scene)?;
             }
+            world.deaf = None;
             for peer in &mut world.peers {
                 Rc::make_mut(peer).timers = scene.timers;
             }
@@ -318,6 +325,7 @@ impl World {
                 self.fates[wish] = Fate::Granted(None);
                 for (granted, fate) in self.fates.iter_mut().enumerate() {
                     if granted != wish
+                        && matches!(scene.wishes[wish], Wish::Forget { .. })
                         && scene.wishes[granted].peer(scene) == peer
                         && matches!(fate, Fate::Granted(_))
                     {
@@ -485,7 +493,7 @@ impl World {
             kind,
             payload,
         };
-        if self.queue.iter().any(|queued| **queued == message) {
+        if self.deaf == Some(to) || self.queue.iter().any(|queued| **queued == message) {
             return Ok(());
         }
         if matches!(kind, Kind::Neighbour | Kind::Broadcast) {
