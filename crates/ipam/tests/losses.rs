@@ -3,7 +3,7 @@
 
 mod cluster;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use cluster::{Cluster, allocate, allocate_soon, cidr, claim, config};
 use ipam::{Answer, Init, Request, TakeOver};
@@ -47,6 +47,42 @@ fn assert_whole(c: &Cluster, peers: u8) {
             assert!(all.insert(held), "{held} is held twice");
         }
     }
+}
+
+/// Peer 1 gives something to 3 unheard by 2, and loses its disk while 3 is away. What 3 uses.
+fn forget_gifts(subnets: &BTreeSet<u8>) -> (Cluster, BTreeSet<Ipv4Cidr>) {
+    let mut c = cluster();
+    c.isolate(2);
+    give(&mut c, subnets);
+    let given = held(&c, 3);
+    c.crash(3);
+    c.lose_disk(1);
+    c.heal();
+    (c, given)
+}
+
+/// What a peer gets of these addresses within a minute.
+fn grab(c: &mut Cluster, n: u8, wanted: &BTreeSet<Ipv4Cidr>) -> usize {
+    for cidr in wanted {
+        c.ask(
+            n,
+            claim(&format!("grab{}", cidr.address()), &cidr.to_string()),
+        );
+    }
+    c.pass_secs(60);
+    held(c, n).intersection(wanted).count()
+}
+
+fn remove(c: &mut Cluster, at: u8, victim: u8) {
+    let removal = TakeOver {
+        peer: format!("host{victim}"),
+        is_forced: true,
+    };
+    c.get(at, Request::TakeOver(removal)).expect("it is away");
+}
+
+fn gifts() -> impl Strategy<Value = BTreeSet<u8>> {
+    prop::collection::btree_set(0_u8..8, 1..4)
 }
 
 proptest! {
@@ -101,30 +137,77 @@ proptest! {
     }
 
     #[test]
-    fn who_lost_its_disk_gives_out_nothing_that_it_had_given_away(
-        given in prop::collection::btree_set(0_u8..8, 0..4),
-        is_away in any::<bool>(),
-        wanted in 1_usize..5,
-    ) {
-        let mut c = cluster();
-        c.isolate(2);
-        give(&mut c, &given);
-        c.crash(1);
-        if is_away {
-            c.crash(3);
-        }
-        let blank = ipam::IpamConfig { init: Init::Observer, ..c.config_of(1) };
-        c.restart_as(1, blank, BTreeMap::new()).expect("it starts");
+    fn who_lost_its_disk_gives_out_nothing_that_it_had_given_away(subnets in gifts()) {
+        let (mut c, given) = forget_gifts(&subnets);
+        prop_assert_eq!(grab(&mut c, 1, &given), 0);
+        prop_assert!(!c.status(1).unconfirmed.is_empty());
+        c.restart(3);
         c.heal();
-        let tickets: Vec<_> = (0..wanted).map(|n| c.ask(1, allocate(&format!("new{n}")))).collect();
-        c.pass_secs(60);
-        if is_away {
-            c.restart(3);
-            c.heal();
-        }
         c.pass_secs(60);
         c.gossip();
         assert_whole(&c, 3);
-        prop_assert!(tickets.iter().all(|ticket| c.answer(1, *ticket).is_some()));
+        prop_assert_eq!(held(&c, 3), given);
+    }
+
+    #[test]
+    fn who_lost_its_disk_uses_new_space_meanwhile(
+        subnets in gifts(),
+        wanted in 1_usize..5,
+        has_originals_between in any::<bool>(),
+    ) {
+        let (mut c, _) = forget_gifts(&subnets);
+        c.has_originals_between = has_originals_between;
+        for n in 0..wanted {
+            c.ask(1, allocate(&format!("new{n}")));
+        }
+        c.pass_secs(if has_originals_between { 2 } else { 0 });
+        prop_assert_eq!(held(&c, 1).len(), wanted);
+    }
+
+    #[test]
+    fn the_removal_of_who_is_awaited_ends_the_wait(subnets in gifts(), at in 1_u8..3) {
+        let (mut c, given) = forget_gifts(&subnets);
+        c.pass_secs(6);
+        remove(&mut c, at, 3);
+        prop_assert_eq!(grab(&mut c, 1, &given), given.len());
+        c.gossip();
+        assert_whole(&c, 2);
+    }
+
+    #[test]
+    fn no_heir_gets_what_is_held_back(subnets in gifts(), seconds in 0_u64..90) {
+        let (mut c, given) = forget_gifts(&subnets);
+        c.pass_secs(seconds);
+        c.ask(1, Request::Leave);
+        c.gossip();
+        c.crash(1);
+        prop_assert_eq!(grab(&mut c, 2, &given), 0);
+    }
+
+    #[test]
+    fn a_taker_keeps_what_it_uses_whatever_the_heir_of_the_removed_does(
+        hosts in prop::collection::btree_map(1_u8..128, any::<bool>(), 1..8),
+    ) {
+        let [taken, inherited] = [true, false].map(|is_takers| {
+            let hosts = hosts.iter().filter(|(_, whose)| **whose == is_takers);
+            hosts.map(|(host, _)| cidr(&format!("10.32.0.{host}/24"))).collect::<BTreeSet<_>>()
+        });
+        let mut c = cluster();
+        c.crash(1);
+        c.isolate(2);
+        c.pass_secs(6);
+        remove(&mut c, 2, 1);
+        grab(&mut c, 2, &taken);
+        c.restart(1);
+        c.gossip();
+        c.ask(1, Request::Leave);
+        c.gossip();
+        c.crash(1);
+        grab(&mut c, 3, &inherited);
+        c.heal();
+        c.pass_secs(60);
+        c.gossip();
+        prop_assert_eq!(c.ring(2), c.ring(3));
+        prop_assert_eq!((held(&c, 2), held(&c, 3)), (taken, inherited));
     }
 }

@@ -96,6 +96,10 @@ fn ill_will_breaks_no_rule() {
 #[test]
 fn an_entry_forged_with_the_version_of_the_true_one_heals() {
     is_right_among_liars(9_312_520_000_940, 0);
+}
+
+#[test]
+fn who_first_heard_an_absurd_version_is_told_the_true_one() {
     is_right_among_liars(9_312_520_000_790, 4);
 }
 
@@ -112,11 +116,6 @@ fn histories_that_once_misled_the_checker_break_no_rule() {
             2,
             "a connection comes while routes settle",
         ),
-        (
-            9_312_520_071_842,
-            8,
-            "all that is free is held for the word of an owner that is away",
-        ),
     ] {
         let setting = Setting {
             seed,
@@ -128,4 +127,9 @@ fn histories_that_once_misled_the_checker_break_no_rule() {
             panic!("{story}: {failure}");
         }
     }
+}
+
+#[test]
+fn who_holds_its_ranges_back_gets_space_through_originals() {
+    all_are_right(9_312_520_071_842..9_312_520_071_843, None, Some(8));
 }

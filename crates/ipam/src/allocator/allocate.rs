@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use rand::seq::IteratorRandom;
 use tracing::debug;
 use wire::ipam::{GossipState, Unicast};
 use wire::{Ipv4Cidr, PeerName, Range};
@@ -102,11 +103,22 @@ impl Ipam {
             let payload = Said::Holds(range).encode();
             self.effect(IpamOutput::WeftUnicast { to: donor, payload });
         }
-        let payload = Unicast::SpaceRequest(range);
+        let is_unheard = has_held && self.donors.was_any_silent();
+        let part = is_unheard.then(|| self.part_owned_by(donor, wanted));
+        let payload = Unicast::SpaceRequest(part.flatten().unwrap_or(range));
         self.effect(IpamOutput::Unicast {
             to: donor,
             payload: payload.encode(),
         });
+    }
+
+    /// Some part of a range that is a donor's alone, so that nothing we hold back counts against us there. An original on the
+    /// way to it passes on no word of that.
+    fn part_owned_by(&mut self, donor: PeerName, range: Range) -> Option<Range> {
+        debug!(%donor, "asking for a part of the donor's own");
+        let owned = self.ring.owned_ranges(donor).into_iter();
+        let parts = owned.filter_map(|owned| owned.intersection(range));
+        parts.choose(&mut self.rng)
     }
 
     /// Whether a peer has to tell its ring before it may be asked for space, which it is asked for here: what it gave us

@@ -240,6 +240,9 @@ impl Disputes {
                 (owner == former && fenced.overlaps(*range)).then_some(*range)
             });
         }
+        if any && !is_patient {
+            tracing::debug!("who never takes our ring is not awaited any more");
+        }
         if all.iter().any(|range| self.awaits(former, *range)) {
             self.behind.entry(former).or_default();
         } else {
@@ -265,9 +268,12 @@ impl Disputes {
         let mut held = self.unconfirmed();
         held.retain(|range| overlaps_any(&unknown, *range));
         for &newcomer in newcomers.iter().filter(|peer| !owners.contains(peer)) {
+            let awaited = self.fence.iter().filter(|(_, former)| *former == newcomer);
+            let awaited = merge_ranges(awaited.map(|(range, _)| *range).collect());
             let mut unasked = held.clone();
-            unasked.retain(|range| !self.awaits(newcomer, *range));
+            unasked.retain(|range| !overlaps_any(&awaited, *range));
             if !unasked.is_empty() {
+                tracing::debug!("who comes into reach is awaited too");
                 self.await_word(newcomer, &unasked);
             }
         }

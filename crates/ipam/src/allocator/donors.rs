@@ -103,6 +103,11 @@ impl Donors {
         self.silent.contains(&peer) && !self.avoid.contains(&peer)
     }
 
+    /// Whether somebody neither gave nor denied lately.
+    pub(super) fn was_any_silent(&self) -> bool {
+        !self.silent.is_empty()
+    }
+
     /// Everybody may be asked again.
     pub(super) fn forgive(&mut self) {
         self.avoid.clear();

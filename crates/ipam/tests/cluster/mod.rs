@@ -73,6 +73,8 @@ pub struct Cluster {
     pub deaf: BTreeSet<u8>,
     /// Whether everything else overtakes broadcasts, as on links with bytes that wait.
     pub are_broadcasts_slow: bool,
+    /// Whether originals relay between the peers, so that what Wefts alone say to one another is lost.
+    pub has_originals_between: bool,
     /// Peers whose containers may share addresses with others: they were cut off and taken over.
     pub unfenced: BTreeSet<u8>,
 }
@@ -100,6 +102,7 @@ impl Cluster {
             tickets: 0,
             deaf: BTreeSet::new(),
             are_broadcasts_slow: false,
+            has_originals_between: false,
             unfenced: BTreeSet::new(),
         }
     }
@@ -352,6 +355,7 @@ impl Cluster {
                     }
                 }
             }
+            IpamOutput::WeftUnicast { .. } if self.has_originals_between => {}
             IpamOutput::WeftUnicast { to, payload } => {
                 let target = to.to_bytes()[5];
                 self.queue.push_back((n, target, Packet::Weft(payload)));

@@ -115,10 +115,8 @@ impl World<'_> {
     pub(super) fn check_peer(&mut self, n: usize) -> Result<(), Violation> {
         self.note_whom_it_knows(n);
         self.note_outdone(n);
-        if self.plan.reclaim_after.is_some() {
-            // What was reclaimed is used some time after it was taken.
-            self.check_owned(n)?;
-        }
+        // A fence opens without any range changing hands.
+        self.check_owned(n)?;
         self.note_clashes(n);
         let now = self.now();
         let peer = &mut self.peers[n];

@@ -12,8 +12,20 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 31] = [
+const RULES: [(&str, &str); 34] = [
     ("giving space", "space is given to who asks for it"),
+    (
+        "asking for a part of the donor's own",
+        "who holds all it has back, and gets no answer, asks for a part of the donor's own",
+    ),
+    (
+        "who comes into reach is awaited too",
+        "who comes into reach while a lost disk is asked about is asked too",
+    ),
+    (
+        "who never takes our ring is not awaited any more",
+        "an owner that agrees but never takes the ring is not waited for any more",
+    ),
     (
         "contest",
         "a ring is left out where it takes addresses in use",

@@ -236,14 +236,7 @@ impl World<'_> {
         let gained = ring.filter(|entry| entry.peer == name);
         let gained = gained.map(|entry| Range::new(entry.token, entry.token + entry.size));
         let gained: Vec<_> = gained.map(|range| (range, self.now)).collect();
-        // Also what it was given and never heard of.
-        if self
-            .takers
-            .iter()
-            .any(|&(taker, taken)| taken == victim && taker != at)
-        {
-            self.disputed.extend(gained.iter().map(|(range, _)| *range));
-        }
+        self.note_second_taker(at, victim, &gained);
         self.note_overtaken(at, &gained);
         self.peers[at].gained.extend(gained);
         let peer = nickname(victim);

@@ -11,7 +11,7 @@
 //! | removed while it lived, until it has heard so | `take_over` and `revive` outlaw it, `is_back_in_order` ends that |
 //! | voted off while it lived, likewise | `note_absence` |
 //! | a gift that its taker never heard of | `excuse`, `excuse_overtaken` |
-//! | removed in two parts of a network | `excuse_equals` |
+//! | removed in two parts of a network | `note_second_taker`, `excuse_equals` |
 //! | a gift lost with a disk and all who knew of it | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
 //! | a voter that forgets the first election | `would_divide_again` |
@@ -85,6 +85,19 @@ impl World<'_> {
         // A cut is not known of at once, nor is its end.
         let since = since.max(self.divided_at);
         peer.known.contains(&other) && self.reaches(n, other) && self.now >= since + NEWS_TAKE
+    }
+
+    /// A peer that was removed elsewhere before is taken over, with what it was given and never heard of.
+    pub(super) fn note_second_taker(
+        &mut self,
+        at: usize,
+        victim: usize,
+        gained: &[(Range, Duration)],
+    ) {
+        let mut takers = self.takers.iter();
+        if takers.any(|&(taker, taken)| taken == victim && taker != at) {
+            self.disputed.extend(gained.iter().map(|(range, _)| *range));
+        }
     }
 
     /// A peer takes over what another one had given away, unheard.
