@@ -6,6 +6,8 @@
  *   bridge ── port ──► outward ──► VXLAN to a peer, or TAP ──► to_daemon ──► the daemon (sleeve)
  *          ◄─ port ◄── inward ◄─── VXLAN from a peer
  *                  ◄── from_daemon ◄── TAP ◄── the daemon
+ *
+ * Frames of busy containers go past the bridge where nobody would notice: out by `shortcut`, in by `deliver`.
  */
 
 #include "discovery.h"
@@ -22,6 +24,9 @@
 /* Copies of a flood that one run of `spread` makes. It can run 32 times: beyond 1,024 copies the daemon makes all. */
 #define COPIES_PER_RUN 32
 #define COUNTERS 32
+/* Ports of the bridge that have shortcuts, and of how many frames one tells the daemon that its port is busy. */
+#define SHORTCUTS 32
+#define SAMPLE 256
 
 /* Milliseconds, as the daemon's own table has them (overlay::mac). */
 #define EXPIRY 600000
@@ -31,6 +36,8 @@
 #define PAUSE 1000
 /* Between two heartbeats from unknown addresses that a processor hands to the daemon. */
 #define STRAY_PAUSE 10
+/* For how long a machine that only listens is taken to be at its port. It is asked by ARP or ND more often. */
+#define PORT_LIFE 60000
 
 /* Who and where we are. */
 struct settings {
@@ -72,6 +79,8 @@ enum counter {
 	NO_ROUTE,
 	UNKNOWN_SENDER,
 	ANSWERS,
+	SHORTCUTS_OUT,
+	SHORTCUTS_IN,
 };
 
 /* What went one way. A buffer with many segments is as many packets. */
@@ -103,6 +112,8 @@ struct place {
 	u64 claimed; /* since when somebody else says it is with him */
 	u64 announced;
 	u64 moved; /* from another peer */
+	u64 bridged; /* when the bridge last gave us a frame from it, if it is here; else one for it */
+	u64 port; /* of the bridge, by which that came, if it is here */
 };
 
 /* A flood under way. */
@@ -116,7 +127,7 @@ struct errand {
 	u32 via[4];
 };
 
-enum { AT_OUTWARD, AT_INWARD, AT_FROM_DAEMON };
+enum { AT_OUTWARD, AT_INWARD, AT_FROM_DAEMON, AT_SHORTCUT };
 
 /* What the daemon and we say of a frame to each other. Behind the Ethernet header on the way here, in front of it on
  * the way there. */
@@ -142,6 +153,9 @@ MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), ADDRESSES);
 MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
 MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);
 MAP(programs, PROGRAMS, sizeof(u32), sizeof(u32), 1);
+/* By port: until when its frames may go past the bridge. */
+MAP(leases, HASH, sizeof(u32), sizeof(u64), SHORTCUTS);
+MAP(busy_ports, RING, 0, 0, 4096);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
 
 INLINE void count(u32 what)
@@ -227,8 +241,10 @@ INLINE int is_here(struct __sk_buff *skb, const struct ethernet *ethernet, u64 u
 	u64 mac = number(ethernet->source);
 	struct place *place = lookup(&places, &mac);
 	if (place && place->peer == us) {
-		if (is_past(place->seen, time, PAUSE))
-			place->seen = time;
+		if (is_past(place->bridged, time, PAUSE) || place->port != skb->ingress_ifindex) {
+			place->seen = place->bridged = time;
+			place->port = skb->ingress_ifindex;
+		}
 		return 1;
 	}
 	place = place && !is_past(place->seen, time, EXPIRY) ? place : 0;
@@ -403,6 +419,68 @@ INLINE int resolve(struct __sk_buff *skb, const struct settings *our, const stru
 	return redirect(our->port, TO_INGRESS);
 }
 
+INLINE void sample(u32 port)
+{
+	if (port && random_number() % SAMPLE == 0)
+		ring_output(&busy_ports, &port, sizeof(port), 0);
+}
+
+/* Whether a frame may go past the bridge. What asks for addresses or answers does not, so the bridge keeps learning. */
+INLINE int has_shortcut(struct __sk_buff *skb, const struct ethernet *ethernet, u32 port, u64 time)
+{
+	u8 next;
+	if (skb->vlan_present)
+		return 0;
+	if (ethernet->type[0] == 0x86 && ethernet->type[1] == 0xdd) {
+		if (load_bytes(skb, 20, &next, 1) || next == ICMP6)
+			return 0;
+	} else if (ethernet->type[0] != 8 || ethernet->type[1]) {
+		return 0;
+	}
+	u64 *until = lookup(&leases, &port);
+	return until && time < *until;
+}
+
+/* A frame out of a container. It goes where the bridge sent the like of it within the last second. */
+SECTION("classifier")
+int weft_shortcut(struct __sk_buff *skb)
+{
+	struct ethernet ethernet;
+	u32 zero = 0, nowhere[4] = { 0 };
+
+	struct settings *our = lookup(&settings, &zero);
+	if (!our || load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
+		return PASS;
+	u64 source = number(ethernet.source), destination = number(ethernet.destination);
+	struct place *to = lookup(&places, &destination);
+	/* What is for another host itself is our firewall's business. */
+	if (!to || to->peer == our->us || to->peer == destination)
+		return PASS;
+	u64 time = now(), peer = to->peer;
+	struct place *from = lookup(&places, &source);
+	if (!from || from->port != skb->ifindex || is_past(from->bridged, time, PAUSE) || is_past(to->bridged, time, PAUSE))
+		return PASS;
+	struct way *way = lookup(&ways, &peer);
+	if (!way || way->by != BY_VXLAN || !has_shortcut(skb, &ethernet, skb->ifindex, time))
+		return PASS;
+	sample(skb->ifindex);
+	count(SHORTCUTS_OUT);
+	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT);
+}
+
+/* Has a frame out of a VXLAN packet reach a machine that is here. */
+INLINE int deliver(struct __sk_buff *skb, const struct ethernet *ethernet, const struct place *place, u64 time)
+{
+	u32 port = place->port;
+	count(FRAMES_IN);
+	sample(port);
+	if (is_past(place->bridged, time, PORT_LIFE) || !has_shortcut(skb, ethernet, port, time))
+		return PASS;
+	count(SHORTCUTS_IN);
+	change_type(skb, FOR_THIS_HOST);
+	return redirect_peer(port, 0);
+}
+
 /* A frame out of the bridge. */
 SECTION("classifier")
 int weft_outward(struct __sk_buff *skb)
@@ -432,6 +510,9 @@ int weft_outward(struct __sk_buff *skb)
 		u64 peer = place->peer;
 		if (peer == us)
 			return drop(LOCAL_DESTINATION);
+		if (is_past(place->bridged, time, PAUSE))
+			place->bridged = time;
+		sample(skb->ingress_ifindex);
 		/* Of a peer that is gone nothing is known: the machine may be elsewhere. */
 		struct way *way = lookup(&ways, &peer);
 		if (way)
@@ -463,7 +544,7 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	u64 to = number(ethernet.destination);
 	struct place *place = is_group(to) ? 0 : find(to, time);
 	if (place && place->peer == us)
-		return finish(skb, our, origin, 0, hook);
+		return hook == AT_INWARD ? deliver(skb, &ethernet, place, time) : finish(skb, our, origin, 0, hook);
 	return flood(skb, our, origin, via, hook);
 }
 

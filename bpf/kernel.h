@@ -47,7 +47,7 @@ struct map {
 	u32 pinning;
 };
 
-enum { HASH = 1, ARRAY = 2, PROGRAMS = 3, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9 };
+enum { HASH = 1, ARRAY = 2, PROGRAMS = 3, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9, RING = 27 };
 enum { GROWS = 1 }; /* BPF_F_NO_PREALLOC */
 
 /* Defines one: kind, bytes of key and of value, entries, and perhaps flags. */
@@ -69,6 +69,7 @@ struct tunnel_key {
 
 enum { KEY_IPV6 = 1, KEY_NO_CHECKSUM = 2, KEY_DONT_FRAGMENT = 4 };
 enum { TO_INGRESS = 1 };
+enum { FOR_THIS_HOST = 0 }; /* PACKET_HOST */
 enum { ROOM_AT_MAC = 1, ROOM_KEEPS_GSO = 1, ROOM_KEEPS_CHECKSUM = 1 << 5 };
 enum { NOT_THERE = -22 };
 
@@ -76,6 +77,7 @@ static void *(*lookup)(const void *map, const void *key) = (void *)1;
 static long (*update)(const void *map, const void *key, const void *value, u64 flags) = (void *)2;
 static long (*delete)(const void *map, const void *key) = (void *)3;
 static u64 (*time_ns)(void) = (void *)5;
+static u32 (*random_number)(void) = (void *)7;
 static long (*store_bytes)(struct __sk_buff *, u32 at, const void *from, u32 bytes, u64 flags) = (void *)9;
 static long (*tail_call)(struct __sk_buff *, const void *map, u32 at) = (void *)12;
 static long (*clone_redirect)(struct __sk_buff *, u32 interface, u64 flags) = (void *)13;
@@ -84,5 +86,8 @@ static long (*set_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes
 static long (*redirect)(u32 interface, u64 flags) = (void *)23;
 static long (*load_bytes)(const struct __sk_buff *, u32 at, void *to, u32 bytes) = (void *)26;
 static s64 (*sum_difference)(const void *old, u32 old_bytes, const void *new, u32 new_bytes, u32 sum) = (void *)28;
+static long (*change_type)(struct __sk_buff *, u32 type) = (void *)32;
 static long (*change_head)(struct __sk_buff *, u32 bytes, u64 flags) = (void *)43;
 static long (*adjust_room)(struct __sk_buff *, s32 bytes, u32 where, u64 flags) = (void *)50;
+static long (*ring_output)(const void *map, const void *from, u64 bytes, u64 flags) = (void *)130;
+static long (*redirect_peer)(u32 interface, u64 flags) = (void *)155;

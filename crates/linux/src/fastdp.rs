@@ -4,6 +4,8 @@
 mod hook;
 mod leftover;
 mod neighbours;
+mod policy;
+mod shortcuts;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -23,6 +25,7 @@ use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use hook::Hook;
 use leftover::Leftover;
 use neighbours::Neighbours;
+use shortcuts::Shortcuts;
 
 /// The programs, as `cargo xtask bpf` makes them of their source.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
@@ -30,7 +33,7 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 /// Places among the copies of floods. Half of them are in use, the others are where the next table is written.
 const COPIES: u32 = 32_768;
 /// What the programs count, in their order. Words of `overlay::frame::counters` where the threads count the same.
-const COUNTERS: [&str; 14] = [
+const COUNTERS: [&str; 16] = [
     "kernel_frames_out",
     "kernel_frames_in",
     "kernel_floods",
@@ -45,6 +48,8 @@ const COUNTERS: [&str; 14] = [
     "dropped_no_route",
     "dropped_unknown_sender",
     "kernel_arp_answers",
+    "kernel_shortcuts_out",
+    "kernel_shortcuts_in",
 ];
 
 // linux/bpf.h: flags of a tunnel key.
@@ -76,6 +81,9 @@ pub enum FastdpError {
         /// Why not.
         source: Box<ProgramError>,
     },
+    /// The system has no more threads or descriptors for us.
+    #[error("keeping shortcuts past the bridge: {0}")]
+    Shortcuts(#[from] std::io::Error),
     /// A table is full or gone.
     #[error("table {name} of the eBPF programs: {source}")]
     Table {
@@ -234,8 +242,8 @@ struct Flood {
 struct Place {
     peer: u64,
     seen_millis: u64,
-    /// Times that matter to the programs alone.
-    others: [u64; 3],
+    /// What matters to the programs alone.
+    others: [u64; 5],
 }
 
 // SAFETY: four structs of integers without padding, of the sizes that the programs state.
@@ -248,7 +256,7 @@ unsafe impl Pod for Flood {}
 unsafe impl Pod for Place {}
 
 const _: () = assert!(size_of::<Way>() == 40 && size_of::<Settings>() == 32);
-const _: () = assert!(size_of::<Flood>() == 12 && size_of::<Place>() == 40);
+const _: () = assert!(size_of::<Flood>() == 12 && size_of::<Place>() == 56);
 
 /// A table by keys, and what was written to it last.
 struct Table<K, V> {
@@ -319,6 +327,7 @@ pub struct Fastdp {
     port: Link,
     tap: Link,
     hooks: Vec<Hook>,
+    _shortcuts: Shortcuts,
     ways: Table<u64, Way>,
     floods: Table<u64, Flood>,
     neighbours: Neighbours,
@@ -387,6 +396,7 @@ impl Fastdp {
             port: link.clone(),
             tap,
             hooks: Vec::new(),
+            _shortcuts: Shortcuts::start(&mut ebpf, &link)?,
             ways: Table::of(&mut ebpf, "ways")?,
             floods: Table::of(&mut ebpf, "floods")?,
             neighbours: Neighbours::of(take(&mut ebpf, "neighbours"))
@@ -573,8 +583,7 @@ impl Fastdp {
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
     pub fn places(&self) -> Vec<(MacAddr, PeerName, Duration)> {
-        let now = clock_gettime(ClockId::Monotonic);
-        let now = Duration::try_from(now).unwrap_or_default();
+        let now = uptime();
         let known = self.places.iter().filter_map(Result::ok);
         known
             .map(|(mac, place)| {
@@ -686,6 +695,11 @@ fn with_program<'e, T>(
         name,
         source: Box::new(error),
     })
+}
+
+/// The time, as the programs have it.
+fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
 }
 
 /// Which network namespace the calling thread is in.

@@ -16,7 +16,7 @@ use crate::netlink::xfrm::{self, Direction, Object};
 use crate::nft::{self, NftError};
 
 /// The firewall table. The port listens for IPv6 too.
-const GUARD: &str = "inet weft_esp_guard";
+pub(crate) const GUARD: &str = "inet weft_esp_guard";
 /// Its chains, with where each finds the other host's address, and what it drops. Other datagrams than of VXLAN may go to a
 /// port of that number elsewhere.
 const CHAINS: [(&str, &str, &str); 2] = [

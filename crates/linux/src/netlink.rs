@@ -7,6 +7,7 @@
 mod address;
 mod chain;
 mod link;
+mod plain;
 mod route;
 mod socket;
 mod watch;
@@ -19,4 +20,4 @@ pub use socket::{LinkError, Netlink, check_name};
 pub use watch::{News, Watch};
 
 pub(crate) use address::generated_address;
-pub(crate) use chain::rules_in;
+pub(crate) use chain::{rules_in, tables};

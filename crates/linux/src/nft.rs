@@ -375,7 +375,7 @@ fn close_chain(text: &mut String) {
     text.push_str("\t}\n");
 }
 
-const HOST_TABLE: &str = "inet weft";
+pub(crate) const HOST_TABLE: &str = "inet weft";
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@
 //! daemon and goes with the interface, without a link that would have to be pinned in a file system.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 use aya::programs::tc::{
     NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
@@ -15,6 +15,7 @@ use crate::netlink::Link;
 
 // linux/bpf.h
 const PROG_ATTACH: libc::c_int = 8;
+const LINK_CREATE: libc::c_int = 28;
 const TCX_INGRESS: u32 = 46;
 const TCX_EGRESS: u32 = 47;
 const REPLACE: u32 = 1 << 2;
@@ -110,20 +111,35 @@ impl Hook {
             if old.is_some() { REPLACE } else { BEFORE },
             old.map_or(0, number),
         ];
-        // SAFETY: the kernel reads as many bytes as the array has, and none of them is a pointer.
-        let result = unsafe {
-            libc::syscall(
-                libc::SYS_bpf,
-                PROG_ATTACH,
-                words.as_ptr(),
-                size_of_val(&words),
-            )
-        };
-        if result < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(())
+        call(PROG_ATTACH, words).map(drop)
     }
+}
+
+/// Has a program see what comes in by an interface, after those of others, until the link is closed. Since Linux 6.6.
+pub(super) fn link_to_ingress(program: BorrowedFd<'_>, interface: u32) -> io::Result<OwnedFd> {
+    // `union bpf_attr`: prog_fd, target_ifindex, attach_type, flags, relative_fd.
+    let link = call(
+        LINK_CREATE,
+        [
+            program.as_raw_fd().cast_unsigned(),
+            interface,
+            TCX_INGRESS,
+            0,
+            0,
+        ],
+    )?;
+    // SAFETY: the descriptor is new, and nobody else's.
+    Ok(unsafe { OwnedFd::from_raw_fd(link) })
+}
+
+fn call(command: libc::c_int, words: [u32; 5]) -> io::Result<libc::c_int> {
+    // SAFETY: the kernel reads as many bytes as the array has, and for our commands none of them is a pointer.
+    let result =
+        unsafe { libc::syscall(libc::SYS_bpf, command, words.as_ptr(), size_of_val(&words)) };
+    let result = libc::c_int::try_from(result)
+        .ok()
+        .filter(|result| *result >= 0);
+    result.ok_or_else(io::Error::last_os_error)
 }
 
 /// A filter's link is a few numbers, and dropping it would remove the filter.

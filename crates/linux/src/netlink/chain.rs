@@ -1,4 +1,4 @@
-//! Whether a chain of the firewall has rules: one question to the kernel where `nft` would cost a process.
+//! Which tables the firewall has, and whether a chain has rules: one question to the kernel where `nft` would cost a process.
 
 use std::io;
 use std::time::Duration;
@@ -6,32 +6,65 @@ use std::time::Duration;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
+use super::socket::split_message;
+
 /// How many rules a chain of a table (`ip NAME` or `inet NAME`) has in the calling thread's namespace; 0 if there is none of
 /// that name. Format: `linux/netfilter/nf_tables.h`, `NFT_MSG_GETCHAIN`.
 pub(crate) fn rules_in(table: &str, chain: &str) -> io::Result<u32> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.bind_auto()?;
-    let timeout = rustix::net::sockopt::Timeout::Recv;
-    rustix::net::sockopt::set_socket_timeout(&socket, timeout, Some(REPLY_TIMEOUT))?;
-    socket.send_to(&question(table, chain), &SocketAddr::new(0, 0), 0)?;
-    loop {
-        let (bytes, from) = socket.recv_from_full()?;
-        if from.port_number() == 0 {
-            return read(&bytes);
-        }
-    }
-}
-
-fn question(table: &str, chain: &str) -> Vec<u8> {
-    let mut bytes = vec![0; HEADER_BYTES];
-    bytes[4..6].copy_from_slice(&(SUBSYSTEM << 8 | GET_CHAIN).to_ne_bytes());
-    bytes[6..8].copy_from_slice(&REQUEST.to_ne_bytes());
     let (family, table) = match table.strip_prefix("inet ") {
         Some(name) => (NFPROTO_INET, name),
         None => (NFPROTO_IPV4, table.trim_start_matches("ip ")),
     };
+    let names = [(CHAIN_TABLE, table), (CHAIN_NAME, chain)];
+    read(&receive(&ask(&question(GET_CHAIN, 0, family, &names))?)?)
+}
+
+/// All tables of the calling thread's namespace, as `FAMILY NAME`.
+pub(crate) fn tables() -> io::Result<Vec<String>> {
+    let socket = ask(&question(GET_TABLE, DUMP, 0, &[]))?;
+    let mut tables = Vec::new();
+    loop {
+        let bytes = receive(&socket)?;
+        let mut rest = &bytes[..];
+        while let Some((_, message)) = split_message(&mut rest) {
+            if message[4..6] == DONE.to_ne_bytes() {
+                return Ok(tables);
+            }
+            let name = String::from_utf8_lossy(attribute(message, TABLE_NAME)?);
+            let family = FAMILIES
+                .iter()
+                .find(|(number, _)| Some(number) == message.get(HEADER_BYTES));
+            let family = family.map_or("unknown", |(_, word)| word);
+            tables.push(format!("{family} {}", name.trim_end_matches('\0')));
+        }
+    }
+}
+
+fn ask(question: &[u8]) -> io::Result<Socket> {
+    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    socket.bind_auto()?;
+    let timeout = rustix::net::sockopt::Timeout::Recv;
+    rustix::net::sockopt::set_socket_timeout(&socket, timeout, Some(REPLY_TIMEOUT))?;
+    socket.send_to(question, &SocketAddr::new(0, 0), 0)?;
+    Ok(socket)
+}
+
+/// The next datagram of the kernel's.
+fn receive(socket: &Socket) -> io::Result<Vec<u8>> {
+    loop {
+        let (bytes, from) = socket.recv_from_full()?;
+        if from.port_number() == 0 {
+            return Ok(bytes);
+        }
+    }
+}
+
+fn question(what: u16, flags: u16, family: u8, names: &[(u16, &str)]) -> Vec<u8> {
+    let mut bytes = vec![0; HEADER_BYTES];
+    bytes[4..6].copy_from_slice(&(SUBSYSTEM << 8 | what).to_ne_bytes());
+    bytes[6..8].copy_from_slice(&(REQUEST | flags).to_ne_bytes());
     bytes.extend([family, 0, 0, 0]);
-    for (kind, text) in [(CHAIN_TABLE, table), (CHAIN_NAME, chain)] {
+    for (kind, text) in names {
         let length = ATTRIBUTE_BYTES + text.len() + 1;
         let head = u16::try_from(length).expect("names are short");
         bytes.extend(head.to_ne_bytes());
@@ -45,23 +78,29 @@ fn question(table: &str, chain: &str) -> Vec<u8> {
 }
 
 fn read(answer: &[u8]) -> io::Result<u32> {
+    match attribute(answer, CHAIN_USE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        value => Ok(u32::from_be_bytes(
+            *value?.first_chunk().ok_or(io::ErrorKind::InvalidData)?,
+        )),
+    }
+}
+
+/// The value of one attribute of an answer, or the error that it is.
+fn attribute(answer: &[u8], wanted: u16) -> io::Result<&[u8]> {
     let malformed = || io::Error::from(io::ErrorKind::InvalidData);
     let kind = answer.get(4..6).ok_or_else(malformed)?;
     let body = answer.get(HEADER_BYTES..).ok_or_else(malformed)?;
     if u16::from_ne_bytes([kind[0], kind[1]]) == ERROR {
         let code = body.first_chunk().ok_or_else(malformed)?;
-        return match -i32::from_ne_bytes(*code) {
-            libc::ENOENT => Ok(0),
-            code => Err(io::Error::from_raw_os_error(code)),
-        };
+        return Err(io::Error::from_raw_os_error(-i32::from_ne_bytes(*code)));
     }
     let mut rest = body.get(4..).ok_or_else(malformed)?;
     while let Some(&[a, b, c, d]) = rest.first_chunk() {
         let length = usize::from(u16::from_ne_bytes([a, b]));
         let value = rest.get(ATTRIBUTE_BYTES..length).ok_or_else(malformed)?;
-        if u16::from_ne_bytes([c, d]) == CHAIN_USE {
-            let count = value.first_chunk().ok_or_else(malformed)?;
-            return Ok(u32::from_be_bytes(*count));
+        if u16::from_ne_bytes([c, d]) == wanted {
+            return Ok(value);
         }
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
@@ -76,6 +115,21 @@ const ATTRIBUTE_BYTES: usize = 4;
 const REQUEST: u16 = 1;
 /// `NLMSG_ERROR`.
 const ERROR: u16 = 2;
+/// `NLM_F_DUMP`, and `NLMSG_DONE`, which ends one.
+const DUMP: u16 = 0x300;
+const DONE: u16 = 3;
+/// `NFT_MSG_GETTABLE` and `NFTA_TABLE_NAME`.
+const GET_TABLE: u16 = 1;
+const TABLE_NAME: u16 = 1;
+/// `NFPROTO_…`, as `nft` calls them.
+const FAMILIES: [(u8, &str); 6] = [
+    (NFPROTO_INET, "inet"),
+    (NFPROTO_IPV4, "ip"),
+    (3, "arp"),
+    (5, "netdev"),
+    (7, "bridge"),
+    (10, "ip6"),
+];
 /// `NFNL_SUBSYS_NFTABLES` and its `NFT_MSG_GETCHAIN`.
 const SUBSYSTEM: u16 = 10;
 const GET_CHAIN: u16 = 4;

@@ -286,7 +286,7 @@ fn describe(change: &LinkProperty<'_>) -> String {
     }
 }
 
-fn query() -> LinkMessage {
+pub(super) fn query() -> LinkMessage {
     let mut message = LinkMessage::default();
     message.header.interface_family = AddressFamily::Unspec;
     message
@@ -301,7 +301,7 @@ fn named(index: u32) -> LinkMessage {
     message
 }
 
-fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
+pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
     let RouteNetlinkMessage::NewLink(message) = message else {
         return None;
     };

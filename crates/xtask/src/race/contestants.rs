@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::network::{Lane, Network, Shape, Underlay, container_address, tunnel_address};
+use super::network::{
+    Lane, Network, Shape, Underlay, VXLAN_BYTES, container_address, tunnel_address,
+};
 use super::plan::Contestant;
 use crate::race::meter::Meter;
 use crate::stage::{Outcome, Stage, run, wait_for};
@@ -21,8 +23,6 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// By how much the MTU of an interface of WireGuard is smaller than that of the cable, bytes: over IPv6.
 const WIREGUARD_BYTES: u32 = 80;
-/// By how much that of a container is in a network by VXLAN.
-const VXLAN_BYTES: u32 = 50;
 /// By how much that of Nebula's is unless it is told otherwise.
 const NEBULA_BYTES: u32 = 200;
 

@@ -12,8 +12,8 @@ use super::plan::Contestant;
 use crate::race::meter::Meter;
 use crate::stage::{Outcome, Stage, run};
 
-/// What the kernel's VXLAN carries in packets of 1500 bytes.
-const VXLAN_MTU_BYTES: &str = "1450";
+/// By how much the MTU of a container in a network by VXLAN is smaller than that of the cable, bytes.
+pub(super) const VXLAN_BYTES: u32 = 50;
 
 /// How hosts are joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -314,13 +314,14 @@ impl Network<'_> {
             let far = self.stage.full(&self.container(host));
             let ends = ["local", &local, "remote", &remote, "dstport", "4789"];
             let vxlan = ["link", "add", "vx0", "type", "vxlan", "id", "7"];
-            let mtu = ["mtu", VXLAN_MTU_BYTES];
+            let mtu_bytes = (self.underlay.mtu() - VXLAN_BYTES).to_string();
+            let mtu = ["mtu", mtu_bytes.as_str()];
             let veth = ["type", "veth", "peer", "name", "ethwe"];
             let place = ["netns", far.as_str()];
             for words in [
                 &["link", "add", "weave", "type", "bridge"][..],
                 &["link", "set", "weave", "up"],
-                &[&vxlan[..], &ends].concat(),
+                &[&vxlan[..3], &mtu, &vxlan[3..], &ends].concat(),
                 &["link", "set", "vx0", "master", "weave", "up"],
                 &[&["link", "add", "ctr"][..], &mtu, &veth, &mtu, &place].concat(),
                 &["link", "set", "ctr", "master", "weave", "up"],

@@ -1,0 +1,68 @@
+//! Whether bridges and their ports do anything to frames but forward them.
+
+use std::collections::BTreeSet;
+
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{
+    InfoBridge, InfoBridgePort, InfoData, InfoPortData, LinkAttribute, LinkInfo,
+};
+use netlink_packet_route::tc::{TcAttribute, TcMessage};
+
+use super::link::{link_of, query};
+use super::{Link, LinkError, Netlink};
+
+impl Netlink {
+    /// The bridge or port with this index, if it forwards, does not filter, and nobody captures from it.
+    pub(crate) fn plain_link(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
+        let mut question = query();
+        question.header.index = index;
+        let reply = self.get(
+            RouteNetlinkMessage::GetLink(question),
+            "read",
+            &format!("interface {index}"),
+        )?;
+        let RouteNetlinkMessage::NewLink(message) = &reply else {
+            return Ok(None);
+        };
+        let mut listeners = 0;
+        for attribute in &message.attributes {
+            if let LinkAttribute::Promiscuity(count) = attribute {
+                listeners = *count;
+            } else if matches!(attribute, LinkAttribute::LinkInfo(all) if all.iter().any(filters)) {
+                return Ok(None);
+            }
+        }
+        // A bridge listens to its ports.
+        let is_unheard = |link: &Link| listeners <= u32::from(link.master.is_some());
+        Ok(link_of(reply)
+            .filter(|link| link.up && link.forwarding != Some(false) && is_unheard(link)))
+    }
+
+    /// Indexes of the links that have a queueing discipline, for either direction.
+    pub(crate) fn shaped_links(&mut self) -> Result<BTreeSet<u32>, LinkError> {
+        let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
+        let none = TcAttribute::Kind("noqueue".to_owned());
+        let indexes = self.dump(&question, "list queueing disciplines", |reply| {
+            let RouteNetlinkMessage::NewQueueDiscipline(message) = reply else {
+                return None;
+            };
+            (!message.attributes.contains(&none)).then_some(message.header.index.cast_unsigned())
+        })?;
+        Ok(indexes.into_iter().collect())
+    }
+}
+
+fn filters(info: &LinkInfo) -> bool {
+    use InfoBridge::{NfCallIp6Tables, NfCallIpTables, VlanFiltering};
+    use InfoBridgePort::{Isolated, Locked};
+    if let LinkInfo::Data(InfoData::Bridge(all)) = info {
+        return all.iter().any(|it| {
+            matches!(
+                it,
+                VlanFiltering(true) | NfCallIpTables(true) | NfCallIp6Tables(true)
+            )
+        });
+    }
+    matches!(info, LinkInfo::PortData(InfoPortData::BridgePort(all))
+        if all.contains(&Isolated(true)) || all.contains(&Locked(true)))
+}
