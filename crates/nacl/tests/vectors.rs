@@ -288,7 +288,8 @@ proptest! {
 
 #[test]
 fn keys_and_announcements_of_ipsec_are_the_originals() {
-    for vector in load("testdata/ipsec.json", "hkdf") {
+    let files = ["testdata/ipsec.json", "../wire/testdata/fastdp_live.json"];
+    for vector in files.into_iter().flat_map(|file| load(file, "hkdf")) {
         let input = &vector["input"];
         let session = SessionKey::from_bytes(key_bytes(&input["session_key"]));
         let receiver = bytes(&input["info"])[2..].try_into().unwrap();

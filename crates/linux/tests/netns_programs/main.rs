@@ -1,0 +1,230 @@
+//! The programs of the fast datapath against what originals sent, and with more neighbours than a lab has hosts.
+#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
+#![allow(unreachable_pub, reason = "a benchmark shares the rig")]
+
+mod rig;
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::net::Ipv4Addr;
+
+use aya::programs::{SchedClassifier, TcAttachType};
+use rig::{HERE, OUTER_BYTES, Rig, crowd, frame, packet, tables};
+use serde_json::Value as Json;
+use support::can_run;
+use wire::fastdp::{heartbeat_frame, parse_heartbeat};
+
+/// The recording is of a line A, B, C. The rig stands in for B.
+const B: u16 = 0xe5c;
+const A_AND_C: [(u16, Ipv4Addr); 2] = [
+    (0x61c, Ipv4Addr::new(192, 168, 77, 1)),
+    (0xb85, Ipv4Addr::new(192, 168, 78, 3)),
+];
+
+fn vectors(text: &str, kind: &str) -> Vec<Json> {
+    let file: Json = serde_json::from_str(text).unwrap();
+    let mut all = file["vectors"].as_array().unwrap().clone();
+    all.retain(|vector| vector["kind"] == kind);
+    assert!(!all.is_empty(), "{kind}");
+    all
+}
+
+fn made(kind: &str) -> Vec<Json> {
+    vectors(include_str!("../../../wire/testdata/fastdp.json"), kind)
+}
+
+fn live(id: &str) -> Vec<u8> {
+    let all = vectors(
+        include_str!("../../../wire/testdata/fastdp_live.json"),
+        "fastdp-packet",
+    );
+    bytes(&all.iter().find(|vector| vector["id"] == id).unwrap()["input"])
+}
+
+fn bytes(hex: &Json) -> Vec<u8> {
+    let pairs = hex.as_str().unwrap().as_bytes().chunks(2);
+    pairs
+        .map(|pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap())
+        .collect()
+}
+
+/// The IP packets to port 6784 on the cable between A and B.
+fn recording() -> Vec<&'static [u8]> {
+    let mut rest = &include_bytes!("../../testdata/fastdp_plain.pcap")[24..];
+    let mut packets = Vec::new();
+    while let Some((head, more)) = rest.split_first_chunk::<16>() {
+        let frame;
+        (frame, rest) = more.split_at(u16::from_le_bytes([head[8], head[9]]).into());
+        if frame[12..14] == [8, 0] && frame[23] == 17 && frame[36..38] == 6784_u16.to_be_bytes() {
+            packets.push(&frame[14..]);
+        }
+    }
+    packets
+}
+
+/// But for what kernels draw: the identification, with it the header's checksum, and the source port.
+fn essence(packet: &[u8]) -> Vec<u8> {
+    [&packet[..4], &packet[6..10], &packet[12..20], &packet[22..]].concat()
+}
+
+fn with_rig(test: impl FnOnce(&mut Rig) + Send) {
+    if can_run() {
+        Rig::with(test);
+    }
+}
+
+#[test]
+fn heartbeats_are_the_originals() {
+    for vector in made("fastdp-heartbeat") {
+        let uid = u64::from_be_bytes(
+            bytes(&vector["input"]["connection_uid"])
+                .try_into()
+                .unwrap(),
+        );
+        let mtu_bytes = vector["input"]["datapath_mtu"].as_u64().unwrap();
+        let frame = heartbeat_frame(uid, mtu_bytes.try_into().unwrap());
+        assert_eq!(frame[..24], bytes(&vector["expect"]["first_24_bytes"]));
+        assert_eq!(frame.len(), vector["expect"]["frame_len"]);
+    }
+    let frames = recording().into_iter().map(|packet| &packet[OUTER_BYTES..]);
+    let alike = frames.filter(|frame| {
+        parse_heartbeat(frame).is_some_and(|uid| heartbeat_frame(uid, 1376) == *frame)
+    });
+    assert_eq!(alike.count(), 23);
+}
+
+#[test]
+fn a_recorded_conversation_of_originals_is_carried_byte_for_byte() {
+    with_rig(|rig| {
+        rig.fastdp.program(tables(B, &A_AND_C[..1])).unwrap();
+        let mut carried = 0;
+        for packet in recording() {
+            let frame = &packet[OUTER_BYTES..];
+            match packet[32..35] {
+                _ if parse_heartbeat(frame).is_some() => continue,
+                [0x61, 0xce, 0x5c] => {
+                    rig.machine.send(frame);
+                    assert_eq!(essence(&rig.cable.next()), essence(packet));
+                }
+                [0xe5, 0xc6, 0x1c] => {
+                    rig.cable.send(packet);
+                    assert_eq!(rig.machine.next(), frame);
+                }
+                _ => continue,
+            }
+            carried += 1;
+        }
+        assert!(carried > 40, "{carried}");
+    });
+}
+
+#[test]
+fn what_an_original_relayed_is_relayed_alike() {
+    with_rig(|rig| {
+        rig.fastdp.program(tables(B, &A_AND_C)).unwrap();
+        for id in ["live-relay", "live-relay-broadcast"] {
+            rig.cable.send(&live(&format!("{id}-1")));
+            assert_eq!(
+                essence(&rig.cable.next()),
+                essence(&live(&format!("{id}-2")))
+            );
+            assert_eq!(rig.cable.waiting(), None);
+        }
+    });
+}
+
+#[test]
+fn one_flow_goes_on_with_the_originals_tunnel_ids_as_short_ids_change() {
+    with_rig(|rig| {
+        let (id, ip) = crowd(1)[0];
+        rig.fastdp.program(tables(0, &[(id, ip)])).unwrap();
+        rig.cable.send(&packet((id, ip), &frame(2, 1)));
+        rig.machine.next();
+        for vector in made("tunnel-id") {
+            let id = |whose: &str| u16::try_from(vector["input"][whose].as_u64().unwrap()).unwrap();
+            rig.fastdp
+                .program(tables(id("src_short_id"), &[(id("dst_short_id"), ip)]))
+                .unwrap();
+            rig.machine.send(&frame(1, 2));
+            assert_eq!(
+                rig.cable.next()[28..OUTER_BYTES],
+                bytes(&vector["expect"]["vxlan_header"])
+            );
+        }
+    });
+}
+
+#[test]
+fn each_of_up_to_1024_neighbours_gets_one_copy_of_a_flood() {
+    with_rig(|rig| {
+        for count in [1, 31, 32, 33, 128, 1023, 1024] {
+            let crowd = crowd(count);
+            rig.fastdp.program(tables(0, &crowd)).unwrap();
+            let reaches = |all: &[(u16, Ipv4Addr)]| {
+                for (_, ip) in all {
+                    assert_eq!(
+                        rig.cable.next()[12..20],
+                        [HERE.octets(), ip.octets()].concat()
+                    );
+                }
+                assert_eq!(rig.cable.waiting(), None, "{count}");
+            };
+            rig.machine.send(&frame(1, 3));
+            reaches(&crowd);
+            rig.cable.send(&packet(crowd[0], &frame(2, 3)));
+            reaches(&crowd[1..]);
+            assert_eq!(rig.machine.next(), frame(2, 3));
+        }
+        assert!(
+            rig.fastdp
+                .counters()
+                .any(|count| count == ("kernel_left_to_threads", 0))
+        );
+    });
+}
+
+#[test]
+fn a_full_table_is_named_and_the_next_that_fits_is_taken() {
+    with_rig(|rig| {
+        let error = rig.fastdp.program(tables(0, &crowd(9000))).unwrap_err();
+        assert!(error.to_string().starts_with("table ways "), "{error}");
+        rig.fastdp.program(tables(0, &crowd(1))).unwrap();
+        rig.machine.send(&frame(1, 2));
+        assert_eq!(rig.cable.next()[OUTER_BYTES..], frame(1, 2));
+    });
+}
+
+/// What sends frames out, in order; `None` before Linux 6.6.
+fn outward_programs() -> Option<Vec<String>> {
+    let (_, all) = SchedClassifier::query_tcx("port", TcAttachType::Egress).ok()?;
+    all.iter()
+        .map(|program| Some(program.name_as_str()?.to_owned()))
+        .collect()
+}
+
+#[test]
+#[expect(unsafe_code, reason = "no library detaches the program of another")]
+fn a_detached_program_is_put_back_in_front_of_another_products() {
+    with_rig(|rig| {
+        if outward_programs().is_none() {
+            return eprintln!("skipped: programs by TCX: they need Linux 6.6");
+        }
+        let mut theirs =
+            aya::Ebpf::load(aya::include_bytes_aligned!("../../../../bpf/fastdp.o")).unwrap();
+        let program: &mut SchedClassifier =
+            theirs.program_mut("spread").unwrap().try_into().unwrap();
+        program.load().unwrap();
+        program.attach("port", TcAttachType::Egress).unwrap();
+        let port = linux::netlink::Netlink::open()
+            .unwrap()
+            .need_link("port")
+            .unwrap();
+        // BPF_PROG_DETACH of whatever is first: target_ifindex, no program, BPF_TCX_EGRESS, BPF_F_BEFORE.
+        let words = [port.index, 0, 47, 1 << 3];
+        // SAFETY: the kernel reads as many bytes as the array has, and none of them is a pointer.
+        unsafe { libc::syscall(libc::SYS_bpf, 9, words.as_ptr(), size_of_val(&words)) };
+        assert_eq!(outward_programs().unwrap(), ["spread"]);
+        assert!(rig.fastdp.reconcile().unwrap());
+        assert_eq!(outward_programs().unwrap(), ["weft_outward", "spread"]);
+    });
+}
