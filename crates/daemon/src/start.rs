@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use ipam::{Ipam, IpamConfig};
-use linux::bridge::GSO_MAX_BYTES;
+use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
 use linux::kernel::Ports;
 use linux::netlink::Netlink;
 use mesh::{DirectPeer, MeshConfig};
@@ -371,12 +371,13 @@ fn bring_up(
             name: host.bridge.clone(),
             mac: MacAddr(name.to_bytes()),
             mtu_bytes: host.mtu_bytes,
-            gso_max_bytes: GSO_MAX_BYTES,
+            gso_max_bytes: gso_max_bytes(mesh, host),
         },
         ports,
     };
     let mut host_side = Host::new(host_config, store.clone())?;
-    let fastdp = fastdp_config(mesh, host);
+    let no_ipsec = probe_ipsec(mesh, host);
+    let fastdp = fastdp_config(mesh, host, no_ipsec.is_none());
     node_config.has_ipsec = fastdp.as_ref().is_some_and(|of| of.ipsec_outside.is_some());
     let plane_config = plane::Config {
         bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
@@ -385,6 +386,7 @@ fn bring_up(
         name,
         queues: host.queues,
         fastdp,
+        no_ipsec,
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
     let (plane, events) = Plane::start(plane_config).context("starting the data plane")?;
@@ -409,14 +411,34 @@ fn bring_up(
     })
 }
 
+/// How large containers build segments: as suits what carries them as a rule.
+const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32 {
+    if host.fastdp && mesh.password.is_none() {
+        KERNEL_GSO_MAX_BYTES
+    } else {
+        GSO_MAX_BYTES
+    }
+}
+
+/// Why the kernel cannot seal, where it should.
+fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
+    let why = (host.fastdp && mesh.password.is_some())
+        .then(linux::ipsec::probe)?
+        .err()?;
+    tracing::info!(%why, "all that is encrypted goes by sleeve");
+    Some(why.to_string())
+}
+
 /// How the kernel is to forward, if it has anything to carry.
-fn fastdp_config(mesh: &MeshOptions, host: &HostOptions) -> Option<plane::FastdpConfig> {
-    let say = |why: &_| tracing::info!(%why, "all that is encrypted goes by sleeve");
-    let seals =
-        host.fastdp && mesh.password.is_some() && linux::ipsec::probe().inspect_err(say).is_ok();
+fn fastdp_config(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    can_seal: bool,
+) -> Option<plane::FastdpConfig> {
+    let seals = mesh.password.is_some() && can_seal;
     let is_clear = mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
     (host.fastdp && (is_clear || seals)).then(|| plane::FastdpConfig {
-        gso_max_bytes: GSO_MAX_BYTES,
+        gso_max_bytes: gso_max_bytes(mesh, host),
         has_arp_answers: host.arp_answers,
         ipsec_outside: seals.then(|| mesh.trusted_subnets.clone()),
     })

@@ -132,7 +132,7 @@ fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair
     lacks.add(
         bridge
             .gso_max_bytes
-            .is_some_and(|bytes| bytes > want.gso_max_bytes),
+            .is_some_and(|bytes| bytes != want.gso_max_bytes),
         Property::GsoMax(want.gso_max_bytes),
         "had another segmentation limit",
     );
@@ -216,7 +216,7 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
     );
     lacks.add(
         port.gso_max_bytes
-            .is_some_and(|bytes| bytes > wanted.bridge.gso_max_bytes),
+            .is_some_and(|bytes| bytes != wanted.bridge.gso_max_bytes),
         Property::GsoMax(wanted.bridge.gso_max_bytes),
         "had another segmentation limit",
     );

@@ -15,7 +15,7 @@ use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 use crate::attach_config::PORT_PREFIX;
-use crate::bridge::{BridgeError, GSO_MAX_BYTES, need_bridge};
+use crate::bridge::{BridgeError, need_bridge};
 use crate::inside::{self, Absence, Container, Containers};
 use crate::namespace_id::{is_first, namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, LinkProperty, Netlink, VethConfig};
@@ -267,7 +267,7 @@ impl Sandbox {
         let is_taken = links.iter().any(|link| link.name == names.host);
         let spare = config.spare_id.as_deref().filter(|_| is_taken);
         let names = spare.map_or(Ok(names), VethNames::of)?;
-        let pair = self.create(host, &names, config, bridge.mtu_bytes)?;
+        let pair = self.create(host, &names, config, bridge)?;
         Ok((pair, true))
     }
 
@@ -276,14 +276,14 @@ impl Sandbox {
         host: &mut Netlink,
         names: &VethNames,
         config: &AttachConfig,
-        bridge_mtu_bytes: u32,
+        bridge: &Link,
     ) -> Result<Pair, AttachError> {
         let veth = VethConfig {
             name: &names.host,
             peer_name: &config.interface,
             peer_netns: Some(self.netns.as_fd()),
-            mtu_bytes: config.mtu_bytes.unwrap_or(bridge_mtu_bytes),
-            gso_max_bytes: Some(GSO_MAX_BYTES),
+            mtu_bytes: config.mtu_bytes.unwrap_or(bridge.mtu_bytes),
+            gso_max_bytes: bridge.gso_max_bytes,
         };
         host.create_veth(&veth)
             .map_err(|source| AttachError::Create {

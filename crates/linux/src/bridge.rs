@@ -22,6 +22,8 @@ pub const DEFAULT_MTU_BYTES: u32 = 1376;
 /// encrypted path of 1500 bytes) and 45 of 1324 (containers of the default MTU) have to fit, and
 /// no more of either.
 pub const GSO_MAX_BYTES: u32 = 60_300;
+/// The same where the kernel forwards in clear, and sleeve is the exception: what interfaces have by default.
+pub const KERNEL_GSO_MAX_BYTES: u32 = 65_536;
 
 /// What the bridge should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -222,8 +224,8 @@ pub fn plug(bridge: &str, port: &str) -> Result<(), BridgeError> {
     if port.mtu_bytes != mtu_bytes {
         changes.push(LinkProperty::Mtu(mtu_bytes));
     }
-    if port.gso_max_bytes != Some(GSO_MAX_BYTES) {
-        changes.push(LinkProperty::GsoMax(GSO_MAX_BYTES));
+    if port.gso_max_bytes != bridge.gso_max_bytes {
+        changes.extend(bridge.gso_max_bytes.map(LinkProperty::GsoMax));
     }
     if !port.up {
         changes.push(LinkProperty::Up(true));

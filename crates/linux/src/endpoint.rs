@@ -6,7 +6,7 @@ use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 use crate::attach::AttachError;
-use crate::bridge::{GSO_MAX_BYTES, need_bridge};
+use crate::bridge::need_bridge;
 use crate::netlink::{Link, LinkProperty, Netlink, VethConfig};
 use crate::netns::{Netns, run_in};
 use crate::{arp, sysctl};
@@ -57,7 +57,7 @@ impl Endpoint {
             peer_name: &self.guest,
             peer_netns: None,
             mtu_bytes: bridge.mtu_bytes,
-            gso_max_bytes: Some(GSO_MAX_BYTES),
+            gso_max_bytes: bridge.gso_max_bytes,
         };
         let created = netlink.create_veth(&veth);
         created.map_err(|source| AttachError::Create {

@@ -17,7 +17,7 @@ use crate::steering;
 const DEVICE: &std::ffi::CStr = c"/dev/net/tun";
 /// Largest frame with its virtio header the kernel hands over, bytes: buffers of this size lose
 /// nothing.
-pub const READ_BYTES: usize = 65_536 + 64;
+pub const READ_BYTES: usize = 65_536 + 128;
 
 // From <linux/if_tun.h>; the libc crate lacks the offload bits.
 const TUN_F_CSUM: c_uint = 0x01;

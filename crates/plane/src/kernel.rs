@@ -1,7 +1,7 @@
 //! The kernel's part of the data plane: its programs are told what the threads are told, and send heartbeats
 //! by the way that frames go.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -11,12 +11,17 @@ use linux::fastdp::{Fastdp, FastdpError, Rest, Setup, Tables, Way};
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::Envelope;
+use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader, complete_checksum};
 use overlay::kernel::{self, KernelTable};
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::ethernet::MacAddr;
-use wire::fastdp::{farewell_frame, heartbeat_frame, parse_farewell, parse_heartbeat};
+use wire::fastdp::{
+    UDP_CHECKSUM_AT, WRAPPED_UDP_AT, farewell_frame, heartbeat_frame, parse_farewell,
+    parse_heartbeat, parse_wrapped_heartbeat, wrapped_heartbeat_frame,
+};
 use wire::{LinkId, PeerName};
 
+use crate::bridge_port::TAP_NAME;
 use crate::clock;
 use crate::events::{Ended, Sender, lock};
 use crate::graceful_restart::GracefulRestart;
@@ -30,6 +35,8 @@ pub(crate) struct Kernel {
     table: ArcSwap<ForwardingTable>,
     /// Farewells that they heard, with the connections named in them.
     farewells: Mutex<BTreeMap<PeerName, u64>>,
+    /// Connections whose last heartbeat had a wrong checksum.
+    garbled: Mutex<BTreeSet<LinkId>>,
 }
 
 struct State {
@@ -70,6 +77,7 @@ impl Kernel {
             state: Mutex::new(state),
             table: ArcSwap::default(),
             farewells: Mutex::default(),
+            garbled: Mutex::default(),
         })
     }
 
@@ -79,6 +87,7 @@ impl Kernel {
         let mut state = self.informed_state();
         let is_there = |link: &LinkId, _: &mut u64| table.neighbour(*link).is_some();
         state.packets.retain(is_there);
+        lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
         // The programs forget a lane before it loses its seal, and hear of one after it got it.
         if state.follow(table, events) && state.seals.follow(table, events) {
             state.follow(table, events);
@@ -118,13 +127,13 @@ impl Kernel {
         state.tell(told, events);
     }
 
-    /// A heartbeat and its label, if there is a tunnel. Tells whether frames took it since the last one.
+    /// A heartbeat and what goes in front of it, if there is a tunnel. Tells whether frames took it since the last one.
     pub(crate) fn heartbeat(
         &self,
         link: LinkId,
         probe: FastdpProbe,
         events: &Sender,
-    ) -> Option<(Label, Vec<u8>)> {
+    ) -> Option<(Label, VnetHeader, Vec<u8>)> {
         let mut state = lock(&self.state);
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link)?;
@@ -135,8 +144,29 @@ impl Kernel {
             events.send(FastdpEvent::Busy.on(link));
         }
         state.uids.insert(neighbour.remote, probe.connection_uid);
-        let frame = heartbeat_frame(probe.connection_uid, probe.mtu_bytes);
-        Some((label(table.us, neighbour)?, frame))
+        let label = label(table.us, neighbour)?;
+        let FastdpProbe {
+            connection_uid,
+            mtu_bytes,
+        } = probe;
+        if !lane.has_checksums {
+            return Some((
+                label,
+                VnetHeader::default(),
+                heartbeat_frame(connection_uid, mtu_bytes),
+            ));
+        }
+        let offload = VnetHeader {
+            flags: NEEDS_CHECKSUM,
+            checksum_start: WRAPPED_UDP_AT,
+            checksum_offset: UDP_CHECKSUM_AT,
+            ..VnetHeader::default()
+        };
+        Some((
+            label,
+            offload,
+            wrapped_heartbeat_frame(connection_uid, mtu_bytes),
+        ))
     }
 
     /// A farewell for each Weft, and its label.
@@ -151,11 +181,19 @@ impl Kernel {
     }
 
     /// What a heartbeat that arrived tells, if it is from a neighbour.
-    pub(crate) fn heard(&self, label: &Label, frame: &[u8]) -> Option<overlay::kind::TunnelEvent> {
+    pub(crate) fn heard(
+        &self,
+        label: &Label,
+        header: &VnetHeader,
+        frame: &mut [u8],
+    ) -> Option<overlay::kind::TunnelEvent> {
         if let Some(uid) = parse_farewell(frame) {
             lock(&self.farewells).insert(label.envelope.origin, uid);
         }
-        let connection_uid = parse_heartbeat(frame)?;
+        // It has met no card, if it comes from this machine.
+        complete_checksum(header, frame).ok()?;
+        let (connection_uid, is_right) =
+            parse_wrapped_heartbeat(frame).or_else(|| Some((parse_heartbeat(frame)?, true)))?;
         let table = self.table.load();
         let neighbour = table.neighbours.get(&label.envelope.origin)?;
         let ip = label.address?.ip;
@@ -163,7 +201,21 @@ impl Kernel {
             from: SocketAddr::new(ip, 0),
             connection_uid,
         };
-        Some(heard.on(neighbour.link))
+        if is_right {
+            lock(&self.garbled).remove(&neighbour.link);
+        } else if neighbour.lanes.fastdp()?.remote_address.ip() == ip
+            && lock(&self.garbled).insert(neighbour.link)
+        {
+            tracing::warn!("{}", garbling(neighbour));
+        }
+        is_right.then(|| heard.on(neighbour.link))
+    }
+
+    /// Why neighbours cannot use it, in a line each for the operator.
+    pub(crate) fn troubles(&self) -> Vec<String> {
+        let (table, links) = (self.table.load(), lock(&self.garbled).clone());
+        let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
+        neighbours.map(|neighbour| garbling(neighbour)).collect()
     }
 
     /// Puts right what others did to it. An error if that takes a new start.
@@ -238,16 +290,22 @@ impl State {
             .neighbours
             .values()
             .filter(|neighbour| neighbour.lanes.fastdp().is_none());
-        // A seal ends with its connection.
-        let sealed = before
+        // A seal ends with its connection, and so does what an original forwards by.
+        let is_original = |neighbour: &Neighbour| {
+            neighbour
+                .lanes
+                .fastdp()
+                .is_some_and(|lane| !lane.has_checksums)
+        };
+        let ending = before
             .neighbours
             .values()
-            .filter(|neighbour| needs_seal(neighbour));
+            .filter(|neighbour| needs_seal(neighbour) || is_original(neighbour));
         let address = |neighbour: &Neighbour| {
             let mut lanes = neighbour.lanes.iter();
             lanes.find_map(|lane| lane.remote_address())
         };
-        let refused = sealed
+        let refused = ending
             .chain(others)
             .map(|other| (other.remote, address(other).map(|at| at.ip())));
         let told = self
@@ -268,6 +326,14 @@ impl State {
         }
         true
     }
+}
+
+fn garbling(neighbour: &Neighbour) -> String {
+    format!(
+        "checksums inside VXLAN from {} are wrong, so it sends by sleeve: \
+         try 'ethtool -K {TAP_NAME} tx-checksum-ip-generic off' there",
+        neighbour.remote
+    )
 }
 
 /// What has a frame of our own go to a neighbour, if it has a lane.

@@ -36,6 +36,7 @@ use overlay::frame::train::Train;
 use overlay::frame::ways::Envelope;
 use overlay::kind::{Kind, LaneProbe, Probe};
 use overlay::mac::{MacCorrection, MacTable};
+use overlay::protection::{Cipher, Protection};
 use overlay::sleeve::framing::SleeveFraming;
 use overlay::sleeve::lane::{SleeveEvent, SleeveProbe};
 use overlay::table::ForwardingTable;
@@ -77,6 +78,8 @@ pub struct Config {
     pub queues: usize,
     /// Whether the kernel is to forward what it can.
     pub fastdp: Option<FastdpConfig>,
+    /// Why the kernel cannot seal, where it should.
+    pub no_ipsec: Option<String>,
 }
 
 /// How the kernel is to forward.
@@ -95,6 +98,9 @@ pub struct Plane {
     port_name: &'static str,
     hairpin: HairpinWatch,
     trouble: Option<String>,
+    no_ipsec: Option<String>,
+    /// Whether a connection is sealed as those to originals are, so that IPsec is missed.
+    has_secretbox: AtomicBool,
     shared: Arc<Shared>,
     compiler: Mutex<Compiler>,
     probes: Mutex<(Train<SleeveFraming>, Port)>,
@@ -184,6 +190,8 @@ impl Plane {
             port_name,
             hairpin: HairpinWatch::new(port_name),
             trouble,
+            no_ipsec: config.no_ipsec,
+            has_secretbox: AtomicBool::new(false),
             shared,
             compiler: Mutex::new(compiler),
             probes: Mutex::new((Train::new(), probe_port)),
@@ -211,15 +219,34 @@ impl Plane {
         }
     }
 
-    /// Why there is no fast datapath although one is wanted, in a line for the operator.
-    pub fn trouble(&self) -> Option<String> {
-        self.trouble.clone()
+    /// Why there is no fast datapath although one is wanted, in lines for the operator.
+    pub fn troubles(&self) -> Vec<String> {
+        let of_neighbours = self.shared.kernel.iter().flat_map(Kernel::troubles);
+        let missed = self
+            .no_ipsec
+            .iter()
+            .filter(|_| self.has_secretbox.load(Ordering::Relaxed));
+        let missed =
+            missed.map(|why| format!("no IPsec, so originals are reached by sleeve: {why}"));
+        self.trouble
+            .iter()
+            .cloned()
+            .chain(missed)
+            .chain(of_neighbours)
+            .collect()
     }
 
     /// Publishes a snapshot; the threads follow it from their next batch on.
     pub fn program(&self, table: Arc<ForwardingTable>) {
         let plan = lock(&self.compiler).compile(&table);
         self.shared.plan.store(Arc::new(plan));
+        let mut lanes = table
+            .neighbours
+            .values()
+            .filter_map(|neighbour| neighbour.carrier());
+        let has_secretbox =
+            lanes.any(|lane| matches!(lane.protection(), Protection::Sealed(_, Cipher::Secretbox)));
+        self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
         if let Some(kernel) = &self.shared.kernel {
             kernel.program(&table, &self.shared.events);
             self.renew_later(kernel);
@@ -281,15 +308,15 @@ impl Plane {
         let kernel = self.shared.kernel.as_ref();
         let events = &self.shared.events;
         match kernel.and_then(|kernel| kernel.heartbeat(link, probe, events)) {
-            Some((label, frame)) => self.send_by_kernel(&label, &frame),
+            Some((label, header, frame)) => self.send_by_kernel(&label, &header, &frame),
             None => self.probe_counters.count(DropReason::NoTunnel),
         }
     }
 
-    fn send_by_kernel(&self, label: &Label, frame: &[u8]) {
+    fn send_by_kernel(&self, label: &Label, header: &VnetHeader, frame: &[u8]) {
         let (_, port) = &mut *lock(&self.probes);
         let whole = 0..frame.len();
-        port.inject_labelled(label, &VnetHeader::default(), frame, &[whole]);
+        port.inject_labelled(label, header, frame, &[whole]);
     }
 
     fn probe_sleeve(&self, link: LinkId, probe: SleeveProbe) {
@@ -416,7 +443,7 @@ impl Plane {
     pub fn end_fastdp(&self) {
         if let Some(kernel) = &self.shared.kernel {
             for (label, frame) in kernel.farewells() {
-                self.send_by_kernel(&label, &frame);
+                self.send_by_kernel(&label, &VnetHeader::default(), &frame);
             }
             kernel.stop();
         }

@@ -370,7 +370,7 @@ impl Capture {
                             .path
                             .handle_left(&plan, left, &header, frame, counters, port),
                         None => kernel
-                            .heard(&label, frame)
+                            .heard(&label, &header, frame)
                             .into_iter()
                             .for_each(|event| port.tell(event)),
                     }

@@ -124,6 +124,7 @@ impl Lab {
                 name: name(n),
                 queues: 1,
                 fastdp: None,
+                no_ipsec: None,
             };
             let start = || {
                 if plan.one_core {
@@ -679,6 +680,7 @@ fn second_data_plane_on_the_same_port_is_refused() {
         name: name(9),
         queues: 1,
         fastdp: None,
+        no_ipsec: None,
     };
     let error = lab.in_host(1, || Plane::start(config).err().unwrap().to_string());
     assert!(error.contains(TAP_NAME), "{error}");

@@ -286,11 +286,11 @@ pub(crate) fn queues() -> Result<usize, Failure> {
     })
 }
 
-/// Whether the kernel forwards what it can: who wants to try it says so.
+/// Whether the kernel forwards what it can.
 fn fastdp() -> Result<bool, Failure> {
     match variables::FASTDP.read().as_deref() {
-        None | Some("off") => Ok(false),
-        Some("on") => Ok(true),
+        Some("off") => Ok(false),
+        None | Some("on") => Ok(true),
         Some(text) => {
             let message = format!("invalid WEFT_FASTDP {text:?}: use on or off");
             Err(Failure::exit(1, message))

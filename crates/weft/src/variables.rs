@@ -48,7 +48,7 @@ pub(crate) const QUEUES: Variable = Variable {
 /// Whether the kernel forwards what it can (docs/fastdp.md).
 pub(crate) const FASTDP: Variable = Variable {
     name: "WEFT_FASTDP",
-    help: "on: the kernel forwards what it can (on trial)",
+    help: "off: all goes by sleeve, at the usual MTU (on)",
 };
 
 /// All of them.

@@ -3,11 +3,13 @@
 //! ```text
 //! heartbeat  zero (14) | connection UID (8) | length of the frame (2) | zero …
 //! farewell   zero (14) | connection UID (8) | zero (42)                 between Wefts
+//! wrapped    zero (12) | 08 00 | IPv4 | UDP | heartbeat                 between Wefts
 //! ```
 //!
-//! A heartbeat is as long as a frame gets, so that one arrives only where all do.
+//! A heartbeat is as long as a frame gets, so that one arrives only where all do. A wrapped one also has a checksum
+//! that is left to the network card, as those of containers are: some cards get them wrong inside VXLAN.
 
-use crate::ethernet::ETHERNET_HEADER_BYTES;
+use crate::ethernet::{ETHERNET_HEADER_BYTES, checksum, fold, sum};
 use crate::sleeve::{UNDERLAY_IPV4_BYTES, UNDERLAY_IPV6_BYTES};
 
 /// Bytes of the VXLAN header.
@@ -81,6 +83,45 @@ pub fn parse_heartbeat(frame: &[u8]) -> Option<u64> {
     (*zeros == [0; ETHERNET_HEADER_BYTES] && is_whole).then(|| u64::from_be_bytes(*uid))
 }
 
+/// Where UDP begins in a wrapped heartbeat.
+pub const WRAPPED_UDP_AT: u16 = 34;
+/// Where in UDP the checksum is.
+pub const UDP_CHECKSUM_AT: u16 = 6;
+const WRAPPER_BYTES: usize = WRAPPED_UDP_AT as usize + 8;
+
+/// A heartbeat for a Weft, as long as [`heartbeat_frame`]. Its UDP checksum is that of the pseudo-header, for a card to complete.
+pub fn wrapped_heartbeat_frame(connection_uid: u64, mtu_bytes: usize) -> Vec<u8> {
+    let heartbeat = heartbeat_frame(connection_uid, mtu_bytes.saturating_sub(WRAPPER_BYTES));
+    [&wrapper(heartbeat.len())[..], &heartbeat].concat()
+}
+
+/// The connection a wrapped heartbeat names, and whether its completed checksum is right.
+pub fn parse_wrapped_heartbeat(frame: &[u8]) -> Option<(u64, bool)> {
+    let (head, heartbeat) = frame.split_first_chunk::<WRAPPER_BYTES>()?;
+    let [expected @ .., high, low] = wrapper(heartbeat.len());
+    let connection_uid = parse_heartbeat(heartbeat)
+        .filter(|_| head.starts_with(&expected[..ETHERNET_HEADER_BYTES]))?;
+    let is_right = fold(sum(&[high, low]) + sum(&frame[WRAPPED_UDP_AT.into()..])) == 0;
+    Some((connection_uid, is_right))
+}
+
+/// Headers of a datagram between the discard ports of two addresses for documentation (RFC 5737).
+fn wrapper(payload_bytes: usize) -> [u8; WRAPPER_BYTES] {
+    const UDP: u8 = 17;
+    let [ip_bytes, udp_bytes] = [28, 8].map(|head| truncated(head + payload_bytes).to_be_bytes());
+    let mut head = [0; WRAPPER_BYTES];
+    head[12..16].copy_from_slice(&[8, 0, 0x45, 0]);
+    head[16..18].copy_from_slice(&ip_bytes);
+    head[22..24].copy_from_slice(&[1, UDP]);
+    head[26..38].copy_from_slice(&[192, 0, 2, 1, 192, 0, 2, 2, 0, 9, 0, 9]);
+    head[38..40].copy_from_slice(&udp_bytes);
+    let of_ip = checksum(&head[14..34]);
+    head[24..26].copy_from_slice(&of_ip.to_be_bytes());
+    let partial = !fold(sum(&head[26..34]) + u64::from(UDP) + sum(&udp_bytes));
+    head[40..].copy_from_slice(&partial.to_be_bytes());
+    head
+}
+
 /// What a Weft says when its kernel stops forwarding for good.
 pub fn farewell_frame(connection_uid: u64) -> Vec<u8> {
     [
@@ -123,6 +164,17 @@ mod tests {
             assert!(frame[24..].iter().all(|&byte| byte == 0));
             assert_eq!(parse_heartbeat(&frame), Some(uid));
         }
+    }
+
+    #[test]
+    fn a_wrapped_heartbeat_tells_whether_its_checksum_was_completed() {
+        let mut frame = wrapped_heartbeat_frame(7, 1377);
+        assert_eq!(frame.len(), heartbeat_frame(7, 1377).len());
+        assert_eq!(parse_wrapped_heartbeat(&frame), Some((7, false)));
+        let completed = checksum(&frame[34..]);
+        frame[40..42].copy_from_slice(&completed.to_be_bytes());
+        assert_eq!(parse_wrapped_heartbeat(&frame), Some((7, true)));
+        assert!((0..frame.len()).all(|cut| parse_wrapped_heartbeat(&frame[..cut]).is_none()));
     }
 
     #[test]

@@ -185,7 +185,7 @@ impl Reading {
         let Services { dns, proxy, plugin } = &self.services;
         let macs = self.plane.macs(clock::now()).into_iter();
         let mut troubles = self.host.troubles();
-        troubles.extend(self.plane.trouble());
+        troubles.extend(self.plane.troubles());
         troubles.extend(dns.iter().flat_map(Dns::troubles));
         let traffic = self.plane.traffic().into_iter();
         Facts {

@@ -18,6 +18,7 @@ pub(crate) struct Host {
     /// Its network namespace.
     pub(crate) namespace: Namespace,
     directory: PathBuf,
+    program: RefCell<String>,
     password: RefCell<Option<String>>,
     /// What else its daemons find in their environment.
     environment: RefCell<Vec<(String, String)>>,
@@ -70,6 +71,7 @@ impl Host {
             namespace,
             directory,
             password,
+            program: RefCell::new(env!("CARGO_BIN_EXE_weft").to_owned()),
             environment: RefCell::default(),
             interfaces: Cell::new(0),
             addresses: RefCell::new(Vec::new()),
@@ -134,9 +136,14 @@ impl Host {
         environment.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Has it use another file than the one that was built.
+    pub(crate) fn set_program(&self, path: &Path) {
+        *self.program.borrow_mut() = path.display().to_string();
+    }
+
     /// The command line, to be run on this host.
     pub(crate) fn command(&self) -> Command {
-        let mut command = self.namespace.command(env!("CARGO_BIN_EXE_weft"));
+        let mut command = self.namespace.command(&*self.program.borrow());
         self.dress(&mut command);
         command
     }

@@ -9,7 +9,7 @@ use crate::lab::Lab;
 use crate::lab::host::Host;
 use crate::lab::patience::wait_until;
 use crate::lab::traffic::{assert_pings, wait_ping};
-use crate::{counter, pair, short_id, switch_on, traffic, wait_by};
+use crate::{counter, pair, short_id, switch_off, traffic, wait_by};
 
 /// What stands in front of a frame that wants no offloads.
 const PLAIN: [u8; 10] = [0; 10];
@@ -70,7 +70,7 @@ fn frame(from: u32, to: u32, tags: &[u8]) -> Vec<u8> {
 fn tagged_frames_arrive_as_they_were_by_the_kernel_and_by_sleeve_behind_it() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
-    switch_on(&hosts[..2]);
+    switch_off(&hosts[2]);
     hosts[1].launch(&[]);
     hosts[0].launch(&[&hosts[1].address(0)]);
     hosts[2].launch(&[&hosts[1].address(1)]);

@@ -6,8 +6,12 @@ mod lab;
 mod answers;
 mod frames;
 mod meddling;
+mod shortcuts;
 
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::rc::Rc;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use lab::Lab;
@@ -16,12 +20,9 @@ use lab::patience::{holds_for, wait_until};
 use lab::traffic::{assert_no_pings, assert_pings, ping, transfer, wait_ping};
 
 const MEGABYTE: usize = 1_000_000;
-const ON: (&str, &str) = ("WEFT_FASTDP", "on");
 
-fn switch_on(hosts: &[Rc<Host>]) {
-    for host in hosts {
-        host.set_environment(ON.0, ON.1);
-    }
+fn switch_off(host: &Host) {
+    host.set_environment("WEFT_FASTDP", "off");
 }
 
 /// Waits until so many connections of a host are by this kind of tunnel.
@@ -38,13 +39,43 @@ fn pair(lab: &Lab) -> ([Rc<Host>; 2], [Container; 2]) {
 /// The same, the first launched with these flags.
 fn pair_with(lab: &Lab, flags: &[&str]) -> ([Rc<Host>; 2], [Container; 2]) {
     let hosts = lab.hosts(["a", "b"]);
-    switch_on(&hosts);
     hosts[0].launch(flags);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
     let containers = [("10.32.0.1/24", &hosts[0]), ("10.32.0.2/24", &hosts[1])]
         .map(|(address, host)| lab.attached(host, "c", &[address]));
     (hosts, containers)
+}
+
+/// Does something while one connection to the second container carries some megabytes a second, all of which have to arrive.
+fn under_load(a: &Container, b: &Container, deed: impl FnOnce()) {
+    let listener = b
+        .namespace
+        .within(|| TcpListener::bind("10.32.0.2:7"))
+        .expect("a free port");
+    let mut near = a
+        .namespace
+        .within(|| TcpStream::connect("10.32.0.2:7"))
+        .expect("it listens");
+    let (mut far, _) = listener.accept().expect("it is connected");
+    let patience = Some(Duration::from_secs(120));
+    far.set_read_timeout(patience)
+        .and_then(|()| near.set_write_timeout(patience))
+        .expect("sockets");
+    let (going_on, end) = mpsc::channel::<()>();
+    let sender = std::thread::spawn(move || {
+        let mut sent = 0;
+        while end.recv_timeout(Duration::from_millis(2)) == Err(mpsc::RecvTimeoutError::Timeout) {
+            near.write_all(&[7; 16_000]).expect("the connection stays");
+            sent += 16_000;
+        }
+        sent
+    });
+    let receiver = std::thread::spawn(move || std::io::copy(&mut far, &mut std::io::sink()));
+    deed();
+    drop(going_on);
+    let sent = sender.join().expect("all is sent");
+    assert_eq!(receiver.join().expect("it ends").ok(), Some(sent));
 }
 
 /// One of the numbers that a host counts.
@@ -169,7 +200,6 @@ fn writes_around_multiples_of_the_segment_size_lose_nothing() {
 fn a_peer_in_the_middle_hands_frames_on_without_its_daemon() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
-    switch_on(&hosts);
     hosts[1].launch(&[]);
     hosts[0].launch(&[&hosts[1].address(0)]);
     hosts[2].launch(&[&hosts[1].address(1)]);
@@ -206,18 +236,20 @@ fn subnets_stay_apart_and_a_host_is_reached_only_while_exposed() {
 #[test]
 fn a_blocked_port_gives_way_to_sleeve_and_is_taken_up_again() {
     let Some(lab) = Lab::plain() else { return };
-    let (hosts, [a, _b]) = pair(&lab);
+    let (hosts, [a, far]) = pair(&lab);
     let b = &hosts[1].namespace;
     wait_ping(&a.namespace, "10.32.0.2");
-    for _ in 0..2 {
-        b.run("nft", &["add table inet blocked { chain in { type filter hook input priority 0; udp dport 6784 drop; }; }"]);
-        wait_ping(&a.namespace, "10.32.0.2");
-        wait_by(&hosts[0], "sleeve", 1);
-        assert_pings(&a.namespace, "10.32.0.2");
-        b.run("nft", &["delete table inet blocked"]);
-        hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
-        assert_pings(&a.namespace, "10.32.0.2");
-    }
+    under_load(&a, &far, || {
+        for _ in 0..2 {
+            b.run("nft", &["add table inet blocked { chain in { type filter hook input priority 0; udp dport 6784 drop; }; }"]);
+            wait_ping(&a.namespace, "10.32.0.2");
+            wait_by(&hosts[0], "sleeve", 1);
+            assert_pings(&a.namespace, "10.32.0.2");
+            b.run("nft", &["delete table inet blocked"]);
+            hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
+            assert_pings(&a.namespace, "10.32.0.2");
+        }
+    });
 }
 
 #[test]
@@ -225,10 +257,14 @@ fn a_daemon_that_is_killed_comes_back_to_the_fast_datapath() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
     wait_ping(&a.namespace, "10.32.0.2");
-    hosts[1].kill_daemon();
-    wait_until("another daemon", || hosts[1].daemon_pid().is_some());
-    hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
-    wait_ping(&a.namespace, "10.32.0.2");
+    under_load(&a, &b, || {
+        let old = hosts[1].kill_daemon();
+        wait_until("another daemon", || {
+            hosts[1].daemon_pid().is_some_and(|pid| pid != old)
+        });
+        hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
+        wait_ping(&a.namespace, "10.32.0.2");
+    });
     transfer(&a.namespace, &b.namespace, "10.32.0.2", MEGABYTE);
     hosts[0].weft(&["stop"]).ok();
     let left = hosts[0].namespace.interfaces("vethwe-");
@@ -255,6 +291,78 @@ fn frames_go_on_while_a_daemon_is_killed_and_comes_back() {
         hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
     }
     transfer(&a.namespace, &b.namespace, "10.32.0.2", MEGABYTE);
+}
+
+#[test]
+fn a_stream_goes_on_while_the_binary_is_replaced() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, b]) = pair(&lab);
+    let host = &hosts[0];
+    let installed = host.path("weft");
+    // By another process: a file that one of our threads has open for writing cannot be run.
+    let install = || {
+        host.namespace.run(
+            "install",
+            &[env!("CARGO_BIN_EXE_weft"), &installed.to_string_lossy()],
+        )
+    };
+    let runs_installed = || {
+        let program = host
+            .daemon_pid()
+            .and_then(|pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok());
+        program.as_ref() == Some(&installed)
+    };
+    wait_ping(&a.namespace, "10.32.0.2");
+    under_load(&a, &b, || {
+        host.weft(&["stop"]).ok();
+        install();
+        host.set_program(&installed);
+        host.launch(&[]);
+        hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
+        // Without a stop not even a frame is lost.
+        install();
+        assert!(!runs_installed());
+        wait_ping(&a.namespace, "10.32.0.2");
+        host.kill_daemon();
+        assert_eq!(
+            ping(&a.namespace, "10.32.0.2", 100, &["-i", "0.02"]).received,
+            100
+        );
+        wait_until("the new one runs", runs_installed);
+        hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
+    });
+}
+
+#[test]
+fn a_stream_goes_on_while_a_third_peer_comes_and_goes() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b", "c"]);
+    hosts[0].launch(&[]);
+    hosts[1].join(&[&hosts[0]]);
+    let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+    let b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
+    wait_ping(&a.namespace, "10.32.0.2");
+    under_load(&a, &b, || {
+        for _ in 0..3 {
+            hosts[2].join(&[&hosts[0]]);
+            wait_by(&hosts[0], "fastdp", 2);
+            hosts[2].weft(&["stop"]).ok();
+            wait_by(&hosts[0], "fastdp", 1);
+        }
+    });
+}
+
+/// Part of the original's test 700.
+#[test]
+fn status_and_report_show_the_mtu_that_was_asked_for() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, _containers) = pair_with(&lab, &["--mtu=1410"]);
+    assert!(hosts[0].status("connections").contains(" mtu=1410"));
+    let template = "{{range .Router.Connections}}{{.Attrs.name}} {{.Attrs.mtu}}{{end}}";
+    assert_eq!(
+        hosts[0].weft(&["report", "-f", template]).ok().trim(),
+        "fastdp 1410"
+    );
 }
 
 #[test]
@@ -319,7 +427,7 @@ fn what_a_killed_daemon_left_is_in_nobodys_way() {
     hosts[1].namespace.within(|| send_strange_frames(100));
     std::thread::sleep(Duration::from_millis(200));
     assert!(frames_in(&a) < before + 50);
-    hosts[0].set_environment(ON.0, "off");
+    switch_off(&hosts[0]);
     hosts[0].launch(&[]);
     hosts.iter().for_each(|host| wait_by(host, "sleeve", 1));
     wait_ping(&a.namespace, "10.32.0.2");
@@ -329,7 +437,6 @@ fn what_a_killed_daemon_left_is_in_nobodys_way() {
 fn where_its_port_is_taken_everything_goes_by_sleeve() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    switch_on(&hosts);
     let taken = "0.0.0.0:6784"
         .parse::<std::net::SocketAddr>()
         .expect("an address");
@@ -347,7 +454,6 @@ fn where_its_port_is_taken_everything_goes_by_sleeve() {
 fn where_everything_is_encrypted_the_kernel_forwards_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    switch_on(&hosts);
     hosts[0].launch(&[]);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| host.wait_established(1));
@@ -365,7 +471,6 @@ fn where_everything_is_encrypted_the_kernel_forwards_nothing() {
 fn the_kernel_forwards_to_trusted_peers_alone() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    switch_on(&hosts);
     hosts[0].launch(&["--trusted-subnets=192.168.77.0/24"]);
     hosts[1].launch(&[&hosts[0].address(0)]);
     hosts.iter().for_each(|host| host.wait_established(1));

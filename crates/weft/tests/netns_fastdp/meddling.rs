@@ -6,7 +6,7 @@ use crate::lab::patience::wait_until;
 use crate::lab::traffic::{assert_no_pings, wait_ping};
 use crate::{pair, wait_by};
 
-fn shell(host: &Host, line: &str) -> String {
+pub(crate) fn shell(host: &Host, line: &str) -> String {
     host.namespace.run("sh", &["-c", line])
 }
 
@@ -49,4 +49,30 @@ fn the_filter_of_another_product_has_its_say_and_outlives_a_daemon() {
     assert_no_pings(&a.namespace, "10.32.0.2");
     shell(&hosts[0], &format!("tc filter del {place}"));
     wait_ping(&a.namespace, "10.32.0.2");
+}
+
+#[test]
+fn a_card_that_gets_checksums_wrong_is_named_and_sleeve_carries() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    // The kernel makes them instead of a card, and a rule spoils the inner one.
+    shell(&hosts[0], "ethtool -K eth0 tx off");
+    shell(
+        &hosts[1],
+        "nft 'add table ip card { chain in { type filter hook input priority 0; \
+        udp dport 6784 @th,448,16 set 1 @th,48,16 set 0; }; }'",
+    );
+    hosts[0].launch(&[]);
+    hosts[1].join(&[&hosts[0]]);
+    let is_named = || {
+        hosts[1]
+            .weft(&["status"])
+            .ok()
+            .contains("tx-checksum-ip-generic")
+    };
+    wait_until("it is named", is_named);
+    hosts.iter().for_each(|host| wait_by(host, "sleeve", 1));
+    shell(&hosts[1], "nft delete table ip card");
+    hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
+    assert!(!is_named());
 }

@@ -194,7 +194,6 @@ if [ "${ALONE:-}" = yes ]; then
 fi
 
 # Without a passphrase the kernel can forward by itself.
-export WEFT_FASTDP=on
 for host in a b; do
 	weft $host stop >"$HERE/said" 2>&1 || fail "stop: $(cat "$HERE/said")"
 done

@@ -12,7 +12,7 @@ set -u
 : "${WEFT:?}" "${XTASK:?}" "${ORIGINAL:?}"
 HERE=$(mktemp -d)
 TRIES=240
-export WEFT_FASTDP=on CHECKPOINT_DISABLE=1 WEAVE_PASSWORD="${SEALED:+a-long-passphrase-for-these-three-hosts}"
+export CHECKPOINT_DISABLE=1 WEAVE_PASSWORD="${SEALED:+a-long-passphrase-for-these-three-hosts}"
 echo "kernel $(uname -r)"
 for module in openvswitch vport-vxlan dummy; do modprobe $module 2>/dev/null; done
 

@@ -117,7 +117,7 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         launch.args(network.shape.dials(host));
         if network.contestant == Contestant::WeftFastdp {
             let mtu = network.underlay.mtu() - VXLAN_BYTES;
-            launch.env("WEFT_FASTDP", "on").arg(format!("--mtu={mtu}"));
+            launch.arg(format!("--mtu={mtu}"));
         } else {
             // As the original is run: containers learn what the path carries, whatever it is.
             launch.env("WEAVE_NO_FASTDP", "1");

@@ -1,0 +1,92 @@
+//! Frames go past the bridge only while nobody would notice.
+
+use crate::lab::Lab;
+use crate::lab::host::{Container, Host};
+use crate::lab::patience::wait_until;
+use crate::lab::traffic::{ping, transfer, wait_ping};
+use crate::meddling::shell;
+use crate::{MEGABYTE, counter, pair};
+
+/// Whether the kernel has TCX; says so if not.
+fn has_shortcuts() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("a kernel");
+    let is_new = release
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok())
+        .ge([6, 6]);
+    if !is_new {
+        eprintln!("skipped: shortcuts: they need Linux 6.6");
+    }
+    is_new
+}
+
+/// Keeps the first container busy until its frames go past the bridge both ways, or neither.
+fn wait_shortcuts(host: &Host, [a, b]: &[Container; 2], are_taken: bool, when: &str) {
+    let counts = || ["kernel_shortcuts_out", "kernel_shortcuts_in"].map(|name| counter(host, name));
+    wait_until(&format!("shortcuts are taken: {are_taken}, {when}"), || {
+        let before = counts();
+        transfer(&a.namespace, &b.namespace, "10.32.0.2", 2 * MEGABYTE);
+        counts()
+            .iter()
+            .zip(before)
+            .all(|(now, before)| (*now > before) == are_taken)
+    });
+}
+
+#[test]
+fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
+    let Some(lab) = Lab::plain().filter(|_| has_shortcuts()) else {
+        return;
+    };
+    let (hosts, containers) = pair(&lab);
+    let host = &hosts[0];
+    wait_ping(&containers[0].namespace, "10.32.0.2");
+    let port = host.namespace.interfaces("vethwepl").remove(0);
+    let mut deeds = vec![
+        ("nft ? table bridge theirs", ["add", "delete"]),
+        ("tc qdisc ? dev PORT ingress", ["add", "del"]),
+        ("tc qdisc ? dev vethwe-bridge clsact", ["add", "del"]),
+        ("ip link set weave promisc ?", ["on", "off"]),
+        ("ip link set PORT promisc ?", ["on", "off"]),
+        (
+            "ip link set PORT type bridge_slave isolated ?",
+            ["on", "off"],
+        ),
+    ];
+    if shell(host, "cat /proc/sys/net/bridge/*-iptables || true").trim() == "1" {
+        deeds.push(("nft ? table ip theirs", ["add", "delete"]));
+    }
+    wait_shortcuts(host, &containers, true, "at first");
+    for (deed, words) in deeds {
+        for (word, are_taken) in words.into_iter().zip([false, true]) {
+            let deed = deed.replace('?', word).replace("PORT", &port);
+            shell(host, &deed);
+            wait_shortcuts(host, &containers, are_taken, &deed);
+        }
+    }
+}
+
+#[test]
+fn no_shortcut_outlives_the_daemon_that_watches_over_it() {
+    let Some(lab) = Lab::plain().filter(|_| has_shortcuts()) else {
+        return;
+    };
+    let (hosts, containers) = pair(&lab);
+    let a = &containers[0].namespace;
+    wait_ping(a, "10.32.0.2");
+    wait_shortcuts(&hosts[0], &containers, true, "at first");
+    // Neither ends what the other's kernel forwards by.
+    hosts.iter().for_each(|host| host.kill_everything());
+    let seen = || {
+        let said = shell(
+            &hosts[0],
+            "cat /sys/class/net/vethwepl*/statistics/tx_packets",
+        );
+        said.trim().parse::<usize>().expect("a number")
+    };
+    wait_until("answers come through the bridge", || {
+        let before = seen();
+        assert_eq!(ping(a, "10.32.0.2", 20, &["-i", "0.01"]).received, 20);
+        seen() >= before + 20
+    });
+}
