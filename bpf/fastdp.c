@@ -38,6 +38,8 @@
 #define STRAY_PAUSE 10
 /* For how long a machine that only listens is taken to be at its port. It is asked by ARP or ND more often. */
 #define PORT_LIFE 60000
+/* Between two frames from a machine elsewhere that take the bridge, which else forgets it and floods what is for it. */
+#define REMINDER 10000
 
 /* Who and where we are. */
 struct settings {
@@ -114,6 +116,13 @@ struct place {
 	u64 moved; /* from another peer */
 	u64 bridged; /* when the bridge last gave us a frame from it, if it is here; else one for it */
 	u64 port; /* of the bridge, by which that came, if it is here */
+	u64 reminded; /* when a frame from it was last kept from a shortcut, if it is elsewhere */
+};
+
+/* That the frames of a port may go past the bridge. */
+struct lease {
+	u64 until;
+	u64 bridge; /* its own address, which is at no port, whoever claims it */
 };
 
 /* A flood under way. */
@@ -153,8 +162,7 @@ MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), ADDRESSES);
 MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
 MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);
 MAP(programs, PROGRAMS, sizeof(u32), sizeof(u32), 1);
-/* By port: until when its frames may go past the bridge. */
-MAP(leases, HASH, sizeof(u32), sizeof(u64), SHORTCUTS);
+MAP(leases, HASH, sizeof(u32), sizeof(struct lease), SHORTCUTS);
 MAP(busy_ports, RING, 0, 0, 4096);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
 
@@ -187,7 +195,8 @@ INLINE struct place *find(u64 mac, u64 time)
 	return place && !is_past(place->seen, time, EXPIRY) ? place : 0;
 }
 
-INLINE void learn(u64 mac, u64 peer, int is_announced, u64 time)
+/* Notes behind whom a machine is. Its place, if that is no news. */
+INLINE struct place *learn(u64 mac, u64 peer, int is_announced, u64 time)
 {
 	struct place *place = lookup(&places, &mac);
 	if (place && place->peer == peer) {
@@ -197,16 +206,17 @@ INLINE void learn(u64 mac, u64 peer, int is_announced, u64 time)
 			place->claimed = 0;
 		if (is_announced)
 			place->announced = time;
-		return;
+		return place;
 	}
 	if (is_group(mac))
-		return;
+		return 0;
 	struct place new = { .peer = peer, .seen = time };
 	if (is_announced)
 		new.announced = time;
 	if (place)
 		new.moved = time;
 	update(&places, &mac, &new, 0);
+	return 0;
 }
 
 /* Whether a machine says by this frame where it is, and perhaps no more: ARP or, to everybody, ICMPv6 about its own
@@ -437,8 +447,8 @@ INLINE int has_shortcut(struct __sk_buff *skb, const struct ethernet *ethernet, 
 	} else if (ethernet->type[0] != 8 || ethernet->type[1]) {
 		return 0;
 	}
-	u64 *until = lookup(&leases, &port);
-	return until && time < *until;
+	struct lease *lease = lookup(&leases, &port);
+	return lease && time < lease->until && number(ethernet->destination) != lease->bridge;
 }
 
 /* A frame out of a container. It goes where the bridge sent the like of it within the last second. */
@@ -469,14 +479,20 @@ int weft_shortcut(struct __sk_buff *skb)
 }
 
 /* Has a frame out of a VXLAN packet reach a machine that is here. */
-INLINE int deliver(struct __sk_buff *skb, const struct ethernet *ethernet, const struct place *place, u64 time)
+INLINE int deliver(struct __sk_buff *skb, const struct ethernet *ethernet, struct place *from, const struct place *to, u64 time)
 {
-	u32 port = place->port;
+	u32 port = to->port;
 	count(FRAMES_IN);
 	sample(port);
-	if (is_past(place->bridged, time, PORT_LIFE) || !has_shortcut(skb, ethernet, port, time))
+	if (!from || is_past(to->bridged, time, PORT_LIFE) || !has_shortcut(skb, ethernet, port, time))
 		return PASS;
+	if (is_past(from->reminded, time, REMINDER)) {
+		from->reminded = time;
+		return PASS;
+	}
 	count(SHORTCUTS_IN);
+	/* As a veth would. */
+	skb->mark = 0;
 	change_type(skb, FOR_THIS_HOST);
 	return redirect_peer(port, 0);
 }
@@ -537,15 +553,15 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook);
 	}
 	u64 time = now();
-	learn(number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
+	struct place *source = learn(number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
 	struct question question;
 	if (our->answers)
 		overhear(skb, &ethernet, &question, time);
 	u64 to = number(ethernet.destination);
 	struct place *place = is_group(to) ? 0 : find(to, time);
-	if (place && place->peer == us)
-		return hook == AT_INWARD ? deliver(skb, &ethernet, place, time) : finish(skb, our, origin, 0, hook);
-	return flood(skb, our, origin, via, hook);
+	if (!place || place->peer != us)
+		return flood(skb, our, origin, via, hook);
+	return hook == AT_INWARD ? deliver(skb, &ethernet, source, place, time) : finish(skb, our, origin, 0, hook);
 }
 
 /* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */

@@ -32,6 +32,9 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 
 /// Places among the copies of floods. Half of them are in use, the others are where the next table is written.
 const COPIES: u32 = 32_768;
+/// Ethernet addresses that the programs remember, and for how long.
+const PLACES: usize = 65_536;
+const EXPIRY: Duration = Duration::from_secs(600);
 /// What the programs count, in their order. Words of `overlay::frame::counters` where the threads count the same.
 const COUNTERS: [&str; 16] = [
     "kernel_frames_out",
@@ -243,7 +246,7 @@ struct Place {
     peer: u64,
     seen_millis: u64,
     /// What matters to the programs alone.
-    others: [u64; 5],
+    others: [u64; 6],
 }
 
 // SAFETY: four structs of integers without padding, of the sizes that the programs state.
@@ -256,7 +259,7 @@ unsafe impl Pod for Flood {}
 unsafe impl Pod for Place {}
 
 const _: () = assert!(size_of::<Way>() == 40 && size_of::<Settings>() == 32);
-const _: () = assert!(size_of::<Flood>() == 12 && size_of::<Place>() == 56);
+const _: () = assert!(size_of::<Flood>() == 12 && size_of::<Place>() == 64);
 
 /// A table by keys, and what was written to it last.
 struct Table<K, V> {
@@ -581,17 +584,20 @@ impl Fastdp {
         self.neighbours.counters(&key_of(ip).1)
     }
 
-    /// Known Ethernet addresses, where each was last seen, and how long ago.
-    pub fn places(&self) -> Vec<(MacAddr, PeerName, Duration)> {
-        let now = uptime();
-        let known = self.places.iter().filter_map(Result::ok);
+    /// Known Ethernet addresses, where each was last seen, and how long ago. Those that the programs no longer go by are removed.
+    pub fn places(&mut self) -> Vec<(MacAddr, PeerName, Duration)> {
+        let (now, mut known) = (uptime(), Vec::new());
+        for (mac, place) in all_places(&self.places) {
+            let peer = PeerName::from_bytes(six_bytes(place.peer));
+            let age = now.saturating_sub(Duration::from_millis(place.seen_millis));
+            if age >= EXPIRY {
+                // Else it makes room when that is needed.
+                let _ = self.places.remove(&mac);
+            } else if place.peer == self.settings.us || self.written.ways.contains_key(&peer) {
+                known.push((MacAddr(six_bytes(mac)), peer, age));
+            }
+        }
         known
-            .map(|(mac, place)| {
-                let peer = PeerName::from_bytes(six_bytes(place.peer));
-                let age = now.saturating_sub(Duration::from_millis(place.seen_millis));
-                (MacAddr(six_bytes(mac)), peer, age)
-            })
-            .collect()
     }
 
     /// What the programs counted so far, by a name for each.
@@ -695,6 +701,11 @@ fn with_program<'e, T>(
         name,
         source: Box::new(error),
     })
+}
+
+/// They change under our hands, and an iteration may begin anew for that.
+fn all_places(map: &HashMap<MapData, u64, Place>) -> BTreeMap<u64, Place> {
+    map.iter().take(PLACES).filter_map(Result::ok).collect()
 }
 
 /// The time, as the programs have it.

@@ -7,15 +7,12 @@ use aya::programs::loaded_programs;
 use wire::PeerName;
 
 use super::neighbours::Neighbours;
-use super::{NO_SHORT_ID, Place, Settings, Tables, Way, ip_of, six_bytes};
-
-/// Ethernet addresses that the programs remember.
-const PLACES: usize = 65_536;
+use super::{NO_SHORT_ID, Place, Settings, Tables, Way, all_places, ip_of, six_bytes};
 
 /// What a killed daemon left running.
 pub(super) struct Leftover {
     pub(super) tables: Tables,
-    pub(super) places: Vec<(u64, Place)>,
+    pub(super) places: BTreeMap<u64, Place>,
 }
 
 impl Leftover {
@@ -43,8 +40,6 @@ impl Leftover {
         let short_ids: Array<_, u64> =
             Array::try_from(map_of(maps, "short_ids", Map::Array)?).ok()?;
         let neighbours = Neighbours::of(map_of(maps, "neighbours", Map::PerCpuHashMap)?).ok()?;
-        let places: HashMap<_, u64, Place> =
-            HashMap::try_from(map_of(maps, "places", Map::LruHashMap)?).ok()?;
         let known_ids = (0..NO_SHORT_ID).zip(short_ids.iter());
         let known_ids = known_ids.filter_map(|(id, owner)| Some((id, owner.ok()?)));
         let mut ways: BTreeMap<PeerName, Way> = ways
@@ -68,8 +63,9 @@ impl Leftover {
                 .map(|(ip, name)| (ip_of(*ip), peer(*name)))
                 .collect(),
         };
-        // They change under our hands, and an iteration may begin anew for that.
-        let places = places.iter().take(PLACES).filter_map(Result::ok).collect();
+        // Another version may keep them in another form: they are learned again.
+        let places = map_of(maps, "places", Map::LruHashMap).and_then(|map| map.try_into().ok());
+        let places = places.as_ref().map(all_places).unwrap_or_default();
         Some(Self { tables, places })
     }
 }

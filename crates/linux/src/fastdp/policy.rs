@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use aya::programs::{SchedClassifier, TcAttachType};
+use wire::ethernet::MacAddr;
 
 use crate::netlink::{self, Link, LinkError, LinkKind, Netlink};
 use crate::{ipsec, nft};
@@ -31,6 +32,8 @@ pub(super) enum Needed {
 
 /// A bridge that does nothing but forward, just now.
 pub(super) struct Policy {
+    /// Its address.
+    pub(super) bridge: MacAddr,
     netlink: Netlink,
     /// The VXLAN device.
     port: Link,
@@ -48,15 +51,17 @@ impl Policy {
             .plain_link(port)?
             .ok_or_else(|| odd("the VXLAN device"))?;
         let bridge = port.master.map(|bridge| netlink.plain_link(bridge));
-        bridge
+        let bridge = bridge
             .transpose()?
             .flatten()
+            .and_then(|bridge| bridge.mac)
             .ok_or_else(|| odd("the bridge"))?;
         let shaped = netlink.shaped_links()?;
         if has_programs_of_others(&port).ok_or(Needed::OldKernel)? || shaped.contains(&port.index) {
             return Err(odd(&port.name));
         }
         Ok(Self {
+            bridge,
             netlink,
             port,
             shaped,

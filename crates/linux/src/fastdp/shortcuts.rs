@@ -13,7 +13,7 @@ use aya::maps::{MapData, RingBuf};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::policy::{Needed, Policy};
-use super::{FastdpError, Table, failed, hook, take, uptime, with_program};
+use super::{FastdpError, Table, failed, hook, number, take, uptime, with_program};
 use crate::netlink::Link;
 
 /// Ports with a shortcut, as many as the programs have room for. Each takes the kernel some milliseconds to end.
@@ -63,8 +63,8 @@ struct Lender {
     port: u32,
     program: OwnedFd,
     samples: RingBuf<MapData>,
-    /// By port, until when; milliseconds.
-    leases: Table<u32, u64>,
+    /// By port, `struct lease`: until which millisecond, and the address of the bridge.
+    leases: Table<u32, [u64; 2]>,
     lent: BTreeMap<u32, Lent>,
     /// Why there were none, when that was logged last.
     said: Option<String>,
@@ -86,7 +86,9 @@ impl Lender {
                     None,
                 );
             }
-            let why = self.lend().err().map(|why| why.to_string());
+            let why = self.lend().err();
+            let is_final = matches!(why, Some(Needed::OldKernel));
+            let why = why.map(|why| why.to_string());
             if let Some(why) = &why {
                 self.renew([]);
                 self.lent.clear();
@@ -95,7 +97,7 @@ impl Lender {
                 }
             }
             self.said = why;
-            if poll(&mut [PollFd::new(end, PollFlags::IN)], Some(&ROUND)) == Ok(1) {
+            if is_final || poll(&mut [PollFd::new(end, PollFlags::IN)], Some(&ROUND)) == Ok(1) {
                 return;
             }
         }
@@ -125,7 +127,11 @@ impl Lender {
             }
         }
         let until = u64::try_from((now + LEASE).as_millis()).unwrap_or(u64::MAX);
-        let leases: BTreeMap<_, _> = self.lent.keys().map(|port| (*port, until)).collect();
+        let leases: BTreeMap<_, _> = self
+            .lent
+            .keys()
+            .map(|port| (*port, [until, number(policy.bridge.0)]))
+            .collect();
         self.renew(leases);
         Ok(())
     }
@@ -142,7 +148,7 @@ impl Lender {
         ports
     }
 
-    fn renew(&mut self, leases: impl Into<BTreeMap<u32, u64>>) {
+    fn renew(&mut self, leases: impl Into<BTreeMap<u32, [u64; 2]>>) {
         if let Err(error) = self.leases.write(leases.into()) {
             tracing::debug!(%error, "leases run out");
         }

@@ -54,7 +54,7 @@ impl Netlink {
 
 fn filters(info: &LinkInfo) -> bool {
     use InfoBridge::{NfCallIp6Tables, NfCallIpTables, VlanFiltering};
-    use InfoBridgePort::{Isolated, Locked};
+    use InfoBridgePort::{Isolated, Learning, Locked};
     if let LinkInfo::Data(InfoData::Bridge(all)) = info {
         return all.iter().any(|it| {
             matches!(
@@ -64,5 +64,5 @@ fn filters(info: &LinkInfo) -> bool {
         });
     }
     matches!(info, LinkInfo::PortData(InfoPortData::BridgePort(all))
-        if all.contains(&Isolated(true)) || all.contains(&Locked(true)))
+        if all.iter().any(|it| matches!(it, Isolated(true) | Locked(true) | Learning(false))))
 }

@@ -1,5 +1,7 @@
 //! Frames go past the bridge only while nobody would notice.
 
+use std::rc::Rc;
+
 use crate::lab::Lab;
 use crate::lab::host::{Container, Host};
 use crate::lab::patience::wait_until;
@@ -33,14 +35,21 @@ fn wait_shortcuts(host: &Host, [a, b]: &[Container; 2], are_taken: bool, when: &
     });
 }
 
+/// Two hosts, of which the first gives its container a shortcut.
+fn busy_pair() -> Option<(Lab, [Rc<Host>; 2], [Container; 2])> {
+    let lab = Lab::plain().filter(|_| has_shortcuts())?;
+    let (hosts, containers) = pair(&lab);
+    wait_ping(&containers[0].namespace, "10.32.0.2");
+    wait_shortcuts(&hosts[0], &containers, true, "at first");
+    Some((lab, hosts, containers))
+}
+
 #[test]
 fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
-    let Some(lab) = Lab::plain().filter(|_| has_shortcuts()) else {
+    let Some((_lab, hosts, containers)) = busy_pair() else {
         return;
     };
-    let (hosts, containers) = pair(&lab);
     let host = &hosts[0];
-    wait_ping(&containers[0].namespace, "10.32.0.2");
     let port = host.namespace.interfaces("vethwepl").remove(0);
     let mut deeds = vec![
         ("nft ? table bridge theirs", ["add", "delete"]),
@@ -56,7 +65,6 @@ fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
     if shell(host, "cat /proc/sys/net/bridge/*-iptables || true").trim() == "1" {
         deeds.push(("nft ? table ip theirs", ["add", "delete"]));
     }
-    wait_shortcuts(host, &containers, true, "at first");
     for (deed, words) in deeds {
         for (word, are_taken) in words.into_iter().zip([false, true]) {
             let deed = deed.replace('?', word).replace("PORT", &port);
@@ -68,13 +76,10 @@ fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
 
 #[test]
 fn no_shortcut_outlives_the_daemon_that_watches_over_it() {
-    let Some(lab) = Lab::plain().filter(|_| has_shortcuts()) else {
+    let Some((_lab, hosts, containers)) = busy_pair() else {
         return;
     };
-    let (hosts, containers) = pair(&lab);
     let a = &containers[0].namespace;
-    wait_ping(a, "10.32.0.2");
-    wait_shortcuts(&hosts[0], &containers, true, "at first");
     // Neither ends what the other's kernel forwards by.
     hosts.iter().for_each(|host| host.kill_everything());
     let seen = || {
@@ -89,4 +94,58 @@ fn no_shortcut_outlives_the_daemon_that_watches_over_it() {
         assert_eq!(ping(a, "10.32.0.2", 20, &["-i", "0.01"]).received, 20);
         seen() >= before + 20
     });
+}
+
+#[test]
+fn the_bridge_keeps_learning_who_is_elsewhere_though_nobody_asks_for_addresses() {
+    let Some((_lab, hosts, containers)) = busy_pair() else {
+        return;
+    };
+    let [a, b] = containers.each_ref().map(|container| &container.namespace);
+    for (one, other, address) in [(a, b, "10.32.0.2"), (b, a, "10.32.0.1")] {
+        one.run(
+            "sh",
+            &["-c", "echo 1 >/proc/sys/net/ipv6/conf/ethwe/disable_ipv6"],
+        );
+        one.ip(&[
+            "neigh",
+            "replace",
+            address,
+            "lladdr",
+            &other.mac("ethwe"),
+            "dev",
+            "ethwe",
+        ]);
+    }
+    let mac = b.mac("ethwe");
+    shell(
+        &hosts[0],
+        &format!("bridge fdb del {mac} dev vethwe-bridge master"),
+    );
+    wait_until("it is learned again", || {
+        wait_shortcuts(&hosts[0], &containers, true, "meanwhile");
+        shell(&hosts[0], "bridge fdb").contains(&mac)
+    });
+}
+
+#[test]
+fn a_container_that_claims_the_address_of_the_bridge_gets_nothing_of_the_hosts() {
+    let Some((_lab, hosts, containers)) = busy_pair() else {
+        return;
+    };
+    let [a, b] = containers.each_ref().map(|container| &container.namespace);
+    let host = &hosts[0];
+    host.weft(&["expose", "--without-masquerade", "10.32.0.254/24"])
+        .ok();
+    wait_ping(b, "10.32.0.254");
+    wait_shortcuts(host, &containers, true, "when exposed");
+    a.ip(&[
+        "link",
+        "set",
+        "ethwe",
+        "address",
+        &host.namespace.mac("weave"),
+    ]);
+    ping(a, "10.32.0.9", 1, &[]);
+    assert_eq!(ping(b, "10.32.0.254", 3, &[]).received, 3);
 }
