@@ -224,8 +224,8 @@ pub fn plug(bridge: &str, port: &str) -> Result<(), BridgeError> {
     if port.mtu_bytes != mtu_bytes {
         changes.push(LinkProperty::Mtu(mtu_bytes));
     }
-    if port.gso_max_bytes != bridge.gso_max_bytes {
-        changes.extend(bridge.gso_max_bytes.map(LinkProperty::GsoMax));
+    if port.gso_max_bytes != Some(GSO_MAX_BYTES) {
+        changes.push(LinkProperty::GsoMax(GSO_MAX_BYTES));
     }
     if !port.up {
         changes.push(LinkProperty::Up(true));

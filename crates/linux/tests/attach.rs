@@ -21,6 +21,7 @@ use wire::ethernet::MacAddr;
 fn host() -> Space {
     let host = Space::new("host");
     host.run(|| ensure_bridge(&weave())).unwrap();
+    host.sh("ip link set weave gso_max_size 60300");
     host
 }
 

@@ -75,11 +75,11 @@ pub enum Reason {
     NoWorkingTunnel,
     /// No tunnel was heard to work; this one is tried.
     NotEstablished,
-    /// None works, and of this one datagrams to the peer do not get through.
+    /// None works, and of one datagrams to the peer do not get through.
     BlockedOut,
-    /// None works, and of this one datagrams from the peer do not get through.
+    /// None works, and of one datagrams from the peer do not get through.
     BlockedIn,
-    /// None works, and of this one datagrams get through neither way any more.
+    /// None works, and of one datagrams get through neither way any more.
     Blocked,
     /// The remote announced no list.
     Compatibility,
@@ -122,7 +122,8 @@ pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reaso
         return Reason::NoWorkingTunnel;
     };
     if !health[chosen].established {
-        return match health[chosen].blocked {
+        // The last resort tells directions apart best.
+        return match health.iter().rev().find_map(|health| health.blocked) {
             None => Reason::NotEstablished,
             Some(Direction::Outward) => Reason::BlockedOut,
             Some(Direction::Inward) => Reason::BlockedIn,

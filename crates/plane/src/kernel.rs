@@ -21,7 +21,6 @@ use wire::fastdp::{
 };
 use wire::{LinkId, PeerName};
 
-use crate::bridge_port::TAP_NAME;
 use crate::clock;
 use crate::events::{Ended, Sender, lock};
 use crate::graceful_restart::GracefulRestart;
@@ -331,7 +330,7 @@ impl State {
 fn garbling(neighbour: &Neighbour) -> String {
     format!(
         "checksums inside VXLAN from {} are wrong, so it sends by sleeve: \
-         try 'ethtool -K {TAP_NAME} tx-checksum-ip-generic off' there",
+         try 'ethtool -K CARD tx off' for its network card",
         neighbour.remote
     )
 }

@@ -183,7 +183,7 @@ impl<'a> Options<'a> {
             bridge: or(&flags.weave_bridge, DEFAULT_BRIDGE),
             docker_bridge: flags.docker_bridge.clone(),
             mtu_bytes: mtu(flags)?,
-            fastdp: fastdp()? && !flags.no_fastdp,
+            fastdp: fastdp()? && !flags.no_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
             arp_answers: !flags.no_arp_answers,
             queues: queues()?,
             docker_address: unless_empty(&flags.docker_api),
@@ -285,6 +285,9 @@ pub(crate) fn queues() -> Result<usize, Failure> {
         Failure::exit(1, message)
     })
 }
+
+/// A larger MTU is meant for sleeve: frames of that size fit no VXLAN packet.
+const FASTDP_MTU_BYTES_MAX: u32 = 65_450;
 
 /// Whether the kernel forwards what it can.
 fn fastdp() -> Result<bool, Failure> {

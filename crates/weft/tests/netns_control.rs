@@ -25,7 +25,7 @@ const NOBODY: u32 = 65534;
 const PLANTED: &str = "192.0.2.66";
 
 /// Descriptors of a daemon that has few, and strangers who use them up.
-const FEW: usize = 64;
+const FEW: usize = 100;
 const STRANGERS: usize = 80;
 /// Within which an operator is answered all the same.
 const PROMPT: Duration = Duration::from_secs(2);

@@ -273,7 +273,7 @@ fn status_tells_what_was_asked_for() {
         },
     );
     assert_eq!(hosts[1].status("targets"), "192.168.77.1\n192.168.77.99\n");
-    let wanted = "-> 192.168.77.1:6783     established sleeve 00:00:00:00:00:01(a) mtu=1438";
+    let wanted = "-> 192.168.77.1:6783     established fastdp 00:00:00:00:00:01(a) mtu=1376";
     hosts[1].wait_status("connections", |status| status.contains(wanted));
     let peers = hosts[1].status("peers");
     assert!(

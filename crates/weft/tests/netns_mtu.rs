@@ -238,8 +238,12 @@ impl Path {
             wait_arrival(two, ADDRESSES_IPV6[0], &["-s", "3000"]);
         }
         let mtu = format!("mtu={}", self.mtu());
+        // The kernel may carry where all that containers send fits.
+        let fits = CONTAINERS.parse().is_ok_and(|bytes| self.mtu() >= bytes);
         for host in &self.hosts {
-            host.wait_status("connections", |status| status.contains(&mtu));
+            host.wait_status("connections", |status| {
+                status.contains(&mtu) || fits && status.contains(" fastdp ")
+            });
         }
     }
 

@@ -311,7 +311,7 @@ fn best_cipher() -> &'static str {
 }
 
 /// How many established connections are encrypted, and how many are not, by the metrics.
-fn encrypted_connections(host: &Host) -> [String; 2] {
+fn encrypted_connections(host: &Host, kind: &str) -> [String; 2] {
     let daemon = Endpoint::Tcp(api::DEFAULT_HTTP_ADDR.to_owned());
     let answer = host
         .namespace
@@ -319,7 +319,7 @@ fn encrypted_connections(host: &Host) -> [String; 2] {
     let metrics = answer.expect("the daemon answers").body;
     ["yes", ""].map(|value| {
         let name = format!(
-            "weave_connections{{encryption=\"{value}\",state=\"established\",type=\"sleeve\"}} "
+            "weave_connections{{encryption=\"{value}\",state=\"established\",type=\"{kind}\"}} "
         );
         let mut lines = metrics.lines();
         let count = lines.find_map(|line| line.strip_prefix(&name));
@@ -341,7 +341,8 @@ fn mutually_trusted_subnets_talk_in_clear() {
     hosts[1].launch(&[&trust[..], &["192.168.77.1"]].concat());
     hosts.iter().for_each(|host| host.wait_established(1));
     assert!(hosts[0].status("connections").contains("unencrypted"));
-    assert_eq!(encrypted_connections(&hosts[0]), ["0", "1"]);
+    hosts[0].wait_status("connections", |status| status.contains(" fastdp "));
+    assert_eq!(encrypted_connections(&hosts[0], "fastdp"), ["0", "1"]);
     let one = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
     let two = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
     wait_ping(&one.namespace, "10.32.0.2");
@@ -359,7 +360,7 @@ fn trust_from_one_side_alone_stays_encrypted() {
     hosts.iter().for_each(|host| host.wait_established(1));
     let status = hosts[0].status("connections");
     assert!(status.contains(" encrypted"), "{status}");
-    assert_eq!(encrypted_connections(&hosts[0]), ["1", "0"]);
+    assert_eq!(encrypted_connections(&hosts[0], "sleeve"), ["1", "0"]);
     let one = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
     let two = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
     wait_ping(&one.namespace, "10.32.0.2");
@@ -427,7 +428,7 @@ fn only_one_port_is_used_between_hosts() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
     let capture = lab.capture();
-    hosts[0].launch(&[]);
+    hosts[0].launch(&["--no-fastdp"]);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| host.wait_established(1));
     let one = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);

@@ -226,7 +226,7 @@ fn go_around_a_side(lab: &Lab, deaf: usize, other: usize) {
     let hook = "{ type filter hook input priority 0 ; }";
     firewall(&["add", "chain", "inet", "lab", "in", hook]);
     let from = hosts[other].address(0);
-    let rule = ["ip", "saddr", &from, "udp", "dport", "6783", "drop"];
+    let rule = ["ip", "saddr", &from, "udp", "dport", "6783-6784", "drop"];
     firewall(&[&["add", "rule", "inet", "lab", "in"], &rule[..]].concat());
     let says = |host: &Host, word: &str| {
         host.wait_status("connections", |status| status.contains(word));
@@ -259,7 +259,16 @@ fn drop_longer(host: &Host, hook: &str, limit: &str) {
     firewall(&["add", "table", "inet", "lab"]);
     let hook = format!("{{ type filter hook {hook} priority 0 ; }}");
     firewall(&["add", "chain", "inet", "lab", "filter", &hook]);
-    let rule = ["udp", "dport", "6783", "meta", "length", ">", limit, "drop"];
+    let rule = [
+        "udp",
+        "dport",
+        "6783-6784",
+        "meta",
+        "length",
+        ">",
+        limit,
+        "drop",
+    ];
     firewall(&[&["add", "rule", "inet", "lab", "filter"], &rule[..]].concat());
 }
 

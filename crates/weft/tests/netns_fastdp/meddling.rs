@@ -64,12 +64,7 @@ fn a_card_that_gets_checksums_wrong_is_named_and_sleeve_carries() {
     );
     hosts[0].launch(&[]);
     hosts[1].join(&[&hosts[0]]);
-    let is_named = || {
-        hosts[1]
-            .weft(&["status"])
-            .ok()
-            .contains("tx-checksum-ip-generic")
-    };
+    let is_named = || hosts[1].weft(&["status"]).ok().contains("ethtool -K");
     wait_until("it is named", is_named);
     hosts.iter().for_each(|host| wait_by(host, "sleeve", 1));
     shell(&hosts[1], "nft delete table ip card");
