@@ -7,7 +7,7 @@
 # with a container each. WEFT, XTASK and ORIGINAL are the programs. Prints a line for each thing that worked, and PASS or
 # `FAIL <what>` last. The original forwards by Open vSwitch, which the kernel has to have.
 #
-# SEALED=yes gives all a passphrase: connections with originals then go by IPsec, and no cable may see VXLAN.
+# SEALED=yes gives all a passphrase: connections with originals then go by IPsec, and no Weft may put VXLAN on a cable.
 set -u
 : "${WEFT:?}" "${XTASK:?}" "${ORIGINAL:?}"
 HERE=$(mktemp -d)
@@ -65,15 +65,17 @@ cable() { # host, host, network
 	ip -n "$2" link set "to-$1" up
 }
 
+# At the far end of each cable of a Weft. An original now and then sends a heartbeat in clear as connections end and begin.
 set_tripwire() { # host
-	for cable in $(on "$1" ls /sys/class/net | grep '^to-'); do
-		on "$1" nft "add table netdev tripwire { chain $cable {
+	for far in $(on "$1" ls /sys/class/net | sed -n 's/^to-//p'); do
+		cable=to-$1
+		on "$far" nft "add table netdev tripwire { chain $cable {
 			type filter hook ingress device $cable priority 0; ip frag-off & 0x1fff == 0 udp dport 6784 counter; }; }" || fail "a tripwire"
 	done
 }
 
 has_counted() { # host, table or chain
-	on "$1" nft list "$2" | grep -q 'packets [1-9]'
+	on "$1" nft list "$2" 2>/dev/null | grep -q 'packets [1-9]'
 }
 
 is_tripped() {
@@ -86,6 +88,7 @@ start() { # kind, host, number, peers
 	mkdir -p "$HERE/$host/run"
 	name=00:00:00:00:00:0$number
 	if [ "$kind" = weft ]; then
+		set_tripwire "$host"
 		weft "$host" launch --nickname "$host" --name $name "$@" >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"
 		weft "$host" attach "10.32.0.$number/24" --netns "in-$host" >"$HERE/said" 2>&1 || fail "attach: $(cat "$HERE/said")"
 		return
@@ -230,7 +233,6 @@ run() { # shape, kinds of x, y and z
 	cable x y 198.18.1
 	cable y z 198.18.2
 	[ "$shape" = line ] || cable z x 198.18.3
-	for host in x y z; do set_tripwire $host; done
 	start "$3" y 2
 	if [ "$shape" = triangle ]; then
 		of_x=$(fast $2 $3 $4) of_z=$(fast $4 $3 $2)
