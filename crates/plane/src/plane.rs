@@ -137,9 +137,8 @@ impl Plane {
         if let Some(notice) = name_notice(port_name) {
             tracing::warn!("{notice}");
         }
-        let wanted = config.fastdp.as_ref();
-        let behind = wanted.map(|wanted| open_behind_kernel(port_name, &config, wanted));
-        let (taps, kernel, trouble) = match behind {
+        let behind = |wanted| open_behind_kernel(port_name, &config, wanted);
+        let (taps, kernel, trouble) = match config.fastdp.as_ref().map(behind) {
             None => (open_as_port(port_name, &config)?, None, None),
             Some(Ok((taps, kernel))) => (taps, Some(kernel), None),
             Some(Err(why)) => (

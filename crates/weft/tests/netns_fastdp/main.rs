@@ -352,7 +352,7 @@ fn a_stream_goes_on_while_a_third_peer_comes_and_goes() {
     });
 }
 
-/// Part of the original's test 700.
+/// T700, as far as it is about the fast datapath.
 #[test]
 fn status_and_report_show_the_mtu_that_was_asked_for() {
     let Some(lab) = Lab::plain() else { return };
@@ -378,6 +378,7 @@ fn nothing_is_sent_to_who_has_said_farewell() {
     assert_eq!(capture.matching("udp port 6784"), "");
 }
 
+/// F24.
 #[test]
 fn hosts_talk_by_port_6783_and_udp_port_6784_alone() {
     let Some(lab) = Lab::plain() else { return };
