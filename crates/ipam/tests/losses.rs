@@ -1,14 +1,18 @@
 //! Whatever is given away, used and lost: who comes back agrees with the others, and no address has two users
-//! (docs/ipam.md, "Generations" and "Ranges that are held").
+//! (docs/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: docs/ipam-rules.md).
 
 mod cluster;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
 
-use cluster::{Cluster, allocate, allocate_soon, cidr, claim, config};
-use ipam::{Answer, Init, Request, TakeOver};
+use cluster::{Cluster, allocate, allocate_soon, cidr, claim, config, name};
+use ipam::{Allocate, Answer, Delete, Init, IpamConfig, Keep, Patience, Request, TakeOver};
 use proptest::prelude::*;
 use wire::Ipv4Cidr;
+use wire::ipam::{decode_state, encode_state};
+use wire::message::Delivery;
 
 /// Of 10.32.0.0/24 peer 1 has the lower half, 2 and 3 a quarter each.
 fn cluster() -> Cluster {
@@ -17,11 +21,18 @@ fn cluster() -> Cluster {
     c
 }
 
-/// Peer 3 wants an address in each of these subnets of 16 that belong to 1.
-fn give(c: &mut Cluster, subnets: &BTreeSet<u8>) {
+/// A peer joins that owns nothing.
+fn join(c: &mut Cluster, n: u8) {
+    let mut config = config(n, "10.32.0.0/24");
+    config.init = Init::Observer;
+    c.join(n, config, 1);
+}
+
+/// A peer wants an address in each of these subnets of 16 that belong to 1.
+fn give(c: &mut Cluster, to: u8, subnets: &BTreeSet<u8>) {
     for subnet in subnets {
         let text = format!("10.32.0.{}/28", subnet * 16);
-        let given = c.get(3, allocate_soon(&format!("given{subnet}"), Some(&text)));
+        let given = c.get(to, allocate_soon(&format!("given{subnet}"), Some(&text)));
         assert!(matches!(given, Ok(Answer::Address(_))), "{given:?}");
         // Space is given once a second.
         c.pass_secs(2);
@@ -53,7 +64,7 @@ fn assert_whole(c: &Cluster, peers: u8) {
 fn forget_gifts(subnets: &BTreeSet<u8>) -> (Cluster, BTreeSet<Ipv4Cidr>) {
     let mut c = cluster();
     c.isolate(2);
-    give(&mut c, subnets);
+    give(&mut c, 3, subnets);
     let given = held(&c, 3);
     c.crash(3);
     c.lose_disk(1);
@@ -61,16 +72,61 @@ fn forget_gifts(subnets: &BTreeSet<u8>) -> (Cluster, BTreeSet<Ipv4Cidr>) {
     (c, given)
 }
 
+/// Peer 1 gives something to 2, which never hears of it. Only 3 does, which owns nothing and is away when 1, cut off, loses its
+/// disk. What 2 had asked for.
+fn forget_gifts_that_never_arrived(subnets: &BTreeSet<u8>) -> (Cluster, BTreeSet<Ipv4Cidr>) {
+    let mut c = Cluster::seeded(2, "10.32.0.0/24");
+    join(&mut c, 3);
+    c.gossip();
+    let unheard = c.peers[&2].rows.clone();
+    give(&mut c, 2, subnets);
+    let given = held(&c, 2);
+    c.gossip();
+    c.crash(3);
+    c.crash(2);
+    c.isolate(1);
+    c.lose_disk(1);
+    let config = c.config_of(2);
+    c.restart_as(2, config, unheard).expect("it starts");
+    (c, given)
+}
+
 /// What a peer gets of these addresses within a minute.
 fn grab(c: &mut Cluster, n: u8, wanted: &BTreeSet<Ipv4Cidr>) -> usize {
+    grab_within(c, n, wanted, 60)
+}
+
+fn grab_within(c: &mut Cluster, n: u8, wanted: &BTreeSet<Ipv4Cidr>, seconds: u64) -> usize {
     for cidr in wanted {
         c.ask(
             n,
             claim(&format!("grab{}", cidr.address()), &cidr.to_string()),
         );
     }
-    c.pass_secs(60);
+    c.pass_secs(seconds);
     held(c, n).intersection(wanted).count()
+}
+
+/// Somebody waits at a peer for any address of the lowest 16.
+fn ask_for_lowest(c: &mut Cluster, n: u8, ident: String) {
+    let wanted = Allocate {
+        ident,
+        subnet: Some("10.32.0.0/28".parse().expect("a subnet")),
+        is_container: false,
+        patience: Patience::Forever,
+    };
+    c.ask(n, Request::Allocate(wanted));
+}
+
+/// Everybody who runs reaches everybody, for a minute.
+fn rest(c: &mut Cluster) {
+    c.heal();
+    c.pass_secs(60);
+    c.gossip();
+}
+
+fn told_by(c: &Cluster, n: u8) -> Vec<u8> {
+    c.peers[&n].ipam.gossip_state().expect("it has a ring")
 }
 
 fn remove(c: &mut Cluster, at: u8, victim: u8) {
@@ -85,6 +141,12 @@ fn gifts() -> impl Strategy<Value = BTreeSet<u8>> {
     prop::collection::btree_set(0_u8..8, 1..4)
 }
 
+/// One to three addresses with such last bytes.
+fn addresses(hosts: Range<u8>) -> impl Strategy<Value = BTreeSet<Ipv4Cidr>> {
+    let address = hosts.prop_map(|host| cidr(&format!("10.32.0.{host}/24")));
+    prop::collection::btree_set(address, 1..4)
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -97,7 +159,7 @@ proptest! {
     ) {
         let mut c = cluster();
         c.isolate(2);
-        give(&mut c, &unheard);
+        give(&mut c, 3, &unheard);
         let given = held(&c, 3);
         c.crash(1);
         c.crash(3);
@@ -111,7 +173,7 @@ proptest! {
             }
         }
         let kept = held(&c, 2);
-        c.join(4, ipam::IpamConfig { init: Init::Observer, ..config(4, "10.32.0.0/24") }, 1);
+        join(&mut c, 4);
         c.heal();
         for host in passed_on.difference(&used) {
             let text = format!("10.32.0.{host}/24");
@@ -142,9 +204,7 @@ proptest! {
         prop_assert_eq!(grab(&mut c, 1, &given), 0);
         prop_assert!(!c.status(1).unconfirmed.is_empty());
         c.restart(3);
-        c.heal();
-        c.pass_secs(60);
-        c.gossip();
+        rest(&mut c);
         assert_whole(&c, 3);
         prop_assert_eq!(held(&c, 3), given);
     }
@@ -204,10 +264,339 @@ proptest! {
         c.gossip();
         c.crash(1);
         grab(&mut c, 3, &inherited);
-        c.heal();
-        c.pass_secs(60);
-        c.gossip();
+        rest(&mut c);
         prop_assert_eq!(c.ring(2), c.ring(3));
+        prop_assert_eq!(c.shares(2)[&3], 64 + inherited.len() as u64);
         prop_assert_eq!((held(&c, 2), held(&c, 3)), (taken, inherited));
+    }
+
+    #[test]
+    fn who_lost_its_disk_gives_out_nothing_that_it_passed_on_however_late_it_hears_that_it_had_it(
+        passed_on in addresses(1..128),
+        is_started_again in any::<bool>(),
+    ) {
+        let mut c = cluster();
+        join(&mut c, 4);
+        c.gossip();
+        c.isolate(2);
+        grab(&mut c, 4, &passed_on);
+        c.crash(1);
+        for (ident, _) in c.held(4) {
+            c.ask(4, Request::Delete(Delete { ident }));
+        }
+        prop_assert_eq!(grab(&mut c, 3, &passed_on), passed_on.len());
+        c.crash(3);
+        c.lose_disk(4);
+        c.heal();
+        prop_assert!(!c.shares(4).contains_key(&4));
+        if is_started_again {
+            c.crash(4);
+            c.restart(4);
+        }
+        c.restart(1);
+        c.heal();
+        prop_assert_eq!(grab(&mut c, 4, &passed_on), 0);
+        c.restart(3);
+        rest(&mut c);
+        assert_whole(&c, 4);
+        prop_assert_eq!(held(&c, 3), passed_on);
+    }
+
+    #[test]
+    fn a_new_peer_uses_what_it_asks_for_although_an_owner_is_away(
+        wanted in addresses(1..192),
+        teller in 1_u8..3,
+    ) {
+        let mut c = cluster();
+        c.crash(3);
+        join(&mut c, 4);
+        c.gossip_from(teller);
+        // Space is given once a second.
+        prop_assert_eq!(grab_within(&mut c, 4, &wanted, 2), wanted.len());
+    }
+
+    #[test]
+    fn who_comes_into_reach_while_a_lost_disk_is_asked_about_keeps_what_it_was_given(
+        subnets in gifts(),
+        comes_after_secs in 40_u64..120,
+        answers_after_secs in 0_u64..20,
+    ) {
+        let mut c = cluster();
+        join(&mut c, 4);
+        c.gossip();
+        c.crash(2);
+        c.crash(3);
+        give(&mut c, 4, &subnets);
+        let given = held(&c, 4);
+        c.crash(4);
+        c.lose_disk(1);
+        c.restart(2);
+        c.heal();
+        prop_assert_eq!(grab_within(&mut c, 1, &given, comes_after_secs), 0);
+        c.deaf.insert(4);
+        c.restart(4);
+        c.restart(3);
+        c.gossip_from(3);
+        c.pass_secs(answers_after_secs);
+        prop_assert!(held(&c, 1).is_empty());
+        c.deaf.clear();
+        rest(&mut c);
+        assert_whole(&c, 4);
+        prop_assert_eq!(held(&c, 4), given);
+    }
+
+    #[test]
+    fn who_owns_nothing_and_says_nothing_is_waited_for_half_a_minute(
+        wanted in addresses(1..128),
+        are_gone in prop::collection::vec(any::<bool>(), 1..4),
+    ) {
+        let mut c = cluster();
+        for (n, _) in (4..).zip(&are_gone) {
+            join(&mut c, n);
+            c.deaf.insert(n);
+        }
+        c.lose_disk(1);
+        c.gossip_from(2);
+        for (n, _) in (4..).zip(&are_gone).filter(|(_, is_gone)| **is_gone) {
+            c.crash(n);
+        }
+        prop_assert_eq!(grab_within(&mut c, 1, &wanted, 25), 0);
+        c.pass_secs(10);
+        prop_assert_eq!(held(&c, 1), wanted);
+    }
+
+    #[test]
+    fn who_begins_anew_gives_out_nothing_that_an_owner_may_still_take_for_a_gift(
+        subnets in gifts(),
+        seconds in 0_u64..120,
+    ) {
+        let (mut c, given) = forget_gifts_that_never_arrived(&subnets);
+        let told = told_by(&c, 2);
+        c.deliver(1, Delivery::Neighbour(name(2)), &told);
+        prop_assert_eq!(grab_within(&mut c, 1, &given, seconds), 0);
+        c.restart(3);
+        c.gossip();
+        prop_assert_eq!(grab(&mut c, 2, &given), given.len());
+        rest(&mut c);
+        assert_whole(&c, 3);
+        prop_assert_eq!(held(&c, 2), given);
+    }
+
+    #[test]
+    fn a_gift_from_before_its_giver_began_anew_takes_nothing_that_the_giver_uses(
+        subnets in gifts(),
+        used in 0_usize..4,
+    ) {
+        let (mut c, given) = forget_gifts_that_never_arrived(&subnets);
+        c.heal();
+        let used = given.iter().copied().take(used).collect();
+        grab(&mut c, 1, &used);
+        c.isolate(1);
+        c.restart(3);
+        c.gossip();
+        prop_assert_eq!(grab(&mut c, 2, &given), 0);
+        rest(&mut c);
+        assert_whole(&c, 3);
+        prop_assert_eq!(held(&c, 2), &given - &used);
+        prop_assert_eq!(held(&c, 1), used);
+    }
+
+    #[test]
+    fn who_asked_for_addresses_that_are_held_gets_them_before_those_who_want_any(
+        wanted in addresses(1..8),
+        seconds in 0_u64..90,
+    ) {
+        let mut c = cluster();
+        c.crash(3);
+        c.lose_disk(1);
+        c.heal();
+        (0..8).for_each(|n| ask_for_lowest(&mut c, 1, format!("any{n}")));
+        prop_assert_eq!(grab_within(&mut c, 2, &wanted, seconds), 0);
+        c.restart(3);
+        rest(&mut c);
+        prop_assert_eq!(held(&c, 2), wanted);
+        prop_assert_eq!(held(&c, 1).len(), 8);
+    }
+
+    #[test]
+    fn containers_that_outlive_a_disk_keep_their_addresses(
+        living in addresses(1..8),
+        rival in 1_u8..4,
+    ) {
+        let mut c = cluster();
+        grab(&mut c, 1, &living);
+        let containers = c.held(1);
+        c.isolate(1);
+        c.lose_disk(1);
+        for (ident, cidr) in containers.clone() {
+            c.ask(1, Request::Keep(Keep { ident, cidr, is_container: true }));
+        }
+        (0..8).for_each(|n| ask_for_lowest(&mut c, rival, format!("any{n}")));
+        rest(&mut c);
+        assert_whole(&c, 3);
+        let kept = c.held(1);
+        prop_assert!(containers.iter().all(|container| kept.contains(container)), "{:?}", kept);
+    }
+
+    #[test]
+    fn a_taker_gives_out_nothing_that_somebody_in_reach_was_given_unheard(
+        subnets in gifts(),
+        seconds in 0_u64..120,
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &subnets);
+        let given = held(&c, 3);
+        c.crash(1);
+        // Peer 2 sees 3 again, and hears nothing yet.
+        let known = [2, 3].map(|n| (name(n), format!("host{n}"))).into();
+        c.at(2, |ipam, now| ipam.handle_peers(known, now));
+        remove(&mut c, 2, 1);
+        prop_assert_eq!(grab_within(&mut c, 2, &given, seconds), 0);
+        rest(&mut c);
+        prop_assert_eq!(c.status(2).unconfirmed, []);
+        prop_assert_eq!((held(&c, 2).len(), held(&c, 3)), (0, given));
+    }
+
+    #[test]
+    fn what_a_removed_peer_gives_is_not_used_until_its_taker_agrees(
+        wanted in addresses(1..128),
+        used in 0_usize..4,
+    ) {
+        let mut unaware = cluster();
+        grab(&mut unaware, 3, &wanted);
+        let mut c = cluster();
+        c.deaf.extend([1, 2]);
+        grab_within(&mut c, 3, &wanted, 0);
+        c.crash(1);
+        remove(&mut c, 2, 1);
+        c.gossip_from(3);
+        let used = wanted.iter().copied().take(used).collect();
+        grab_within(&mut c, 2, &used, 0);
+        c.deliver(3, Delivery::Neighbour(name(1)), &told_by(&unaware, 1));
+        prop_assert!(held(&c, 3).is_empty());
+        c.deaf.clear();
+        rest(&mut c);
+        prop_assert_eq!(held(&c, 3), &wanted - &used);
+        prop_assert_eq!(held(&c, 2), used);
+    }
+
+    #[test]
+    fn a_removed_peer_that_returns_keeps_what_is_still_free_and_says_what_clashes(
+        old in addresses(1..8),
+        new in addresses(1..8),
+    ) {
+        let mut c = cluster();
+        grab(&mut c, 1, &old);
+        c.crash(1);
+        remove(&mut c, 2, 1);
+        grab(&mut c, 2, &new);
+        c.unfenced.insert(1);
+        c.restart(1);
+        rest(&mut c);
+        let clashes = c.status(1).displaced.into_iter().filter(|lost| lost.clash.is_some());
+        prop_assert_eq!(clashes.map(|lost| lost.cidr).collect::<BTreeSet<_>>(), &old & &new);
+        prop_assert_eq!(held(&c, 1), &old - &new);
+        prop_assert_eq!(held(&c, 2), new);
+    }
+
+    #[test]
+    fn a_removed_peer_gets_nothing_back_however_often_it_changed_its_entry(
+        passed_on in addresses(1..128),
+        changes in 0_usize..80,
+    ) {
+        let mut c = cluster();
+        c.isolate(1);
+        for _ in 0..changes {
+            c.allocate(1, "brief");
+            c.ask(1, Request::Delete(Delete { ident: "brief".into() }));
+        }
+        remove(&mut c, 2, 1);
+        grab(&mut c, 3, &passed_on);
+        let shares = c.shares(2);
+        rest(&mut c);
+        assert_whole(&c, 3);
+        prop_assert_eq!(c.shares(1), shares);
+        prop_assert_eq!(held(&c, 3), passed_on);
+    }
+
+    #[test]
+    fn a_taker_agrees_to_an_unheard_gift_unless_it_uses_some_of_it(
+        subnet in 0_u8..8,
+        used in prop::collection::btree_set(9_u8..15, 0..2),
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &[subnet].into());
+        let (given, whole) = (held(&c, 3), c.shares(3)[&3]);
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        let used = used.iter().map(|host| cidr(&format!("10.32.0.{}/24", subnet * 16 + host)));
+        let used = used.collect();
+        grab(&mut c, 2, &used);
+        c.restart(3);
+        rest(&mut c);
+        prop_assert_eq!(c.ring(2), c.ring(3));
+        prop_assert_eq!(c.shares(2)[&3], if used.is_empty() { whole } else { 64 + 1 });
+        prop_assert_eq!((held(&c, 2), held(&c, 3)), (used, given));
+    }
+
+    #[test]
+    fn of_two_takers_the_one_that_alone_uses_the_range_keeps_all_of_it(
+        used in addresses(1..128),
+        user in 2_u8..4,
+    ) {
+        let mut c = cluster();
+        c.crash(1);
+        c.isolate(2);
+        remove(&mut c, 2, 1);
+        remove(&mut c, 3, 1);
+        grab(&mut c, user, &used);
+        rest(&mut c);
+        prop_assert_eq!(c.ring(2), c.ring(3));
+        prop_assert_eq!(c.shares(user)[&user], 64 + 128);
+        prop_assert_eq!(held(&c, user), used);
+    }
+
+    #[test]
+    fn an_heir_by_vote_leaves_another_taker_only_the_addresses_it_uses(
+        used in addresses(193..255),
+    ) {
+        let mut c = Cluster::with(5, |n| IpamConfig {
+            init: Init::Seed((1..=3).map(name).collect()),
+            reclaim_after: Some(Duration::from_secs(30)),
+            ..config(n, "10.32.0.0/24")
+        });
+        c.gossip();
+        c.crash(3);
+        c.isolate(4);
+        remove(&mut c, 4, 3);
+        grab(&mut c, 4, &used);
+        rest(&mut c);
+        prop_assert_eq!(c.ring(1), c.ring(4));
+        prop_assert_eq!(c.shares(1)[&4], used.len() as u64);
+        prop_assert_eq!(held(&c, 4), used);
+    }
+
+    #[test]
+    fn what_a_third_peer_says_is_ours_is_not_used_and_goes_back_to_who_objects(
+        used in addresses(1..128),
+        versions in 1_u32..50,
+        seconds in 0_u64..25,
+    ) {
+        let mut c = cluster();
+        grab(&mut c, 1, &used);
+        c.gossip();
+        let mut lie = decode_state(&told_by(&c, 3)).expect("its own words");
+        let first = &mut lie.ring.as_mut().expect("a ring").entries[0];
+        (first.peer, first.version) = (name(2), first.version + versions);
+        c.deaf.insert(1);
+        c.deliver(2, Delivery::Neighbour(name(3)), &encode_state(&lie));
+        prop_assert_eq!(grab_within(&mut c, 2, &used, seconds), 0);
+        c.deaf.clear();
+        rest(&mut c);
+        assert_whole(&c, 3);
+        prop_assert_eq!(c.shares(2)[&1], 128);
     }
 }

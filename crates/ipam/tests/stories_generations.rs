@@ -4,7 +4,7 @@
 mod cluster;
 
 use cluster::{Cluster, allocate_soon, cidr, claim, config, name};
-use ipam::{Answer, Request, TakeOver};
+use ipam::{Answer, Delete, Request, TakeOver};
 use wire::message::Delivery;
 
 /// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
@@ -76,6 +76,25 @@ fn a_removed_peer_that_returns_and_had_cut_its_range_unheard_agrees_with_who_too
     assert_eq!(c.held(2).len(), 1);
     assert_eq!(c.held(3).len(), 1);
     assert_eq!(c.status(3).displaced, []);
+}
+
+#[test]
+fn the_old_ring_of_a_busy_peer_that_was_removed_undoes_nothing() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    c.isolate(1);
+    // More versions than an original adds when it takes over.
+    for _ in 0..60 {
+        c.allocate(1, "brief");
+        let ident = "brief".into();
+        c.get(1, Request::Delete(Delete { ident })).unwrap();
+    }
+    let (peer, is_forced) = ("host1".into(), false);
+    let removal = Request::TakeOver(TakeOver { peer, is_forced });
+    c.get(2, removal).unwrap();
+    c.claim(3, "x", "10.32.0.7/24").unwrap();
+    come_back(&mut c, &[]);
+    assert_eq!(c.shares(1), [(2, 64 + 127), (3, 64 + 1)].into());
 }
 
 #[test]
@@ -257,4 +276,29 @@ fn who_began_anew_and_is_started_again_still_waits_for_the_other_owners() {
     assert_eq!(c.answer(1, early), None);
     come_back(&mut c, &[]);
     assert_eq!(c.answer(1, early), Some(&Ok(Answer::Done)));
+}
+
+#[test]
+fn a_new_peer_asks_for_a_ring_before_space_and_so_uses_that_at_once() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    c.crash(3);
+    c.join(4, config(4, "10.32.0.0/24"), 1);
+    c.gossip_from(2);
+    assert_eq!(c.claim(4, "x", "10.32.0.7/24"), Ok(Answer::Done));
+    assert_eq!(c.status(4).unconfirmed, []);
+}
+
+#[test]
+fn who_holds_all_it_has_gets_space_through_originals_a_second_later() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    c.crash(3);
+    c.lose_disk(1);
+    c.heal();
+    c.has_originals_between = true;
+    c.ask(1, allocate_soon("x", None));
+    assert_eq!(c.held(1), []);
+    c.pass_secs(2);
+    assert_eq!(c.held(1).len(), 1);
 }

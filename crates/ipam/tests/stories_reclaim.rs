@@ -5,7 +5,7 @@ mod cluster;
 use std::time::Duration;
 
 use cluster::{Cluster, config, name};
-use ipam::{Init, IpamConfig};
+use ipam::{Init, IpamConfig, Request, TakeOver};
 
 const AFTER: Duration = Duration::from_secs(600);
 
@@ -121,6 +121,23 @@ fn an_heir_chosen_by_those_who_heard_it_is_the_heir_of_all() {
     for n in 2..=4 {
         assert_eq!(c.shares(n), shares);
     }
+}
+
+#[test]
+fn a_vote_counts_more_than_an_operator_who_was_cut_off() {
+    let mut c = Cluster::with(5, |n| voter(n, 3));
+    c.gossip();
+    c.crash(3);
+    c.isolate(4);
+    let (peer, is_forced) = ("host3".into(), false);
+    let removal = Request::TakeOver(TakeOver { peer, is_forced });
+    c.get(4, removal).unwrap();
+    c.allocate(4, "x");
+    c.pass_secs(620);
+    c.heal();
+    c.pass_secs(6);
+    assert_eq!(c.shares(4), [(1, 128 + 63), (2, 64), (4, 1)].into());
+    assert_eq!(c.held(4).len(), 1);
 }
 
 #[test]
