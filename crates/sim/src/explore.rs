@@ -178,10 +178,12 @@ mod tests {
     fn every_short_history_keeps_the_rules() {
         for scene in Scene::all() {
             let name = scene.name;
+            // Promises are about rest, and say nothing where a wish was lost in a crash.
+            let has_promises = !scene.staging.promises.is_empty();
             let setting = Setting {
                 scene,
                 depth: DEPTH,
-                heal_every: 25,
+                heal_every: if has_promises { 3 } else { 25 },
             };
             match explore(&setting) {
                 Ok(outcome) => assert!(outcome.healed > 0, "{name}: {outcome:?}"),

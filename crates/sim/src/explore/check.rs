@@ -13,7 +13,8 @@ use super::world::{Fate, World};
 /// Checks them.
 pub fn check(world: &World, scene: &Scene) -> Result<(), String> {
     one_holder(world, scene)?;
-    one_owner(world, |at| is_overtaken(world, scene, at))?;
+    let is_unaware = |at| scene.staging.unaware == Some(at);
+    one_owner(world, |at| is_unaware(at) || is_overtaken(world, scene, at))?;
     nothing_lost(world, scene)
 }
 
@@ -94,7 +95,9 @@ fn nothing_lost(world: &World, scene: &Scene) -> Result<(), String> {
         let cidr = match scene.wishes[wish] {
             Wish::Allocate { .. } => *cidr,
             Wish::Claim { host, .. } => Some(universe().cidr(universe().base() + host)),
-            Wish::Free { .. }
+            // What is kept is in no row of holders until its owner agrees.
+            Wish::Keep { .. }
+            | Wish::Free { .. }
             | Wish::Leave { .. }
             | Wish::TakeOver { .. }
             | Wish::Forget { .. }
@@ -105,7 +108,9 @@ fn nothing_lost(world: &World, scene: &Scene) -> Result<(), String> {
             }
         };
         let peer = scene.wishes[wish].peer(scene);
-        if world.peers[peer].is_gone() || was_given_up(world, scene, wish, peer) {
+        // Who yields has its addresses back only at rest.
+        let yields = scene.staging.unaware == Some(peer);
+        if yields || world.peers[peer].is_gone() || was_given_up(world, scene, wish, peer) {
             continue;
         }
         let address = cidr
@@ -134,6 +139,7 @@ fn was_given_up(world: &World, scene: &Scene, wish: usize, peer: usize) -> bool 
             Wish::Forget { .. }
             | Wish::Allocate { .. }
             | Wish::Claim { .. }
+            | Wish::Keep { .. }
             | Wish::Return { .. }
             | Wish::Vanish { .. } => false,
         };

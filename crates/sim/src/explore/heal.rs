@@ -3,7 +3,8 @@
 //! address while there is one.
 
 use super::check::{check_at_rest, held_count};
-use super::scene::{HOSTS, PEERS, Scene, Wish};
+use super::peer::ident;
+use super::scene::{HOSTS, PEERS, Promise, Scene, Wish, name, universe};
 use super::world::{Action, Fate, World};
 
 /// Tries it twice: what is in flight arrives, or all of it is lost.
@@ -24,6 +25,7 @@ fn rest(world: &mut World, scene: &Scene) -> Result<(), String> {
         world.act(scene, &Action::Join(a, b), 0)?;
     }
     world.calm(scene)?;
+    served(world, scene)?;
     do_as_operator(world, scene)?;
     check_at_rest(world, scene)?;
     for (wish, fate) in world.fates.iter().enumerate() {
@@ -36,7 +38,44 @@ fn rest(world: &mut World, scene: &Scene) -> Result<(), String> {
         }
     }
     agree(world)?;
+    kept(world, scene)?;
     probe(world, scene)
+}
+
+/// What is to be served without an operator is.
+fn served(world: &World, scene: &Scene) -> Result<(), String> {
+    for promise in &scene.staging.promises {
+        if let Promise::Served(wish) = *promise
+            && let fate @ (Fate::Waits | Fate::Answered(_)) = &world.fates[wish]
+        {
+            return Err(format!("wish {wish} is not served: {fate:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Addresses are with whom the scene promises.
+fn kept(world: &World, scene: &Scene) -> Result<(), String> {
+    for promise in &scene.staging.promises {
+        let is_kept = match *promise {
+            Promise::Served(_) => true,
+            Promise::Kept(wish) => {
+                let ipam = world.peers[scene.wishes[wish].peer(scene)].ipam.as_ref();
+                ipam.is_some_and(|ipam| !ipam.owned(&ident(wish)).is_empty())
+            }
+            Promise::Owner { host, peer } => {
+                let status = world.peers[peer].ipam.as_ref().map(|ipam| ipam.status());
+                let entries = status.and_then(|status| status.entries).unwrap_or_default();
+                let mut own = entries.iter().filter(|entry| entry.peer == name(peer));
+                let address = universe().base() + host;
+                own.any(|entry| (entry.token..entry.token + entry.size).contains(&address))
+            }
+        };
+        if !is_kept {
+            return Err(format!("not so at rest: {promise:?}"));
+        }
+    }
+    Ok(())
 }
 
 /// What a peer that is gone for good had is taken over, and who was away comes back.

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use ipam::rows::RowWrite;
 use ipam::{
-    Allocate, Claim, Delete, Ipam, IpamConfig, IpamOutput, Outcome, Patience, Request, TakeOver,
-    Ticket,
+    Allocate, Claim, Delete, Init, Ipam, IpamConfig, IpamOutput, Keep, Outcome, Patience, Request,
+    TakeOver, Ticket,
 };
 
 use super::message::{Kind, Message};
@@ -83,14 +83,20 @@ impl Peer {
         sight: &[usize],
         out: Out<'_>,
     ) -> Result<Self, String> {
+        // With an empty disk a seed would divide everything once more.
+        let is_observer = runs > 0 && !scene.staging.opening.is_empty();
         let config = IpamConfig {
             name: name(number),
             nickname: format!("host{number}"),
             uid: number as u64 * 100 + u64::from(runs),
             universe: universe(),
             default_subnet: universe(),
-            init: scene.inits[number].clone(),
-            reclaim_after: None,
+            init: if is_observer {
+                Init::Observer
+            } else {
+                scene.inits[number].clone()
+            },
+            reclaim_after: scene.staging.reclaim_after,
         };
         let stored = rows.clone().into_iter().collect();
         let mut ipam =
@@ -166,6 +172,11 @@ impl Peer {
                 is_container: true,
                 no_error_on_unknown: false,
                 patience,
+            }),
+            Wish::Keep { host, .. } => Request::Keep(Keep {
+                ident: ident(wish),
+                cidr: universe().cidr(universe().base() + host),
+                is_container: true,
             }),
             Wish::Free { wish } => Request::Delete(Delete { ident: ident(wish) }),
             Wish::Leave { .. } => Request::Leave,

@@ -1,8 +1,12 @@
 //! Scenes: how a cluster of three begins, what is wished for in it, and what may go wrong.
 
+mod staged;
+
 use ipam::Init;
 use ipam::address::Subnet;
 use wire::PeerName;
+
+pub use staged::{Cue, Promise, Staging};
 
 /// Peers of a cluster.
 pub const PEERS: usize = 3;
@@ -33,6 +37,13 @@ pub enum Wish {
     },
     /// The address with this number in the universe.
     Claim {
+        /// Of whom.
+        peer: usize,
+        /// Which, 1 to 6.
+        host: u32,
+    },
+    /// That this address stays with the container that has it when the peer starts.
+    Keep {
         /// Of whom.
         peer: usize,
         /// Which, 1 to 6.
@@ -83,6 +94,7 @@ impl Wish {
         match self {
             Self::Allocate { peer }
             | Self::Claim { peer, .. }
+            | Self::Keep { peer, .. }
             | Self::Leave { peer }
             | Self::Perish { peer }
             | Self::Forget { peer }
@@ -119,12 +131,14 @@ pub struct Scene {
     pub timers: u8,
     /// Undelivered gossips kept between two peers; the oldest goes.
     pub gossips: usize,
+    /// What it takes to get to one certain rule.
+    pub staging: Staging,
 }
 
 impl Scene {
     /// All of them.
     pub fn all() -> Vec<Self> {
-        vec![
+        let mut all = vec![
             Self::seed(),
             Self::donations(),
             Self::consensus(),
@@ -141,7 +155,9 @@ impl Scene {
             Self::latecomer(),
             Self::removal(),
             Self::no_heir(),
-        ]
+        ];
+        all.extend(staged::all());
+        all
     }
 
     /// Shares by seed: 0 has half of the universe, 1 and 2 a quarter each.
@@ -164,6 +180,7 @@ impl Scene {
             cuts: 1,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -187,6 +204,7 @@ impl Scene {
             cuts: 1,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -208,6 +226,7 @@ impl Scene {
             cuts: 1,
             timers: 2,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -229,6 +248,7 @@ impl Scene {
             cuts: 1,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -252,6 +272,7 @@ impl Scene {
             cuts: 0,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -276,6 +297,7 @@ impl Scene {
             cuts: 0,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -303,6 +325,7 @@ impl Scene {
             cuts: 0,
             timers: 2,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -328,6 +351,7 @@ impl Scene {
             cuts: 0,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -352,6 +376,7 @@ impl Scene {
             cuts: 0,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 
@@ -376,6 +401,7 @@ impl Scene {
             cuts: 0,
             timers: 1,
             gossips: 2,
+            staging: Staging::default(),
         }
     }
 

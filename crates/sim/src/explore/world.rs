@@ -1,5 +1,7 @@
 //! One state of a cluster: its peers, what is in flight between them, and what may still go wrong.
 
+mod opening;
+
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
@@ -108,6 +110,7 @@ impl World {
                 world.calm(scene)?;
             }
             world.deaf = None;
+            world.open(scene)?;
             for peer in &mut world.peers {
                 Rc::make_mut(peer).timers = scene.timers;
             }
@@ -153,6 +156,7 @@ impl World {
         match scene.wishes[wish] {
             Wish::Allocate { peer }
             | Wish::Claim { peer, .. }
+            | Wish::Keep { peer, .. }
             | Wish::Leave { peer }
             | Wish::Forget { peer }
             | Wish::Vanish { peer }
@@ -341,6 +345,7 @@ impl World {
             }
             Wish::Allocate { .. }
             | Wish::Claim { .. }
+            | Wish::Keep { .. }
             | Wish::Free { .. }
             | Wish::Leave { .. }
             | Wish::TakeOver { .. } => {}
@@ -493,7 +498,11 @@ impl World {
             kind,
             payload,
         };
-        if self.deaf == Some(to) || self.queue.iter().any(|queued| **queued == message) {
+        let is_dropped = kind == Kind::Weft && scene.staging.has_originals_between;
+        if is_dropped
+            || self.deaf == Some(to)
+            || self.queue.iter().any(|queued| **queued == message)
+        {
             return Ok(());
         }
         if matches!(kind, Kind::Neighbour | Kind::Broadcast) {

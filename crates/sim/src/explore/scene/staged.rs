@@ -1,0 +1,435 @@
+//! Scenes for one rule each (the table is in docs/ipam-rules.md).
+//!
+//! Most rules matter only after a dozen steps in just the wrong order, which is deeper than a search gets. So
+//! these steps are dictated, as an *opening*, and everything is tried from there.
+
+use std::time::Duration;
+
+use ipam::Init;
+
+use super::Wish::{
+    self, Allocate, Claim, Forget, Free, Keep, Leave, Perish, Return, TakeOver, Vanish,
+};
+use super::{PEERS, Scene, everywhere, name};
+use Cue::{Ask, Calm, Cut, Delay, Gossip, Lie, Lose, Talk, Tell, Vote};
+use Promise::{Kept, Owner, Served};
+
+/// An owner in the first ring that never runs.
+const ABSENT: usize = PEERS;
+
+/// What a scene has beside wishes and faults.
+#[derive(Debug, Clone, Default)]
+pub struct Staging {
+    /// What happens before anything is tried. It asks for the first wishes.
+    pub opening: Vec<Cue>,
+    /// What has to be so at rest, beside the rules of all scenes.
+    pub promises: Vec<Promise>,
+    /// Who owns something that another one has the later word about, and cannot know before there is rest.
+    pub unaware: Option<usize>,
+    /// After which absence a peer is voted on.
+    pub reclaim_after: Option<Duration>,
+    /// Whether what only Wefts say to one another is lost.
+    pub has_originals_between: bool,
+}
+
+/// One step of an opening. What it does not deliver stays in flight.
+#[derive(Debug, Clone, Copy)]
+pub enum Cue {
+    /// Somebody asks for a wish.
+    Ask(Wish),
+    /// What is in flight from the first peer to the second arrives.
+    Tell(usize, usize),
+    /// Two hear each other until they have nothing more to say.
+    Talk(usize, usize),
+    /// The same, but only votes arrive.
+    Vote(usize, usize),
+    /// What is in flight from the first peer to the second is put aside until the opening ends.
+    Delay(usize, usize),
+    /// All that is in flight is lost.
+    Lose,
+    /// A timer of this peer fires, and it gossips.
+    Gossip(usize),
+    /// Everything arrives and timers fire, for a minute at most.
+    Calm,
+    /// Two lose sight of each other.
+    Cut(usize, usize),
+    /// A peer tells its ring as if the first range had changed hands.
+    Lie {
+        /// Who.
+        from: usize,
+        /// Whom.
+        to: usize,
+        /// Whose it is said to be.
+        owner: usize,
+    },
+}
+
+/// Something that is so at rest.
+#[derive(Debug, Clone, Copy)]
+pub enum Promise {
+    /// This wish, once asked, is granted although who is away stays away.
+    Served(usize),
+    /// What this wish asked for is held for it, whatever happened since.
+    Kept(usize),
+    /// Everybody takes an address for this peer's.
+    Owner {
+        /// Which, by its number in the universe.
+        host: u32,
+        /// Whose.
+        peer: usize,
+    },
+}
+
+/// All of them.
+pub(super) fn all() -> Vec<Scene> {
+    vec![
+        late_gift(),
+        ring_first(),
+        new_space(),
+        relayed(),
+        newcomer(),
+        bystander(),
+        anew(),
+        old_gift(),
+        claimant(),
+        survivor(),
+        witness(),
+        void_gift(),
+        old_ring(),
+        recovery(),
+        unused_cut(),
+        used_cut(),
+        heir(),
+        user(),
+        vote(),
+        hearsay(),
+        contest(),
+    ]
+}
+
+/// Peer 0 passed on what 1 gave it, and loses its disk. An old ring of 2 may tell it first that it owns nothing.
+fn late_gift() -> Scene {
+    let opening = [
+        Gossip(2),
+        Delay(2, 0),
+        Ask(Claim { peer: 0, host: 3 }),
+        Calm,
+        Ask(Free { wish: 0 }),
+        Ask(Claim { peer: 2, host: 3 }),
+        Talk(0, 2),
+        Lose,
+        Ask(Forget { peer: 0 }),
+    ];
+    staged("late-gift", &[1, 2], &opening, &[])
+}
+
+/// Peer 0 is new, has the ring from 2, which is away since, and wants an address of 1.
+fn ring_first() -> Scene {
+    let opening = [
+        Ask(Forget { peer: 0 }),
+        Tell(2, 0),
+        Lose,
+        Ask(Vanish { peer: 2 }),
+    ];
+    let open = [Claim { peer: 0, host: 3 }, Return { peer: 2 }];
+    staged("ring-first", &[1, 2], &opening, &open).promising(&[Served(2)])
+}
+
+/// Peer 0 holds back all it has while 2 is away, and needs an address.
+fn new_space() -> Scene {
+    let opening = [Ask(Vanish { peer: 2 }), Ask(Forget { peer: 0 }), Calm];
+    let open = [Allocate { peer: 0 }, Return { peer: 2 }];
+    staged("new-space", &[0, 1, 2], &opening, &open).promising(&[Served(2)])
+}
+
+/// The same, and it cannot tell 1 that it holds something back.
+fn relayed() -> Scene {
+    let mut scene = new_space();
+    scene.name = "relayed";
+    scene.staging.has_originals_between = true;
+    scene
+}
+
+/// Peer 2, of which nobody knows that it was given something, comes while 0 waits for an owner; then that one is removed.
+fn newcomer() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 2, host: 3 }),
+        Talk(0, 2),
+        Lose,
+        Ask(Vanish { peer: 2 }),
+        Ask(Forget { peer: 0 }),
+        Calm,
+        Ask(Return { peer: 2 }),
+        Lose,
+        Ask(TakeOver {
+            peer: 0,
+            of: ABSENT,
+        }),
+        Tell(0, 1),
+    ];
+    let open = [Claim { peer: 0, host: 3 }];
+    staged("newcomer", &[0, 1, ABSENT], &opening, &open)
+}
+
+/// Peer 2 owns nothing, and burns down while 0 waits for its word. Nobody can remove it.
+fn bystander() -> Scene {
+    let opening = [
+        Ask(Forget { peer: 0 }),
+        Tell(1, 0),
+        Lose,
+        Ask(Perish { peer: 2 }),
+    ];
+    let open = [Claim { peer: 0, host: 3 }];
+    staged("bystander", &[0, 1], &opening, &open).promising(&[Served(2)])
+}
+
+/// Peer 0 gave 1 an address, and only 2 heard of it, which owns nothing and is away when 0 loses its disk.
+/// After `then` 0 and 1 lose sight of each other.
+fn after_gift_that_never_arrived(name: &'static str, then: Cue) -> Scene {
+    let opening = [
+        Ask(Claim { peer: 1, host: 3 }),
+        Tell(1, 0),
+        Tell(0, 2),
+        Ask(Vanish { peer: 1 }),
+        Ask(Vanish { peer: 2 }),
+        Lose,
+        Ask(Forget { peer: 0 }),
+        Ask(Return { peer: 1 }),
+        then,
+        Lose,
+        Cut(0, 1),
+    ];
+    let open = [Return { peer: 2 }, Claim { peer: 0, host: 3 }];
+    staged(name, &[0, 1], &opening, &open)
+}
+
+/// Peer 1 has not heard that 0 began anew when 2 tells it of the gift.
+fn anew() -> Scene {
+    after_gift_that_never_arrived("anew", Tell(1, 0))
+}
+
+/// It has.
+fn old_gift() -> Scene {
+    after_gift_that_never_arrived("old-gift", Talk(0, 1))
+}
+
+/// Peer 1 asks for the lowest address that 0 holds back, where somebody waits for any. No other is free.
+fn claimant() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 1, host: 4 }),
+        Ask(Claim { peer: 1, host: 5 }),
+        Ask(Claim { peer: 2, host: 6 }),
+        Calm,
+        Ask(Vanish { peer: 2 }),
+        Ask(Forget { peer: 0 }),
+        Calm,
+        Ask(Allocate { peer: 0 }),
+        Ask(Claim { peer: 1, host: 1 }),
+        Talk(0, 1),
+    ];
+    let open = [Return { peer: 2 }];
+    let mut scene = staged("claimant", &[0, 1, 2], &opening, &open).promising(&[Kept(6)]);
+    // Who asked for what is not on disk.
+    scene.crashes = 0;
+    scene
+}
+
+/// A container outlives the disk of 0, and others want its address.
+fn survivor() -> Scene {
+    let opening = [Ask(Forget { peer: 0 }), Ask(Keep { peer: 0, host: 1 })];
+    let open = [Allocate { peer: 0 }, Claim { peer: 1, host: 1 }];
+    staged("survivor", &[0, 1, 2], &opening, &open).promising(&[Kept(1)])
+}
+
+/// Peer 0 gave 2 an address and burnt down; 1 has not heard of the gift when it takes over.
+fn witness() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 2, host: 3 }),
+        Talk(0, 2),
+        Lose,
+        Ask(Perish { peer: 0 }),
+    ];
+    let open = [TakeOver { peer: 1, of: 0 }, Claim { peer: 1, host: 3 }];
+    staged("witness", &[0, 1, 2], &opening, &open)
+}
+
+/// What 0 answers to 2 is still under way when 2 hears that 1 took over.
+fn void_gift() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 2, host: 3 }),
+        Tell(2, 0),
+        Delay(0, 2),
+        Lose,
+        Ask(Perish { peer: 0 }),
+        Ask(TakeOver { peer: 1, of: 0 }),
+        Tell(1, 2),
+    ];
+    let open = [Claim { peer: 1, host: 3 }];
+    staged("void-gift", &[0, 1, 2], &opening, &open)
+}
+
+/// Peer 0 comes back with more changes to its entry than its taker made, who has passed an address on.
+fn old_ring() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 0, host: 1 }),
+        Ask(Claim { peer: 0, host: 2 }),
+        Ask(Free { wish: 0 }),
+        Ask(Free { wish: 1 }),
+        Ask(Vanish { peer: 0 }),
+        Ask(TakeOver { peer: 1, of: 0 }),
+        Ask(Claim { peer: 2, host: 3 }),
+        Calm,
+        Ask(Return { peer: 0 }),
+    ];
+    let promises = [Owner { host: 2, peer: 1 }, Kept(6)];
+    staged("old-ring", &[0, 1, 2], &opening, &[]).promising(&promises)
+}
+
+/// Peer 0 comes back with an address in use that its taker has not given out.
+fn recovery() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 0, host: 2 }),
+        Ask(Vanish { peer: 0 }),
+        Ask(TakeOver { peer: 1, of: 0 }),
+        Calm,
+        Ask(Return { peer: 0 }),
+    ];
+    let open = [Claim { peer: 2, host: 3 }];
+    staged("recovery", &[0, 1, 2], &opening, &open).promising(&[Kept(0)])
+}
+
+/// Peer 2 comes back with a gift, the upper half, that the taker never heard of. That one uses an address by then.
+fn after_unheard_cut(name: &'static str, host: u32, owner: usize) -> Scene {
+    let opening = [
+        Ask(Allocate { peer: 2 }),
+        Talk(0, 2),
+        Lose,
+        Ask(Vanish { peer: 2 }),
+        Ask(Perish { peer: 0 }),
+        Ask(TakeOver { peer: 1, of: 0 }),
+        Ask(Claim { peer: 1, host }),
+        Ask(Return { peer: 2 }),
+    ];
+    let promises = [
+        Kept(0),
+        Kept(4),
+        Owner {
+            host: 5,
+            peer: owner,
+        },
+    ];
+    let mut scene = staged(name, &[0], &opening, &[]).promising(&promises);
+    scene.staging.unaware = Some(2);
+    scene
+}
+
+/// It is none of the gift.
+fn unused_cut() -> Scene {
+    after_unheard_cut("unused-cut", 1, 2)
+}
+
+/// It is one of the gift.
+fn used_cut() -> Scene {
+    after_unheard_cut("used-cut", 6, 1)
+}
+
+/// Peer 2 took over from 0, out of sight of 1; 0 comes back and leaves the same to 1.
+fn heir() -> Scene {
+    let opening = [
+        Ask(Vanish { peer: 0 }),
+        Cut(1, 2),
+        Ask(TakeOver { peer: 2, of: 0 }),
+        Ask(Claim { peer: 2, host: 3 }),
+        Ask(Return { peer: 0 }),
+        Ask(Leave { peer: 0 }),
+        Tell(0, 1),
+        Lose,
+        Ask(Perish { peer: 0 }),
+    ];
+    let open = [Claim { peer: 1, host: 1 }];
+    let promises = [Owner { host: 2, peer: 2 }];
+    let mut scene = staged("heir", &[0, 1, 2], &opening, &open).promising(&promises);
+    scene.staging.unaware = Some(1);
+    scene
+}
+
+/// Two take over the same, out of sight of each other. The one uses it that would lose by its name.
+fn user() -> Scene {
+    let opening = [
+        Ask(Perish { peer: 0 }),
+        Cut(1, 2),
+        Ask(TakeOver { peer: 1, of: 0 }),
+        Ask(TakeOver { peer: 2, of: 0 }),
+        Ask(Claim { peer: 2, host: 3 }),
+    ];
+    let promises = [Owner { host: 2, peer: 2 }];
+    let mut scene = staged("user", &[0, 1, 2], &opening, &[]).promising(&promises);
+    scene.staging.unaware = Some(1);
+    scene
+}
+
+/// Peer 1 is heir by a vote. Peer 2, which owns nothing, is cut off before it hears that ring, takes over the same, and uses it.
+fn vote() -> Scene {
+    let opening = [
+        Ask(Perish { peer: 0 }),
+        Gossip(2),
+        Gossip(2),
+        Gossip(1),
+        Gossip(1),
+        Vote(1, 2),
+        Lose,
+        Cut(1, 2),
+        Calm,
+        Ask(TakeOver { peer: 2, of: 0 }),
+        Ask(Claim { peer: 2, host: 3 }),
+    ];
+    let promises = [Owner { host: 2, peer: 1 }, Kept(2)];
+    let mut scene = staged("vote", &[0, 1], &opening, &[]).promising(&promises);
+    scene.staging.unaware = Some(2);
+    scene.staging.reclaim_after = Some(Duration::from_secs(5));
+    scene
+}
+
+/// Peer 2 tells somebody that 1 owns the range in which 0 uses an address.
+fn after_lie(name: &'static str, to: usize, open: Wish) -> Scene {
+    let (from, owner) = (2, 1);
+    let opening = [Ask(Claim { peer: 0, host: 3 }), Lie { from, to, owner }];
+    staged(name, &[0, 1, 2], &opening, &[open])
+}
+
+/// It tells 1.
+fn hearsay() -> Scene {
+    after_lie("hearsay", 1, Claim { peer: 1, host: 3 })
+}
+
+/// It tells 0.
+fn contest() -> Scene {
+    after_lie("contest", 0, Allocate { peer: 0 })
+}
+
+/// The ring is divided among `seeds` and known to all; then the opening happens, and `open` is wished for at any time.
+fn staged(title: &'static str, seeds: &[usize], opening: &[Cue], open: &[Wish]) -> Scene {
+    let seeds = Init::Seed(seeds.iter().copied().map(name).collect());
+    let asked = opening.iter().filter_map(|cue| {
+        let Ask(wish) = cue else { return None };
+        Some(*wish)
+    });
+    Scene {
+        name: title,
+        inits: everywhere(seeds),
+        wishes: asked.chain(open.iter().copied()).collect(),
+        granted: 0,
+        staging: Staging {
+            opening: opening.to_vec(),
+            ..Staging::default()
+        },
+        ..Scene::comeback()
+    }
+}
+
+impl Scene {
+    fn promising(mut self, promises: &[Promise]) -> Self {
+        self.staging.promises = promises.to_vec();
+        self
+    }
+}
