@@ -2,17 +2,16 @@
 
 use blake2::digest::consts::U16;
 use blake2::{Blake2s256, Blake2sMac, Digest};
-use chacha20poly1305::XChaCha20Poly1305;
-use chacha20poly1305::aead::{Aead, Payload};
+use dryoc::classic::crypto_aead_xchacha20poly1305_ietf::{
+    crypto_aead_xchacha20poly1305_ietf_decrypt, crypto_aead_xchacha20poly1305_ietf_encrypt,
+};
 use hmac::{KeyInit, Mac, SimpleHmac};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
+use crate::aead::{Key, TAG_BYTES, nonce};
 use crate::keys::{KEY_BYTES, Secret};
 
-/// Length of an authenticator, bytes.
-pub(crate) const TAG_BYTES: usize = 16;
 /// Length of the short hashes that show who may be answered, bytes.
 pub(crate) const MAC_BYTES: usize = 16;
 /// Length of the number a cookie is sealed with, bytes.
@@ -57,31 +56,14 @@ pub(crate) fn derive<const N: usize>(chain: &Secret, input: &[u8]) -> [Secret; N
     })
 }
 
-/// A key of ChaCha20-Poly1305 (RFC 8439).
-pub(crate) fn packet_key(key: &[u8; KEY_BYTES]) -> LessSafeKey {
-    let key = UnboundKey::new(&CHACHA20_POLY1305, key);
-    LessSafeKey::new(key.expect("a key of the right length"))
-}
-
-/// The nonce of a number: four zero bytes, then the number with its lowest byte first.
-#[inline]
-pub(crate) fn nonce(number: u64) -> Nonce {
-    let mut bytes = [0; 12];
-    bytes[4..].copy_from_slice(&number.to_le_bytes());
-    Nonce::assume_unique_for_key(bytes)
-}
-
 /// AEAD with a key that is used once: seals `text`, which has room for the authenticator behind it.
 pub(crate) fn seal(key: &Secret, text: &mut [u8], aad: &[u8]) {
-    let (plain, room) = text.split_at_mut(text.len() - TAG_BYTES);
-    let tag = packet_key(key).seal_in_place_separate_tag(nonce(0), Aad::from(aad), plain);
-    room.copy_from_slice(tag.expect("some bytes are not too many").as_ref());
+    Key::new(key).seal(nonce(0), text, aad);
 }
 
 /// The reverse; `None`: somebody else sealed it. What was sealed is then at the front.
 pub(crate) fn open<'t>(key: &Secret, text: &'t mut [u8], aad: &[u8]) -> Option<&'t mut [u8]> {
-    let opened = packet_key(key).open_in_place(nonce(0), Aad::from(aad), text);
-    opened.ok()
+    Key::new(key).open(nonce(0), text, aad)
 }
 
 /// XAEAD: XChaCha20-Poly1305.
@@ -91,9 +73,10 @@ pub(crate) fn seal_long(
     msg: &[u8],
     aad: &[u8],
 ) -> Vec<u8> {
-    let cipher = XChaCha20Poly1305::new(&(*key).into());
-    let sealed = cipher.encrypt(&nonce.into(), Payload { msg, aad });
-    sealed.expect("some bytes are not too many")
+    let mut sealed = vec![0; msg.len() + TAG_BYTES];
+    crypto_aead_xchacha20poly1305_ietf_encrypt(&mut sealed, msg, Some(aad), &nonce, key)
+        .expect("some bytes are not too many");
+    sealed
 }
 
 /// The reverse.
@@ -103,8 +86,9 @@ pub(crate) fn open_long(
     msg: &[u8],
     aad: &[u8],
 ) -> Option<Vec<u8>> {
-    let cipher = XChaCha20Poly1305::new(&(*key).into());
-    cipher.decrypt(&nonce.into(), Payload { msg, aad }).ok()
+    let mut opened = vec![0; msg.len().checked_sub(TAG_BYTES)?];
+    crypto_aead_xchacha20poly1305_ietf_decrypt(&mut opened, msg, Some(aad), &nonce, key).ok()?;
+    Some(opened)
 }
 
 #[cfg(test)]
@@ -115,22 +99,6 @@ mod tests {
         let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
         let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16);
         digits.chunks(2).map(|two| pair(two).unwrap()).collect()
-    }
-
-    /// W9: the example of RFC 8439, 2.8.2, whose nonce ends in eight bytes of our choice and begins with others.
-    #[test]
-    fn packets_are_sealed_as_rfc_8439_says() {
-        let key: [u8; 32] = std::array::from_fn(|at| 0x80 + at as u8);
-        let nonce = Nonce::try_assume_unique_for_key(&bytes("070000004041424344454647"));
-        let mut text = b"Ladies and Gentlemen of the class of '99: If I could offer you \
-            only one tip for the future, sunscreen would be it."
-            .to_vec();
-        let aad = Aad::from(bytes("50515253c0c1c2c3c4c5c6c7"));
-        let tag = packet_key(&key)
-            .seal_in_place_separate_tag(nonce.unwrap(), aad, &mut text)
-            .unwrap();
-        assert_eq!(text[..16], bytes("d31a8d34648e60db7b86afbc53ef7ec2"));
-        assert_eq!(tag.as_ref(), bytes("1ae10b594f09e26a7e902ecbd0600691"));
     }
 
     /// RFC 7693, appendix B.

@@ -15,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+mod aead;
 pub mod allowed_ips;
 mod cookie;
 mod crypto;

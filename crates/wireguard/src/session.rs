@@ -1,15 +1,11 @@
 //! One session: the keys of both directions and the numbers used (the paper, 5.4.6).
 
-use std::hint::black_box;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use ring::aead::{Aad, LessSafeKey};
-
-use crate::crypto::{TAG_BYTES, nonce, packet_key};
-use crate::keys::KEY_BYTES;
+use crate::aead::{Key, TAG_BYTES, nonce};
 use crate::limits::{
     REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
 };
@@ -24,8 +20,8 @@ pub const PADDING_BYTES: usize = 16;
 ///
 /// Invariant: no number is handed out twice.
 pub struct Session {
-    seal: LessSafeKey,
-    open: LessSafeKey,
+    seal: Key,
+    open: Key,
     /// What we call it.
     pub(crate) local: u32,
     remote: u32,
@@ -68,8 +64,8 @@ impl Session {
         now: Duration,
     ) -> Self {
         Self {
-            seal: packet_key(&keys.send),
-            open: packet_key(&keys.receive),
+            seal: Key::new(&keys.send),
+            open: Key::new(&keys.receive),
             local,
             remote,
             is_initiator,
@@ -120,12 +116,7 @@ impl Session {
         head[..4].copy_from_slice(&(Kind::Data as u32).to_le_bytes());
         head[4..8].copy_from_slice(&self.remote.to_le_bytes());
         head[8..].copy_from_slice(&number.to_le_bytes());
-        let (packet, room) = rest.split_at_mut(rest.len() - TAG_BYTES);
-        let tag = self
-            .seal
-            .seal_in_place_separate_tag(nonce(number), Aad::empty(), packet)
-            .expect("a datagram is shorter than the mode allows");
-        room.copy_from_slice(tag.as_ref());
+        self.seal.seal(nonce(number), rest, &[]);
         true
     }
 
@@ -143,8 +134,8 @@ impl Session {
             return Err(Refused::Forged);
         }
         let sealed = &mut message[DATA_HEAD_BYTES..];
-        let opened = self.open.open_in_place(nonce(number), Aad::empty(), sealed);
-        let bytes = opened.map_err(|_| Refused::Forged)?.len();
+        let opened = self.open.open(nonce(number), sealed, &[]);
+        let bytes = opened.ok_or(Refused::Forged)?.len();
         let mut replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
         if !replay.accept(number) {
             return Err(Refused::Replayed);
@@ -176,18 +167,10 @@ impl Session {
     }
 }
 
-impl Drop for Session {
-    /// The library does not wipe keys. Others in the same places do it.
-    fn drop(&mut self) {
-        self.seal = packet_key(&[0; KEY_BYTES]);
-        self.open = packet_key(&[0; KEY_BYTES]);
-        black_box((&self.seal, &self.open));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;
+    use std::hint::black_box;
     use std::os::unix::fs::FileExt;
 
     use zeroize::Zeroizing;

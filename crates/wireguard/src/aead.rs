@@ -1,0 +1,159 @@
+//! ChaCha20-Poly1305 (RFC 8439), by the library that is faster for a text of that length on this processor.
+//!
+//! `ring` starts sooner and has nothing wider than AVX2; `dryoc` has AVX-512. The bytes are the same. Figures:
+//! docs/performance.md, "ChaCha20-Poly1305".
+
+use std::hint::black_box;
+
+use dryoc::classic::crypto_aead_chacha20poly1305_ietf::{
+    crypto_aead_chacha20poly1305_ietf_decrypt_detached_inplace as open_wide,
+    crypto_aead_chacha20poly1305_ietf_encrypt_detached_inplace as seal_wide,
+};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use zeroize::Zeroizing;
+
+use crate::keys::{KEY_BYTES, Secret};
+
+/// Length of an authenticator, bytes.
+pub(crate) const TAG_BYTES: usize = 16;
+/// From this length on wide registers make up for their slower start, bytes.
+const WIDE_FROM_BYTES: usize = 1024;
+
+/// A key. Never printed, and wiped when dropped.
+pub(crate) struct Key {
+    narrow: LessSafeKey,
+    wide: Secret,
+    /// Shorter texts are left to `narrow`.
+    wide_from_bytes: usize,
+}
+
+impl Key {
+    pub(crate) fn new(key: &[u8; KEY_BYTES]) -> Self {
+        Self {
+            narrow: narrow(key),
+            wide: Zeroizing::new(*key),
+            wide_from_bytes: if has_wide_registers() {
+                WIDE_FROM_BYTES
+            } else {
+                usize::MAX
+            },
+        }
+    }
+
+    /// Seals `text` in place; its last [`TAG_BYTES`] are room for the authenticator.
+    #[inline]
+    pub(crate) fn seal(&self, nonce: [u8; 12], text: &mut [u8], aad: &[u8]) {
+        let (text, tag) = text.split_last_chunk_mut().expect("there is room");
+        let is_sealed = if text.len() >= self.wide_from_bytes {
+            seal_wide(text, tag, Some(aad), &nonce, &self.wide).is_ok()
+        } else {
+            let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(aad));
+            let made = self.narrow.seal_in_place_separate_tag(nonce, aad, text);
+            made.map(|made| tag.copy_from_slice(made.as_ref())).is_ok()
+        };
+        assert!(is_sealed, "a datagram is shorter than the mode allows");
+    }
+
+    /// The reverse: what was sealed, in its place. `None`: somebody else sealed it, and its bytes are of no more use.
+    #[inline]
+    pub(crate) fn open<'t>(
+        &self,
+        nonce: [u8; 12],
+        text: &'t mut [u8],
+        aad: &[u8],
+    ) -> Option<&'t mut [u8]> {
+        if text.len().checked_sub(TAG_BYTES)? < self.wide_from_bytes {
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            return self.narrow.open_in_place(nonce, Aad::from(aad), text).ok();
+        }
+        let (text, tag) = text.split_last_chunk_mut()?;
+        open_wide(text, tag, Some(aad), &nonce, &self.wide).ok()?;
+        Some(text)
+    }
+}
+
+impl Drop for Key {
+    /// `ring` does not wipe keys. Another in the same place does it.
+    fn drop(&mut self) {
+        self.narrow = narrow(&[0; KEY_BYTES]);
+        black_box(&self.narrow);
+    }
+}
+
+/// The nonce of a number: four zero bytes, then the number with its lowest byte first (the paper, 5.4).
+#[inline]
+pub(crate) fn nonce(number: u64) -> [u8; 12] {
+    let mut bytes = [0; 12];
+    bytes[4..].copy_from_slice(&number.to_le_bytes());
+    bytes
+}
+
+fn narrow(key: &[u8; KEY_BYTES]) -> LessSafeKey {
+    let key = UnboundKey::new(&CHACHA20_POLY1305, key);
+    LessSafeKey::new(key.expect("a key of the right length"))
+}
+
+/// AVX-512 with its multiplication of 52 bits, by which `dryoc` does Poly1305.
+#[cfg(target_arch = "x86_64")]
+fn has_wide_registers() -> bool {
+    is_x86_feature_detected!("avx512vl") && is_x86_feature_detected!("avx512ifma")
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+const fn has_wide_registers() -> bool {
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One key that leaves all to `ring`, and one that leaves all to `dryoc`, which works on any processor.
+    fn by_each_library(key: [u8; 32]) -> [Key; 2] {
+        [usize::MAX, 0].map(|bytes| {
+            let mut key = Key::new(&key);
+            key.wide_from_bytes = bytes;
+            key
+        })
+    }
+
+    /// W9: the example of RFC 8439, 2.8.2.
+    #[test]
+    fn packets_are_sealed_as_rfc_8439_says() {
+        let nonce = *b"\x07\0\0\0@ABCDEFG";
+        let aad = b"PQRS\xc0\xc1\xc2\xc3\xc4\xc5\xc6\xc7";
+        let text = b"Ladies and Gentlemen of the class of '99: If I could offer you \
+            only one tip for the future, sunscreen would be it.";
+        for key in by_each_library(std::array::from_fn(|at| 0x80 + at as u8)) {
+            let mut sealed = [&text[..], &[0; TAG_BYTES]].concat();
+            key.seal(nonce, &mut sealed, aad);
+            assert!(sealed.starts_with(&0xd31a8d34648e60db7b86afbc53ef7ec2_u128.to_be_bytes()));
+            assert!(sealed.ends_with(&0x1ae10b594f09e26a7e902ecbd0600691_u128.to_be_bytes()));
+            assert_eq!(key.open(nonce, &mut sealed, aad).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn both_libraries_seal_texts_of_every_length_alike_and_open_none_that_was_altered() {
+        let keys = by_each_library([7; 32]);
+        for bytes in (0..=2200).chain([8920, 65_000]) {
+            let nonce = nonce(u64::MAX - bytes as u64);
+            let text: Vec<u8> = (0..bytes).map(|at| (at * 31 + bytes) as u8).collect();
+            let [sealed, other] = keys.each_ref().map(|key| {
+                let mut sealed = [&text[..], &[0; TAG_BYTES]].concat();
+                key.seal(nonce, &mut sealed, &[]);
+                sealed
+            });
+            assert_eq!(sealed, other, "{bytes} bytes");
+            for key in &keys {
+                assert_eq!(key.open(nonce, &mut sealed.clone(), &[]).unwrap(), text);
+                for at in [0, bytes / 2, sealed.len() - 1] {
+                    let mut altered = sealed.clone();
+                    altered[at] ^= 1;
+                    assert!(key.open(nonce, &mut altered, &[]).is_none(), "{bytes}");
+                }
+                assert!(key.open(nonce, &mut [0; TAG_BYTES - 1], &[]).is_none());
+            }
+        }
+    }
+}
