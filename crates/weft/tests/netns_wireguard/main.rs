@@ -1,5 +1,6 @@
 //! `weft wg` as others use it: by `wg`, `ip` and `wg-quick`, in real namespaces.
 
+#[path = "../lab/mod.rs"]
 mod lab;
 
 use std::cell::Cell;
