@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
@@ -71,12 +72,21 @@ pub fn detach_from_terminal() -> io::Result<()> {
     Ok(())
 }
 
-/// Lets go of what this process was given to write to, so that who waits for its end waits no more.
+/// Lets go of what this process was given to write to, so that who waits for its end waits no more. Each write to standard
+/// error becomes a line in the log of the system, if there is one and it keeps up.
 pub fn let_go_of_output() -> io::Result<()> {
     let null = OpenOptions::new().write(true).open("/dev/null")?;
-    for output in [libc::STDOUT_FILENO, libc::STDERR_FILENO] {
+    let log = UnixDatagram::unbound()?;
+    log.set_nonblocking(true)?;
+    let errors = log
+        .connect("/dev/log")
+        .map_or(null.as_raw_fd(), |()| log.as_raw_fd());
+    for (target, output) in [
+        (null.as_raw_fd(), libc::STDOUT_FILENO),
+        (errors, libc::STDERR_FILENO),
+    ] {
         // SAFETY: both descriptors are open for the length of the call and nothing is borrowed.
-        if unsafe { libc::dup2(null.as_raw_fd(), output) } < 0 {
+        if unsafe { libc::dup2(target, output) } < 0 {
             return Err(io::Error::last_os_error());
         }
     }

@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
+use std::os::unix::fs::MetadataExt as _;
 
 use libc::{c_int, c_short, c_uint, c_ulong};
 use socket2::{Domain, Socket, Type};
@@ -34,6 +35,10 @@ const VNET_HEADER_BYTES: c_int = 10;
 const IFF_TUN_EXCL: c_int = 0x8000;
 /// `_IOR('T', 224, int)`.
 const TUNSETSTEERINGEBPF: libc::Ioctl = 0x8004_54e0_u32 as _;
+/// `_IO('T', 227)`: opens the network namespace that the interface is in.
+const TUNGETDEVNETNS: libc::Ioctl = 0x54e3;
+/// linux/sockios.h: opens that of a socket.
+const SIOCGSKNS: libc::Ioctl = 0x894c;
 
 /// Most queues unless somebody says otherwise.
 const QUEUES_MAX: usize = 4;
@@ -242,6 +247,10 @@ impl Tap {
     fn ask(&self, what: libc::Ioctl) -> Option<c_int> {
         let name = self.name()?;
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).ok()?;
+        // Elsewhere the name may be another's.
+        if namespace(self, TUNGETDEVNETNS)? != namespace(&socket, SIOCGSKNS)? {
+            return None;
+        }
         let mut request = NumberRequest {
             name: [0; libc::IFNAMSIZ],
             number: 0,
@@ -275,6 +284,16 @@ impl AsRawFd for Tap {
     fn as_raw_fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
+}
+
+/// The inode of the network namespace that such a request opens.
+fn namespace(of: &impl AsRawFd, request: libc::Ioctl) -> Option<u64> {
+    // SAFETY: both requests take no argument.
+    let fd = unsafe { libc::ioctl(of.as_raw_fd(), request) };
+    check(fd).ok()?;
+    // SAFETY: the descriptor is new, and nobody else's.
+    let namespace = unsafe { File::from_raw_fd(fd) };
+    Some(namespace.metadata().ok()?.ino())
 }
 
 fn set_offloads(fd: RawFd, offloads: c_uint) -> io::Result<()> {

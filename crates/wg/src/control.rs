@@ -9,7 +9,7 @@ use wireguard::lane::Endpoint;
 use wireguard::output::{Notice, Now, Output};
 
 use crate::clock;
-use crate::shared::{Shared, entropy, ring};
+use crate::shared::{Shared, entropy, ring, without_traces};
 use crate::waiting::News;
 
 /// When so many datagrams wait, strangers have to show where they are.
@@ -49,31 +49,40 @@ pub(crate) fn run(shared: &Shared, news: &Receiver<News>) -> io::Result<()> {
                     busy_until = now.up + BUSY_FOR;
                 }
                 let entropy = entropy()?;
-                let mut device = shared.device();
-                device.stir(&entropy);
-                for news in std::iter::once(first).chain(news.try_iter()).take(BATCH) {
-                    shared.waiting.took(&news);
-                    match news {
-                        News::Event(event) => device.handle_event(event, now),
-                        News::Datagram {
-                            from,
-                            message,
-                            is_pressing,
-                        } => {
-                            let is_busy = is_pressing || now.up < busy_until;
-                            device.handle_datagram(from, &message, is_busy, now);
-                        }
-                        News::Changed => {}
-                    }
-                }
+                let batch = std::iter::once(first).chain(news.try_iter()).take(BATCH);
+                without_traces(|| take(shared, &entropy, batch, now.up < busy_until, now));
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if due.is_some_and(|due| due <= now.up) {
-            shared.device().handle_timeout(now);
+            without_traces(|| shared.device().handle_timeout(now));
         }
         carry_out(shared, now.up, &mut noticed);
+    }
+}
+
+/// `is_busy`: more datagrams come than can be served.
+fn take(
+    shared: &Shared,
+    entropy: &[u8; 32],
+    batch: impl Iterator<Item = News>,
+    is_busy: bool,
+    now: Now,
+) {
+    let mut device = shared.device();
+    device.stir(entropy);
+    for news in batch {
+        shared.waiting.took(&news);
+        match news {
+            News::Event(event) => device.handle_event(event, now),
+            News::Datagram {
+                from,
+                message,
+                is_pressing,
+            } => device.handle_datagram(from, &message, is_pressing || is_busy, now),
+            News::Changed => {}
+        }
     }
 }
 
@@ -82,7 +91,7 @@ fn look(shared: &Shared, is_up: &mut bool, now: Now) {
     // One in another namespace cannot be asked.
     let was_up = std::mem::replace(is_up, shared.tun().is_up().unwrap_or(true));
     if was_up != *is_up {
-        shared.device().set_up(*is_up, now);
+        without_traces(|| shared.device().set_up(*is_up, now));
     }
 }
 

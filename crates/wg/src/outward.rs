@@ -199,12 +199,21 @@ impl<'s> Outward<'s> {
     }
 
     fn park(&mut self, lane: Arc<Lane>, header: VnetHeader, frame: &[u8], since: Duration) {
-        if lane.endpoint().is_none() || lane.parked.load(Relaxed) >= PARKED_MAX {
+        if lane.endpoint().is_none() {
             return;
         }
-        if self.parked.len() >= PARKED_ALL_MAX
-            && let Some(oldest) = self.parked.pop_front()
-        {
+        // The oldest makes room: it is least likely to be waited for.
+        let oldest = if lane.parked.load(Relaxed) >= PARKED_MAX {
+            let is_for_it = |parked: &Parked| Arc::ptr_eq(&parked.lane, &lane);
+            let Some(at) = self.parked.iter().position(is_for_it) else {
+                // Other queues have them all.
+                return;
+            };
+            Some(at)
+        } else {
+            (self.parked.len() >= PARKED_ALL_MAX).then_some(0)
+        };
+        if let Some(oldest) = oldest.and_then(|at| self.parked.remove(at)) {
             oldest.lane.parked.fetch_sub(1, Relaxed);
         }
         lane.parked.fetch_add(1, Relaxed);

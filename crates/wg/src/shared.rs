@@ -123,3 +123,16 @@ pub(crate) fn spawn(
     });
     spawned.map(drop)
 }
+
+/// Does something with keys, and writes over what that left on the stack.
+pub(crate) fn without_traces<T>(work: impl FnOnce() -> T) -> T {
+    /// More than a handshake takes, bytes.
+    const STACK_BYTES: usize = 48 << 10;
+    #[inline(never)]
+    fn below<T>(work: impl FnOnce() -> T) -> T {
+        work()
+    }
+    let done = below(work);
+    zeroize::zeroize_stack::<STACK_BYTES>();
+    done
+}

@@ -14,11 +14,11 @@ use linux::netlink::Netlink;
 use linux::port::Port;
 use rustix::fs::Mode;
 use rustix::io::Errno;
-use wireguard::settings::Settings;
+use wireguard::settings::{Settings, WrongSetting};
 use zeroize::Zeroizing;
 
 use crate::clock;
-use crate::shared::{Shared, ring};
+use crate::shared::{Shared, ring, without_traces};
 
 /// Where all implementations have them.
 const DIRECTORY: &str = "/var/run/wireguard";
@@ -174,7 +174,10 @@ impl<S: Read> Requests<S> {
             }
             looked = self.filled.saturating_sub(1);
             match self.stream.read(&mut self.room[self.filled..]) {
-                Ok(0) => return Ok(is_too_long.then_some(Err(Errno::PROTO))),
+                // Of one that was cut short nothing is done.
+                Ok(0) => {
+                    return Ok((std::mem::take(&mut self.filled) > 0).then_some(Err(Errno::PROTO)));
+                }
                 Ok(count) => self.filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -204,10 +207,11 @@ impl<S: Read> Requests<S> {
 fn talk(mut stream: &UnixStream, shared: &Shared) -> io::Result<()> {
     let mut requests = Requests::new(stream);
     while let Some(request) = requests.next()? {
-        let (answer, errno) = match request.and_then(|request| answer(&request, shared)) {
-            Ok(answer) => (answer, 0),
-            Err(errno) => (Zeroizing::default(), -errno.raw_os_error()),
-        };
+        let (answer, errno) =
+            match request.and_then(|request| without_traces(|| answer(&request, shared))) {
+                Ok(answer) => (answer, 0),
+                Err(errno) => (Zeroizing::default(), -errno.raw_os_error()),
+            };
         stream.write_all(answer.as_bytes())?;
         stream.write_all(format!("errno={errno}\n\n").as_bytes())?;
     }
@@ -240,7 +244,12 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
         Ok(settings) => settings,
         Err(error) => {
             tracing::warn!("configuration refused: {error}");
-            return Err(Errno::INVAL);
+            let is_garbled = matches!(error, WrongSetting::NoPair(_));
+            return Err(if is_garbled {
+                Errno::PROTO
+            } else {
+                Errno::INVAL
+            });
         }
     };
     if let Err(error) = set_port(shared, settings.listen_port, settings.mark) {
@@ -318,11 +327,11 @@ mod tests {
         for (request, expected) in [
             (&b"set=1\ncolour=red\n\n"[..], invalid),
             (b"set=1\nlisten_port=70000\n\n", invalid),
-            (b"set=1\nreplace_peers\n\n", invalid),
+            (b"set=1\nreplace_peers\n\n", unknown),
             (b"set=1\nprivate_key=\xff\n\n", invalid),
             (b"set=2\n\n", unknown),
             (b"\n\n", unknown),
-            (b"get=1\n", ""),
+            (b"get=1\n", unknown),
             (b"", ""),
         ] {
             assert_eq!(ask(request), expected, "{}", request.escape_ascii());

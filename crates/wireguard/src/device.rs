@@ -102,9 +102,9 @@ impl Device {
         let all: Vec<PublicKey> = self.peers.keys().copied().collect();
         for key in all {
             self.with(key, |peer, means| {
-                if !is_up {
-                    peer.wipe(means);
-                } else if peer.keepalive.is_some() {
+                // Also what was asked for while it was down is forgotten.
+                peer.wipe(means);
+                if is_up && peer.keepalive.is_some() {
                     peer.keep_alive(means, now);
                 }
             });
@@ -215,7 +215,7 @@ impl Device {
         };
         let key = opened.peer;
         let peer = self.peers.get(&key);
-        let Some(claim) = peer.and_then(|peer| opened.prove(peer.shared.as_ref()?)) else {
+        let Some(claim) = peer.and_then(|peer| opened.prove(peer.shared.as_deref()?)) else {
             return;
         };
         self.with(key, |peer, means| peer.answer(means, claim, from, now));
@@ -253,7 +253,7 @@ impl Device {
         for (key, peer) in &mut self.peers {
             peer.wipe(&mut self.means);
             let us = self.means.identity.as_ref();
-            peer.shared = us.and_then(|us| us.agree(key));
+            peer.shared = us.and_then(|us| us.agree(key)).map(Box::new);
         }
     }
 

@@ -41,7 +41,8 @@ impl fmt::Debug for PublicKey {
 
 /// Who we are. Never printed; wiped when dropped.
 pub struct PrivateKey {
-    secret: StaticSecret,
+    /// Boxed: what is moved leaves a copy behind that nobody wipes.
+    secret: Box<StaticSecret>,
     public: PublicKey,
 }
 
@@ -51,8 +52,8 @@ impl PrivateKey {
         let mut bytes: Secret = Zeroizing::new(*bytes);
         bytes[0] &= 248;
         bytes[31] = bytes[31] & 127 | 64;
-        let secret = StaticSecret::from(*bytes);
-        let public = PublicKey(x25519_dalek::PublicKey::from(&secret).to_bytes());
+        let secret = Box::new(StaticSecret::from(*bytes));
+        let public = PublicKey(x25519_dalek::PublicKey::from(&*secret).to_bytes());
         Self { secret, public }
     }
 
@@ -78,7 +79,7 @@ impl PrivateKey {
 
 /// A key that two peers share beside their own; zero is none. Never printed; wiped when dropped.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct PresharedKey(pub Zeroizing<[u8; KEY_BYTES]>);
+pub struct PresharedKey(pub Box<Zeroizing<[u8; KEY_BYTES]>>);
 
 /// Reads a key as the configuration protocol writes it: 64 digits.
 pub fn from_hex(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {

@@ -38,8 +38,8 @@ impl Means {
     }
 
     /// Nothing is received on these any more.
-    pub(crate) fn retire(&self, sessions: [Option<Arc<Session>>; 2]) {
-        for session in sessions.into_iter().flatten() {
+    pub(crate) fn retire(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
+        for session in sessions {
             self.table.remove(session.local);
         }
     }

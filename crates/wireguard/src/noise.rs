@@ -65,7 +65,7 @@ impl Transcript {
 
     /// The key two peers share beside their own.
     fn mix_preshared(&mut self, preshared: &PresharedKey) -> Secret {
-        let [chain, heard, key] = derive(&self.chain, &*preshared.0);
+        let [chain, heard, key] = derive(&self.chain, &**preshared.0);
         self.chain = chain;
         self.hear(&*heard);
         key

@@ -8,6 +8,7 @@
 //!      └── an initiation of the peer: next session, current as soon as the peer uses it
 //! ```
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -28,13 +29,15 @@ use crate::timestamp::{Timestamp, Timestamps, earlier_by};
 
 /// Handshakes are tried again up to so much later than they might, so that two ends do not keep meeting.
 const JITTER_MILLIS_MAX: u64 = 333;
+/// Older sessions that are kept. One is enough, but when both ends renew at once each has two of its own.
+const PREVIOUS_MAX: usize = 3;
 
-/// One peer.
+/// One peer. Its secrets are boxed: what is moved leaves a copy behind that nobody wipes.
 pub(crate) struct Peer {
     key: PublicKey,
     pub(crate) lane: Arc<Lane>,
     /// What our key and its key agree on; `None` while we have none.
-    pub(crate) shared: Option<Secret>,
+    pub(crate) shared: Option<Box<Secret>>,
     pub(crate) preshared: PresharedKey,
     /// How often something has to be sent.
     pub(crate) keepalive: Option<Duration>,
@@ -44,13 +47,13 @@ pub(crate) struct Peer {
     pub(crate) look: Option<Duration>,
     pub(crate) stamp: Stamp,
     /// The handshake we began, by its number.
-    pending: Option<(u32, Pending)>,
+    pending: Option<(u32, Box<Pending>)>,
     begun: Option<Duration>,
     retries: u32,
     retry_at: Option<Duration>,
     current: Option<Arc<Session>>,
-    /// What is still under way was sealed for it.
-    previous: Option<Arc<Session>>,
+    /// What is still under way was sealed for these; the oldest first.
+    previous: VecDeque<Arc<Session>>,
     /// The peer may not know yet that it has it.
     next: Option<Arc<Session>>,
     wipe_at: Option<Duration>,
@@ -66,7 +69,7 @@ impl Peer {
         Self {
             key,
             lane: Arc::new(Lane::new(key)),
-            shared,
+            shared: shared.map(Box::new),
             preshared: PresharedKey::default(),
             keepalive: None,
             kept_from: Duration::ZERO,
@@ -77,7 +80,7 @@ impl Peer {
             retries: 0,
             retry_at: None,
             current: None,
-            previous: None,
+            previous: VecDeque::new(),
             next: None,
             wipe_at: None,
             latest: Timestamp::default(),
@@ -109,7 +112,7 @@ impl Peer {
     /// Does what is due.
     pub(crate) fn handle_timeout(&mut self, means: &mut Means, now: Now) {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.up);
-        self.settle(means);
+        self.settle(means, now);
         if is_due(self.wipe_at) {
             self.wipe(means);
         }
@@ -140,12 +143,17 @@ impl Peer {
         self.ask(means, now);
     }
 
-    /// Begins a handshake, unless one was begun lately.
+    /// Begins a handshake, unless either end has begun one lately.
     pub(crate) fn begin(&mut self, means: &mut Means, now: Now) {
+        self.settle(means, now);
         if self.retry_at.is_none() {
             self.retries = 0;
         }
-        self.ask(means, now);
+        let answered = self.taken.filter(|_| self.next.is_some());
+        match answered.map(|at| at + REKEY_TIMEOUT) {
+            Some(later) if now.up < later => self.retry_at = self.retry_at.or(Some(later)),
+            Some(_) | None => self.ask(means, now),
+        }
     }
 
     fn ask(&mut self, means: &mut Means, now: Now) {
@@ -163,7 +171,7 @@ impl Peer {
         };
         let index = means.index();
         let (time, back) = self.times.next(now.unix);
-        let peer = (&self.key, shared);
+        let peer = (&self.key, &**shared);
         let Some((pending, mut message)) = begin(&us, peer, index, time, &mut means.chance) else {
             return;
         };
@@ -174,7 +182,7 @@ impl Peer {
         means.renew();
         self.drop_pending(means);
         means.handshakes.insert(index, self.key);
-        self.pending = Some((index, pending));
+        self.pending = Some((index, Box::new(pending)));
         self.begun = Some(now.up);
         let jitter = means.chance.random_range(0..=JITTER_MILLIS_MAX);
         self.retry_at = Some(now.up + REKEY_TIMEOUT + Duration::from_millis(jitter));
@@ -219,7 +227,7 @@ impl Peer {
         if self.taken.is_some_and(|taken| now.up < taken + TAKEN_EVERY) {
             return;
         }
-        self.settle(means);
+        self.settle(means, now);
         self.latest = claim.timestamp;
         self.taken = Some(now.up);
         let (index, remote) = (means.index(), claim.remote());
@@ -234,8 +242,7 @@ impl Peer {
             .note_received(INITIATION_BYTES, false, now.up, &mut |_| false);
         let session = Arc::new(Session::new(&keys, (index, remote), false, now.up));
         self.publish(means, &session);
-        let (next, previous) = (self.next.replace(session), self.previous.take());
-        means.retire([next, previous]);
+        means.retire(self.next.replace(session));
         self.wipe_at = Some(now.up + WIPE_AFTER);
         self.send(means, from, message.to_vec(), now);
     }
@@ -249,7 +256,7 @@ impl Peer {
             return;
         };
         let session = Session::new(&keys, (*index, number_at(message, 4)), true, now.up);
-        self.settle(means);
+        self.settle(means, now);
         self.drop_pending(means);
         let session = Arc::new(session);
         self.publish(means, &session);
@@ -258,13 +265,7 @@ impl Peer {
         if let Some(next) = &next {
             next.confirm();
         }
-        let (previous, unused) = if next.is_some() {
-            (next, current)
-        } else {
-            (current, None)
-        };
-        let previous = std::mem::replace(&mut self.previous, previous);
-        means.retire([previous, unused]);
+        self.shelve(means, current.into_iter().chain(next), now);
         self.lane.set_endpoint(Some(from));
         self.lane.set_session(Some(session));
         self.lane
@@ -281,7 +282,7 @@ impl Peer {
 
     /// The peer has used its newest session.
     pub(crate) fn confirmed(&mut self, means: &mut Means, now: Now) {
-        self.settle(means);
+        self.settle(means, now);
         self.shaken = Some(now.unix);
         self.release(means);
     }
@@ -296,15 +297,31 @@ impl Peer {
     }
 
     /// Moves on to the next session if the peer uses it.
-    fn settle(&mut self, means: &mut Means) {
+    fn settle(&mut self, means: &Means, now: Now) {
         if let Some(next) = self.next.take_if(|next| next.is_confirmed()) {
             // What we began ourselves is not needed any more.
             self.retries = 0;
             self.retry_at = None;
             let current = self.current.replace(next);
-            let previous = std::mem::replace(&mut self.previous, current);
-            means.retire([previous, None]);
+            self.shelve(means, current, now);
         }
+    }
+
+    /// Keeps sessions for what the peer still sends on them, in the place of those that are too old or too many.
+    fn shelve(
+        &mut self,
+        means: &Means,
+        sessions: impl IntoIterator<Item = Arc<Session>>,
+        now: Now,
+    ) {
+        self.previous.extend(sessions);
+        let surplus = self.previous.len().saturating_sub(PREVIOUS_MAX);
+        let dead = self
+            .previous
+            .iter()
+            .take_while(|old| !old.is_alive(now.up))
+            .count();
+        means.retire(self.previous.drain(..surplus.max(dead)));
     }
 
     fn publish(&self, means: &Means, session: &Arc<Session>) {
@@ -331,8 +348,8 @@ impl Peer {
         // Nothing is due for what went before.
         self.lane.forget_owed();
         self.lane.forget_silence();
-        means.retire([self.next.take(), self.current.take()]);
-        means.retire([self.previous.take(), None]);
+        means.retire(self.next.take().into_iter().chain(self.current.take()));
+        means.retire(std::mem::take(&mut self.previous));
     }
 
     /// It is no peer any more.

@@ -119,7 +119,10 @@ impl PeerSettings {
         Some(match key {
             "remove" => flag(&mut self.remove, value),
             "update_only" => flag(&mut self.update_only, value),
-            "preshared_key" => put(&mut self.preshared, from_hex(value).map(PresharedKey)),
+            "preshared_key" => put(
+                &mut self.preshared,
+                from_hex(value).map(Box::new).map(PresharedKey),
+            ),
             "endpoint" => put(&mut self.endpoint, value.parse().ok()),
             "persistent_keepalive_interval" => {
                 let secs = value.parse::<u16>().ok();

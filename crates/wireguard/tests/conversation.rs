@@ -141,6 +141,41 @@ fn two_who_begin_at_once_hear_each_other_and_both_renew_what_they_began() {
 }
 
 #[test]
+fn two_far_apart_who_begin_at_once_lose_no_packet_when_they_renew_at_once() {
+    let mut scene = Scene::pair();
+    scene.fate = |_, _| Fate::Late(Duration::from_millis(100));
+    for _ in 0..20_000 {
+        scene.say(0, 1, b"question");
+        scene.say(1, 0, b"question");
+        scene.run(Duration::from_millis(20));
+    }
+    scene.run(secs(1));
+    assert_eq!(
+        (scene.heard(0).len(), scene.heard(1).len()),
+        (20_000, 20_000)
+    );
+}
+
+/// "Spurious rekeys".
+#[test]
+fn who_has_just_answered_a_handshake_begins_its_own_only_if_nothing_comes_of_that() {
+    for is_caller_gone in [false, true] {
+        let mut scene = Scene::pair();
+        scene.fate = |_, _| Fate::Late(secs(1));
+        scene.say(0, 1, b"question");
+        scene.run(Duration::from_millis(1500));
+        scene.say(1, 0, b"news");
+        if is_caller_gone {
+            scene.restart(0);
+        }
+        scene.run(secs(10));
+        assert_eq!(scene.heard(0), [b"news"]);
+        let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+        assert_eq!(begun.count(), 1 + usize::from(is_caller_gone));
+    }
+}
+
+#[test]
 fn who_is_begun_with_meanwhile_does_not_try_again() {
     let mut scene = Scene::pair();
     scene.fate = |one, _| match (one.from, one.kind) {
@@ -397,8 +432,9 @@ fn ten_thousand_handshakes_leave_nothing_behind() {
         assert!(remembered.iter().all(|count| *count <= 2), "{remembered:?}");
     }
     assert!(scene.heard(1).len() >= count - count / 1000);
+    // Both renew at once, each time: two sessions of the last round, and two of the one before.
     assert!(
-        scene.sessions().iter().all(|count| *count <= 3),
+        scene.sessions().iter().all(|count| *count <= 4),
         "{:?}",
         scene.sessions()
     );

@@ -3,6 +3,8 @@
 #[path = "../lab/mod.rs"]
 mod lab;
 
+mod surroundings;
+
 use std::cell::Cell;
 use std::io::Write;
 use std::net::UdpSocket;
