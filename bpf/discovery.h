@@ -61,9 +61,20 @@ struct question {
 	u64 asker;
 };
 
+/* That a question was answered. The daemon finds out whether rightly (plane::inquiry). */
+struct answer {
+	u32 target[4];
+	u64 mac;
+	u64 time;
+	u8 question[88]; /* the frame */
+};
+
 MAP(bindings, LRU_HASH, 4 * sizeof(u32), sizeof(struct binding), BINDINGS);
 /* When each was asked last. */
 MAP(questions, LRU_HASH, sizeof(struct question), sizeof(u64), BINDINGS);
+/* The addresses of this host's containers. */
+MAP(attached, HASH, 4 * sizeof(u32), sizeof(u8), BINDINGS, GROWS);
+MAP(answers, RING, 0, 0, 65536);
 
 /* Notes who has an address. Whether that was known: else others may have to learn it from this frame too. */
 INLINE int bind(const u32 *address, u64 mac, u64 stated, u8 flags)
@@ -140,14 +151,31 @@ INLINE int overhear(struct __sk_buff *skb, const struct ethernet *ethernet, stru
 	return is_arp ? overhear_arp(skb, question, time) : overhear_nd(skb, question, time);
 }
 
-/* What is known for an answer. Who asks again was not content with what it had, and has to hear the owner. */
-INLINE struct binding *recall(const struct question *question, u64 time)
+/* Notes a question. Who asks again was not content with what it had, and has to hear the owner. */
+INLINE int is_repeated(const struct question *question, u64 time)
 {
 	u64 *asked = lookup(&questions, question);
 	int is_repeated = asked && !is_past(*asked, time, BINDING_LIFE);
 	update(&questions, question, &time, 0);
-	struct binding *binding = is_repeated ? 0 : lookup(&bindings, question->target);
-	return binding && binding->stated && !is_past(binding->stated, time, BINDING_LIFE) ? binding : 0;
+	return is_repeated;
+}
+
+INLINE int is_fresh(const struct binding *binding, u64 time)
+{
+	return binding->stated && !is_past(binding->stated, time, BINDING_LIFE);
+}
+
+/* Tells the daemon of the answer that this question is about to get. 0 if that worked. */
+INLINE long tell_answer(struct __sk_buff *skb, const struct ethernet *ethernet, const struct question *question, u64 mac,
+			u64 time)
+{
+	struct answer answer = { .mac = mac, .time = time };
+	__builtin_memcpy(answer.target, question->target, sizeof(answer.target));
+	if (ethernet->type[0] == 8)
+		load_bytes(skb, 0, answer.question, sizeof(*ethernet) + sizeof(struct arp));
+	else
+		load_bytes(skb, 0, answer.question, sizeof(*ethernet) + sizeof(struct nd));
+	return ring_output(&answers, &answer, sizeof(answer), 0);
 }
 
 INLINE long answer_arp(struct __sk_buff *skb, u64 mac)

@@ -21,8 +21,13 @@
 #define SHORT_IDS 4096
 /* Copies of all floods together. */
 #define COPIES 32768
-/* Copies of a flood that one run of `spread` makes. It can run 32 times: beyond 1,024 copies the daemon makes all. */
+/* Copies of a flood that one run of `spread` makes, and how often it runs: beyond 1,024 copies the daemon makes all. */
 #define COPIES_PER_RUN 32
+#define RUNS 32
+/* In the place of a tunnel id, which has 24 bits: `spread` is to run on this frame. */
+#define TO_SPREAD (1 << 24)
+/* Flooded frames that are known again. */
+#define PASSAGES 4096
 #define COUNTERS 32
 /* Ports of the bridge that have shortcuts, and of how many frames one tells the daemon that its port is busy. */
 #define SHORTCUTS 32
@@ -36,6 +41,8 @@
 #define PAUSE 1000
 /* Between two heartbeats from unknown addresses that a processor hands to the daemon. */
 #define STRAY_PAUSE 10
+/* Between two words to the daemon that frames go to a neighbour, floods aside; its heartbeats are then as frequent. */
+#define BUSY_PAUSE 500
 /* For how long a machine that only listens is taken to be at its port. It is asked by ARP or ND more often. */
 #define PORT_LIFE 60000
 /* Between two frames from a machine elsewhere that take the bridge, which else forgets it and floods what is for it. */
@@ -98,12 +105,14 @@ struct neighbour {
 	struct volume out;
 	struct volume in;
 	u64 dropped[NO_ROUTE - UNKNOWN_PEER + 1];
+	u64 told; /* when the daemon was last, that frames go there */
 };
 
 /* Who gets a copy of what a peer floods. */
 struct flood {
 	u32 first; /* place among the copies, which are ways by VXLAN */
 	u32 count;
+	u32 skipped; /* place of one that gets none, so that origins can share a list */
 	u32 rest; /* what the daemon is given: 0, FLOOD or FLOOD_ALL */
 };
 
@@ -125,14 +134,32 @@ struct lease {
 	u64 bridge; /* its own address, which is at no port, whoever claims it */
 };
 
+/* That a machine is at another peer, and perhaps was elsewhere; else that is 0. */
+struct arrival {
+	u64 mac;
+	u64 peer;
+	u64 was_at;
+};
+
+/* By what a frame is known again. */
+struct gist {
+	struct ethernet ethernet;
+	u8 start[28]; /* all of ARP; zeros if it is shorter */
+	u16 bytes;
+};
+
+/* When it last went to all, and by which port of the bridge it had come. */
+struct passage {
+	u64 time;
+	u64 port;
+};
+
 /* A flood under way. */
 struct errand {
-	u64 origin;
 	u32 next; /* place of the next copy */
-	u32 left;
-	u32 rest;
-	u16 from; /* short id of the origin */
-	u16 hook; /* where the frame is */
+	u32 end;
+	u32 skipped;
+	u32 from; /* short id of the origin */
 	u32 via[4];
 };
 
@@ -150,7 +177,7 @@ struct label {
 	u32 local[4]; /* where it expects us */
 };
 
-enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4 };
+enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4, AS_FROM_BRIDGE = 5, FOR_BRIDGE = 6 };
 
 MAP(settings, ARRAY, sizeof(u32), sizeof(struct settings), 1);
 MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS);
@@ -159,11 +186,13 @@ MAP(floods, HASH, sizeof(u64), sizeof(struct flood), PEERS);
 MAP(copies, ARRAY, sizeof(u32), sizeof(struct way), COPIES);
 MAP(neighbours, PER_CPU_HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS, GROWS);
 MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), ADDRESSES);
+MAP(passages, LRU_HASH, sizeof(struct gist), sizeof(struct passage), PASSAGES);
 MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
 MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);
-MAP(programs, PROGRAMS, sizeof(u32), sizeof(u32), 1);
 MAP(leases, HASH, sizeof(u32), sizeof(struct lease), SHORTCUTS);
 MAP(busy_ports, RING, 0, 0, 4096);
+MAP(busy_neighbours, RING, 0, 0, 16384);
+MAP(arrivals, RING, 0, 0, 16384);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
 
 INLINE void count(u32 what)
@@ -196,7 +225,7 @@ INLINE struct place *find(u64 mac, u64 time)
 }
 
 /* Notes behind whom a machine is. Its place, if that is no news. */
-INLINE struct place *learn(u64 mac, u64 peer, int is_announced, u64 time)
+INLINE struct place *learn(const struct settings *our, u64 mac, u64 peer, int is_announced, u64 time)
 {
 	struct place *place = lookup(&places, &mac);
 	if (place && place->peer == peer) {
@@ -213,9 +242,12 @@ INLINE struct place *learn(u64 mac, u64 peer, int is_announced, u64 time)
 	struct place new = { .peer = peer, .seen = time };
 	if (is_announced)
 		new.announced = time;
+	struct arrival arrival = { mac, peer, place ? place->peer : 0 };
 	if (place)
 		new.moved = time;
 	update(&places, &mac, &new, 0);
+	if (peer != our->us)
+		ring_output(&arrivals, &arrival, sizeof(arrival), 0);
 	return 0;
 }
 
@@ -246,14 +278,16 @@ INLINE int heeds_announcement(const struct place *place, u64 time)
 
 /* Whether a frame out of the bridge is from a machine that is there. What comes back by a loop is not: its machine is at
  * a peer that spoke for it just before. One that moved here is believed once that peer is silent about it. */
-INLINE int is_here(struct __sk_buff *skb, const struct ethernet *ethernet, u64 us, u64 time)
+INLINE int is_here(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
 {
 	u64 mac = number(ethernet->source);
+	u32 port = skb->ingress_ifindex;
 	struct place *place = lookup(&places, &mac);
-	if (place && place->peer == us) {
-		if (is_past(place->bridged, time, PAUSE) || place->port != skb->ingress_ifindex) {
+	if (place && place->peer == our->us) {
+		/* The daemon asks in a machine's name. */
+		if (port != our->tap && (is_past(place->bridged, time, PAUSE) || place->port != port)) {
 			place->seen = place->bridged = time;
-			place->port = skb->ingress_ifindex;
+			place->port = port;
 		}
 		return 1;
 	}
@@ -267,8 +301,27 @@ INLINE int is_here(struct __sk_buff *skb, const struct ethernet *ethernet, u64 u
 		if (!is_past(place->claimed, time, CLAIM))
 			return 0;
 	}
-	learn(mac, us, 0, time);
+	learn(our, mac, our->us, 0, time);
 	return 1;
+}
+
+/* Whether a frame that is about to go to all has just done so, and is back by another port of the bridge: by a loop, in which
+ * it would go round for ever. */
+INLINE int is_echo(struct __sk_buff *skb, const struct ethernet *ethernet, u64 time)
+{
+	struct gist gist = { .bytes = skb->len };
+	struct passage now = { time, skb->ingress_ifindex };
+	gist.ethernet = *ethernet;
+	load_bytes(skb, sizeof(*ethernet), gist.start, sizeof(gist.start));
+	struct passage *last = lookup(&passages, &gist);
+	if (!last) {
+		update(&passages, &gist, &now, 0);
+		return 0;
+	}
+	if (last->port != now.port && !is_past(last->time, time, ANNOUNCEMENT))
+		return 1;
+	*last = now;
+	return 0;
 }
 
 /* Has the frame leave the VXLAN device in a packet to this address. */
@@ -293,11 +346,12 @@ INLINE void add(struct volume *volume, const struct __sk_buff *skb)
 }
 
 /* Notes that a frame goes there. */
-INLINE void note_traffic(const struct __sk_buff *skb, const struct way *way)
+INLINE struct neighbour *note_traffic(const struct __sk_buff *skb, const struct way *way)
 {
 	struct neighbour *neighbour = lookup(&neighbours, way->address);
 	if (neighbour)
 		add(&neighbour->out, skb);
+	return neighbour;
 }
 
 INLINE u32 tunnel_id(u16 destination, u16 origin)
@@ -324,7 +378,7 @@ INLINE int to_tap(struct __sk_buff *skb, const struct settings *our, u32 what, u
 
 /* Hands a frame on to a peer this way. `from` is the short id of its origin, `via` where it came from, or 0. */
 INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, u16 from, u64 destination,
-		 const struct way *way, const u32 *via, u32 hook)
+		 const struct way *way, const u32 *via, u32 hook, u64 time)
 {
 	if (!way || !way->by)
 		return drop_from(via, NO_ROUTE);
@@ -334,7 +388,11 @@ INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 		return drop_from(via, RELAY_LOOP);
 	if (address(skb, tunnel_id(way->short_id, from), way->how, way->address, way->local))
 		return drop_from(via, NO_ROUTE);
-	note_traffic(skb, way);
+	struct neighbour *neighbour = note_traffic(skb, way);
+	if (neighbour && is_past(neighbour->told, time, BUSY_PAUSE)) {
+		neighbour->told = time;
+		ring_output(&busy_neighbours, &neighbour->peer, sizeof(neighbour->peer), 0);
+	}
 	count(FRAMES_OUT);
 	return hook == AT_OUTWARD ? PASS : redirect(our->port, 0);
 }
@@ -352,58 +410,48 @@ INLINE int finish(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	return hook == AT_INWARD ? PASS : redirect(our->port, TO_INGRESS);
 }
 
-/* Has a copy sent to each neighbour that gets one, and then does the rest. */
+/* Has a copy sent to each neighbour that gets one, and then does the rest. One loop for all would be too much for old
+ * kernels to check, and what tail calls go by ends with the daemon: so clones meet `spread` on their way out of the port. */
 INLINE int flood(struct __sk_buff *skb, const struct settings *our, u64 origin, const u32 *via, u32 hook)
 {
-	u32 zero = 0;
+	u32 zero = 0, nowhere[4] = { 0 };
 	struct flood *flood = lookup(&floods, &origin);
 	struct way *from = lookup(&ways, &origin);
 	struct errand *errand = lookup(&errands, &zero);
 	if (!flood || !from || !errand)
 		return finish(skb, our, origin, 0, hook);
+	u32 rest = flood->rest;
 	if (from->short_id == NO_SHORT_ID || !flood->count)
-		return finish(skb, our, origin, flood->count ? FLOOD_ALL : flood->rest, hook);
-	errand->origin = origin;
-	errand->next = flood->first;
-	errand->left = flood->count;
-	errand->rest = flood->rest;
-	errand->from = from->short_id;
-	errand->hook = hook;
-	errand->via[0] = via[0];
-	errand->via[1] = via[1];
-	errand->via[2] = via[2];
-	errand->via[3] = via[3];
+		return finish(skb, our, origin, flood->count ? FLOOD_ALL : rest, hook);
+	*errand = (struct errand){
+		.next = flood->first,
+		.end = flood->first + flood->count,
+		.skipped = flood->skipped,
+		.from = from->short_id,
+		.via = { via[0], via[1], via[2], via[3] },
+	};
 	count(FLOODS);
-	tail_call(skb, &programs, 0);
-	/* It is gone with a killed daemon. */
-	return finish(skb, our, origin, 0, hook);
+	for (u32 run = 0; run < RUNS && errand->next != errand->end; run++)
+		if (!address(skb, TO_SPREAD, 0, nowhere, nowhere))
+			clone_redirect(skb, our->port, 0);
+	return finish(skb, our, origin, rest, hook);
 }
 
-/* Makes some copies, and calls itself for the others: one loop for all would be too much for old kernels to check. */
-SECTION("classifier")
-int spread(struct __sk_buff *skb)
+/* Makes some copies of the flood under way. */
+INLINE int spread(struct __sk_buff *skb)
 {
 	u32 zero = 0;
-	struct settings *our = lookup(&settings, &zero);
 	struct errand *errand = lookup(&errands, &zero);
-	if (!our || !errand)
-		return DROP;
-	u32 port = our->port;
-	for (u32 i = 0; i < COPIES_PER_RUN; i++) {
-		u32 at = errand->next;
-		struct way *way = errand->left ? lookup(&copies, &at) : 0;
-		if (!way)
-			return finish(skb, our, errand->origin, errand->rest, errand->hook);
-		errand->next = at + 1;
-		errand->left -= 1;
-		if (is_same(way->address, errand->via))
+	for (u32 i = 0; errand && i < COPIES_PER_RUN && errand->next != errand->end; i++) {
+		u32 at = errand->next++;
+		struct way *way = lookup(&copies, &at);
+		if (!way || at == errand->skipped || is_same(way->address, errand->via) ||
+		    address(skb, tunnel_id(way->short_id, errand->from), way->how, way->address, way->local))
 			continue;
-		address(skb, tunnel_id(way->short_id, errand->from), way->how, way->address, way->local);
 		note_traffic(skb, way);
-		clone_redirect(skb, port, 0);
+		clone_redirect(skb, skb->ifindex, 0);
 	}
-	tail_call(skb, &programs, 0);
-	return finish(skb, our, errand->origin, errand->rest, errand->hook);
+	return DROP;
 }
 
 /* Settles a question for an address on this host, if the frame is one and the owner is known. PASS: it has to travel. */
@@ -412,16 +460,19 @@ INLINE int resolve(struct __sk_buff *skb, const struct settings *our, const stru
 	struct question question;
 	if (!our->answers || !overhear(skb, ethernet, &question, time))
 		return PASS;
-	struct binding *binding = recall(&question, time);
 	/* One that goes to the owner alone asks whether it lives. */
-	struct place *place = binding && is_group(ethernet->destination[0]) ? find(binding->mac, time) : 0;
-	if (!place || binding->mac == question.asker)
+	if (is_repeated(&question, time) || !is_group(ethernet->destination[0]))
 		return PASS;
-	/* The bridge has shown it to the owner. */
-	if (place->peer == our->us)
-		return drop(LOCAL_DESTINATION);
+	struct binding *binding = lookup(&bindings, question.target);
+	if (binding && binding->mac == question.asker)
+		return PASS;
+	struct place *place = binding ? find(binding->mac, time) : 0;
+	int is_known = binding && place && is_fresh(binding, time);
+	/* The bridge has shown it to an owner on this host. */
+	if (!place || place->peer == our->us)
+		return is_known || lookup(&attached, question.target) ? drop(LOCAL_DESTINATION) : PASS;
 	struct way *way = lookup(&ways, &place->peer);
-	if (!way || !way->by)
+	if (!is_known || !way || !way->by || tell_answer(skb, ethernet, &question, binding->mac, time))
 		return PASS;
 	if (answer(skb, ethernet, binding))
 		return drop(MALFORMED_FRAME);
@@ -475,7 +526,7 @@ int weft_shortcut(struct __sk_buff *skb)
 		return PASS;
 	sample(skb->ifindex);
 	count(SHORTCUTS_OUT);
-	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT);
+	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT, time);
 }
 
 /* Has a frame out of a VXLAN packet reach a machine that is here. */
@@ -506,8 +557,9 @@ int weft_outward(struct __sk_buff *skb)
 	u32 zero = 0;
 
 	/* It has an outer header already: we gave it one. */
-	if (get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0) != NOT_THERE)
-		return PASS;
+	long failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0);
+	if (failed != NOT_THERE)
+		return !failed && key.id == TO_SPREAD ? spread(skb) : PASS;
 	struct settings *our = lookup(&settings, &zero);
 	if (!our || load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
 		return drop(MALFORMED_FRAME);
@@ -516,7 +568,7 @@ int weft_outward(struct __sk_buff *skb)
 	u32 nowhere[4] = { 0 };
 	if (destination == 0xc28001) /* 01:80:c2:00:00:00, spanning tree */
 		return drop(SPANNING_TREE);
-	if (!is_here(skb, &ethernet, us, time))
+	if (!is_here(skb, our, &ethernet, time))
 		return drop(INJECTED);
 	int verdict = resolve(skb, our, &ethernet, time);
 	if (verdict != PASS)
@@ -532,8 +584,10 @@ int weft_outward(struct __sk_buff *skb)
 		/* Of a peer that is gone nothing is known: the machine may be elsewhere. */
 		struct way *way = lookup(&ways, &peer);
 		if (way)
-			return carry(skb, our, us, our->short_id, peer, way, nowhere, AT_OUTWARD);
+			return carry(skb, our, us, our->short_id, peer, way, nowhere, AT_OUTWARD, time);
 	}
+	if (is_echo(skb, &ethernet, time))
+		return drop(INJECTED);
 	return flood(skb, our, us, nowhere, AT_OUTWARD);
 }
 
@@ -544,16 +598,15 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 
 	if (load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
 		return drop(MALFORMED_FRAME);
-	u64 us = our->us;
+	u64 us = our->us, time = now();
 	if (origin == us)
 		return drop_from(via, OWN_ORIGIN);
 	if (destination != us) {
 		struct way *from = lookup(&ways, &origin);
 		u16 from_id = from ? from->short_id : NO_SHORT_ID;
-		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook);
+		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook, time);
 	}
-	u64 time = now();
-	struct place *source = learn(number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
+	struct place *source = learn(our, number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
 	struct question question;
 	if (our->answers)
 		overhear(skb, &ethernet, &question, time);
@@ -614,7 +667,7 @@ int weft_inward(struct __sk_buff *skb)
 	return arrive(skb, our, origin, destination, key.address, AT_INWARD);
 }
 
-/* A frame from the daemon: out of a datagram of sleeve, or a probe to be sent. */
+/* A frame from the daemon: out of a datagram of sleeve, a probe to be sent, or one of its inquiries. */
 SECTION("classifier")
 int from_daemon(struct __sk_buff *skb)
 {
@@ -627,6 +680,8 @@ int from_daemon(struct __sk_buff *skb)
 	u64 how = ROOM_KEEPS_GSO | ROOM_KEEPS_CHECKSUM;
 	if (adjust_room(skb, -(s32)sizeof(label), ROOM_AT_MAC, how) || store_bytes(skb, 12, &label.type, 2, 0))
 		return drop(MALFORMED_FRAME);
+	if (label.what == AS_FROM_BRIDGE || label.what == FOR_BRIDGE)
+		return redirect(our->port, label.what == FOR_BRIDGE ? TO_INGRESS : 0);
 	u64 origin = number(label.origin), destination = number(label.destination);
 	if (label.what == PROBE) {
 		struct way *from = lookup(&ways, &origin), *to = lookup(&ways, &destination);

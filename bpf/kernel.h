@@ -47,7 +47,7 @@ struct map {
 	u32 pinning;
 };
 
-enum { HASH = 1, ARRAY = 2, PROGRAMS = 3, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9, RING = 27 };
+enum { HASH = 1, ARRAY = 2, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9, RING = 27 };
 enum { GROWS = 1 }; /* BPF_F_NO_PREALLOC */
 
 /* Defines one: kind, bytes of key and of value, entries, and perhaps flags. */
@@ -79,7 +79,6 @@ static long (*delete)(const void *map, const void *key) = (void *)3;
 static u64 (*time_ns)(void) = (void *)5;
 static u32 (*random_number)(void) = (void *)7;
 static long (*store_bytes)(struct __sk_buff *, u32 at, const void *from, u32 bytes, u64 flags) = (void *)9;
-static long (*tail_call)(struct __sk_buff *, const void *map, u32 at) = (void *)12;
 static long (*clone_redirect)(struct __sk_buff *, u32 interface, u64 flags) = (void *)13;
 static long (*get_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes, u64 flags) = (void *)20;
 static long (*set_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes, u64 flags) = (void *)21;

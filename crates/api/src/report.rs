@@ -251,7 +251,7 @@ pub struct Attrs {
     /// `dropped` if datagrams get through one by one, but not in batches; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batches: Option<String>,
-    /// What the fast datapath carried and dropped, by a name for each count; Weft only.
+    /// What the connection carried and dropped, by a name for each count; Weft only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub traffic: BTreeMap<String, u64>,
 }

@@ -9,6 +9,7 @@ mod surroundings;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -213,6 +214,14 @@ impl Host {
         };
         host.set_up()?;
         Ok(host)
+    }
+
+    /// The addresses that containers were given, as of the last look.
+    pub fn attached(&self) -> impl Iterator<Item = IpAddr> {
+        let containers = self.wanted.containers.values();
+        containers
+            .flat_map(|kept| &kept.addresses)
+            .map(|cidr| cidr.address())
     }
 
     /// Plugs these ports into the bridge, and keeps them there.

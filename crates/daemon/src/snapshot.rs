@@ -14,7 +14,7 @@ use api::report::{
 use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
 use node::{NodeCounts, NodeStatus};
 use overlay::TunnelStatus;
-use report::metrics::{Connections, Counts};
+use report::metrics::{Connections, Counts, Tunnel};
 use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
 
@@ -35,7 +35,7 @@ pub struct Facts {
     pub interface: String,
     /// Counters of that interface.
     pub capture_stats: BTreeMap<String, u64>,
-    /// Counters of the connections that the kernel forwards for.
+    /// Counters of each connection.
     pub traffic: BTreeMap<LinkId, BTreeMap<String, u64>>,
     /// Learned owners of MAC addresses.
     pub macs: Vec<LearnedMac>,
@@ -86,8 +86,15 @@ pub fn counts(counts: &NodeCounts) -> Counts {
     });
     let allocation = counts.ipam.as_ref();
     let allocation = allocation.map(|ipam| allocation::counts(ipam, counts.has_clone));
+    let tunnel = |tunnel: &TunnelStatus| Tunnel {
+        peer: tunnel.remote.to_string(),
+        kind: tunnel.name,
+        reason: tunnel.reason.to_string(),
+        mtu_bytes: tunnel.mtu_bytes,
+    };
     Counts {
         connections: live.chain(targets).collect(),
+        tunnels: counts.tunnels.iter().map(tunnel).collect(),
         terminations: counts.termination_count,
         peers: counts.peers,
         allocation: allocation.unwrap_or_default(),

@@ -1,40 +1,39 @@
 //! The fast datapath of the kernel: a VXLAN device as a port of the bridge, and programs on it and on the TAP
 //! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/fastdp.md` draws a frame's way.
 
+mod floods;
 mod hook;
+mod learning;
 mod leftover;
 mod neighbours;
 mod policy;
 mod shortcuts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
+use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray};
 use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfError, EbpfLoader, Pod, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use wire::PeerName;
-use wire::ethernet::MacAddr;
 
 use crate::ipsec::IpsecError;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
+use floods::Floods;
 use hook::Hook;
 use leftover::Leftover;
 use neighbours::Neighbours;
 use shortcuts::Shortcuts;
 
+pub use learning::{Answer, Arrival, News, Places};
+
 /// The programs, as `cargo xtask bpf` makes them of their source.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 
-/// Places among the copies of floods. Half of them are in use, the others are where the next table is written.
-const COPIES: u32 = 32_768;
-/// Ethernet addresses that the programs remember, and for how long.
-const PLACES: usize = 65_536;
-const EXPIRY: Duration = Duration::from_secs(600);
 /// What the programs count, in their order. Words of `overlay::frame::counters` where the threads count the same.
 const COUNTERS: [&str; 16] = [
     "kernel_frames_out",
@@ -230,36 +229,12 @@ struct Settings {
     namespace: u64,
 }
 
-/// `struct flood`.
-#[repr(C)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Flood {
-    first: u32,
-    count: u32,
-    rest: u32,
-}
-
-/// `struct place`.
-#[repr(C)]
-#[derive(Debug, Clone, Copy)]
-struct Place {
-    peer: u64,
-    seen_millis: u64,
-    /// What matters to the programs alone.
-    others: [u64; 6],
-}
-
-// SAFETY: four structs of integers without padding, of the sizes that the programs state.
+// SAFETY: structs of integers without padding, of the sizes that the programs state.
 unsafe impl Pod for Way {}
 // SAFETY: as above.
 unsafe impl Pod for Settings {}
-// SAFETY: as above.
-unsafe impl Pod for Flood {}
-// SAFETY: as above.
-unsafe impl Pod for Place {}
 
 const _: () = assert!(size_of::<Way>() == 40 && size_of::<Settings>() == 32);
-const _: () = assert!(size_of::<Flood>() == 12 && size_of::<Place>() == 64);
 
 /// A table by keys, and what was written to it last.
 struct Table<K, V> {
@@ -332,26 +307,26 @@ pub struct Fastdp {
     hooks: Vec<Hook>,
     _shortcuts: Shortcuts,
     ways: Table<u64, Way>,
-    floods: Table<u64, Flood>,
+    floods: Floods,
+    attached: Table<[u8; 16], u8>,
     neighbours: Neighbours,
     short_ids: Array<MapData, u64>,
-    copies: Array<MapData, Way>,
-    places: HashMap<MapData, u64, Place>,
+    places: Places,
     counters: PerCpuArray<MapData, u64>,
     our: Array<MapData, Settings>,
     settings: Settings,
     /// Holds the other tables and the programs.
-    programs: (Ebpf, ProgramArray<MapData>),
+    programs: Ebpf,
     written: Tables,
-    /// Which half of the copies is in use.
-    is_upper_half: bool,
+    /// Whether the port had a queueing discipline at the last look.
+    is_shaped: bool,
 }
 
 impl Fastdp {
     /// Makes the port, in the network namespace of the calling thread, for packets to this UDP port, and has the programs
     /// run on it and on the TAP, which exists. Nothing is forwarded before [`Self::program`], unless a daemon of this name
     /// was killed: then its port is taken over, and all goes on as it was ([`Self::tables`]).
-    pub fn start(setup: &Setup<'_>) -> Result<Self, FastdpError> {
+    pub fn start(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
         let is_there = Netlink::open()?.link(setup.port)?.is_some();
         let started = Self::start_on(setup);
         // What a killed daemon left may be less than it seems. It is gone now.
@@ -364,7 +339,7 @@ impl Fastdp {
         }
     }
 
-    fn start_on(setup: &Setup<'_>) -> Result<Self, FastdpError> {
+    fn start_on(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
         let Setup {
             port,
             tap,
@@ -385,13 +360,7 @@ impl Fastdp {
         let table = |error| failed("settings", error);
         let mut our = Array::try_from(take(&mut ebpf, "settings")).map_err(table)?;
         our.set(0, settings, 0).map_err(table)?;
-        let table = |error| failed("programs", error);
-        let mut programs = ProgramArray::try_from(take(&mut ebpf, "programs")).map_err(table)?;
-        let spread = with_program(&mut ebpf, "spread", |spread| {
-            spread.load()?;
-            spread.fd()
-        })?;
-        programs.set(0, spread, 0).map_err(table)?;
+        let news = News::of(&mut ebpf)?;
         let array = |ebpf: &mut Ebpf, name| {
             Array::try_from(take(ebpf, name)).map_err(|error| failed(name, error))
         };
@@ -401,21 +370,19 @@ impl Fastdp {
             hooks: Vec::new(),
             _shortcuts: Shortcuts::start(&mut ebpf, &link)?,
             ways: Table::of(&mut ebpf, "ways")?,
-            floods: Table::of(&mut ebpf, "floods")?,
+            floods: Floods::of(&mut ebpf)?,
+            attached: Table::of(&mut ebpf, "attached")?,
             neighbours: Neighbours::of(take(&mut ebpf, "neighbours"))
                 .map_err(|error| failed("neighbours", error))?,
             short_ids: array(&mut ebpf, "short_ids")?,
-            copies: Array::try_from(take(&mut ebpf, "copies"))
-                .map_err(|error| failed("copies", error))?,
-            places: HashMap::try_from(take(&mut ebpf, "places"))
-                .map_err(|error| failed("places", error))?,
+            places: Places::of(&mut ebpf)?,
             counters: PerCpuArray::try_from(take(&mut ebpf, "counters"))
                 .map_err(|error| failed("counters", error))?,
             our,
             settings,
-            programs: (ebpf, programs),
+            programs: ebpf,
             written: Tables::default(),
-            is_upper_half: false,
+            is_shaped: false,
         };
         std::mem::forget(undo);
         let is_taken_over = left.is_some();
@@ -426,7 +393,7 @@ impl Fastdp {
         fastdp.attach(is_taken_over)?;
         // Now the UDP port is taken, if it is free.
         match netlink.change(&link, &[LinkProperty::Up(true)]) {
-            Ok(()) => Ok(fastdp),
+            Ok(()) => Ok((fastdp, news)),
             Err(error) if error.errno() == Some(libc::EADDRINUSE) => {
                 Err(FastdpError::PortTaken(udp_port))
             }
@@ -453,7 +420,7 @@ impl Fastdp {
             ),
         ] {
             let hook = Hook::new(name, interface, direction);
-            with_program(&mut self.programs.0, name, |program| {
+            with_program(&mut self.programs, name, |program| {
                 program.load()?;
                 if is_there {
                     hook.replace(program)
@@ -477,7 +444,7 @@ impl Fastdp {
             netlink.change(&self.tap, &[LinkProperty::Up(true)])?;
         }
         for hook in &self.hooks {
-            if with_program(&mut self.programs.0, hook.program, |program| {
+            if with_program(&mut self.programs, hook.program, |program| {
                 hook.attach(program)
             })? {
                 tracing::warn!(
@@ -486,16 +453,26 @@ impl Fastdp {
                 );
             }
         }
+        self.is_shaped = netlink.queueing_links()?.contains(&self.port.index);
         Ok(true)
+    }
+
+    /// What is wrong and only the operator can put right, as of the last [`Self::reconcile`].
+    pub fn trouble(&self) -> Option<String> {
+        // A processor has one tunnel key for all frames, and the next frame writes over it.
+        let port = &self.port.name;
+        self.is_shaped.then(|| {
+            format!(
+                "frames that wait in the queueing discipline of {port} may go to the wrong peer: \
+             remove it ('tc qdisc del dev {port} root') and shape the containers' interfaces"
+            )
+        })
     }
 
     /// Goes on with what a killed daemon had.
     fn take_over(&mut self, left: Leftover) -> Result<(), FastdpError> {
         self.program(left.tables)?;
-        for (mac, place) in left.places {
-            // Else it is learned again.
-            let _ = self.places.insert(mac, place, 0);
-        }
+        self.places.add(left.places);
         Ok(())
     }
 
@@ -516,62 +493,46 @@ impl Fastdp {
             let done = self.our.set(0, self.settings, 0);
             done.map_err(|error| failed("settings", error))?;
         }
-        if tables.short_ids != self.written.short_ids {
-            let old = self.written.short_ids.keys();
-            let gone = old.filter(|id| !tables.short_ids.contains_key(id));
-            let gone: Vec<(u16, u64)> = gone.map(|&id| (id, 0)).collect();
-            let new = tables.short_ids.iter();
-            let new = new.filter(|(id, peer)| self.written.short_ids.get(id) != Some(peer));
-            let new = new.map(|(&id, peer)| (id, number(peer.to_bytes())));
-            for (id, peer) in gone.into_iter().chain(new) {
-                let done = self.short_ids.set(id.into(), peer, 0);
-                done.map_err(|error| failed("short_ids", error))?;
-            }
-        }
+        self.write_short_ids(&tables.short_ids)?;
         let neighbours = tables.neighbours.iter();
         let neighbours = neighbours.map(|(&ip, peer)| (key_of(ip).1, number(peer.to_bytes())));
         let done = self.neighbours.write(neighbours.collect());
         done.map_err(|error| failed("neighbours", error))?;
-        if tables.floods != self.written.floods {
-            self.write_floods(&tables.floods)?;
-        }
+        self.floods.write(&tables.floods)?;
         self.written = tables;
         Ok(())
     }
 
-    /// Floods under way still read the half in use, so the next lists go into the other.
-    fn write_floods(
-        &mut self,
-        floods: &BTreeMap<PeerName, (Vec<Way>, Rest)>,
-    ) -> Result<(), FastdpError> {
-        let half = COPIES / 2;
-        self.is_upper_half = !self.is_upper_half;
-        let mut next = if self.is_upper_half { half } else { 0 };
-        let end = next + half;
-        let mut all = BTreeMap::new();
-        for (origin, (copies, rest)) in floods {
-            let count = u32::try_from(copies.len()).unwrap_or(u32::MAX);
-            let flood = if count <= end - next {
-                for (at, way) in (next..).zip(copies) {
-                    let done = self.copies.set(at, way, 0);
-                    done.map_err(|error| failed("copies", error))?;
-                }
-                Flood {
-                    first: next,
-                    count,
-                    rest: *rest as u32,
-                }
-            } else {
-                Flood {
-                    first: 0,
-                    count: 0,
-                    rest: Rest::All as u32,
-                }
+    fn write_short_ids(&mut self, next: &BTreeMap<u16, PeerName>) -> Result<(), FastdpError> {
+        let written = &mut self.written.short_ids;
+        let ids = written.keys().chain(next.keys());
+        let changed: BTreeSet<u16> = ids
+            .filter(|id| written.get(id) != next.get(id))
+            .copied()
+            .collect();
+        for id in changed {
+            let owner = next.get(&id).map_or(0, |peer| number(peer.to_bytes()));
+            let done = self.short_ids.set(id.into(), owner, 0);
+            done.map_err(|error| failed("short_ids", error))?;
+            match next.get(&id) {
+                Some(peer) => written.insert(id, *peer),
+                None => written.remove(&id),
             };
-            next += flood.count;
-            all.insert(number(origin.to_bytes()), flood);
         }
-        self.floods.write(all)
+        Ok(())
+    }
+
+    /// Says which addresses containers of this host have: questions for them stay here.
+    pub fn set_attached(
+        &mut self,
+        addresses: impl Iterator<Item = IpAddr>,
+    ) -> Result<(), FastdpError> {
+        let key = |address| match address {
+            IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+            IpAddr::V6(address) => address.octets(),
+        };
+        self.attached
+            .write(addresses.map(|address| (key(address), 1)).collect())
     }
 
     /// Removes the port: nothing is forwarded any more. Safe to repeat.
@@ -584,20 +545,9 @@ impl Fastdp {
         self.neighbours.counters(&key_of(ip).1)
     }
 
-    /// Known Ethernet addresses, where each was last seen, and how long ago. Those that the programs no longer go by are removed.
-    pub fn places(&mut self) -> Vec<(MacAddr, PeerName, Duration)> {
-        let (now, mut known) = (uptime(), Vec::new());
-        for (mac, place) in all_places(&self.places) {
-            let peer = PeerName::from_bytes(six_bytes(place.peer));
-            let age = now.saturating_sub(Duration::from_millis(place.seen_millis));
-            if age >= EXPIRY {
-                // Else it makes room when that is needed.
-                let _ = self.places.remove(&mac);
-            } else if place.peer == self.settings.us || self.written.ways.contains_key(&peer) {
-                known.push((MacAddr(six_bytes(mac)), peer, age));
-            }
-        }
-        known
+    /// Where they have learned Ethernet addresses to be.
+    pub fn places(&self) -> Places {
+        self.places.clone()
     }
 
     /// What the programs counted so far, by a name for each.
@@ -703,11 +653,6 @@ fn with_program<'e, T>(
     })
 }
 
-/// They change under our hands, and an iteration may begin anew for that.
-fn all_places(map: &HashMap<MapData, u64, Place>) -> BTreeMap<u64, Place> {
-    map.iter().take(PLACES).filter_map(Result::ok).collect()
-}
-
 /// The time, as the programs have it.
 fn uptime() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
@@ -723,6 +668,10 @@ fn namespace() -> u64 {
 fn number(bytes: [u8; 6]) -> u64 {
     let [a, b, c, d, e, f] = bytes;
     u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
+}
+
+fn peer(number: u64) -> PeerName {
+    PeerName::from_bytes(six_bytes(number))
 }
 
 fn six_bytes(number: u64) -> [u8; 6] {

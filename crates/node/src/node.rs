@@ -245,10 +245,11 @@ impl Node {
 
     /// Counts for metrics.
     pub fn counts(&self) -> NodeCounts {
-        let mesh = self.mesh.counts();
+        let (mesh, tunnels) = (self.mesh.counts(), self.tunnels.status());
         NodeCounts {
             peers: mesh.peers,
-            connections: by_class(&mesh.connections, &self.tunnels.status()),
+            connections: by_class(&mesh.connections, &tunnels),
+            tunnels,
             targets: mesh.targets,
             termination_count: mesh.termination_count,
             ipam: self.ipam().map(Ipam::counts),

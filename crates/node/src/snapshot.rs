@@ -38,6 +38,8 @@ pub struct NodeCounts {
     pub peers: usize,
     /// Our live connections.
     pub connections: BTreeMap<ConnectionClass, u64>,
+    /// How each of them carries frames.
+    pub tunnels: Vec<TunnelStatus>,
     /// Targets that are not connected.
     pub targets: TargetCounts,
     /// Ended connections, self connections excepted.

@@ -33,7 +33,9 @@ use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
 pub const FIRST_HEARTBEAT: Duration = Duration::from_millis(10);
 /// The wait doubles up to this, until the far end has acknowledged a heartbeat.
 pub const FAST_HEARTBEAT: Duration = Duration::from_millis(500);
-/// Heartbeat interval afterwards, and while on hold.
+/// Heartbeat interval while the tunnel does not work: it is taken up again that soon.
+const RETRY_HEARTBEAT: Duration = Duration::from_secs(5);
+/// Heartbeat interval while it does.
 pub const SLOW_HEARTBEAT: Duration = Duration::from_secs(10);
 /// Wait after a heartbeat that was answered, while frames are sent.
 pub const BUSY_HEARTBEAT: Duration = Duration::from_millis(500);
@@ -117,7 +119,7 @@ pub enum FastdpEvent {
         /// Connection UID it carried.
         connection_uid: u64,
     },
-    /// Frames were sent since the last heartbeat.
+    /// Frames are sent.
     Busy,
     /// The kernel does not take the lane.
     Broken,
@@ -376,10 +378,12 @@ impl Fastdp {
             let wait = self.heartbeat_wait;
             self.heartbeat_wait = (2 * wait).min(FAST_HEARTBEAT);
             wait
-        } else if self.established && !self.is_blind() {
-            ANSWER_WAIT
-        } else {
+        } else if !self.established {
+            RETRY_HEARTBEAT
+        } else if self.is_blind() {
             SLOW_HEARTBEAT
+        } else {
+            ANSWER_WAIT
         };
         self.unanswered = self.unanswered.saturating_add(1);
         self.heartbeat_at = Some(now + wait);
@@ -495,7 +499,7 @@ mod tests {
         let lost = TunnelOutput::Blocked(Direction::Outward);
         assert_eq!(talk.said[1..], [lost]);
         talk.hears = true;
-        talk.run_for(SLOW_HEARTBEAT);
+        talk.run_for(Duration::from_secs(5));
         assert_eq!(talk.said[2..], [TunnelOutput::Established]);
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use wire::{LinkId, PeerName};
 
-use crate::frame::counters::DropReason;
+use crate::frame::counters::{DropReason, Tally};
 use crate::frame::path::Limits;
 use crate::frame::plan::{Hop, Plan, Traffic, UdpPath};
 use crate::frame::ways::Ways;
@@ -58,13 +58,16 @@ pub type SleevePlan = Plan<SleeveFraming>;
 #[derive(Default)]
 pub struct Compiler {
     /// The neighbours of the newest table, each with its tunnel once it needs one.
-    tunnels: HashMap<LinkId, Option<Arc<SleeveTunnel>>>,
+    tunnels: HashMap<LinkId, Option<Lasting>>,
     /// The highest serial number of a neighbour so far. One that is not above it and not live was
     /// removed before: a tunnel made anew would repeat numbers under the same key.
     newest: u64,
     /// The ways of the newest table, kept while nobody comes or goes.
     ways: Option<CompiledWays>,
 }
+
+/// What a hop takes over from plan to plan.
+type Lasting = (Arc<SleeveTunnel>, Arc<Tally>);
 
 struct CompiledWays {
     us: PeerName,
@@ -98,7 +101,8 @@ impl Compiler {
             };
             self.newest = self.newest.max(neighbour.serial);
             if let Some(lane) = neighbour.lanes.sleeve() {
-                let tunnel = tunnel.get_or_insert_with(|| Arc::new(SleeveTunnel::new(lane)));
+                let tunnel = tunnel
+                    .get_or_insert_with(|| (Arc::new(SleeveTunnel::new(lane)), Arc::default()));
                 hops.push(hop(neighbour, lane, tunnel));
             }
             self.tunnels.insert(neighbour.link, tunnel);
@@ -123,7 +127,7 @@ impl Compiler {
     }
 }
 
-fn hop(neighbour: &Neighbour, lane: &SleeveLane, tunnel: &Arc<SleeveTunnel>) -> Hop<SleeveFraming> {
+fn hop(neighbour: &Neighbour, lane: &SleeveLane, (tunnel, tally): &Lasting) -> Hop<SleeveFraming> {
     let path = lane.remote_address.map(|to| UdpPath {
         link: neighbour.link,
         to,
@@ -143,6 +147,7 @@ fn hop(neighbour: &Neighbour, lane: &SleeveLane, tunnel: &Arc<SleeveTunnel>) -> 
         path,
         is_chosen: neighbour.chosen == Some(Kind::Sleeve),
         traffic: Traffic::default(),
+        tally: Arc::clone(tally),
     }
 }
 

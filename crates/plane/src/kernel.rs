@@ -2,12 +2,12 @@
 //! by the way that frames go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{Fastdp, FastdpError, Rest, Setup, Tables, Way};
+use linux::fastdp::{Fastdp, FastdpError, News, Places, Rest, Setup, Tables, Way};
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::Envelope;
@@ -30,6 +30,8 @@ use crate::seals::{Seals, needs_seal};
 /// The programs and what they were told.
 pub(crate) struct Kernel {
     state: Mutex<State>,
+    /// Many, and slow to read: not under the lock that heartbeats need.
+    places: Places,
     /// For the threads, which must not wait while the state is written to the kernel.
     table: ArcSwap<ForwardingTable>,
     /// Farewells that they heard, with the connections named in them.
@@ -43,49 +45,39 @@ struct State {
     seals: Seals,
     table: Arc<ForwardingTable>,
     graceful_restart: GracefulRestart,
-    /// Packets with frames at the last heartbeat to each neighbour.
-    packets: BTreeMap<LinkId, u64>,
     /// UID of the last connection to each peer that the programs know.
     uids: BTreeMap<PeerName, u64>,
 }
 
-/// What the kernel has forwarded for one connection.
-#[derive(Debug)]
-pub struct Traffic {
-    /// The connection.
-    pub link: LinkId,
-    /// Its other end.
-    pub peer: PeerName,
-    /// Packets, bytes and buffers each way, and drops by cause (docs/fastdp.md).
-    pub counters: BTreeMap<String, u64>,
-}
-
 impl Kernel {
     /// Has the kernel take packets at this port and forward nothing yet.
-    pub(crate) fn start(setup: &Setup<'_>, ipsec: Option<Ipsec>) -> Result<Self, FastdpError> {
-        let fastdp = Fastdp::start(setup)?;
+    pub(crate) fn start(
+        setup: &Setup<'_>,
+        ipsec: Option<Ipsec>,
+    ) -> Result<(Self, News), FastdpError> {
+        let (fastdp, news) = Fastdp::start(setup)?;
+        let places = fastdp.places();
         let state = State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
             fastdp,
             seals: Seals::new(ipsec),
             table: Arc::default(),
-            packets: BTreeMap::new(),
             uids: BTreeMap::new(),
         };
-        Ok(Self {
+        let kernel = Self {
             state: Mutex::new(state),
+            places,
             table: ArcSwap::default(),
             farewells: Mutex::default(),
             garbled: Mutex::default(),
-        })
+        };
+        Ok((kernel, news))
     }
 
     /// Publishes a snapshot. Tunnels that the kernel does not take are given up, and others carry their traffic.
     pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
         self.table.store(Arc::clone(table));
         let mut state = self.informed_state();
-        let is_there = |link: &LinkId, _: &mut u64| table.neighbour(*link).is_some();
-        state.packets.retain(is_there);
         lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
         // The programs forget a lane before it loses its seal, and hear of one after it got it.
         if state.follow(table, events) && state.seals.follow(table, events) {
@@ -126,22 +118,16 @@ impl Kernel {
         state.tell(told, events);
     }
 
-    /// A heartbeat and what goes in front of it, if there is a tunnel. Tells whether frames took it since the last one.
+    /// A heartbeat and what goes in front of it, if there is a tunnel.
     pub(crate) fn heartbeat(
         &self,
         link: LinkId,
         probe: FastdpProbe,
-        events: &Sender,
     ) -> Option<(Label, VnetHeader, Vec<u8>)> {
         let mut state = lock(&self.state);
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link)?;
         let lane = neighbour.lanes.fastdp()?;
-        let counters = state.fastdp.counters_of(lane.remote_address.ip());
-        let packets = counters.get("packets_out").copied().unwrap_or_default();
-        if state.packets.insert(link, packets) != Some(packets) && packets > 0 {
-            events.send(FastdpEvent::Busy.on(link));
-        }
         state.uids.insert(neighbour.remote, probe.connection_uid);
         let label = label(table.us, neighbour)?;
         let FastdpProbe {
@@ -214,7 +200,22 @@ impl Kernel {
     pub(crate) fn troubles(&self) -> Vec<String> {
         let (table, links) = (self.table.load(), lock(&self.garbled).clone());
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
-        neighbours.map(|neighbour| garbling(neighbour)).collect()
+        let own = lock(&self.state).fastdp.trouble();
+        own.into_iter()
+            .chain(neighbours.map(|neighbour| garbling(neighbour)))
+            .collect()
+    }
+
+    /// The connection to a peer, if it is a neighbour.
+    pub(crate) fn link_to(&self, peer: PeerName) -> Option<LinkId> {
+        Some(self.table.load().neighbours.get(&peer)?.link)
+    }
+
+    /// Says which addresses containers of this host have.
+    pub(crate) fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
+        if let Err(error) = lock(&self.state).fastdp.set_attached(addresses) {
+            tracing::debug!(%error, "questions for some addresses of this host go to all others");
+        }
     }
 
     /// Puts right what others did to it. An error if that takes a new start.
@@ -247,24 +248,26 @@ impl Kernel {
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
     pub(crate) fn macs(&self) -> Vec<(MacAddr, PeerName, Duration)> {
-        lock(&self.state).fastdp.places()
+        let mut all = self.places.all();
+        let state = lock(&self.state);
+        let Tables { us, ways, .. } = state.fastdp.tables();
+        all.retain(|(_, peer, _)| peer == us || ways.contains_key(peer));
+        all
     }
 
-    /// What the programs counted for each connection that they serve.
-    pub(crate) fn traffic(&self) -> Vec<Traffic> {
-        let table = self.table.load_full();
-        let counted = |neighbour: &Arc<Neighbour>| {
-            let ip = neighbour.lanes.fastdp()?.remote_address.ip();
-            let counters = lock(&self.state).fastdp.counters_of(ip).into_iter();
-            Some(Traffic {
-                link: neighbour.link,
-                peer: neighbour.remote,
-                counters: counters
-                    .map(|(name, count)| (name.to_owned(), count))
-                    .collect(),
-            })
-        };
-        table.neighbours.values().filter_map(counted).collect()
+    /// What the programs counted for the connection to a peer, if they serve it.
+    pub(crate) fn counters_of(&self, peer: PeerName) -> BTreeMap<&'static str, u64> {
+        let table = self.table.load();
+        let lane = table
+            .neighbours
+            .get(&peer)
+            .and_then(|neighbour| neighbour.lanes.fastdp());
+        let counted = lane.map(|lane| {
+            lock(&self.state)
+                .fastdp
+                .counters_of(lane.remote_address.ip())
+        });
+        counted.unwrap_or_default()
     }
 
     /// What the programs counted.

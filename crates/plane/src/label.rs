@@ -35,6 +35,10 @@ pub(crate) enum What {
     FloodAll = 3,
     /// A heartbeat of the fast datapath.
     Probe = 4,
+    /// To the programs only: as if it came out of the bridge.
+    AsFromBridge = 5,
+    /// To the programs only: into the bridge, and nothing is learned of it.
+    ForBridge = 6,
 }
 
 /// The other end of a probe.

@@ -10,9 +10,11 @@ mod bridge_port;
 mod clock;
 mod events;
 mod graceful_restart;
+mod inquiry;
 mod kernel;
 mod label;
 mod lookout;
+mod news;
 mod outlet;
 mod plane;
 mod rhythm;
@@ -22,5 +24,4 @@ mod threads;
 
 pub use bridge_port::{BridgePort, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name};
 pub use events::{Ended, Events};
-pub use kernel::Traffic;
-pub use plane::{Config, FastdpConfig, Plane, StartError, remove_leftovers};
+pub use plane::{Config, FastdpConfig, Plane, StartError, Traffic, remove_leftovers};

@@ -23,7 +23,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{FastdpError, Setup, prepare_tap, remove_leftover};
+use linux::fastdp::{FastdpError, News, Setup, prepare_tap, remove_leftover};
 use linux::ipsec::{self, Ipsec};
 use linux::tap::{Layer, Tap, TapError};
 use linux::udp::{UdpError, UdpPair, has_ipv6};
@@ -50,11 +50,11 @@ use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
 };
 use crate::events::{self, Ended, Events, lock};
-use crate::kernel::{Kernel, Traffic};
+use crate::kernel::Kernel;
 use crate::label::{LABEL_BYTES, Label};
 use crate::outlet::{Port, Sockets};
 use crate::shared::Shared;
-use crate::{clock, threads};
+use crate::{clock, news, threads};
 
 /// Events that may wait for the control plane; more are dropped and counted.
 const EVENTS_MAX: usize = 1024;
@@ -111,6 +111,17 @@ pub struct Plane {
     is_renewing: Arc<AtomicBool>,
 }
 
+/// What went by one connection.
+#[derive(Debug)]
+pub struct Traffic {
+    /// The connection.
+    pub link: LinkId,
+    /// Its other end.
+    pub peer: PeerName,
+    /// Packets and bytes each way, and drops by cause (docs/fastdp.md, "What is counted").
+    pub counters: BTreeMap<String, u64>,
+}
+
 /// Why a data plane did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -137,16 +148,9 @@ impl Plane {
         if let Some(notice) = name_notice(port_name) {
             tracing::warn!("{notice}");
         }
-        let behind = |wanted| open_behind_kernel(port_name, &config, wanted);
-        let (taps, kernel, trouble) = match config.fastdp.as_ref().map(behind) {
-            None => (open_as_port(port_name, &config)?, None, None),
-            Some(Ok((taps, kernel))) => (taps, Some(kernel), None),
-            Some(Err(why)) => (
-                open_as_port(port_name, &config)?,
-                None,
-                Some(complain(&why)),
-            ),
-        };
+        let (taps, behind) = open(port_name, &config)?;
+        let trouble = behind.as_ref().err().cloned();
+        let (kernel, news) = behind.ok().flatten().unzip();
         let taps: Vec<Arc<Tap>> = taps.into_iter().map(Arc::new).collect();
         silence_ipv6(port_name);
         let sockets = Arc::new(bind(config.listen, config.port, taps.len())?);
@@ -161,7 +165,7 @@ impl Plane {
             kernel,
             macs: RwLock::new(MacTable::new()),
             stopped: AtomicBool::new(false),
-            wakers: (0..2 * taps.len())
+            wakers: (0..2 * taps.len() + usize::from(news.is_some()))
                 .map(|_| waker())
                 .collect::<io::Result<_>>()?,
             started: clock::now(),
@@ -183,8 +187,13 @@ impl Plane {
         };
         let (probe_port, probe_counters) = port(&taps[0]);
         let ends = taps.iter().flat_map(|tap| [port(tap), port(tap)]);
-        let (ports, thread_counters): (Vec<_>, _) = ends.unzip();
-        let threads = threads::spawn_all(&shared, ports)?;
+        let (ports, mut thread_counters): (Vec<_>, Vec<_>) = ends.unzip();
+        let mut threads = threads::spawn_all(&shared, ports)?;
+        if let Some(news) = news {
+            let (port, counters) = port(&taps[0]);
+            thread_counters.push(counters);
+            threads.push(news::spawn(&shared, news, port)?);
+        }
         let plane = Self {
             port_name,
             hairpin: HairpinWatch::new(port_name),
@@ -305,8 +314,7 @@ impl Plane {
 
     fn probe_fastdp(&self, link: LinkId, probe: FastdpProbe) {
         let kernel = self.shared.kernel.as_ref();
-        let events = &self.shared.events;
-        match kernel.and_then(|kernel| kernel.heartbeat(link, probe, events)) {
+        match kernel.and_then(|kernel| kernel.heartbeat(link, probe)) {
             Some((label, header, frame)) => self.send_by_kernel(&label, &header, &frame),
             None => self.probe_counters.count(DropReason::NoTunnel),
         }
@@ -399,7 +407,7 @@ impl Plane {
                 *sums.entry(name.to_owned()).or_insert(0) += value.load(Ordering::Relaxed);
             }
             for reason in DropReason::ALL {
-                let name = format!("dropped_{}", reason.as_str().replace('-', "_"));
+                let name = reason.counter_name();
                 *sums.entry(name).or_insert(0) += counters.dropped(reason);
             }
         }
@@ -409,13 +417,31 @@ impl Plane {
         sums
     }
 
-    /// The same of each connection, as far as the kernel forwards for it.
+    /// The same of each connection, whoever forwarded.
     pub fn traffic(&self) -> Vec<Traffic> {
-        self.shared
-            .kernel
-            .iter()
-            .flat_map(Kernel::traffic)
-            .collect()
+        let (plan, kernel) = (self.shared.plan.load_full(), self.shared.kernel.as_ref());
+        let counted = |hop: &Hop<SleeveFraming>| {
+            let mut counters: BTreeMap<String, u64> = hop.tally.counters().collect();
+            for (name, count) in kernel
+                .into_iter()
+                .flat_map(|kernel| kernel.counters_of(hop.remote))
+            {
+                *counters.entry(name.to_owned()).or_default() += count;
+            }
+            Traffic {
+                link: hop.link,
+                peer: hop.remote,
+                counters,
+            }
+        };
+        plan.hops().map(counted).collect()
+    }
+
+    /// Says which addresses containers of this host have: questions for them need not travel.
+    pub fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
+        if let Some(kernel) = &self.shared.kernel {
+            kernel.set_attached(addresses);
+        }
     }
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
@@ -482,6 +508,19 @@ pub fn remove_leftovers() -> Result<(), FastdpError> {
     Ok(ipsec::remove_all()?)
 }
 
+/// The kernel's programs if they are wanted, or why there are none.
+type Behind = Result<Option<(Kernel, News)>, String>;
+
+/// Makes the TAP: behind the kernel's programs if it can be.
+fn open(port: &str, config: &Config) -> Result<(Vec<Tap>, Behind), TapError> {
+    let behind = |wanted| open_behind_kernel(port, config, wanted);
+    Ok(match config.fastdp.as_ref().map(behind) {
+        None => (open_as_port(port, config)?, Ok(None)),
+        Some(Ok((taps, kernel))) => (taps, Ok(Some(kernel))),
+        Some(Err(why)) => (open_as_port(port, config)?, Err(complain(&why))),
+    })
+}
+
 /// Makes a TAP that is itself the port of the bridge.
 fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
     if let Err(error) = remove_leftovers() {
@@ -495,7 +534,7 @@ fn open_behind_kernel(
     port: &str,
     config: &Config,
     wanted: &FastdpConfig,
-) -> Result<(Vec<Tap>, Kernel), StartError> {
+) -> Result<(Vec<Tap>, (Kernel, News)), StartError> {
     let layer = Layer::FramesBehind(LABEL_BYTES as u8);
     let taps = Tap::create_queues(SLEEVE_NAME, layer, config.queues)?;
     silence_ipv6(SLEEVE_NAME);

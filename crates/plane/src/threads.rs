@@ -98,7 +98,7 @@ fn spawn(
 }
 
 /// Why a thread ended: by itself, by an error, or by a panic.
-fn run_to_its_end(thread: &'static str, work: impl FnOnce() -> io::Result<()>) -> Ended {
+pub(crate) fn run_to_its_end(thread: &'static str, work: impl FnOnce() -> io::Result<()>) -> Ended {
     // What a panic leaves half-done is dropped with the thread, or is behind a lock or an atomic.
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => Ended::Stopped,
@@ -401,7 +401,7 @@ const fn left(label: Label) -> Option<Left> {
         What::Frame => Some(Left::One(label.envelope)),
         What::Flood => Some(Left::Some { origin }),
         What::FloodAll => Some(Left::All { origin }),
-        What::Probe => None,
+        What::Probe | What::AsFromBridge | What::ForBridge => None,
     }
 }
 

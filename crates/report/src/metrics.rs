@@ -23,6 +23,8 @@ pub struct Counts {
     pub version: String,
     /// Our connections, and the targets we are not connected to.
     pub connections: Vec<Connections>,
+    /// How each connection carries frames.
+    pub tunnels: Vec<Tunnel>,
     /// Connections that ended since start.
     pub terminations: u64,
     /// Peers known, this one included.
@@ -31,7 +33,7 @@ pub struct Counts {
     pub state_commits: u64,
     /// Frames, packets and datagrams by what became of them.
     pub datapath: BTreeMap<String, u64>,
-    /// The same by neighbour, of what the kernel forwards.
+    /// The same by neighbour.
     pub traffic: BTreeMap<String, BTreeMap<String, u64>>,
     /// Address allocation; zeros while it is off.
     pub allocation: Allocation,
@@ -65,6 +67,19 @@ pub struct Connections {
     pub encrypted: bool,
     /// How many.
     pub count: u64,
+}
+
+/// How one connection carries frames. The words are those of the report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tunnel {
+    /// Name of the other end.
+    pub peer: String,
+    /// The overlay in use.
+    pub kind: &'static str,
+    /// Why that.
+    pub reason: String,
+    /// Largest IP packet it carries, bytes.
+    pub mtu_bytes: usize,
 }
 
 /// Address allocation, counted.
@@ -141,20 +156,43 @@ pub fn render(counts: &Counts) -> String {
     for (event, count) in &counts.datapath {
         let _ = writeln!(text, "{name}{{event=\"{}\"}} {count}", escape(event));
     }
+    tunnels(&mut text, &counts.tunnels);
     traffic(&mut text, &counts.traffic);
     questions(&mut text, counts.questions);
     process(&mut text, &counts.process);
     text
 }
 
+fn tunnels(text: &mut String, tunnels: &[Tunnel]) {
+    let name = "weft_connection_mtu_bytes";
+    if !tunnels.is_empty() {
+        head(
+            text,
+            name,
+            "gauge",
+            "Largest packet by neighbour, with the kind of tunnel and why it is that.",
+        );
+    }
+    for Tunnel {
+        peer,
+        kind,
+        reason,
+        mtu_bytes,
+    } in tunnels
+    {
+        let labels = format!("peer=\"{peer}\",reason=\"{reason}\",type=\"{kind}\"");
+        let _ = writeln!(text, "{name}{{{labels}}} {mtu_bytes}");
+    }
+}
+
 fn traffic(text: &mut String, peers: &BTreeMap<String, BTreeMap<String, u64>>) {
-    let name = "weft_fastdp_events_total";
+    let name = "weft_connection_events_total";
     if !peers.is_empty() {
         head(
             text,
             name,
             "counter",
-            "What the kernel carried and dropped, by neighbour.",
+            "What was carried and dropped, by neighbour.",
         );
     }
     for (peer, counters) in peers {

@@ -497,8 +497,15 @@ fn an_idle_connection_stays_established() {
     hosts[0].launch(&[]);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| host.wait_established(1));
-    let before = hosts[1].status("connections");
+    let without_counts = || {
+        let status = hosts[1].status("connections");
+        let words = status
+            .split_whitespace()
+            .filter(|word| !word.contains("_in=") && !word.contains("_out="));
+        words.collect::<Vec<_>>().join(" ")
+    };
+    let before = without_counts();
     holds_for(Duration::from_secs(15), "the connection", || {
-        hosts[1].status("connections") == before
+        without_counts() == before
     });
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use linux::inside::Containers;
 use linux::netlink::{News, Watch};
@@ -39,7 +39,7 @@ fn keep_looking(
             Ok(())
         })?;
     }
-    let mut due = host.call_and_wait(|host| Ok(host.look()))?;
+    let mut due = look(host, plane)?;
     loop {
         let patience = due.saturating_duration_since(clock::now());
         let heard = hear(wait(links, firewall, patience), containers);
@@ -56,13 +56,19 @@ fn keep_looking(
             std::thread::sleep(GATHER);
             continue;
         }
-        let plane = Arc::clone(plane);
-        let look = move |host: &mut Host| {
-            plane.reconcile();
-            Ok(host.look())
-        };
-        due = host.call_and_wait(look)?;
+        due = look(host, plane)?;
     }
+}
+
+/// Has data plane and host looked at; when that is due again.
+fn look(host: &HostHandle, plane: &Arc<Plane>) -> Result<Instant, HostError> {
+    let plane = Arc::clone(plane);
+    host.call_and_wait(move |host: &mut Host| {
+        plane.reconcile();
+        let due = host.look();
+        plane.set_attached(host.attached());
+        Ok(due)
+    })
 }
 
 /// Waits for news of links, and of the firewall.

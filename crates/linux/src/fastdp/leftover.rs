@@ -6,8 +6,9 @@ use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use aya::programs::loaded_programs;
 use wire::PeerName;
 
+use super::learning::{Place, all_places};
 use super::neighbours::Neighbours;
-use super::{NO_SHORT_ID, Place, Settings, Tables, Way, all_places, ip_of, six_bytes};
+use super::{NO_SHORT_ID, Settings, Tables, Way, ip_of, peer};
 
 /// What a killed daemon left running.
 pub(super) struct Leftover {
@@ -16,8 +17,8 @@ pub(super) struct Leftover {
 }
 
 impl Leftover {
-    /// Of the daemon that had our name, this device and this UDP port, if its tables are like ours. Those about floods went
-    /// with it: the kernel forgets what programs call when nobody holds the list of them.
+    /// Of the daemon that had our name, this device and this UDP port, if its tables are like ours. Not those about
+    /// floods: the next daemon's first table would replace them at once.
     pub(super) fn find(ours: &Settings, us: PeerName) -> Option<Self> {
         let programs = loaded_programs().filter_map(Result::ok);
         let mut inward = programs.filter(|program| program.name_as_str() == Some("weft_inward"));
@@ -34,7 +35,6 @@ impl Leftover {
     }
 
     fn read(maps: &[u32], our: Settings, us: PeerName) -> Option<Self> {
-        let peer = |number| PeerName::from_bytes(six_bytes(number));
         let ways: HashMap<_, u64, Way> =
             HashMap::try_from(map_of(maps, "ways", Map::HashMap)?).ok()?;
         let short_ids: Array<_, u64> =

@@ -20,8 +20,8 @@ const COUNTERS: [&str; 10] = [
 
 /// An address, as a tunnel key has it.
 type Address = [u32; 4];
-/// `struct neighbour`: the peer, and the counters.
-type Entry = [u64; 1 + COUNTERS.len()];
+/// `struct neighbour`: the peer, the counters, and a time of the programs' own.
+type Entry = [u64; 1 + COUNTERS.len() + 1];
 
 /// The table, and who is in it.
 pub(super) struct Neighbours {

@@ -6,7 +6,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     InfoBridge, InfoBridgePort, InfoData, InfoPortData, LinkAttribute, LinkInfo,
 };
-use netlink_packet_route::tc::{TcAttribute, TcMessage};
+use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
 
 use super::link::{link_of, query};
 use super::{Link, LinkError, Netlink};
@@ -40,13 +40,26 @@ impl Netlink {
 
     /// Indexes of the links that have a queueing discipline, for either direction.
     pub(crate) fn shaped_links(&mut self) -> Result<BTreeSet<u32>, LinkError> {
+        self.links_with_discipline(|_| true)
+    }
+
+    /// Those of them in which what leaves may have to wait.
+    pub(crate) fn queueing_links(&mut self) -> Result<BTreeSet<u32>, LinkError> {
+        self.links_with_discipline(|parent| parent == TcHandle::ROOT)
+    }
+
+    fn links_with_discipline(
+        &mut self,
+        is_meant: fn(TcHandle) -> bool,
+    ) -> Result<BTreeSet<u32>, LinkError> {
         let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let none = TcAttribute::Kind("noqueue".to_owned());
         let indexes = self.dump(&question, "list queueing disciplines", |reply| {
             let RouteNetlinkMessage::NewQueueDiscipline(message) = reply else {
                 return None;
             };
-            (!message.attributes.contains(&none)).then_some(message.header.index.cast_unsigned())
+            (is_meant(message.header.parent) && !message.attributes.contains(&none))
+                .then_some(message.header.index.cast_unsigned())
         })?;
         Ok(indexes.into_iter().collect())
     }

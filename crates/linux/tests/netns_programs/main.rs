@@ -9,9 +9,11 @@ mod support;
 use std::net::Ipv4Addr;
 
 use aya::programs::{SchedClassifier, TcAttachType};
+use linux::fastdp::Rest;
 use rig::{HERE, OUTER_BYTES, Rig, crowd, frame, packet, tables};
 use serde_json::Value as Json;
 use support::can_run;
+use wire::PeerName;
 use wire::fastdp::{heartbeat_frame, parse_heartbeat};
 
 /// The recording is of a line A, B, C. The rig stands in for B.
@@ -184,6 +186,64 @@ fn each_of_up_to_1024_neighbours_gets_one_copy_of_a_flood() {
 }
 
 #[test]
+fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon_what_has_no_room()
+{
+    with_rig(|rig| {
+        let crowd = crowd(1000);
+        let mut tables = tables(0, &crowd);
+        let all = tables.floods[&tables.us].0.clone();
+        for at in 0..all.len() {
+            let others = [&all[..at], &all[at + 1..]].concat();
+            tables
+                .floods
+                .insert(PeerName::from_u64(at as u64 + 1), (others, Rest::Nothing));
+        }
+        rig.fastdp.program(tables.clone()).unwrap();
+        for at in [0, 500, 999] {
+            // By the cable of another, which gets none either.
+            rig.cable
+                .send(&packet((crowd[at].0, crowd[7].1), &frame(at as u32, 9999)));
+            for (_, ip) in crowd
+                .iter()
+                .filter(|one| ![crowd[at], crowd[7]].contains(one))
+            {
+                assert_eq!(rig.cable.next()[16..20], ip.octets());
+            }
+            assert_eq!(rig.cable.waiting(), None);
+        }
+        tables.floods.values_mut().for_each(|(copies, _)| {
+            if copies.len() < all.len() {
+                copies.pop();
+            }
+        });
+        rig.fastdp.program(tables).unwrap();
+        rig.cable.send(&packet(crowd[900], &frame(900, 9999)));
+        let (label, handed) = (rig.daemon.next(), frame(900, 9999));
+        assert!(label.ends_with(&handed) && label[2..4] == (Rest::All as u16).to_ne_bytes());
+        assert_eq!(rig.cable.waiting(), None);
+    });
+}
+
+#[test]
+fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_there_are() {
+    with_rig(|rig| {
+        let crowd = crowd(2);
+        rig.fastdp.program(tables(0, &crowd)).unwrap();
+        rig.machine.send(&frame(1, 2));
+        for from in [crowd[0], crowd[0], crowd[1], crowd[1]] {
+            rig.cable.send(&packet(from, &frame(2, 1)));
+            rig.machine.next();
+        }
+        let [one, two] = [1, 2].map(PeerName::from_u64);
+        let told = rig.news.arrivals().filter(|new| new.mac.0[5] == 2);
+        let told: Vec<_> = told.map(|new| (new.peer, new.was_at)).collect();
+        assert_eq!(told, [(one, None), (two, Some(one))]);
+        (0..100).for_each(|_| rig.machine.send(&frame(1, 2)));
+        assert_eq!(rig.news.busy(), [two].into());
+    });
+}
+
+#[test]
 fn a_full_table_is_named_and_the_next_that_fits_is_taken() {
     with_rig(|rig| {
         let error = rig.fastdp.program(tables(0, &crowd(9000))).unwrap_err();
@@ -212,7 +272,7 @@ fn a_detached_program_is_put_back_in_front_of_another_products() {
         let mut theirs =
             aya::Ebpf::load(aya::include_bytes_aligned!("../../../../bpf/fastdp.o")).unwrap();
         let program: &mut SchedClassifier =
-            theirs.program_mut("spread").unwrap().try_into().unwrap();
+            theirs.program_mut("to_daemon").unwrap().try_into().unwrap();
         program.load().unwrap();
         program.attach("port", TcAttachType::Egress).unwrap();
         let port = linux::netlink::Netlink::open()
@@ -223,8 +283,8 @@ fn a_detached_program_is_put_back_in_front_of_another_products() {
         let words = [port.index, 0, 47, 1 << 3];
         // SAFETY: the kernel reads as many bytes as the array has, and none of them is a pointer.
         unsafe { libc::syscall(libc::SYS_bpf, 9, words.as_ptr(), size_of_val(&words)) };
-        assert_eq!(outward_programs().unwrap(), ["spread"]);
+        assert_eq!(outward_programs().unwrap(), ["to_daemon"]);
         assert!(rig.fastdp.reconcile().unwrap());
-        assert_eq!(outward_programs().unwrap(), ["weft_outward", "spread"]);
+        assert_eq!(outward_programs().unwrap(), ["weft_outward", "to_daemon"]);
     });
 }

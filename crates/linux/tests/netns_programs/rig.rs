@@ -7,7 +7,7 @@
 use std::io::IoSlice;
 use std::net::{IpAddr, Ipv4Addr};
 
-use linux::fastdp::{Fastdp, Rest, Setup, Tables, Way};
+use linux::fastdp::{Fastdp, News, Rest, Setup, Tables, Way};
 use linux::tap::{Layer, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::PeerName;
@@ -23,11 +23,13 @@ pub const OUTER_BYTES: usize = 36;
 pub const HERE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 2);
 const US: PeerName = PeerName::from_u64(1 << 40);
 
+#[allow(dead_code, reason = "the benchmark needs less than the tests")]
 pub struct Rig {
     pub fastdp: Fastdp,
+    pub news: News,
     pub machine: End,
     pub cable: End,
-    _daemon: Tap,
+    pub daemon: End,
 }
 
 impl Rig {
@@ -37,15 +39,18 @@ impl Rig {
         space.sh("echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6");
         space.run(|| {
             let setup = Setup { port: "port", tap: "daemon", udp_port: 6784, us: US, has_arp_answers: false };
+            let daemon = End(Tap::create("daemon", Layer::Frames).unwrap());
+            let (fastdp, news) = Fastdp::start(&setup).unwrap();
             let mut rig = Self {
-                _daemon: Tap::create("daemon", Layer::Frames).unwrap(),
+                fastdp,
+                news,
+                daemon,
                 machine: End(Tap::create("machine", Layer::Frames).unwrap()),
                 cable: End(Tap::create("cable", Layer::Packets).unwrap()),
-                fastdp: Fastdp::start(&setup).unwrap(),
             };
             space.sh(&format!(
                 "ip link add weave up type bridge mcast_snooping 0 && ip link set port master weave && \
-                 ip link set machine up && ip link set machine master weave && ip link set cable txqueuelen 2000 up && \
+                 ip link set daemon up && ip link set machine up && ip link set machine master weave && ip link set cable txqueuelen 2000 up && \
                  ip address add {HERE}/16 dev cable && ip address add 192.168.78.2/24 dev cable"
             ));
             work(&mut rig)

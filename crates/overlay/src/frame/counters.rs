@@ -84,7 +84,12 @@ impl DropReason {
         Self::EventQueueFull,
     ];
 
-    /// A stable word for metrics and reports.
+    /// What its counter is called in metrics and reports.
+    pub fn counter_name(self) -> String {
+        format!("dropped_{}", self.as_str().replace('-', "_"))
+    }
+
+    /// A stable word for logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::MalformedFrame => "malformed-frame",
@@ -161,6 +166,66 @@ impl Counters {
     /// Drops for one reason so far.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.drops[reason as usize].load(Relaxed)
+    }
+}
+
+/// What all threads count of one connection, probes aside. Bytes are those of frames.
+#[derive(Default)]
+pub struct Tally {
+    drops: [AtomicU64; DropReason::ALL.len()],
+    sent: Volume,
+    received: Volume,
+}
+
+/// Each way has its own threads, and so its own line of the cache.
+#[derive(Default)]
+#[repr(align(64))]
+struct Volume {
+    packets: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Volume {
+    #[inline]
+    fn add(&self, packets: usize, bytes: usize) {
+        self.packets.fetch_add(packets as u64, Relaxed);
+        self.bytes.fetch_add(bytes as u64, Relaxed);
+    }
+}
+
+impl Tally {
+    /// A frame went there that stands for so many packets.
+    #[inline]
+    pub(crate) fn sent(&self, packets: usize, bytes: usize) {
+        self.sent.add(packets, bytes);
+    }
+
+    /// A frame came.
+    #[inline]
+    pub(crate) fn received(&self, bytes: usize) {
+        self.received.add(1, bytes);
+    }
+
+    /// Counts a drop, here and among those of the thread.
+    pub(crate) fn count(&self, reason: DropReason, thread: &Counters) {
+        self.drops[reason as usize].fetch_add(1, Relaxed);
+        thread.count(reason);
+    }
+
+    /// By a name for each; of drops those that happened.
+    pub fn counters(&self) -> impl Iterator<Item = (String, u64)> {
+        let volumes = [
+            ("packets_out", &self.sent.packets),
+            ("bytes_out", &self.sent.bytes),
+            ("packets_in", &self.received.packets),
+            ("bytes_in", &self.received.bytes),
+        ];
+        let volumes = volumes.map(|(name, count)| (name.to_owned(), count.load(Relaxed)));
+        let drops = DropReason::ALL.into_iter().zip(&self.drops);
+        let drops = drops.filter(|(_, count)| count.load(Relaxed) > 0);
+        volumes
+            .into_iter()
+            .chain(drops.map(|(reason, count)| (reason.counter_name(), count.load(Relaxed))))
     }
 }
 

@@ -131,6 +131,10 @@ impl<F: Framing> Egress<F> {
         }
         let frame_bytes = cut.map_or(frame.len(), SuperFrame::frame_bytes);
         let way = choose_path(IpClass::of(frame), frame_bytes, hop.limits, is_copy);
+        if matches!(way, Path::Df | Path::NonDf | Path::Fragment) {
+            hop.tally
+                .sent(cut.map_or(1, SuperFrame::count), frame.len());
+        }
         let mut batch = Batch {
             framing,
             hop,
@@ -143,9 +147,9 @@ impl<F: Framing> Egress<F> {
             Path::Df => self.append_all(&mut batch, true, outgoing),
             Path::NonDf => self.append_all(&mut batch, false, outgoing),
             Path::Fragment => self.append_fragments(&mut batch, outgoing),
-            Path::Drop(reason) => counters.count(reason),
+            Path::Drop(reason) => hop.tally.count(reason, counters),
             Path::AnswerTooBig => {
-                counters.count(DropReason::TooBig);
+                hop.tally.count(DropReason::TooBig, counters);
                 let first = match cut {
                     None => frame,
                     Some(cut) => {
@@ -244,7 +248,10 @@ impl<F: Framing> Egress<F> {
         }
         let appended = train.append(batch.envelope, frame_bytes, write);
         if let Err(FrameTooBig { limit_bytes }) = appended {
-            batch.counters.count(DropReason::TooBigDatagram);
+            batch
+                .hop
+                .tally
+                .count(DropReason::TooBigDatagram, batch.counters);
             tracing::debug!(
                 frame_bytes,
                 limit_bytes,

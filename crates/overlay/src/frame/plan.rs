@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use wire::{LinkId, PeerName};
 
-use crate::frame::counters::DropReason;
+use crate::frame::counters::{DropReason, Tally};
 use crate::frame::framing::Framing;
 use crate::frame::path::Limits;
 use crate::frame::ways::{NextHop, Ways};
@@ -45,6 +45,8 @@ pub struct Hop<F: Framing> {
     pub is_chosen: bool,
     /// Whether frames take this hop.
     pub traffic: Traffic,
+    /// How many did, for as long as the connection lives.
+    pub tally: Arc<Tally>,
 }
 
 /// Whether frames take a hop, for whoever tests its path: told once after each test, so that it costs
@@ -102,6 +104,11 @@ impl<F: Framing> Plan<F> {
     /// Who leads where.
     pub fn ways(&self) -> &Ways {
         &self.ways
+    }
+
+    /// All neighbours with a tunnel.
+    pub fn hops(&self) -> impl Iterator<Item = &Hop<F>> {
+        self.hops.iter().flatten()
     }
 
     /// The way to a next hop, if it may carry a frame now.

@@ -151,9 +151,11 @@ impl<F: Framing> ReceivePath<F> {
     ) {
         let body = match F::open(&via.hop.tunnel, &mut arena[range.clone()]) {
             Ok(Some(body)) => range.start + body.start..range.start + body.end,
-            Ok(None) => return scene.counters.count(DropReason::Replayed),
+            Ok(None) => return via.hop.tally.count(DropReason::Replayed, scene.counters),
             Err(error) => {
-                scene.counters.count(DropReason::Undecryptable);
+                via.hop
+                    .tally
+                    .count(DropReason::Undecryptable, scene.counters);
                 return outlet.complain(via.hop.remote, error);
             }
         };
@@ -163,7 +165,9 @@ impl<F: Framing> ReceivePath<F> {
             let part = match next {
                 Ok(part) => part,
                 Err(error) => {
-                    scene.counters.count(DropReason::MalformedDatagram);
+                    via.hop
+                        .tally
+                        .count(DropReason::MalformedDatagram, scene.counters);
                     return outlet.complain(via.hop.remote, error);
                 }
             };
@@ -190,6 +194,7 @@ impl<F: Framing> ReceivePath<F> {
             destination,
         } = envelope;
         if destination == plan.us() && self.is_recent(via, origin, &arena[range.clone()]) {
+            via.hop.tally.received(range.len());
             return self.deliver(scene, origin, arena, range, outlet);
         }
         let frame = &arena[range.clone()];
@@ -202,8 +207,11 @@ impl<F: Framing> ReceivePath<F> {
             let (macs, via) = (macs.as_deref(), via.hop.remote);
             decide_received(plan.ways(), macs, via, envelope, frame, class)
         };
+        if matches!(verdict, Received::Relay { .. } | Received::Deliver { .. }) {
+            via.hop.tally.received(frame.len());
+        }
         match verdict {
-            Received::Drop(reason) => counters.count(reason),
+            Received::Drop(reason) => via.hop.tally.count(reason, counters),
             Received::Special(special) => outlet.special(via.hop.link, via.from, special),
             Received::Relay { next_hop } => {
                 if mss::is_syn(frame)

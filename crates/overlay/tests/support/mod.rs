@@ -279,6 +279,7 @@ impl Host<Wireguard> {
             }),
             is_chosen: true,
             traffic: Traffic::default(),
+            tally: Arc::default(),
         };
         let framing = Wireguard::of((1..=LINE).map(name));
         let hops: Vec<_> = near.iter().map(hop).collect();

@@ -186,6 +186,25 @@ impl Lab {
         }
     }
 
+    /// Has every cable laid so far behave as between network cards: packets are cut before it, and merged behind it.
+    pub(crate) fn cut_and_merge(&self) {
+        let set = |space: &Namespace, link: &str, gro: &str| {
+            space.run(
+                "ethtool",
+                &["-K", link, "gso", "off", "tso", "off", "gro", gro],
+            );
+        };
+        for host in self.hosts.borrow().iter() {
+            host.interfaces()
+                .iter()
+                .for_each(|link| set(&host.namespace, link, "on"));
+        }
+        self.switch
+            .interfaces("p")
+            .iter()
+            .for_each(|port| set(&self.switch, port, "off"));
+    }
+
     /// A container on `host`: an empty namespace.
     pub(crate) fn container(&self, host: &Rc<Host>, name: &str) -> Container {
         let namespace = Namespace::new(&format!("{}-{}-{name}", self.id, host.name()));

@@ -6,7 +6,7 @@ use crate::lab::Lab;
 use crate::lab::host::{Container, Host};
 use crate::lab::patience::wait_until;
 use crate::lab::traffic::{ping, wait_ping};
-use crate::{counter, pair, pair_with};
+use crate::{counter, pair, pair_with, wait_by};
 
 fn answers(host: &Host) -> u64 {
     counter(host, "kernel_arp_answers")
@@ -105,14 +105,66 @@ fn an_address_that_is_used_again_is_reached_at_once() {
     }
 }
 
+/// The asker is kept from asking again, which would put all right by itself, but later.
 #[test]
-fn an_address_that_moves_without_a_word_is_found_by_who_asks_again() {
+fn an_address_that_moves_without_a_word_is_put_right_for_who_got_a_wrong_answer() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
-    wait_ping(&a.namespace, "10.32.0.2");
-    let (asker, heir) = (newcomer(&lab, &hosts[0], 3), newcomer(&lab, &hosts[1], 4));
-    a.detach(&["10.32.0.1/24"]);
-    b.detach(&["10.32.0.2/24"]);
-    give(&heir, "10.32.0.2/24");
-    assert!((0..2).any(|_| reaches(&asker, "10.32.0.2")));
+    let heirs = [newcomer(&lab, &hosts[0], 3), newcomer(&lab, &hosts[1], 4)];
+    let asker = newcomer(&lab, &hosts[0], 5);
+    let patient = "for ip in 4 6; do echo 9999 >/proc/sys/net/ipv$ip/neigh/ethwe/delay_first_probe_time; done";
+    asker.namespace.run("sh", &["-c", patient]);
+    give(&a, "fd00::1/64");
+    give(&asker, "fd00::5/64");
+    wait_ping(&asker.namespace, "fd00::1");
+    for (number, heir) in (20..).zip(&heirs) {
+        for (address, prefix) in [
+            (format!("10.32.0.{number}"), 24),
+            (format!("fd00::{number}"), 64),
+        ] {
+            let cidr = format!("{address}/{prefix}");
+            give(&b, &cidr);
+            wait_ping(&a.namespace, &address);
+            b.namespace
+                .ip(&["address", "delete", &cidr, "dev", "ethwe"]);
+            give(heir, &cidr);
+            let before = answers(&hosts[0]);
+            // To a port at which nothing answers, so that the heir has no reason to ask for the asker.
+            heir.namespace.run("nft", &["add table inet deaf { chain in { type filter hook input priority 0; udp dport 9 drop; }; }"]);
+            asker
+                .namespace
+                .run("bash", &["-c", &format!("echo >/dev/udp/{address}/9")]);
+            let mac = heir.namespace.mac("ethwe");
+            wait_until(&address, || {
+                asker
+                    .namespace
+                    .ip(&["neigh", "show", &address])
+                    .contains(&mac)
+            });
+            assert_eq!(answers(&hosts[0]), before + 1, "{address}");
+        }
+    }
+}
+
+#[test]
+fn a_request_for_an_address_that_is_attached_here_stays_though_nobody_was_heard_to_have_it() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    let _owner = newcomer(&lab, &hosts[0], 3);
+    hosts[0].weft(&["stop"]).ok();
+    hosts[0].launch(&[]);
+    wait_by(&hosts[0], "fastdp", 1);
+    let mut number = 0;
+    wait_until("it stays", || {
+        // The first question of a machine travels, and so does one that it repeats.
+        number += 1;
+        let mac = format!("02:00:00:00:{:02x}:{:02x}", number / 256, number % 256);
+        a.namespace.ip(&["link", "set", "ethwe", "address", &mac]);
+        wait_ping(&a.namespace, "10.32.0.2");
+        let capture = lab.capture();
+        assert_eq!(ping(&a.namespace, "10.32.0.3", 1, &[]).received, 1);
+        capture
+            .matching("udp port 6784 and udp[28:2] = 0x0806 and udp[54:4] = 0x0a200003")
+            .is_empty()
+    });
 }

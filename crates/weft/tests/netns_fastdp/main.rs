@@ -7,6 +7,7 @@ mod answers;
 mod frames;
 mod meddling;
 mod shortcuts;
+mod underlay;
 
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
@@ -168,10 +169,12 @@ fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
         .namespace
         .run("curl", &["-s", "http://127.0.0.1:6782/metrics"]);
     let sent = format!(
-        "{{event=\"bytes_out\",peer=\"{}\"}} 2",
+        "weft_connection_events_total{{event=\"bytes_out\",peer=\"{}\"}} 2",
         hosts[1].peer_name()
     );
     assert!(metrics.contains(&sent), "{metrics}");
+    let tunnel = ",reason=\"preferred\",type=\"fastdp\"} 1376\n";
+    assert!(metrics.contains(tunnel), "{metrics}");
 }
 
 #[test]
@@ -244,6 +247,11 @@ fn a_blocked_port_gives_way_to_sleeve_and_is_taken_up_again() {
             b.run("nft", &["add table inet blocked { chain in { type filter hook input priority 0; udp dport 6784 drop; }; }"]);
             wait_ping(&a.namespace, "10.32.0.2");
             wait_by(&hosts[0], "sleeve", 1);
+            assert!(
+                hosts[0]
+                    .status("connections")
+                    .contains(" reason=fastdp-blocked")
+            );
             assert_pings(&a.namespace, "10.32.0.2");
             b.run("nft", &["delete table inet blocked"]);
             hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
@@ -291,6 +299,18 @@ fn frames_go_on_while_a_daemon_is_killed_and_comes_back() {
         hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
     }
     transfer(&a.namespace, &b.namespace, "10.32.0.2", MEGABYTE);
+}
+
+#[test]
+fn what_is_said_to_all_reaches_other_hosts_while_there_is_no_daemon() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair_with(&lab, &["--no-arp-answers"]);
+    wait_ping(&a.namespace, "10.32.0.2");
+    hosts[0].kill_everything();
+    // Until the kernel has let go of what the daemon held.
+    std::thread::sleep(Duration::from_millis(500));
+    a.namespace.ip(&["neigh", "flush", "all"]);
+    assert_pings(&a.namespace, "10.32.0.2");
 }
 
 #[test]
@@ -449,6 +469,14 @@ fn where_its_port_is_taken_everything_goes_by_sleeve() {
     hosts.iter().for_each(|host| wait_by(host, "sleeve", 1));
     let status = hosts[0].weft(&["status"]).ok();
     assert!(status.contains("UDP port 6784 is in use"), "{status}");
+    let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+    let b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
+    wait_ping(&a.namespace, "10.32.0.2");
+    transfer(&a.namespace, &b.namespace, "10.32.0.2", 2 * MEGABYTE);
+    for (host, way) in hosts.iter().zip(["out", "in"]) {
+        assert!((1400..3000).contains(&traffic(host, &format!("packets_{way}"))));
+        assert!((2_000_000..4_000_000).contains(&traffic(host, &format!("bytes_{way}"))));
+    }
 }
 
 #[test]
@@ -481,4 +509,10 @@ fn the_kernel_forwards_to_trusted_peers_alone() {
     assert_pings(&a.namespace, "10.32.0.2");
     let status = hosts[0].status("connections");
     assert!(status.contains(" encrypted "), "{status}");
+    // The tripwire watches.
+    hosts[0].kill_everything();
+    for words in [&["version"][..], &["stop"], &["reset", "--force"]] {
+        hosts[0].weft(words);
+        ping(&a.namespace, "10.32.0.2", 1, &[]);
+    }
 }

@@ -52,6 +52,45 @@ fn the_filter_of_another_product_has_its_say_and_outlives_a_daemon() {
 }
 
 #[test]
+fn filters_of_others_on_interfaces_that_stay_outlive_stop_launch_and_reset() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    let host = &hosts[0];
+    let port = host.namespace.interfaces("vethwepl").remove(0);
+    let filters = |link: &str| shell(host, &format!("tc filter show dev {link} ingress"));
+    for link in ["eth0", &port] {
+        // One instruction: return TC_ACT_OK.
+        shell(
+            host,
+            &format!(
+                "tc qdisc add dev {link} clsact && tc filter add dev {link} ingress bpf da bytecode '1,6 0 0 0'"
+            ),
+        );
+    }
+    let before = [filters("eth0"), filters(&port)];
+    host.weft(&["stop"]).ok();
+    host.launch(&[]);
+    wait_by(host, "fastdp", 1);
+    wait_ping(&a.namespace, "10.32.0.2");
+    assert_eq!([filters("eth0"), filters(&port)], before);
+    host.weft(&["reset", "--force"]).ok();
+    assert_eq!(filters("eth0"), before[0]);
+}
+
+#[test]
+fn a_queue_on_the_port_is_named() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, _containers) = pair(&lab);
+    let remedy = "tc qdisc del dev vethwe-bridge root";
+    let is_named = || hosts[0].weft(&["status"]).ok().contains(remedy);
+    shell(&hosts[0], "tc qdisc replace dev vethwe-bridge clsact");
+    shell(&hosts[0], "tc qdisc add dev vethwe-bridge root pfifo");
+    wait_until("it is named", is_named);
+    shell(&hosts[0], remedy);
+    wait_until("it is not", || !is_named());
+}
+
+#[test]
 fn a_card_that_gets_checksums_wrong_is_named_and_sleeve_carries() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

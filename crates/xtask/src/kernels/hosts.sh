@@ -219,12 +219,23 @@ works "the kernel goes on while a daemon is killed and started again"
 on a tc qdisc replace dev vethwe-bridge clsact && on a tc qdisc del dev vethwe-bridge clsact || fail "tc"
 try "traffic after programs were detached" answers one 10.32.0.2
 [ "$(cat "$HERE/"?/run/*.log | grep -c -e 'attached again' -e 'not looked after')" -le 2 ] || fail "programs do not stay"
+weft a status | grep -q queueing && fail "a trouble that is none: $(weft a status)"
 works "programs outlive a foreign tc qdisc del, or are attached again"
 
 weft b attach 10.32.0.3/24 --netns "$NAME-two" >"$HERE/said" 2>&1 || fail "attach: $(cat "$HERE/said")"
 try "an address that was announced" answers one 10.32.0.3
 weft a report | grep -q '"kernel_arp_answers": *[1-9]' || fail "no ARP request was answered"
 works "the kernel answers an ARP request for an address of another host"
+
+if [ "${ALONE:-}" = yes ]; then
+	for host in a b; do weft $host stop >/dev/null; done
+	rmmod vxlan && echo /bin/false >/proc/sys/kernel/modprobe || fail "VXLAN cannot be taken out of the kernel"
+	for host in a b; do weft $host launch --resume >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"; done
+	try "traffic without VXLAN" answers one 10.32.0.2
+	works "a kernel without VXLAN is named, and sleeve carries: $(weft a status | grep -o 'no fast datapath.*')"
+	weft a status | grep -q 'no fast datapath' || fail "status does not say that VXLAN is missing"
+	echo /sbin/modprobe >/proc/sys/kernel/modprobe
+fi
 
 for host in a b; do
 	weft $host reset >"$HERE/said" 2>&1 || fail "reset: $(cat "$HERE/said")"

@@ -221,6 +221,23 @@ try_faults() {
 	echo "ok stop and reset leave nothing of IPsec but what is foreign"
 }
 
+# y is a Weft between two originals. A connection from x to its container goes on when its daemon is killed.
+try_restart() {
+	on in-y "$XTASK" traffic echo 10.32.0.2 >/dev/null 2>&1 &
+	sleep 2
+	on in-x "$XTASK" traffic pingpong 10.32.0.2 20 >"$HERE/talk" 2>&1 &
+	talker=$!
+	on in-x ping -c 100 -i 0.2 -W 1 10.32.0.2 >"$HERE/pings" 2>&1 &
+	pinger=$!
+	sleep 3
+	kill -9 "$(daemon)"
+	wait $talker || fail "the open connection: $(cat "$HERE/talk")"
+	wait $pinger
+	try "by the kernel after a restart" are_fast y 2
+	lost=$((100 - $(grep -c 'bytes from' "$HERE/pings")))
+	echo "ok a connection with an original outlives a killed daemon; pings were lost for $((lost * 200)) ms"
+}
+
 run() { # shape, kinds of x, y and z
 	mix="$*"
 	shape=$1
@@ -254,6 +271,7 @@ run() { # shape, kinds of x, y and z
 	transfer
 	try "a broadcast" is_heard_once in-x
 	try "a broadcast" is_heard_once in-z
+	[ "$mix" != "line original weft original" ] || try_restart
 	if [ -z "${SEALED:-}" ]; then
 		is_tripped || fail "the tripwire sees nothing"
 	else
@@ -274,4 +292,5 @@ for kinds in "original weft original" "weft original weft" "weft weft original" 
 done
 run triangle weft weft original
 run triangle original weft original
+run triangle weft weft weft
 echo PASS

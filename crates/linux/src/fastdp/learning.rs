@@ -1,0 +1,159 @@
+//! What the programs find out by themselves: where machines are, who has an address, which neighbours get frames.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aya::Ebpf;
+use aya::maps::{HashMap, MapData, RingBuf};
+use wire::PeerName;
+use wire::ethernet::MacAddr;
+
+use super::{FastdpError, failed, peer, six_bytes, take, uptime};
+
+/// Ethernet addresses that the programs remember, and for how long.
+const PLACES: usize = 65_536;
+const EXPIRY: Duration = Duration::from_secs(600);
+/// Records taken from a ring at once; about as many as one holds.
+const RECORDS_MAX: usize = 1024;
+/// Room for a frame in `struct answer`, bytes.
+const QUESTION_BYTES: usize = 88;
+
+/// `struct place`: the peer, the millisecond when the machine was seen, and what matters to the programs alone.
+pub(super) type Place = [u64; 8];
+
+/// The table of where Ethernet addresses are; cheap to clone.
+#[derive(Clone)]
+pub struct Places(Arc<Mutex<HashMap<MapData, u64, Place>>>);
+
+impl Places {
+    pub(super) fn of(ebpf: &mut Ebpf) -> Result<Self, FastdpError> {
+        let map = HashMap::try_from(take(ebpf, "places"));
+        let map = map.map_err(|error| failed("places", error))?;
+        Ok(Self(Arc::new(Mutex::new(map))))
+    }
+
+    pub(super) fn add(&self, places: BTreeMap<u64, Place>) {
+        let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (mac, place) in places {
+            // Else it is learned again.
+            let _ = map.insert(mac, place, 0);
+        }
+    }
+
+    /// Each address, where it was last seen, and how long ago. Those that the programs no longer go by are removed.
+    pub fn all(&self) -> Vec<(MacAddr, PeerName, Duration)> {
+        let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, mut known) = (uptime(), Vec::new());
+        for (mac, [at, seen_millis, ..]) in all_places(&map) {
+            let age = now.saturating_sub(Duration::from_millis(seen_millis));
+            if age < EXPIRY {
+                known.push((MacAddr(six_bytes(mac)), peer(at), age));
+            } else {
+                // Else it makes room when that is needed.
+                let _ = map.remove(&mac);
+            }
+        }
+        known
+    }
+}
+
+/// They change under our hands, and an iteration may begin anew for that.
+pub(super) fn all_places(map: &HashMap<MapData, u64, Place>) -> BTreeMap<u64, Place> {
+    map.iter().take(PLACES).filter_map(Result::ok).collect()
+}
+
+/// A machine was seen at another peer for the first time (`struct arrival`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Arrival {
+    /// Its address.
+    pub mac: MacAddr,
+    /// Where.
+    pub peer: PeerName,
+    /// Where it was before.
+    pub was_at: Option<PeerName>,
+}
+
+/// An ARP request or a neighbour solicitation was answered on this host (`struct answer`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Answer {
+    /// What was asked for, as IPv6 has it.
+    pub target: [u8; 16],
+    /// Who was said to have it.
+    pub mac: MacAddr,
+    /// When, by the clock of the programs.
+    pub time_millis: u64,
+    /// The frame that asked, and zeros behind it.
+    pub question: [u8; QUESTION_BYTES],
+}
+
+/// What the programs tell, through rings. What finds its ring full is not told, and a question is then not answered.
+pub struct News {
+    arrivals: RingBuf<MapData>,
+    busy: RingBuf<MapData>,
+    answers: RingBuf<MapData>,
+    /// `struct binding`: the MAC, the millisecond when it said so, flags.
+    bindings: HashMap<MapData, [u8; 16], [u64; 3]>,
+}
+
+impl News {
+    pub(super) fn of(ebpf: &mut Ebpf) -> Result<Self, FastdpError> {
+        let bindings = HashMap::try_from(take(ebpf, "bindings"));
+        let mut ring =
+            |name| RingBuf::try_from(take(ebpf, name)).map_err(|error| failed(name, error));
+        Ok(Self {
+            arrivals: ring("arrivals")?,
+            busy: ring("busy_neighbours")?,
+            answers: ring("answers")?,
+            bindings: bindings.map_err(|error| failed("bindings", error))?,
+        })
+    }
+
+    /// One of these is readable while there are any.
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 3] {
+        [&self.arrivals, &self.busy, &self.answers].map(AsFd::as_fd)
+    }
+
+    /// Machines that are new or have moved since the last call.
+    pub fn arrivals(&mut self) -> impl Iterator<Item = Arrival> {
+        records(&mut self.arrivals).map(|record: [u8; 24]| Arrival {
+            mac: MacAddr(six_bytes(word(&record, 0))),
+            peer: peer(word(&record, 1)),
+            was_at: Some(word(&record, 2)).filter(|was| *was != 0).map(peer),
+        })
+    }
+
+    /// Neighbours that frames went to, floods aside; each is named twice a second for as long as that goes on.
+    pub fn busy(&mut self) -> BTreeSet<PeerName> {
+        records(&mut self.busy)
+            .map(u64::from_ne_bytes)
+            .map(peer)
+            .collect()
+    }
+
+    /// Answers given since the last call.
+    pub fn answers(&mut self) -> impl Iterator<Item = Answer> {
+        records(&mut self.answers).map(|record: [u8; 32 + QUESTION_BYTES]| Answer {
+            target: std::array::from_fn(|at| record[at]),
+            mac: MacAddr(six_bytes(word(&record, 2))),
+            time_millis: word(&record, 3),
+            question: std::array::from_fn(|at| record[32 + at]),
+        })
+    }
+
+    /// Who has said since an answer that it has the address.
+    pub fn owner_since(&self, answer: &Answer) -> Option<MacAddr> {
+        let [mac, stated_millis, _] = self.bindings.get(&answer.target, 0).ok()?;
+        (stated_millis >= answer.time_millis).then(|| MacAddr(six_bytes(mac)))
+    }
+}
+
+fn records<const N: usize>(ring: &mut RingBuf<MapData>) -> impl Iterator<Item = [u8; N]> {
+    std::iter::from_fn(|| ring.next()?.first_chunk().copied()).take(RECORDS_MAX)
+}
+
+/// The number at such a place of a record, counted in numbers.
+fn word(record: &[u8], at: usize) -> u64 {
+    u64::from_ne_bytes(record.as_chunks().0[at])
+}
