@@ -16,6 +16,8 @@ use crate::waiting::News;
 const BUSY_FROM: usize = 512;
 /// How long that goes on.
 const BUSY_FOR: Duration = Duration::from_secs(1);
+/// How often it is looked meanwhile where peers are.
+const PLACES_AGE: Duration = Duration::from_secs(1);
 /// How much the thread gives way to others, as `nice` counts it.
 const GIVES_WAY: i32 = 10;
 /// News taken before anything is sent.
@@ -30,6 +32,7 @@ pub(crate) fn run(shared: &Shared, news: &Receiver<News>) -> io::Result<()> {
     // Packets go first: what strangers have us do is not to keep anybody's datagram waiting.
     rustix::process::nice(GIVES_WAY)?;
     let mut busy_until = Duration::ZERO;
+    let mut places_due = Duration::ZERO;
     let mut is_up = false;
     let mut noticed = [Duration::ZERO; 4];
     loop {
@@ -47,6 +50,10 @@ pub(crate) fn run(shared: &Shared, news: &Receiver<News>) -> io::Result<()> {
             Ok(first) => {
                 if shared.waiting.datagrams() > BUSY_FROM {
                     busy_until = now.up + BUSY_FOR;
+                    if now.up >= places_due {
+                        places_due = now.up + PLACES_AGE;
+                        shared.waiting.reserve_for(shared.device().note_places());
+                    }
                 }
                 let entropy = entropy()?;
                 let batch = std::iter::once(first).chain(news.try_iter()).take(BATCH);

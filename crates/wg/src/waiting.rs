@@ -1,18 +1,23 @@
 //! What waits for the thread that does handshakes. There is room for what it does in a moment, and no address takes the room
 //! of others: who floods us keeps nobody from connecting.
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use arc_swap::ArcSwap;
 use wireguard::lane::{Endpoint, Event};
 
 /// News that may wait.
 const ALL_MAX: usize = 4096;
 /// How many of them may be of strangers.
 const DATAGRAMS_MAX: usize = 3072;
+/// How many more may be of addresses where peers are known to be.
+const RESERVED: usize = 512;
 /// Datagrams of one address that may wait.
 const ADDRESS_MAX: usize = 64;
 /// From so many on, who sends more has to show that it is there.
@@ -44,6 +49,8 @@ pub(crate) struct Waiting {
     by_address: Box<[AtomicUsize]>,
     /// Nobody can know which addresses are of one kind.
     chance: RandomState,
+    /// Where peers are known to be.
+    known: ArcSwap<BTreeSet<IpAddr>>,
 }
 
 impl Waiting {
@@ -55,6 +62,7 @@ impl Waiting {
             datagrams: AtomicUsize::new(0),
             by_address: (0..KINDS).map(|_| AtomicUsize::new(0)).collect(),
             chance: RandomState::new(),
+            known: ArcSwap::default(),
         };
         (waiting, receiver)
     }
@@ -76,6 +84,11 @@ impl Waiting {
         self.changed.swap(false, SeqCst)
     }
 
+    /// Keeps some room for these addresses that no crowd of strangers can take.
+    pub(crate) fn reserve_for(&self, addresses: Arc<BTreeSet<IpAddr>>) {
+        self.known.store(addresses);
+    }
+
     /// Hands on what somebody sent.
     pub(crate) fn tell_datagram(&self, from: Endpoint, message: &[u8]) {
         let places = self.places(from);
@@ -86,7 +99,9 @@ impl Waiting {
             message: message.to_vec(),
             is_pressing: others >= PRESSING_FROM,
         };
-        let is_told = others < ADDRESS_MAX && all < DATAGRAMS_MAX && self.tell(news());
+        let is_known = || self.known.load().contains(&from.address.ip());
+        let has_room = all < DATAGRAMS_MAX || all < DATAGRAMS_MAX + RESERVED && is_known();
+        let is_told = others < ADDRESS_MAX && has_room && self.tell(news());
         if !is_told {
             self.leave(from);
         }
@@ -145,6 +160,12 @@ mod tests {
             waiting.tell_datagram(from(&format!("{ip}:1")), b"hello");
         }
         assert_eq!(count(), DATAGRAMS_MAX);
+        let peer = from("198.51.100.1:1");
+        waiting.reserve_for(Arc::new([peer.address.ip()].into()));
+        waiting.tell_datagram(from("198.51.100.2:1"), b"hello");
+        waiting.tell_datagram(peer, b"hello");
+        // One time in some thousands its address is counted with one that floods.
+        assert!(count() == DATAGRAMS_MAX + 1 || waiting.places(peer).load(Relaxed) >= ADDRESS_MAX);
         assert!(waiting.tell(News::Changed));
         let pressing =
             |news: &News| matches!(news, News::Datagram { is_pressing, .. } if *is_pressing);

@@ -92,19 +92,23 @@ impl Door {
         }
     }
 
-    /// A cookie for who has none. `None`: too many were told just now.
+    /// Whether there is time to tell a stranger a cookie; it is then spent.
+    pub(crate) fn has_time(&mut self, now: Duration) -> bool {
+        let told = self.told.max(now.saturating_sub(SAVED)) + TELLING;
+        if told <= now {
+            self.told = told;
+        }
+        told <= now
+    }
+
+    /// A cookie for who has none.
     pub(crate) fn reply(
         &mut self,
         message: &[u8],
         from: SocketAddr,
         now: Duration,
         chance: &mut StdRng,
-    ) -> Option<[u8; COOKIE_BYTES]> {
-        let told = self.told.max(now.saturating_sub(SAVED)) + TELLING;
-        if told > now {
-            return None;
-        }
-        self.told = told;
+    ) -> [u8; COOKIE_BYTES] {
         let is_fresh = |(_, since): &(Secret, Duration)| now < *since + COOKIE_TIME;
         let (secret, _) = match self.secret.take().filter(is_fresh) {
             Some(secret) => self.secret.insert(secret),
@@ -118,7 +122,7 @@ impl Door {
         reply[4..8].copy_from_slice(&number_at(message, 4).to_le_bytes());
         reply[cookie::NONCE].copy_from_slice(&nonce);
         reply[cookie::COOKIE].copy_from_slice(&sealed);
-        Some(reply)
+        reply
     }
 }
 
@@ -195,21 +199,21 @@ mod tests {
         assert_eq!(look(&door, &message, from, now), Shown::Nothing);
         stamp.sign(&mut message, now);
         assert_eq!(look(&door, &message, from, now), Shown::Knowledge);
-        let reply = door.reply(&message, from, now, &mut chance).unwrap();
+        let reply = door.reply(&message, from, now, &mut chance);
         let mut forged = reply;
         forged[40] ^= 1;
         stamp.take(&forged, now);
         stamp.sign(&mut message, now);
         assert_eq!(look(&door, &message, from, now), Shown::Knowledge);
-        let reply = door.reply(&message, from, now, &mut chance).unwrap();
+        let reply = door.reply(&message, from, now, &mut chance);
         stamp.take(&reply, now);
         stamp.sign(&mut message, now);
         assert_eq!(look(&door, &message, from, now), Shown::Place);
         let mut told = 0;
-        while door.reply(&message, from, now, &mut chance).is_some() {
+        while door.has_time(now) {
             told += 1;
         }
-        assert_eq!(told, 998, "there is time for so many at once");
+        assert_eq!(told, 1000, "there is time for so many at once");
         let elsewhere = "192.0.2.1:6".parse().unwrap();
         assert_eq!(look(&door, &message, elsewhere, now), Shown::Knowledge);
         let later = now + COOKIE_TIME;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt::Write as _;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub struct Device {
     allowed_ips: BTreeMap<Prefix, PublicKey>,
     door: Option<Door>,
     limiter: Limiter,
+    /// Where peers were at the last [`Self::note_places`].
+    places: Arc<BTreeSet<IpAddr>>,
     means: Means,
 }
 
@@ -49,6 +52,7 @@ impl Device {
             allowed_ips: BTreeMap::new(),
             door: None,
             limiter: Limiter::default(),
+            places: Arc::default(),
             means: Means {
                 identity: None,
                 chance: StdRng::from_seed(seed),
@@ -69,6 +73,13 @@ impl Device {
     /// What threads that carry packets look things up in.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.means.table)
+    }
+
+    /// Looks where peers are, as far as is known. Who calls from there gets its cookie however many strangers want one.
+    pub fn note_places(&mut self) -> Arc<BTreeSet<IpAddr>> {
+        let endpoints = self.peers.values().filter_map(|peer| peer.lane.endpoint());
+        self.places = Arc::new(endpoints.map(|at| at.address.ip()).collect());
+        Arc::clone(&self.places)
     }
 
     /// What is to be done next.
@@ -197,12 +208,13 @@ impl Device {
             _ if !is_busy => true,
             Shown::Place => self.limiter.admits(from.address.ip(), now.up),
             Shown::Knowledge => {
-                let reply = door.reply(message, from.address, now.up, &mut self.means.chance);
-                let reply = reply.map(|message| Output::Send {
-                    to: from,
-                    message: message.to_vec(),
-                });
-                self.means.outputs.extend(reply);
+                if self.places.contains(&from.address.ip()) || door.has_time(now.up) {
+                    let reply = door.reply(message, from.address, now.up, &mut self.means.chance);
+                    let message = reply.to_vec();
+                    self.means
+                        .outputs
+                        .push_back(Output::Send { to: from, message });
+                }
                 false
             }
         }

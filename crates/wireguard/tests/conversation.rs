@@ -416,6 +416,29 @@ fn a_way_that_is_to_be_kept_open_is_used_every_so_many_seconds_by_one_side() {
     assert_eq!(scene.wire, []);
 }
 
+#[test]
+fn a_peer_at_its_known_address_gets_a_cookie_when_strangers_have_had_all_there_was_time_for() {
+    for is_known in [false, true] {
+        let mut scene = Scene::pair();
+        scene.is_busy = true;
+        if is_known {
+            scene.note_places(1);
+        }
+        scene.say(0, 1, b"question");
+        let initiation = scene.wire[0].message.clone();
+        for number in 0..2000 {
+            scene.inject(
+                &format!("10.0.{}.{}:1", number / 256, number % 256),
+                1,
+                initiation.clone(),
+            );
+        }
+        scene.wire.clear();
+        scene.inject("192.0.2.0:51820", 1, initiation);
+        assert_eq!(scene.kinds() == [Kind::Cookie], is_known);
+    }
+}
+
 /// Or as many as `WEFT_TRIAL_HANDSHAKES` says.
 #[test]
 fn ten_thousand_handshakes_leave_nothing_behind() {

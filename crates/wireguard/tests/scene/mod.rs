@@ -151,6 +151,10 @@ impl Scene {
         self.configure(side);
     }
 
+    pub(crate) fn note_places(&mut self, side: usize) {
+        self.sides[side].device.note_places();
+    }
+
     pub(crate) fn move_to(&mut self, side: usize, address: &str) {
         self.sides[side].address = address.parse().expect("an address");
     }
