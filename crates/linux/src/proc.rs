@@ -80,7 +80,7 @@ pub fn let_go_of_output() -> io::Result<()> {
     log.set_nonblocking(true)?;
     let errors = log
         .connect("/dev/log")
-        .map_or(null.as_raw_fd(), |()| log.as_raw_fd());
+        .map_or_else(|_| null.as_raw_fd(), |()| log.as_raw_fd());
     for (target, output) in [
         (null.as_raw_fd(), libc::STDOUT_FILENO),
         (errors, libc::STDERR_FILENO),

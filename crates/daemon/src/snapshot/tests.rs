@@ -137,6 +137,7 @@ fn metrics_count_what_the_report_lists() {
         encrypted: true,
     };
     let counted = counts(&NodeCounts {
+        tunnels: Vec::new(),
         addresses: std::collections::BTreeSet::new(),
         sure: std::collections::BTreeSet::new(),
         told: std::collections::BTreeSet::new(),
