@@ -6,30 +6,33 @@ mod hook;
 mod learning;
 mod leftover;
 mod neighbours;
+mod object;
 mod policy;
 mod shortcuts;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
-use std::time::Duration;
 
-use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray};
-use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
-use aya::{Ebpf, EbpfError, EbpfLoader, Pod, include_bytes_aligned};
+use aya::maps::{Array, MapData, PerCpuArray};
+use aya::programs::TcAttachType;
+use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
-use rustix::time::{ClockId, clock_gettime};
 use wire::PeerName;
 
-use crate::ipsec::IpsecError;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use floods::Floods;
 use hook::Hook;
 use leftover::Leftover;
 use neighbours::Neighbours;
+use object::{Table, failed, take, with_program};
 use shortcuts::Shortcuts;
+use values::{NO_SHORT_ID, Settings, key_of, number};
 
 pub use learning::{Answer, Arrival, News, Places};
+pub use object::FastdpError;
+pub use values::{Rest, Tables, Way};
 
 /// The programs, as `cargo xtask bpf` makes them of their source.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
@@ -53,237 +56,6 @@ const COUNTERS: [&str; 16] = [
     "kernel_shortcuts_out",
     "kernel_shortcuts_in",
 ];
-
-// linux/bpf.h: flags of a tunnel key.
-const IS_IPV6: u32 = 1;
-const HAS_NO_CHECKSUM: u32 = 2;
-const MUST_NOT_BE_FRAGMENTED: u32 = 4;
-const NO_SHORT_ID: u16 = u16::MAX;
-
-/// Why there is no fast datapath here.
-#[derive(Debug, thiserror::Error)]
-pub enum FastdpError {
-    /// Another program has the UDP port.
-    #[error("UDP port {0} is in use; end what has it, then stop and launch again")]
-    PortTaken(u16),
-    /// The kernel has no VXLAN.
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    /// The kernel does not seal.
-    #[error(transparent)]
-    Ipsec(#[from] IpsecError),
-    /// The kernel does not take the programs.
-    #[error("eBPF: {0}")]
-    Load(#[from] Box<EbpfError>),
-    /// It does not run them.
-    #[error("eBPF program {name}: {source}")]
-    Program {
-        /// Which.
-        name: &'static str,
-        /// Why not.
-        source: Box<ProgramError>,
-    },
-    /// The system has no more threads or descriptors for us.
-    #[error("keeping shortcuts past the bridge: {0}")]
-    Shortcuts(#[from] std::io::Error),
-    /// A table is full or gone.
-    #[error("table {name} of the eBPF programs: {source}")]
-    Table {
-        /// Which.
-        name: &'static str,
-        /// Why not.
-        source: Box<MapError>,
-    },
-}
-
-/// How frames for a peer leave (`struct way`).
-#[repr(C)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Way {
-    by: u16,
-    short_id: u16,
-    how: u32,
-    address: [u32; 4],
-    local: [u32; 4],
-}
-
-impl Way {
-    /// Of a peer that cannot be reached.
-    pub const fn closed(short_id: Option<u16>) -> Self {
-        Self::by(0, short_id)
-    }
-
-    /// Of one that the daemon sends to.
-    pub const fn by_daemon(short_id: Option<u16>) -> Self {
-        Self::by(1, short_id)
-    }
-
-    /// Of one that VXLAN packets to this address reach, with UDP checksums or without, and that knows us by another.
-    pub fn by_vxlan(short_id: u16, to: IpAddr, from: Option<IpAddr>, has_checksums: bool) -> Self {
-        let (mut how, address) = key_of(to);
-        if !has_checksums {
-            how |= HAS_NO_CHECKSUM;
-        }
-        Self {
-            by: 2,
-            short_id,
-            how,
-            address,
-            local: from.map_or([0; 4], |ip| key_of(ip).1),
-        }
-    }
-
-    /// Where its packets go, if by VXLAN.
-    pub fn vxlan_address(&self) -> Option<IpAddr> {
-        (self.by == 2).then(|| ip_of(self.address))
-    }
-
-    /// Whether the peer cannot be reached.
-    pub const fn is_closed(&self) -> bool {
-        self.by == 0
-    }
-
-    /// The short id of the peer.
-    pub fn short_id(&self) -> Option<u16> {
-        (self.short_id != NO_SHORT_ID).then_some(self.short_id)
-    }
-
-    const fn by(by: u16, short_id: Option<u16>) -> Self {
-        let short_id = match short_id {
-            Some(id) => id,
-            None => NO_SHORT_ID,
-        };
-        Self {
-            by,
-            short_id,
-            how: 0,
-            address: [0; 4],
-            local: [0; 4],
-        }
-    }
-}
-
-/// Flags and address, as a tunnel key has them.
-fn key_of(to: IpAddr) -> (u32, [u32; 4]) {
-    match to {
-        IpAddr::V4(ip) => (MUST_NOT_BE_FRAGMENTED, [ip.to_bits(), 0, 0, 0]),
-        IpAddr::V6(ip) => {
-            let bytes = ip.octets();
-            let word = |n: usize| std::array::from_fn(|byte| bytes[4 * n + byte]);
-            let address = std::array::from_fn(|n| u32::from_ne_bytes(word(n)));
-            (MUST_NOT_BE_FRAGMENTED | IS_IPV6, address)
-        }
-    }
-}
-
-/// The address of a key. None of IPv6 has zeros alone behind its first four bytes.
-fn ip_of(address: [u32; 4]) -> IpAddr {
-    if let [ip, 0, 0, 0] = address {
-        return Ipv4Addr::from_bits(ip).into();
-    }
-    let mut bytes = [0; 16];
-    for (four, word) in bytes.chunks_exact_mut(4).zip(address) {
-        four.copy_from_slice(&word.to_ne_bytes());
-    }
-    Ipv6Addr::from(bytes).into()
-}
-
-/// What the daemon has to do about a flood.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rest {
-    /// Nothing.
-    Nothing = 0,
-    /// Copies to the neighbours that it carries.
-    Some = 2,
-    /// All copies.
-    All = 3,
-}
-
-/// Everything the programs forward by.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tables {
-    /// Our own name.
-    pub us: PeerName,
-    /// How each peer is reached; ourselves for our short id.
-    pub ways: BTreeMap<PeerName, Way>,
-    /// Who has each short id.
-    pub short_ids: BTreeMap<u16, PeerName>,
-    /// Who gets copies of what a peer floods.
-    pub floods: BTreeMap<PeerName, (Vec<Way>, Rest)>,
-    /// From where packets are taken.
-    pub neighbours: BTreeMap<IpAddr, PeerName>,
-}
-
-/// `struct settings`.
-#[repr(C)]
-#[derive(Debug, Clone, Copy)]
-struct Settings {
-    us: u64,
-    port: u32,
-    tap: u32,
-    short_id: u16,
-    answers: u16,
-    /// Of the device.
-    udp_port: u32,
-    /// The inode of the network namespace.
-    namespace: u64,
-}
-
-// SAFETY: structs of integers without padding, of the sizes that the programs state.
-unsafe impl Pod for Way {}
-// SAFETY: as above.
-unsafe impl Pod for Settings {}
-
-const _: () = assert!(size_of::<Way>() == 40 && size_of::<Settings>() == 32);
-
-/// A table by keys, and what was written to it last.
-struct Table<K, V> {
-    name: &'static str,
-    map: HashMap<MapData, K, V>,
-    written: BTreeMap<K, V>,
-}
-
-impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
-    fn of(ebpf: &mut Ebpf, name: &'static str) -> Result<Self, FastdpError> {
-        let map = HashMap::try_from(take(ebpf, name)).map_err(|error| failed(name, error))?;
-        Ok(Self {
-            name,
-            map,
-            written: BTreeMap::new(),
-        })
-    }
-
-    /// Writes what is another than last time.
-    fn write(&mut self, next: BTreeMap<K, V>) -> Result<(), FastdpError> {
-        // First what is gone: it makes room.
-        let gone = self.written.keys().filter(|key| !next.contains_key(key));
-        for key in gone.copied().collect::<Vec<K>>() {
-            match self.map.remove(&key) {
-                Ok(()) | Err(MapError::KeyNotFound) => self.written.remove(&key),
-                Err(error) => return Err(failed(self.name, error)),
-            };
-        }
-        for (key, value) in next {
-            if self.written.get(&key) != Some(&value) {
-                let done = self.map.insert(key, value, 0);
-                done.map_err(|error| failed(self.name, error))?;
-                self.written.insert(key, value);
-            }
-        }
-        Ok(())
-    }
-}
-
-fn failed(name: &'static str, error: MapError) -> FastdpError {
-    FastdpError::Table {
-        name,
-        source: Box::new(error),
-    }
-}
-
-fn take(ebpf: &mut Ebpf, name: &str) -> Map {
-    ebpf.take_map(name).expect("the programs have this table")
-}
 
 /// What a fast datapath is started with.
 #[derive(Debug, Clone, Copy)]
@@ -639,42 +411,8 @@ pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), 
 /// More than a label has.
 const LABEL_ROOM_BYTES: u32 = 64;
 
-/// Does something with the program of this name.
-fn with_program<'e, T>(
-    ebpf: &'e mut Ebpf,
-    name: &'static str,
-    work: impl FnOnce(&'e mut SchedClassifier) -> Result<T, ProgramError>,
-) -> Result<T, FastdpError> {
-    let program = ebpf.program_mut(name).expect("there is this program");
-    let done = program.try_into().and_then(work);
-    done.map_err(|error| FastdpError::Program {
-        name,
-        source: Box::new(error),
-    })
-}
-
-/// The time, as the programs have it.
-fn uptime() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
-}
-
 /// Which network namespace the calling thread is in.
 fn namespace() -> u64 {
     let metadata = std::fs::metadata("/proc/thread-self/ns/net");
     metadata.map_or(0, |metadata| metadata.ino())
-}
-
-/// Six bytes as the programs have them: the first in memory.
-fn number(bytes: [u8; 6]) -> u64 {
-    let [a, b, c, d, e, f] = bytes;
-    u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
-}
-
-fn peer(number: u64) -> PeerName {
-    PeerName::from_bytes(six_bytes(number))
-}
-
-fn six_bytes(number: u64) -> [u8; 6] {
-    let [a, b, c, d, e, f, ..] = number.to_le_bytes();
-    [a, b, c, d, e, f]
 }

@@ -6,7 +6,8 @@ use aya::Ebpf;
 use aya::maps::{Array, MapData};
 use wire::PeerName;
 
-use super::{FastdpError, Rest, Table, Way, failed, number, take};
+use super::object::{FastdpError, Table, failed, take};
+use super::values::{Rest, Way, number};
 
 /// Places among the copies that are in use at a time. As many others are where the next lists are written.
 const HALF: u32 = 16_384;

@@ -10,7 +10,8 @@ use aya::maps::{HashMap, MapData, RingBuf};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-use super::{FastdpError, failed, peer, six_bytes, take, uptime};
+use super::object::{FastdpError, failed, take};
+use super::values::{peer, six_bytes, uptime};
 
 /// Ethernet addresses that the programs remember, and for how long.
 const PLACES: usize = 65_536;

@@ -8,7 +8,7 @@ use wire::PeerName;
 
 use super::learning::{Place, all_places};
 use super::neighbours::Neighbours;
-use super::{NO_SHORT_ID, Settings, Tables, Way, ip_of, peer};
+use super::values::{NO_SHORT_ID, Settings, Tables, Way, ip_of, peer};
 
 /// What a killed daemon left running.
 pub(super) struct Leftover {

@@ -12,8 +12,10 @@ use aya::Ebpf;
 use aya::maps::{MapData, RingBuf};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::hook;
+use super::object::{FastdpError, Table, failed, take, with_program};
 use super::policy::{Needed, Policy};
-use super::{FastdpError, Table, failed, hook, number, take, uptime, with_program};
+use super::values::{number, uptime};
 use crate::netlink::Link;
 
 /// Ports with a shortcut, as many as the programs have room for. Each takes the kernel some milliseconds to end.
