@@ -3,8 +3,6 @@
 //! `ring` starts sooner and has nothing wider than AVX2; `dryoc` has AVX-512. The bytes are the same. Figures:
 //! docs/performance.md, "ChaCha20-Poly1305".
 
-use std::hint::black_box;
-
 use dryoc::classic::crypto_aead_chacha20poly1305_ietf::{
     crypto_aead_chacha20poly1305_ietf_decrypt_detached_inplace as open_wide,
     crypto_aead_chacha20poly1305_ietf_encrypt_detached_inplace as seal_wide,
@@ -21,17 +19,15 @@ const WIDE_FROM_BYTES: usize = 1024;
 
 /// A key. Never printed, and wiped when dropped.
 pub(crate) struct Key {
-    narrow: LessSafeKey,
-    wide: Secret,
-    /// Shorter texts are left to `narrow`.
+    bytes: Secret,
+    /// Shorter texts are left to `ring`.
     wide_from_bytes: usize,
 }
 
 impl Key {
     pub(crate) fn new(key: &[u8; KEY_BYTES]) -> Self {
         Self {
-            narrow: narrow(key),
-            wide: Zeroizing::new(*key),
+            bytes: Zeroizing::new(*key),
             wide_from_bytes: if has_wide_registers() {
                 WIDE_FROM_BYTES
             } else {
@@ -45,10 +41,10 @@ impl Key {
     pub(crate) fn seal(&self, nonce: [u8; 12], text: &mut [u8], aad: &[u8]) {
         let (text, tag) = text.split_last_chunk_mut().expect("there is room");
         let is_sealed = if text.len() >= self.wide_from_bytes {
-            seal_wide(text, tag, Some(aad), &nonce, &self.wide).is_ok()
+            seal_wide(text, tag, Some(aad), &nonce, &self.bytes).is_ok()
         } else {
             let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(aad));
-            let made = self.narrow.seal_in_place_separate_tag(nonce, aad, text);
+            let made = narrow(&self.bytes).seal_in_place_separate_tag(nonce, aad, text);
             made.map(|made| tag.copy_from_slice(made.as_ref())).is_ok()
         };
         assert!(is_sealed, "a datagram is shorter than the mode allows");
@@ -64,19 +60,13 @@ impl Key {
     ) -> Option<&'t mut [u8]> {
         if text.len().checked_sub(TAG_BYTES)? < self.wide_from_bytes {
             let nonce = Nonce::assume_unique_for_key(nonce);
-            return self.narrow.open_in_place(nonce, Aad::from(aad), text).ok();
+            return narrow(&self.bytes)
+                .open_in_place(nonce, Aad::from(aad), text)
+                .ok();
         }
         let (text, tag) = text.split_last_chunk_mut()?;
-        open_wide(text, tag, Some(aad), &nonce, &self.wide).ok()?;
+        open_wide(text, tag, Some(aad), &nonce, &self.bytes).ok()?;
         Some(text)
-    }
-}
-
-impl Drop for Key {
-    /// `ring` does not wipe keys. Another in the same place does it.
-    fn drop(&mut self) {
-        self.narrow = narrow(&[0; KEY_BYTES]);
-        black_box(&self.narrow);
     }
 }
 
@@ -88,6 +78,8 @@ pub(crate) fn nonce(number: u64) -> [u8; 12] {
     bytes
 }
 
+/// Made for each text, which is a copy of some bytes: `ring` does not wipe a key that is kept.
+#[inline]
 fn narrow(key: &[u8; KEY_BYTES]) -> LessSafeKey {
     let key = UnboundKey::new(&CHACHA20_POLY1305, key);
     LessSafeKey::new(key.expect("a key of the right length"))
