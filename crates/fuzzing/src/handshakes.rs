@@ -15,8 +15,8 @@ use wireguard::output::{Now, Output};
 use wireguard::session::Session;
 use wireguard::settings::Settings;
 
-/// Sessions one peer can have: the last, the current and the next.
-const SESSIONS_MAX: usize = 3;
+/// Of one peer: the current one, the next, and three older ones.
+const SESSIONS_MAX: usize = 5;
 /// Headers of an empty packet from side 0 and side 1 to the other.
 const PACKETS: [[u8; 20]; 2] = [packet(1, 2), packet(2, 1)];
 

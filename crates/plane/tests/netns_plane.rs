@@ -644,11 +644,17 @@ fn cut_underlay_and_garbage_from_strangers_are_survived() {
         }
     });
     lab.container(1, "ping -c 1 -W 2 10.32.0.2");
-    let counters = lab.counters(1);
-    assert!(counters["dropped_send_failed"] > 0, "{counters:?}");
-    let dropped = ["short_datagram", "unknown_sender", "undecryptable"]
-        .map(|reason| counters[&format!("dropped_{reason}")]);
-    assert_eq!(dropped, [1, 1, 2], "{counters:?}");
+    assert!(lab.counters(1)["dropped_send_failed"] > 0);
+    let dropped = || {
+        ["short_datagram", "unknown_sender", "undecryptable"]
+            .map(|reason| lab.counters(1).get(&format!("dropped_{reason}")).copied())
+    };
+    let expected = [1, 1, 2].map(Some);
+    // The stranger may be with another thread than the ping.
+    for _ in (0..2000).take_while(|_| dropped() != expected) {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert_eq!(dropped(), expected, "{:?}", lab.counters(1));
 }
 
 #[test]
