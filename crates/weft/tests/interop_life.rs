@@ -62,19 +62,18 @@ fn an_original_takes_our_daemon_back_after_a_crash() {
 #[test]
 fn connections_outlive_quiet_minutes() {
     let Some(mix) = mix("OWW", true) else { return };
-    let before: Vec<String> = mix
-        .pairs()
-        .iter()
-        .map(|(a, b)| mix.connection(*a, *b))
-        .collect();
-    holds_for(QUIET, "the connections", || {
-        let now: Vec<String> = mix
+    let without_counts = || {
+        let lines: Vec<String> = mix
             .pairs()
             .iter()
             .map(|(a, b)| mix.connection(*a, *b))
             .collect();
-        now == before
-    });
+        let words = lines.iter().flat_map(|line| line.split_whitespace());
+        let words = words.filter(|word| !word.contains("_in=") && !word.contains("_out="));
+        words.collect::<Vec<_>>().join(" ")
+    };
+    let before = without_counts();
+    holds_for(QUIET, "the connections", || without_counts() == before);
     mix.assert_all_ping();
     mix.assert_no_complaints(&[]);
 }
