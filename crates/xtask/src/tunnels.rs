@@ -32,13 +32,13 @@ const ROUNDS: usize = 15;
 /// Datagrams per second, and the length of each, bytes.
 const RATE: &str = "37000";
 const DATAGRAM_BYTES: &str = "1350";
-/// What strangers are called who send beginnings of handshakes, and who they are.
-const STRANGERS: [(&str, &str); 3] = [
-    ("ignorant", "one who does not know its key"),
-    ("one", "one address"),
-    ("crowd", "a million addresses"),
+/// What strangers are called who send beginnings of handshakes, who they are, and for how many seconds: the crowd
+/// until each of them has had its turn.
+const STRANGERS: [(&str, &str, &str); 3] = [
+    ("ignorant", "one who does not know its key", "30"),
+    ("one", "one address", "30"),
+    ("crowd", "a million addresses", "80"),
 ];
-const FLOOD_SECS: u64 = 30;
 /// How often an end forgets its keys in the long run.
 const NEW_KEYS_EVERY: Duration = Duration::from_secs(5);
 
@@ -307,9 +307,8 @@ impl<'s> Pair<'s> {
         let before = self.resident_mb(1)?;
         let mut findings = Vec::new();
         let to = format!("192.168.89.2:{}", 51_820 + u16::from(self.net));
-        for (kind, who) in STRANGERS {
-            let seconds = FLOOD_SECS.to_string();
-            let flood = ["strangers", &to, kind, &seconds];
+        for (kind, who, seconds) in STRANGERS {
+            let flood = ["strangers", &to, kind, seconds];
             let flood = start(&mut stage.traffic("stranger", &flood)?)?;
             thread::sleep(Duration::from_secs(7));
             for end in [0, 1] {

@@ -13,8 +13,8 @@ const HERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7200);
 /// First of the addresses many strangers have; all of them have to be local (a route of type `local`).
 const CROWD_FROM: u32 = 0x0a40_0000;
 const CROWD: u32 = 1_000_000;
-/// Messages that each sends in its turn.
-const EACH: u32 = 4;
+/// Messages that each sends in its turn: making its socket costs as much as several of them.
+const EACH: u32 = 8;
 /// So many messages are sent per second at most.
 const RATE: f64 = 110_000.0;
 /// The first authenticator begins here (the paper, 5.4.2).
@@ -52,7 +52,12 @@ pub(super) fn run(to: &str, kind: Kind, time: Duration) -> std::io::Result<Strin
     if kind == Kind::Ignorant {
         message[AUTHENTICATOR] ^= 1;
     }
-    let one = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    let to: SocketAddrV4 = to.parse().map_err(std::io::Error::other)?;
+    let socket_at = |from: Ipv4Addr| {
+        let socket = UdpSocket::bind((from, 0))?;
+        socket.connect(to).map(|()| socket)
+    };
+    let one = socket_at(Ipv4Addr::UNSPECIFIED)?;
     let watch = Stopwatch::start();
     let (mut sent, mut turn) = (0_u32, 0_u32);
     while watch.elapsed() < time {
@@ -62,15 +67,14 @@ pub(super) fn run(to: &str, kind: Kind, time: Duration) -> std::io::Result<Strin
         }
         for _ in 0..16 {
             let own = if kind == Kind::Crowd {
-                let from = Ipv4Addr::from(CROWD_FROM + turn % CROWD);
-                Some(UdpSocket::bind((from, 0))?)
+                Some(socket_at(Ipv4Addr::from(CROWD_FROM + turn % CROWD))?)
             } else {
                 None
             };
             turn += 1;
             for _ in 0..EACH {
                 // What finds no room is lost.
-                let went = own.as_ref().unwrap_or(&one).send_to(message, to);
+                let went = own.as_ref().unwrap_or(&one).send(message);
                 sent += u32::from(went.is_ok());
             }
         }
