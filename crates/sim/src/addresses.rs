@@ -54,6 +54,8 @@ pub struct Summary {
     pub refusals: BTreeMap<&'static str, u64>,
     /// What befell peers, by kind.
     pub faults: BTreeMap<&'static str, u64>,
+    /// Histories by what holds all through them.
+    pub circumstances: BTreeMap<&'static str, u64>,
 }
 
 /// A history that broke a rule.
@@ -132,6 +134,7 @@ fn live(world: &mut World<'_>) -> Result<Summary, Violation> {
         answers: world.answers.clone(),
         refusals: world.refusals.clone(),
         faults: world.faults.clone(),
+        circumstances: world.plan.circumstances(),
     })
 }
 
@@ -173,14 +176,15 @@ impl Summary {
         self.virtual_time += other.virtual_time;
         self.slowest_rest = self.slowest_rest.max(other.slowest_rest);
         self.with_ring += other.with_ring;
-        for (kind, count) in &other.answers {
-            *self.answers.entry(kind).or_default() += count;
-        }
-        for (code, count) in &other.refusals {
-            *self.refusals.entry(code).or_default() += count;
-        }
-        for (kind, count) in &other.faults {
-            *self.faults.entry(kind).or_default() += count;
+        for (ours, theirs) in [
+            (&mut self.answers, &other.answers),
+            (&mut self.refusals, &other.refusals),
+            (&mut self.faults, &other.faults),
+            (&mut self.circumstances, &other.circumstances),
+        ] {
+            for (kind, count) in theirs {
+                *ours.entry(kind).or_default() += count;
+            }
         }
     }
 }

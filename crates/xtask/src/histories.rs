@@ -13,6 +13,7 @@ use crate::stage::Outcome;
 
 /// So many seeds lie between two that are drawn: no two runs share any.
 pub(crate) const SEEDS_APART: u64 = 10_000_000;
+const MILLION: u64 = 1_000_000;
 
 /// What was asked for on the command line.
 struct Plan {
@@ -32,7 +33,7 @@ impl Plan {
         let mut options = Options::of(arguments);
         while let Some(name) = options.next_name() {
             match name {
-                "--million" => plan.addresses = 1_000_000,
+                "--million" => plan.addresses = MILLION,
                 "--count" => plan.addresses = options.number()?,
                 "--seed" => plan.seed = options.number()?,
                 "--write" => plan.write = true,
@@ -68,6 +69,12 @@ fn histories(plan: &Plan) -> Outcome<bool> {
         let (lines, is_ok) = simulate(flags, plan.seed, count)?;
         text += &format!("{head}\n{lines}");
         is_right &= is_ok;
+    }
+    // What never happened was not shown to be right. Fewer histories are not expected to meet everything.
+    let never = text.lines().filter(|line| line.ends_with("| 0 |"));
+    for row in never.filter(|_| plan.addresses >= MILLION) {
+        println!("NEVER MET: {row}");
+        is_right = false;
     }
     text += "```\n";
     if plan.write {

@@ -38,6 +38,9 @@ impl Ipam {
         let hosts = what.subnet.host_range().intersection(universe.range());
         if let Some(address) = hosts.and_then(|hosts| self.space.allocate(hosts)) {
             let cidr = what.subnet.cidr(address);
+            if !self.disputes.unknown.is_empty() {
+                debug!(%cidr, "using new space while the old is held");
+            }
             let ident = keeper(&what.ident, cidr.address());
             self.record(&ident, cidr, what.is_container);
             return Some(Ok(Answer::Address(cidr)));

@@ -125,6 +125,9 @@ impl Ipam {
         self.ring_changed();
         self.effect(IpamOutput::Broadcast);
         let in_reach = Arc::clone(&self.mesh.known);
+        if in_reach.len() > 1 {
+            tracing::debug!("what was taken over waits for those in reach");
+        }
         self.hold_until_confirmed(&taken, &in_reach, victim);
         count
     }

@@ -222,7 +222,11 @@ impl Disputes {
 
     /// Nobody awaits the word of a peer that was removed.
     pub(super) fn removed(&mut self, peer: PeerName) {
+        let before = self.fence.len();
         self.fence.retain(|(_, former)| *former != peer);
+        if self.fence.len() < before {
+            tracing::debug!(%peer, "who is removed is not awaited any more");
+        }
     }
 
     /// Opens the fence where its former owner says as well that the range is ours, and knows since when; returns whether
@@ -239,6 +243,9 @@ impl Disputes {
             any |= self.open_where(|fenced, owner| {
                 (owner == former && fenced.overlaps(*range)).then_some(*range)
             });
+        }
+        if any {
+            tracing::trace!(%former, "who was awaited agrees");
         }
         if any && !is_patient {
             tracing::debug!("who never takes our ring is not awaited any more");

@@ -108,6 +108,7 @@ impl Ipam {
             .take_claims(|address| space.is_usable(address), now);
         for (to, ranges) in claims {
             if self.mesh.known.contains(&to) {
+                debug!(%to, "who asked for an address that was held comes first");
                 self.consider(to, &ranges, true, now);
             }
         }

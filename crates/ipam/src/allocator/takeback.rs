@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 use wire::{Ipv4Cidr, Range};
 
 use super::Ipam;
@@ -31,6 +31,7 @@ impl Ipam {
         let lost = contests.iter().filter(|contest| contest.is_lost);
         let parts: BTreeSet<Range> = lost
             .filter(|contest| contest.is_taken_over || self.took_over(contest.range))
+            .inspect(|contest| debug!(range = %contest.range, "yielding to who took over"))
             .filter_map(|contest| self.part_with(contest.range.start))
             .collect();
         if parts.is_empty() {
@@ -100,7 +101,10 @@ impl Ipam {
         match self.displaced.user(cidr.address()).map(str::to_owned) {
             Some(holder) if holder != *ident => return Err(Refusal::OwnedHere { cidr, holder }),
             Some(_) => {}
-            None => self.displaced.add(ident.clone(), cidr, is_container),
+            None => {
+                debug!(ident, %cidr, "keeping an address that was found in use");
+                self.displaced.add(ident.clone(), cidr, is_container);
+            }
         }
         self.recover_displaced(now);
         self.event.should_retry = true;

@@ -347,6 +347,10 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             }
             return rank_max(mine, theirs);
         }
+        let [ours, their] = [mine, theirs].map(|entry| first_of_generation(entry.version));
+        if theirs.peer != mine.peer && ours != their && ours.min(their) > 0 {
+            tracing::trace!("two successors of different generations");
+        }
         if theirs.version < mine.version {
             tracing::trace!("an older word about our entry");
             return mine;

@@ -1,6 +1,7 @@
 //! What a history of addresses consists of, drawn from its seed: the peers, the range they share,
 //! and what happens before everything becomes calm.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -181,6 +182,8 @@ pub struct Plan {
     pub delay_max: Duration,
     /// After which absence ranges are taken over by vote.
     pub reclaim_after: Option<Duration>,
+    /// Whether all ask at the start for about as many addresses as there are.
+    pub is_crowded: bool,
     /// When everything becomes calm.
     pub calm_at: Duration,
 }
@@ -205,6 +208,7 @@ impl Plan {
             events: Vec::new(),
             delay_max: Duration::from_millis(*[2, 20, 80, 400].choose(&mut rng).expect("some")),
             reclaim_after: None,
+            is_crowded: false,
             calm_at: Duration::ZERO,
         };
         // By chance of its own, so that the others stay what they are.
@@ -234,6 +238,19 @@ impl Plan {
     /// Whether some peers do what Weave Net's do.
     pub fn has_originals(&self) -> bool {
         self.sites.iter().any(|site| site.is_original)
+    }
+
+    /// What may hold all through a history: 1 where it does, else 0.
+    pub fn circumstances(&self) -> BTreeMap<&'static str, u64> {
+        let are_clocks_apart = self.sites.iter().any(|site| site.clock_rate != 1000);
+        let all = [
+            ("originals among Wefts", self.has_originals()),
+            ("a range nearly full", self.is_crowded),
+            ("clocks apart", are_clocks_apart),
+            ("reclaim on", self.reclaim_after.is_some()),
+            ("reclaim off", self.reclaim_after.is_none()),
+        ];
+        all.map(|(what, holds)| (what, u64::from(holds))).into()
     }
 }
 
@@ -420,6 +437,7 @@ impl Draw<'_> {
     /// At the beginning all peers together ask for nearly everything there is, or a little more; where that is too much, for
     /// a part of it.
     fn crowd(&mut self) {
+        self.plan.is_crowded = true;
         let count = self.plan.sites.len();
         let is_small = |prefix_len: &u8| 1_usize << (32 - prefix_len) <= count * CROWD_MAX;
         let prefix_len = (self.prefix_len..32).find(is_small).expect("some are");

@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 34] = [
+const RULES: [(&str, &str); 42] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -74,7 +74,28 @@ const RULES: [(&str, &str); 34] = [
         "who owns nothing and is silent is not awaited any more",
         "nor when it is silent",
     ),
+    (
+        "who is removed is not awaited any more",
+        "nor when it is removed",
+    ),
+    ("who was awaited agrees", "who is awaited agrees"),
+    (
+        "who asked for an address that was held comes first",
+        "who asked for one certain address that was held is given it first",
+    ),
     ("taking over", "a peer is removed"),
+    (
+        "what was taken over waits for those in reach",
+        "its taker waits for everybody in reach",
+    ),
+    (
+        "two successors of different generations",
+        "of its heir, its taker and who was voted for the later generation stays",
+    ),
+    (
+        "yielding to who took over",
+        "who hears that what it uses was taken over yields",
+    ),
     (
         "a peer has this range since before we took it over",
         "its owner agrees to an unheard cut",
@@ -88,6 +109,14 @@ const RULES: [(&str, &str); 34] = [
     (
         "ours since before our disk was lost, perhaps",
         "and what it hears of only later",
+    ),
+    (
+        "keeping an address that was found in use",
+        "its containers keep what they have",
+    ),
+    (
+        "using new space while the old is held",
+        "it uses new space at once",
     ),
     (
         "asking for a ring before space",
@@ -154,6 +183,30 @@ const REFUSALS: [&str; 19] = [
     "unknown-peer",
 ];
 
+/// All that befalls peers, by the names that the world counts it under.
+const FAULTS: [&str; 20] = [
+    "blank",
+    "bound again",
+    "crash",
+    "crash among outputs",
+    "leave",
+    "leave during takeover",
+    "namesake",
+    "outlawed",
+    "perish",
+    "return",
+    "revive",
+    "revive when removed",
+    "revive when removed, beside another",
+    "ring of another range",
+    "ring of other seeds",
+    "rumour",
+    "split",
+    "takeover",
+    "takeover again",
+    "takeover of a taker",
+];
+
 static COUNTS: [AtomicU64; RULES.len()] = [const { AtomicU64::new(0) }; RULES.len()];
 
 /// Counts events that bear the words of a rule.
@@ -179,7 +232,7 @@ impl Visit for Words {
     }
 }
 
-/// A table of all rules, and of what was refused and what befell peers in these histories.
+/// A table of all rules, and of what was refused, what befell peers and how these histories were set up.
 pub fn table(histories: &Summary) -> String {
     let mut table = "| rule | times |\n|---|---|\n".to_owned();
     for ((_, rule), count) in RULES.iter().zip(&COUNTS) {
@@ -187,9 +240,12 @@ pub fn table(histories: &Summary) -> String {
     }
     let mut refusals = BTreeMap::from(REFUSALS.map(|code| (code, 0)));
     refusals.extend(&histories.refusals);
+    let mut faults = BTreeMap::from(FAULTS.map(|fault| (fault, 0)));
+    faults.extend(&histories.faults);
     for (head, counts) in [
         ("refused as", &refusals),
-        ("what befell peers", &histories.faults),
+        ("what befell peers", &faults),
+        ("histories with", &histories.circumstances),
     ] {
         let _ = writeln!(table, "\n| {head} | times |\n|---|---|");
         for (what, count) in counts {
