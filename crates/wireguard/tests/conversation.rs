@@ -5,7 +5,7 @@ mod scene;
 use std::time::Duration;
 
 use scene::{Fate, Scene, Wire, mins, secs};
-use wireguard::limits::{REJECT_AFTER_TIME, REKEY_AFTER_TIME, REKEY_TIMEOUT};
+use wireguard::limits::{REJECT_AFTER_TIME, REKEY_AFTER_TIME, REKEY_ATTEMPT_TIME, REKEY_TIMEOUT};
 use wireguard::message::{INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES};
 use wireguard::output::Notice;
 
@@ -98,12 +98,49 @@ fn who_only_receives_on_its_own_session_renews_it_before_it_ends() {
     assert_eq!(begun.len(), 4, "{begun:?}");
 }
 
+#[test]
+fn who_began_a_session_and_sends_nothing_renews_it_fifteen_seconds_before_it_ends() {
+    let mut scene = Scene::pair();
+    scene.say(0, 1, b"hello");
+    scene.run(secs(1));
+    // Nothing is owed for keepalives.
+    scene.set(1, 0, "persistent_keepalive_interval=1");
+    scene.wire.clear();
+    scene.run(secs(200));
+    let first = scene.wire.iter().find(|one| one.from == 0).expect("one");
+    assert_eq!(first.kind, Kind::Initiation);
+    assert!((165..=166).contains(&first.at.as_secs()), "{first:?}");
+}
+
+#[test]
+fn a_packet_that_arrives_when_its_session_is_three_minutes_old_is_dropped() {
+    let mut scene = Scene::pair();
+    scene.say(0, 1, b"hello");
+    scene.run(secs(1));
+    scene.fate = |_, _| Fate::Lost;
+    scene.wire.clear();
+    scene.say(0, 1, b"just in time");
+    scene.say(0, 1, b"too late");
+    let late = scene.wire.clone();
+    scene.run(REJECT_AFTER_TIME - secs(2));
+    for one in late {
+        scene.inject("192.0.2.0:51820", 1, one.message);
+        scene.run(secs(2));
+    }
+    assert_eq!(scene.heard(1), [&b"hello"[..], b"just in time"]);
+}
+
 /// "Stalls after lost handshakes".
 #[test]
 fn a_lost_handshake_is_tried_again_every_five_seconds_and_later_when_there_is_something_to_say() {
     let mut scene = Scene::pair();
     scene.fate = |_, _| Fate::Lost;
     scene.say(0, 1, b"anybody?");
+    // That the packet waits all the while makes no more tries.
+    for _ in 0..REKEY_ATTEMPT_TIME.as_secs() {
+        scene.try_waiting(0);
+        scene.run(secs(1));
+    }
     scene.run(mins(10));
     let times: Vec<u64> = scene.wire.iter().map(|one| one.at.as_secs()).collect();
     assert_eq!(times.len(), 19, "{times:?}");
@@ -254,6 +291,22 @@ fn a_clock_that_was_set_back_is_told_of_and_keeps_nobody_out() {
     };
     // Since the last handshake 200 s have gone by.
     assert_eq!(by, mins(60) - secs(200));
+}
+
+#[test]
+fn who_starts_again_with_a_clock_that_is_behind_is_named_by_its_peer() {
+    let mut scene = Scene::pair();
+    scene.say(0, 1, b"today");
+    scene.run(secs(1));
+    scene.unix -= mins(60);
+    scene.restart(0);
+    scene.say(0, 1, b"an hour ago");
+    scene.run(secs(1));
+    assert_eq!(scene.heard(1).len(), 1);
+    let [(1, Notice::OldHandshake { by, .. })] = scene.notices[..] else {
+        panic!("{:?}", scene.notices);
+    };
+    assert!(mins(59) < by && by <= mins(60), "{by:?}");
 }
 
 /// "Changed pre-shared key not applied".

@@ -318,19 +318,27 @@ impl Scene {
         while let Some(output) = self.sides[side].device.poll_output() {
             match output {
                 Output::Send { to, message } => self.send(side, to, message),
-                Output::Ready => {
-                    for packet in std::mem::take(&mut self.sides[side].parked) {
-                        let header = Packet::read(&packet).expect("a packet");
-                        let routes = self.sides[side].table.routes();
-                        if let Some(lane) = routes.find(header.destination) {
-                            lane.parked.fetch_sub(1, Relaxed);
-                        }
-                        self.transmit(side, packet);
-                    }
-                }
+                Output::Ready => self.unpark(side),
                 Output::Notice(notice) => self.notices.push((side, notice)),
             }
         }
+    }
+
+    fn unpark(&mut self, side: usize) {
+        for packet in std::mem::take(&mut self.sides[side].parked) {
+            let header = Packet::read(&packet).expect("a packet");
+            let routes = self.sides[side].table.routes();
+            if let Some(lane) = routes.find(header.destination) {
+                lane.parked.fetch_sub(1, Relaxed);
+            }
+            self.transmit(side, packet);
+        }
+    }
+
+    /// The thread that reads packets tries those that wait, as it does every second.
+    pub(crate) fn try_waiting(&mut self, side: usize) {
+        self.unpark(side);
+        self.carry_out(side);
     }
 
     fn send(&mut self, from: usize, to: Endpoint, mut message: Vec<u8>) {
