@@ -4,6 +4,9 @@ use std::fs;
 
 use crate::stage::Outcome;
 
+/// Units per second of the counters in `/proc/PID/stat` (`USER_HZ`).
+const TICKS_PER_SECOND: f64 = 100.0;
+
 /// One value and the most it may be.
 pub(crate) struct Finding {
     what: String,
@@ -48,6 +51,16 @@ pub(crate) fn resident_mb(pid: u32) -> Outcome<f64> {
         .and_then(|line| line.split_whitespace().next()?.parse().ok())
         .ok_or("a process without memory")?;
     Ok(kib / 1024.0)
+}
+
+/// CPU time of a process and of the programs it ran.
+pub(crate) fn cpu_seconds(pid: u32) -> Outcome<f64> {
+    let file = format!("/proc/{pid}/stat");
+    let stat = fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?;
+    let (_, fields) = stat.rsplit_once(") ").ok_or("odd process")?;
+    let fields = fields.split(' ').skip(11).take(4);
+    let ticks: f64 = fields.filter_map(|field| field.parse::<f64>().ok()).sum();
+    Ok(ticks / TICKS_PER_SECOND)
 }
 
 #[cfg(test)]

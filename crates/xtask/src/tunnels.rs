@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::bench::{Bench, summary};
-use crate::findings::{Finding, finding, resident_mb, table};
+use crate::findings::{Finding, cpu_seconds, finding, resident_mb, table};
 use crate::options::exit_code;
 use crate::race::document;
 use crate::setup;
@@ -39,6 +39,8 @@ const STRANGERS: [(&str, &str, &str); 3] = [
     ("one", "one address", "30"),
     ("crowd", "a million addresses", "80"),
 ];
+/// Messages per second that a flood has to reach to count.
+const FLOOD_RATE: f64 = 100_000.0;
 /// How often an end forgets its keys in the long run.
 const NEW_KEYS_EVERY: Duration = Duration::from_secs(5);
 
@@ -170,6 +172,11 @@ impl<'s> Pair<'s> {
     }
 
     fn resident_mb(&self, end: usize) -> Outcome<f64> {
+        resident_mb(self.pid(end)?)
+    }
+
+    /// The process that serves an end.
+    fn pid(&self, end: usize) -> Outcome<u32> {
         let name = self.stage.full(HOSTS[end]);
         let all = run(Command::new("ip").args(["netns", "pids", &name]))?;
         let mut pids = all.lines().filter_map(|pid| pid.trim().parse().ok());
@@ -178,7 +185,7 @@ impl<'s> Pair<'s> {
             let mut words = words.split(|byte| *byte == 0);
             words.any(|word| word == self.names[end].as_bytes())
         };
-        resident_mb(pids.find(serves).ok_or("nobody serves the interface")?)
+        Ok(pids.find(serves).ok_or("nobody serves the interface")?)
     }
 
     /// Gbit/s of one TCP stream.
@@ -307,7 +314,9 @@ impl<'s> Pair<'s> {
         let before = self.resident_mb(1)?;
         let mut findings = Vec::new();
         let to = format!("192.168.89.2:{}", 51_820 + u16::from(self.net));
+        let (pid, mut slowest, mut cores) = (self.pid(1)?, f64::INFINITY, 0.0_f64);
         for (kind, who, seconds) in STRANGERS {
+            let (time, spent) = (Stopwatch::start(), cpu_seconds(pid)?);
             let flood = ["strangers", &to, kind, seconds];
             let flood = start(&mut stage.traffic("stranger", &flood)?)?;
             thread::sleep(Duration::from_secs(7));
@@ -316,12 +325,22 @@ impl<'s> Pair<'s> {
             }
             let connected = self.answer()?;
             let rate = finish_started(flood, "the strangers")?;
+            cores = cores.max((cpu_seconds(pid)? - spent) / time.elapsed().as_secs_f64());
+            slowest = slowest.min(rate.trim().parse().unwrap_or(0.0));
             let what = format!(
                 "{} handshakes per second begun by {who}: a peer connects after",
                 rate.trim()
             );
             findings.push(finding(what, connected, 20.0, "s"));
         }
+        let what = format!("the slowest flood stayed below {FLOOD_RATE} per second by");
+        findings.push(finding(what, (FLOOD_RATE - slowest).max(0.0), 0.0, "/s"));
+        findings.push(finding(
+            "CPU of the costliest".to_owned(),
+            cores,
+            1.0,
+            "cores",
+        ));
         let more = self.resident_mb(1)? - before;
         findings.push(finding("memory all that cost".to_owned(), more, 10.0, "MB"));
         Ok(findings)

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::bench::Bench;
-use crate::findings::{Finding, finding, resident_mb, table};
+use crate::findings::{Finding, cpu_seconds, finding, resident_mb, table};
 use crate::options::exit_code;
 use crate::race::document;
 use crate::setup;
@@ -17,8 +17,6 @@ use crate::stopwatch::Stopwatch;
 
 const STAGE: &str = "weftupkeep";
 const HOST: &str = "host";
-/// Units per second of the counters in `/proc/PID/stat` (`USER_HZ`).
-const TICKS_PER_SECOND: f64 = 100.0;
 /// How long each part lasts: as long as the longest of the daemon's periods.
 const TIME: Duration = Duration::from_secs(60);
 /// Addresses that a container gives itself.
@@ -117,12 +115,7 @@ impl<'a> Host<'a> {
 
     /// CPU seconds of the daemon and of the programs it ran.
     fn cpu_secs(&self) -> Outcome<f64> {
-        let file = format!("/proc/{}/stat", self.daemon()?);
-        let stat = fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?;
-        let (_, fields) = stat.rsplit_once(") ").ok_or("odd process")?;
-        let fields = fields.split(' ').skip(11).take(4);
-        let ticks: f64 = fields.filter_map(|field| field.parse::<f64>().ok()).sum();
-        Ok(ticks / TICKS_PER_SECOND)
+        cpu_seconds(self.daemon()?)
     }
 
     fn log_lines(&self) -> usize {

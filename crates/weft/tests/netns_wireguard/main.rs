@@ -384,7 +384,8 @@ fn a_packet_costs_sixty_bytes_and_who_only_hears_answers_once_after_ten_seconds(
     std::thread::sleep(Duration::from_secs(11));
     let capture = lab.capture();
     speaker.send_to(b"news", "10.9.0.2:7000").expect("sent");
-    std::thread::sleep(Duration::from_secs(14));
+    // Long enough for an answer to the keepalive, or a handshake for want of one.
+    std::thread::sleep(Duration::from_secs(26));
     let all = capture.matching(EVERYTHING);
     drop(silent);
     // The packet, and one keepalive.
