@@ -485,9 +485,9 @@ impl Ipam {
     /// Tells the ring how many addresses are free, if that may have changed.
     fn report_free(&mut self) {
         if std::mem::take(&mut self.event.is_space_dirty) {
-            let (space, lost) = (&self.space, self.disputes.lost());
+            let (space, frozen) = (&self.space, self.disputes.frozen());
             let free_in = |range| space.free_in(range);
-            self.event.is_ring_dirty |= self.ring.report_free_except(&lost, free_in);
+            self.event.is_ring_dirty |= self.ring.report_free_except(&frozen, free_in);
         }
     }
 

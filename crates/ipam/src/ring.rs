@@ -336,7 +336,7 @@ impl Ring {
     }
 
     /// The same, but entries that begin in a `frozen` range stay as they are: we are about to lose
-    /// them ([`Contest::is_lost`]), and a higher version would say otherwise.
+    /// them ([`Contest::is_lost`]) or may have given them away, and a higher version would say otherwise.
     pub fn report_free_except(&mut self, frozen: &[Range], free_in: impl Fn(Range) -> u32) -> bool {
         let frozen = merge_ranges(frozen.to_vec());
         let is_frozen = |token: u32| {

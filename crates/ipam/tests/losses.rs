@@ -439,6 +439,25 @@ proptest! {
     }
 
     #[test]
+    fn a_forgotten_gift_stands_whatever_its_giver_finds_in_use(living in addresses(1..128)) {
+        let mut c = cluster();
+        c.isolate(2);
+        c.claim(3, "web", "10.32.0.0/24").expect("it is free");
+        c.crash(3);
+        c.lose_disk(1);
+        rest(&mut c);
+        for cidr in living {
+            c.ask(1, Request::Keep(Keep { ident: cidr.to_string(), cidr, is_container: true }));
+        }
+        c.gossip();
+        c.crash(1);
+        c.restart(3);
+        rest(&mut c);
+        prop_assert_eq!(c.status(3).contested, []);
+        prop_assert_eq!(c.ring(2), c.ring(3));
+    }
+
+    #[test]
     fn a_taker_gives_out_nothing_that_somebody_in_reach_was_given_unheard(
         subnets in gifts(),
         seconds in 0_u64..120,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use cluster::{Cluster, allocate, allocate_soon, claim, config, name, refused, unavailable};
-use ipam::{Answer, Free, Init, IpamConfig, Lookup, Refusal, Request, TakeOver};
+use ipam::{Answer, Free, Init, IpamConfig, Keep, Lookup, Refusal, Request, TakeOver};
 use wire::ipam::{Entry, GossipState, Ring, decode_state, encode_state};
 use wire::message::Delivery;
 
@@ -228,6 +228,36 @@ fn who_lost_its_disk_uses_nothing_it_may_have_given_away_until_every_owner_has_t
     assert!(matches!(c.answer(2, early), Some(Err(_))));
     assert_eq!(c.held(3).len(), 2);
     assert_eq!(c.ring(2), c.ring(3));
+}
+
+#[test]
+fn who_lost_its_disk_does_not_outbid_a_gift_that_it_forgot() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    c.isolate(2);
+    // The first address: the entry itself changes hands, and is not just cut.
+    assert_eq!(c.claim(3, "web", "10.32.0.0/24"), Ok(Answer::Done));
+    c.crash(3);
+    c.lose_disk(1);
+    c.heal();
+    c.pass_secs(6);
+    for host in 10..15 {
+        let found = Request::Keep(Keep {
+            ident: format!("old{host}"),
+            cidr: cluster::cidr(&format!("10.32.0.{host}/24")),
+            is_container: true,
+        });
+        assert_eq!(c.get(1, found), Ok(Answer::Done));
+    }
+    c.gossip();
+    c.crash(1);
+    c.restart(3);
+    c.heal();
+    c.pass_secs(60);
+    c.gossip();
+    assert_eq!(c.status(3).contested, []);
+    assert_eq!(c.ring(2), c.ring(3));
+    assert_eq!(c.shares(2)[&3], 64 + 1);
 }
 
 #[test]

@@ -126,6 +126,10 @@ fn histories_that_once_failed_among_a_million_break_no_rule() {
             3_486_380_988_317,
             "a gift that the dead never heard of is taken over twice",
         ),
+        (
+            8_580_160_033_183,
+            "who lost its disk outbids a gift that it forgot, and leaves",
+        ),
     ] {
         let setting = Setting {
             seed,

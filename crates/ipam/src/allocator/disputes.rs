@@ -98,11 +98,24 @@ impl Disputes {
         self.unknown.extract_if(.., is_open).collect()
     }
 
-    /// Contested ranges that everybody else takes for another's: our entries there must not look
-    /// newer.
-    pub(super) fn lost(&self) -> Vec<Range> {
-        let told = self.contests.values().flat_map(|told| &told.lost);
-        merge_ranges(told.copied().collect())
+    /// Where our entries must not look newer: contested ranges that everybody else takes for another's, and held ones of
+    /// unknown history, about which somebody may have a later word that we would outbid.
+    pub(super) fn frozen(&self) -> Vec<Range> {
+        let lost = self.contests.values().flat_map(|told| &told.lost);
+        let mut frozen: Vec<Range> = lost.copied().collect();
+        if !self.unknown.is_empty() {
+            tracing::trace!("what is held is not said anew");
+            let held = self.unconfirmed();
+            for unknown in merge_ranges(self.unknown.clone()) {
+                let first = held.partition_point(|range| range.end <= unknown.start);
+                frozen.extend(
+                    held[first..]
+                        .iter()
+                        .map_while(|range| range.intersection(unknown)),
+                );
+            }
+        }
+        merge_ranges(frozen)
     }
 
     /// We had no ring until now, and may have owned something, and given it away.

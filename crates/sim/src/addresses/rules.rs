@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 42] = [
+const RULES: [(&str, &str); 43] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -109,6 +109,10 @@ const RULES: [(&str, &str); 42] = [
     (
         "ours since before our disk was lost, perhaps",
         "and what it hears of only later",
+    ),
+    (
+        "what is held is not said anew",
+        "it gives that no new versions meanwhile",
     ),
     (
         "keeping an address that was found in use",

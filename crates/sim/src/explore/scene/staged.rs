@@ -93,6 +93,7 @@ pub(super) fn all() -> Vec<Scene> {
         old_gift(),
         claimant(),
         survivor(),
+        no_outbidding(),
         witness(),
         void_gift(),
         old_ring(),
@@ -239,6 +240,25 @@ fn survivor() -> Scene {
     let opening = [Ask(Forget { peer: 0 }), Ask(Keep { peer: 0, host: 1 })];
     let open = [Allocate { peer: 0 }, Claim { peer: 1, host: 1 }];
     staged("survivor", &[0, 1, 2], &opening, &open).promising(&[Kept(1)])
+}
+
+/// Peer 0 gave 2 its first address and lost its disk; it finds others in use, tells 1, and burns down before 2 is back.
+fn no_outbidding() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 2, host: 0 }),
+        Talk(0, 2),
+        Lose,
+        Ask(Vanish { peer: 2 }),
+        Ask(Forget { peer: 0 }),
+        Calm,
+        Ask(Keep { peer: 0, host: 1 }),
+        Ask(Keep { peer: 0, host: 2 }),
+        Ask(Keep { peer: 0, host: 3 }),
+        Calm,
+        Ask(Perish { peer: 0 }),
+    ];
+    let scene = staged("no-outbidding", &[0, 1, 2], &opening, &[Return { peer: 2 }]);
+    scene.promising(&[Kept(0), Owner { host: 0, peer: 2 }])
 }
 
 /// Peer 0 gave 2 an address and burnt down; 1 has not heard of the gift when it takes over.
