@@ -419,6 +419,46 @@ proptest! {
     }
 
     #[test]
+    fn who_uses_addresses_that_are_held_gets_them_whoever_asked_before(
+        living in addresses(1..8),
+        rival in prop::sample::select(vec![1_u8, 4]),
+        seconds in 0_u64..25,
+    ) {
+        let mut c = cluster();
+        join(&mut c, 4);
+        c.gossip();
+        c.crash(3);
+        c.lose_disk(1);
+        rest(&mut c);
+        prop_assert_eq!(grab_within(&mut c, rival, &living, seconds), 0);
+        for &cidr in &living {
+            c.ask(2, Request::Keep(Keep { ident: format!("web{}", cidr.address()), cidr, is_container: true }));
+        }
+        c.restart(3);
+        rest(&mut c);
+        assert_whole(&c, 4);
+        prop_assert_eq!(held(&c, 2), living);
+    }
+
+    #[test]
+    fn who_lost_its_disk_gets_space_though_its_ring_says_that_it_has_some(host in 1_u8..128) {
+        let mut c = cluster();
+        join(&mut c, 4);
+        let only = cidr(&format!("10.32.0.{host}/24"));
+        c.crash(3);
+        c.claim(4, "web", &only.to_string()).expect("it is free");
+        // The others last hear that its one address is free.
+        c.ask(4, Request::Delete(Delete { ident: "web".into() }));
+        c.gossip();
+        c.lose_disk(4);
+        rest(&mut c);
+        c.ask(4, Request::Keep(Keep { ident: "web".into(), cidr: only, is_container: true }));
+        c.ask(4, allocate("new"));
+        rest(&mut c);
+        prop_assert_eq!(held(&c, 4).len(), 2);
+    }
+
+    #[test]
     fn containers_that_outlive_a_disk_keep_their_addresses(
         living in addresses(1..8),
         rival in 1_u8..4,

@@ -49,6 +49,32 @@ fn what_a_container_has_is_given_to_nobody_else_when_its_host_lost_its_disk() {
 
 /// It may be in use where it is asked for: its old owner is gone, and who took it over waits for another one's word.
 #[test]
+fn who_uses_an_address_that_is_held_back_is_given_it_before_who_asked_earlier() {
+    let mut c = Cluster::seeded(5, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    c.deaf.insert(4);
+    let (peer, is_forced) = ("host1".into(), false);
+    let gained = c.get(3, Request::TakeOver(TakeOver { peer, is_forced }));
+    gained.expect("it is gone");
+    let early = c.ask(5, claim("new", "10.32.0.5/24"));
+    let cidr = cluster::cidr("10.32.0.5/24");
+    let found = Request::Keep(Keep {
+        ident: "web".into(),
+        cidr,
+        is_container: true,
+    });
+    assert_eq!(c.get(2, found), Ok(Answer::Done));
+    c.pass_secs(6);
+    c.deaf.clear();
+    c.gossip();
+    c.pass_secs(6);
+    refused(c.answer(5, early).expect("it is answered"));
+    assert_eq!(c.held(2), [("web".to_owned(), cidr)]);
+    assert_eq!(c.status(2).displaced, []);
+}
+
+#[test]
 fn who_asked_for_an_address_that_was_held_back_is_given_it_before_all_others() {
     let mut c = Cluster::seeded(4, "10.32.0.0/24");
     c.gossip();

@@ -130,6 +130,14 @@ fn histories_that_once_failed_among_a_million_break_no_rule() {
             8_580_160_033_183,
             "who lost its disk outbids a gift that it forgot, and leaves",
         ),
+        (
+            6_824_960_113_120,
+            "one who does not use an address claims it before the one who does",
+        ),
+        (
+            6_824_960_144_291,
+            "who lost its disk needs space while its ring says that it has some",
+        ),
     ] {
         let setting = Setting {
             seed,

@@ -11,6 +11,7 @@ use super::Ipam;
 use super::holdings::keeper;
 use super::ranges::Said;
 use super::waiting::Allocation;
+use crate::address::overlaps_any;
 use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal};
 
 impl Ipam {
@@ -45,7 +46,10 @@ impl Ipam {
             self.record(&ident, cidr, what.is_container);
             return Some(Ok(Answer::Address(cidr)));
         }
-        let has_held = hosts.is_some_and(|hosts| self.space.free_in(hosts) > 0);
+        // Where our ring is frozen it may say that more is free than is.
+        let frozen = self.disputes.frozen();
+        let has_held = hosts
+            .is_some_and(|hosts| self.space.free_in(hosts) > 0 || overlaps_any(&frozen, hosts));
         self.request_space(what.subnet.range(), has_held, now);
         None
     }

@@ -7,6 +7,7 @@ use wire::{Ipv4Cidr, PeerName, Range};
 
 use super::Ipam;
 use super::holdings::keeper;
+use super::ranges::Said;
 use super::waiting::Claim;
 use crate::refusal::Stance;
 use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal};
@@ -106,6 +107,10 @@ impl Ipam {
             return None;
         }
         self.donors.ask(owner, wanted, now);
+        if claim.is_recovery {
+            let payload = Said::Uses(wanted).encode();
+            self.effect(IpamOutput::WeftUnicast { to: owner, payload });
+        }
         let request = Unicast::SpaceRequest(wanted);
         self.effect(IpamOutput::Unicast {
             to: owner,

@@ -7,6 +7,7 @@ use wire::ipam::{GossipState, Unicast};
 use wire::{PeerName, Range};
 
 use super::Ipam;
+use super::askers::Right;
 use crate::IpamOutput;
 use crate::address::Subnet;
 use crate::ring::Ring;
@@ -28,6 +29,16 @@ impl Ipam {
     pub(super) fn donate_to_holder(&mut self, to: PeerName, range: Range, now: Instant) {
         self.askers.holds(to, range, now);
         self.donate_to_teller(to, now);
+    }
+
+    /// A peer told that it has an address in use. If we hold that back, nobody who only asks for it comes before.
+    pub(super) fn reserve_for_user(&mut self, user: PeerName, range: Range, now: Instant) {
+        let (address, space) = (range.start, &self.space);
+        let is_free = space.is_owned(address) && !space.is_used(address);
+        if range.size() == 1 && is_free && !space.is_usable(address) {
+            debug!(%user, "an address that is held is kept for who uses it");
+            self.askers.claim(user, address, Right::Uses, now);
+        }
     }
 
     /// Answers requests that waited long enough.
@@ -122,7 +133,7 @@ impl Ipam {
         if range.size() == 1 && is_free {
             let mut ours = self.queues.claims.iter();
             if !ours.any(|claim| claim.what.cidr.address().to_bits() == address) {
-                self.askers.claim(to, address, now);
+                self.askers.claim(to, address, Right::Asks, now);
             }
         } else if !self.disputes.awaits(to, range) && !self.is_better_asked_elsewhere(range) {
             self.deny(to, range);

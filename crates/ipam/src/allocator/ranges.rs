@@ -18,6 +18,8 @@ pub(super) enum Said {
     Manages(Range),
     /// What the sender has free in this range is held: it may not use it, and needs other space.
     Holds(Range),
+    /// This one address, which the sender asks for, is in use there already.
+    Uses(Range),
 }
 
 impl Said {
@@ -25,6 +27,7 @@ impl Said {
         let (kind, Range { start, end }) = match self {
             Self::Manages(range) => (6, range),
             Self::Holds(range) => (7, range),
+            Self::Uses(range) => (8, range),
         };
         [
             &[VERSION, kind][..],
@@ -42,6 +45,7 @@ impl Said {
         match (version, kind) {
             (VERSION, 6) => Some(Self::Manages(range)),
             (VERSION, 7) => Some(Self::Holds(range)),
+            (VERSION, 8) => Some(Self::Uses(range)),
             _ => None,
         }
     }
@@ -54,7 +58,7 @@ mod tests {
     #[test]
     fn what_is_said_of_a_range_is_read_as_it_was_written_and_nothing_else() {
         let range = Range::new(0x0a20_0000, 0x0a20_0100);
-        for said in [Said::Manages(range), Said::Holds(range)] {
+        for said in [Said::Manages(range), Said::Holds(range), Said::Uses(range)] {
             let mut bytes = said.encode();
             assert_eq!(Said::decode(&bytes), Some(said));
             for length in 0..bytes.len() {
@@ -63,7 +67,7 @@ mod tests {
             bytes.push(0);
             assert_eq!(Said::decode(&bytes), None);
         }
-        for other in [[1, 5], [1, 8], [2, 6]] {
+        for other in [[1, 5], [1, 9], [2, 6]] {
             let bytes = [&other[..], &[0; 8]].concat();
             assert_eq!(Said::decode(&bytes), None);
         }

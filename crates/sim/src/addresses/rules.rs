@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 43] = [
+const RULES: [(&str, &str); 44] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -82,6 +82,10 @@ const RULES: [(&str, &str); 43] = [
     (
         "who asked for an address that was held comes first",
         "who asked for one certain address that was held is given it first",
+    ),
+    (
+        "an address that is held is kept for who uses it",
+        "and who uses it before who only asks",
     ),
     ("taking over", "a peer is removed"),
     (

@@ -92,6 +92,7 @@ pub(super) fn all() -> Vec<Scene> {
         anew(),
         old_gift(),
         claimant(),
+        occupant(),
         survivor(),
         no_outbidding(),
         witness(),
@@ -231,6 +232,24 @@ fn claimant() -> Scene {
     let open = [Return { peer: 2 }];
     let mut scene = staged("claimant", &[0, 1, 2], &opening, &open).promising(&[Kept(6)]);
     // Who asked for what is not on disk.
+    scene.crashes = 0;
+    scene
+}
+
+/// A container of 1 has an address that 0 holds back, where somebody had asked for it before.
+fn occupant() -> Scene {
+    let opening = [
+        Ask(Vanish { peer: 2 }),
+        Ask(Forget { peer: 0 }),
+        Calm,
+        Ask(Claim { peer: 0, host: 1 }),
+        Ask(Keep { peer: 1, host: 1 }),
+        Talk(0, 1),
+    ];
+    let open = [Return { peer: 2 }];
+    let mut scene = staged("occupant", &[0, 1, 2], &opening, &open)
+        .promising(&[Kept(3), Owner { host: 1, peer: 1 }]);
+    // As for `claimant`.
     scene.crashes = 0;
     scene
 }
