@@ -153,8 +153,9 @@ impl<'s> Outward<'s> {
             self.unpark();
         }
         let congestion = congestion(&frame[ETHERNET_HEADER_BYTES..]);
-        if !self.train.aim(&lane, congestion) {
-            return self.park(lane, header, frame, since.unwrap_or(self.now));
+        let since = since.unwrap_or(self.now);
+        if !self.train.aim(&lane, congestion, since) {
+            return self.park(lane, header, frame, since);
         }
         let kind = match packet.destination {
             IpAddr::V4(_) => ethertype::IPV4,
@@ -271,8 +272,8 @@ impl<'s> Train<'s> {
         }
     }
 
-    /// What follows is for this peer; false: it cannot be sent to yet.
-    fn aim(&mut self, lane: &Arc<Lane>, congestion: u8) -> bool {
+    /// What follows is for this peer, and has waited `since` some time; false: it cannot be sent to yet.
+    fn aim(&mut self, lane: &Arc<Lane>, congestion: u8, since: Duration) -> bool {
         let is_same =
             |(to, _, class): &(Arc<Lane>, Way, u8)| Arc::ptr_eq(to, lane) && *class == congestion;
         if self.aim.as_ref().is_some_and(is_same) {
@@ -280,7 +281,7 @@ impl<'s> Train<'s> {
         }
         self.end();
         let shared = self.shared;
-        let way = lane.way(self.now, &mut |event: Event| shared.tell(event));
+        let way = lane.way_since(since, self.now, &mut |event: Event| shared.tell(event));
         self.aim = way.map(|way| (Arc::clone(lane), way, congestion));
         self.aim.is_some()
     }

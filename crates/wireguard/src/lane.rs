@@ -133,22 +133,29 @@ impl Lane {
     /// How to send a packet now. `None`: not yet, and a handshake is asked for.
     #[inline]
     pub fn way(&self, now: Duration, tell: &mut impl Tell) -> Option<Way> {
+        self.way_since(now, now, tell)
+    }
+
+    /// The same for a packet that came at `since`. One that waits does not ask anew: only new ones keep a handshake going
+    /// (the paper, 6.4).
+    #[inline]
+    pub fn way_since(&self, since: Duration, now: Duration, tell: &mut impl Tell) -> Option<Way> {
         let session = self.session().filter(|session| session.is_alive(now));
         if session.as_ref().is_none_or(|session| session.is_due(now)) {
-            self.ask(now, tell);
+            self.ask(since, tell);
         }
         let (session, endpoint) = (session?, self.endpoint()?);
         Some(Way { session, endpoint })
     }
 
-    /// Asks for a handshake, now and then.
-    pub(crate) fn ask(&self, now: Duration, tell: &mut impl Tell) {
+    /// Asks for a handshake for something that happened `at` some time, unless that was done about then or later.
+    pub(crate) fn ask(&self, at: Duration, tell: &mut impl Tell) {
         let is_new = self
             .asked
             .get()
-            .is_none_or(|asked| now >= asked + REKEY_TIMEOUT);
+            .is_none_or(|asked| at >= asked + REKEY_TIMEOUT);
         if is_new && tell(Event::Handshake(self.peer)) {
-            self.asked.set(Some(now));
+            self.asked.set(Some(at));
         }
     }
 

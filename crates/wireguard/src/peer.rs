@@ -143,13 +143,13 @@ impl Peer {
         self.ask(means, now);
     }
 
-    /// Begins a handshake, unless ours is still being tried or either end has begun one lately.
+    /// Begins a handshake, unless either end has begun one lately. If ours is still being tried, its tries count anew.
     pub(crate) fn begin(&mut self, means: &mut Means, now: Now) {
         self.settle(means, now);
+        self.retries = 0;
         if self.retry_at.is_some() {
             return;
         }
-        self.retries = 0;
         let answered = self.taken.filter(|_| self.next.is_some());
         match answered.map(|at| at + REKEY_TIMEOUT) {
             Some(later) if now.up < later => self.retry_at = Some(later),

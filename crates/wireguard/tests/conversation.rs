@@ -160,6 +160,22 @@ fn a_lost_handshake_is_tried_again_every_five_seconds_and_later_when_there_is_so
 }
 
 #[test]
+fn a_handshake_is_tried_until_ninety_seconds_after_the_last_packet() {
+    let mut scene = Scene::pair();
+    scene.fate = |_, _| Fate::Lost;
+    for second in 0..120 {
+        if [0, 30].contains(&second) {
+            scene.say(0, 1, b"anybody?");
+        }
+        scene.try_waiting(0);
+        scene.run(secs(1));
+    }
+    scene.run(mins(10));
+    let last = scene.wire.last().expect("it tried").at.as_secs();
+    assert!((115..127).contains(&last), "{last}");
+}
+
+#[test]
 fn two_who_begin_at_once_hear_each_other_and_both_renew_what_they_began() {
     let mut scene = Scene::pair();
     for _ in 0..130 {

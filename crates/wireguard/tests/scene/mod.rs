@@ -55,7 +55,8 @@ struct Side {
     inbound: Inbound,
     address: SocketAddr,
     key: PrivateKey,
-    parked: Vec<Vec<u8>>,
+    /// Packets that wait, and since when.
+    parked: Vec<(Duration, Vec<u8>)>,
     heard: Vec<Vec<u8>>,
 }
 
@@ -207,12 +208,12 @@ impl Scene {
             packet[at..at + 4].copy_from_slice(&address.octets());
         }
         packet.extend_from_slice(text);
-        self.transmit(from, packet);
+        self.transmit(from, self.now, packet);
         self.carry_out(from);
     }
 
     /// What the thread does that reads packets.
-    fn transmit(&mut self, side: usize, packet: Vec<u8>) {
+    fn transmit(&mut self, side: usize, since: Duration, packet: Vec<u8>) {
         let (now, time) = (self.now, self.time());
         let Side {
             device,
@@ -230,7 +231,7 @@ impl Scene {
             true
         };
         let mut sent = None;
-        if let Some(way) = lane.way(now, &mut tell) {
+        if let Some(way) = lane.way_since(since, now, &mut tell) {
             let mut message = vec![0; Session::message_bytes(packet.len(), 1420)];
             message[DATA_HEAD_BYTES..][..packet.len()].copy_from_slice(&packet);
             if way.session.seal(&mut message) {
@@ -239,7 +240,7 @@ impl Scene {
             }
         } else {
             lane.parked.fetch_add(1, Relaxed);
-            parked.push(packet);
+            parked.push((since, packet));
         }
         events
             .into_iter()
@@ -325,13 +326,13 @@ impl Scene {
     }
 
     fn unpark(&mut self, side: usize) {
-        for packet in std::mem::take(&mut self.sides[side].parked) {
+        for (since, packet) in std::mem::take(&mut self.sides[side].parked) {
             let header = Packet::read(&packet).expect("a packet");
             let routes = self.sides[side].table.routes();
             if let Some(lane) = routes.find(header.destination) {
                 lane.parked.fetch_sub(1, Relaxed);
             }
-            self.transmit(side, packet);
+            self.transmit(side, since, packet);
         }
     }
 
