@@ -353,7 +353,7 @@ impl Ring {
                 free: told,
                 ..
             } = self.entries[index];
-            if peer != self.us || is_frozen(token) {
+            if peer != self.us {
                 continue;
             }
             let mut free = free_in(Range::new(token, self.end_of(index)));
@@ -362,7 +362,9 @@ impl Ring {
             }
             let distance = self.distance(index);
             assert!(free <= distance, "{free} addresses free of {distance}");
-            if told != free {
+            if told != free && is_frozen(token) {
+                tracing::trace!("what is frozen is not said anew");
+            } else if told != free {
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
                 entry.free = free;
                 entry.version = entry.version.saturating_add(1);
@@ -428,6 +430,26 @@ impl Ring {
             if was_longer && !frozen.iter().any(|frozen| frozen.contains(token)) {
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
                 entry.version = entry.version.saturating_add(1);
+            }
+        }
+    }
+
+    /// Takes later words of our own that a merge has just outbid as they were `told`, where they begin in `forgotten` ranges
+    /// (ascending): somebody may know a later one still, by which the entry is another's. Not those that report more free
+    /// addresses than there is room for by now, which originals refuse.
+    pub(crate) fn recall(&mut self, before: &Self, told: &[Entry], forgotten: &[Range]) {
+        let us = self.us;
+        let is_forgotten =
+            |word: &&Entry| word.peer == us && overlaps_any(forgotten, Range::single(word.token));
+        for word in told.iter().filter(is_forgotten) {
+            let (Ok(old), Ok(new)) = (before.position(word.token), self.position(word.token))
+            else {
+                continue;
+            };
+            let is_later = before.entries[old].version < word.version;
+            if is_later && self.entries[new].peer == us && word.free <= self.distance(new) {
+                tracing::trace!("a word of ours that we forgot is taken as it is");
+                Arc::make_mut(&mut self.entries)[new] = *word;
             }
         }
     }

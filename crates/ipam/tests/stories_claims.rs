@@ -47,7 +47,6 @@ fn what_a_container_has_is_given_to_nobody_else_when_its_host_lost_its_disk() {
     assert_ne!(c.allocate(1, "new"), web);
 }
 
-/// It may be in use where it is asked for: its old owner is gone, and who took it over waits for another one's word.
 #[test]
 fn who_uses_an_address_that_is_held_back_is_given_it_before_who_asked_earlier() {
     let mut c = Cluster::seeded(5, "10.32.0.0/24");
@@ -74,6 +73,31 @@ fn who_uses_an_address_that_is_held_back_is_given_it_before_who_asked_earlier() 
     assert_eq!(c.status(2).displaced, []);
 }
 
+#[test]
+fn who_uses_a_held_address_is_given_it_though_it_was_given_another_just_before() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    c.deaf.insert(4);
+    let (peer, is_forced) = ("host1".into(), false);
+    let gained = c.get(3, Request::TakeOver(TakeOver { peer, is_forced }));
+    gained.expect("it is gone");
+    let early = c.ask(3, claim("new", "10.32.0.5/24"));
+    let found = Request::Keep(Keep {
+        ident: "web".into(),
+        cidr: cluster::cidr("10.32.0.5/24"),
+        is_container: true,
+    });
+    assert_eq!(c.get(2, found), Ok(Answer::Done));
+    assert_eq!(c.claim(2, "other", "10.32.0.130/24"), Ok(Answer::Done));
+    c.deaf.clear();
+    c.gossip();
+    c.pass_secs(6);
+    refused(c.answer(3, early).expect("it is answered"));
+    assert_eq!(c.status(2).displaced, []);
+}
+
+/// It may be in use where it is asked for: its old owner is gone, and who took it over waits for another one's word.
 #[test]
 fn who_asked_for_an_address_that_was_held_back_is_given_it_before_all_others() {
     let mut c = Cluster::seeded(4, "10.32.0.0/24");

@@ -261,6 +261,33 @@ fn who_lost_its_disk_does_not_outbid_a_gift_that_it_forgot() {
 }
 
 #[test]
+fn who_lost_its_disk_does_not_outbid_its_own_later_words_either() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.crash(2);
+    assert_eq!(c.claim(4, "db", "10.32.0.40/24"), Ok(Answer::Done));
+    c.gossip();
+    c.crash(4);
+    assert_eq!(c.claim(3, "web", "10.32.0.0/24"), Ok(Answer::Done));
+    c.crash(3);
+    c.lose_disk(1);
+    // It hears of none of its gifts, then of the first.
+    for teller in [2, 4] {
+        c.restart(teller);
+        c.heal();
+        c.pass_secs(6);
+        c.gossip();
+    }
+    c.crash(1);
+    c.restart(3);
+    c.heal();
+    c.pass_secs(60);
+    c.gossip();
+    assert_eq!(c.status(3).contested, []);
+    assert_eq!(c.ring(2), c.ring(3));
+}
+
+#[test]
 fn who_leaves_hands_over_nothing_that_it_holds_back() {
     let mut c = forgetful();
     let new = c.allocate(2, "new");

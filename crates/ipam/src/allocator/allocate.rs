@@ -47,9 +47,9 @@ impl Ipam {
             return Some(Ok(Answer::Address(cidr)));
         }
         // Where our ring is frozen it may say that more is free than is.
-        let frozen = self.disputes.frozen();
-        let has_held = hosts
-            .is_some_and(|hosts| self.space.free_in(hosts) > 0 || overlaps_any(&frozen, hosts));
+        let has_held = hosts.is_some_and(|hosts| {
+            self.space.free_in(hosts) > 0 || overlaps_any(&self.disputes.frozen(), hosts)
+        });
         self.request_space(what.subnet.range(), has_held, now);
         None
     }

@@ -108,6 +108,13 @@ impl Askers {
         }
     }
 
+    /// Lets a peer have its next donation at once; its allowance stays.
+    pub(super) fn end_pause(&mut self, peer: PeerName) {
+        if let Some(asker) = self.askers.get_mut(&peer) {
+            asker.given_at = None;
+        }
+    }
+
     /// Whether a donation has room for something of a range.
     pub(super) fn has_room(&self, donation: &Donation, range: Range) -> bool {
         if self.is_small(range) {
@@ -139,7 +146,12 @@ impl Askers {
     /// Notes that a peer asks for an address that nobody may have yet. Of those with the best right the first has the claim.
     pub(super) fn claim(&mut self, peer: PeerName, address: u32, right: Right, now: Instant) {
         self.claims.retain(|_, (.., at)| now < *at + CLAIMED);
-        let has_room = self.claims.len() < WAITING_MAX;
+        // Those who only ask cannot take all the room.
+        let most = match right {
+            Right::Asks => WAITING_MAX,
+            Right::Uses => 2 * WAITING_MAX,
+        };
+        let has_room = self.claims.len() < most;
         let claim = match self.claims.get(&address) {
             Some(&(first, had, _)) if first == peer => Some(right.max(had)),
             Some(&(_, had, _)) => (right > had).then_some(right),

@@ -98,24 +98,29 @@ impl Disputes {
         self.unknown.extract_if(.., is_open).collect()
     }
 
-    /// Where our entries must not look newer: contested ranges that everybody else takes for another's, and held ones of
-    /// unknown history, about which somebody may have a later word that we would outbid.
+    /// Where our entries must not look newer: contested ranges that everybody else takes for another's, and
+    /// [those we may have given away](Self::forgotten).
     pub(super) fn frozen(&self) -> Vec<Range> {
         let lost = self.contests.values().flat_map(|told| &told.lost);
-        let mut frozen: Vec<Range> = lost.copied().collect();
-        if !self.unknown.is_empty() {
-            tracing::trace!("what is held is not said anew");
-            let held = self.unconfirmed();
-            for unknown in merge_ranges(self.unknown.clone()) {
-                let first = held.partition_point(|range| range.end <= unknown.start);
-                frozen.extend(
-                    held[first..]
-                        .iter()
-                        .map_while(|range| range.intersection(unknown)),
-                );
-            }
+        merge_ranges(lost.copied().chain(self.forgotten()).collect())
+    }
+
+    /// Ranges of unknown history that are still held, ascending: somebody may have a later word about them than we know.
+    pub(super) fn forgotten(&self) -> Vec<Range> {
+        if self.unknown.is_empty() {
+            return Vec::new();
         }
-        merge_ranges(frozen)
+        let held = self.unconfirmed();
+        let held_of = |unknown: Range| {
+            let first = held.partition_point(|range| range.end <= unknown.start);
+            held[first..]
+                .iter()
+                .map_while(move |range| range.intersection(unknown))
+        };
+        merge_ranges(self.unknown.clone())
+            .into_iter()
+            .flat_map(held_of)
+            .collect()
     }
 
     /// We had no ring until now, and may have owned something, and given it away.

@@ -35,7 +35,9 @@ impl Ipam {
     pub(super) fn reserve_for_user(&mut self, user: PeerName, range: Range, now: Instant) {
         let (address, space) = (range.start, &self.space);
         let is_free = space.is_owned(address) && !space.is_used(address);
-        if range.size() == 1 && is_free && !space.is_usable(address) {
+        let can_be_given =
+            self.mesh.known.contains(&user) && !self.disputes.refused().contains_key(&user);
+        if can_be_given && range.size() == 1 && is_free && !space.is_usable(address) {
             debug!(%user, "an address that is held is kept for who uses it");
             self.askers.claim(user, address, Right::Uses, now);
         }
@@ -120,6 +122,8 @@ impl Ipam {
         for (to, ranges) in claims {
             if self.mesh.known.contains(&to) {
                 debug!(%to, "who asked for an address that was held comes first");
+                // In a second they would be somebody else's.
+                self.askers.end_pause(to);
                 self.consider(to, &ranges, true, now);
             }
         }

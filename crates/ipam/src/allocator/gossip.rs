@@ -197,6 +197,10 @@ impl Ipam {
                 let frozen: Vec<Range> = frozen.map(|contest| contest.range).collect();
                 self.ring.shorten(&before, &merged.lost, &frozen);
             }
+            if merged.changed {
+                self.ring
+                    .recall(&before, &theirs.entries, &self.disputes.forgotten());
+            }
             self.merged(teller, &merged, &before, now);
             if had_none {
                 self.mistrust_first_ring(was_electing, teller, &merged, &others);

@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 44] = [
+const RULES: [(&str, &str); 45] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -115,8 +115,12 @@ const RULES: [(&str, &str); 44] = [
         "and what it hears of only later",
     ),
     (
-        "what is held is not said anew",
+        "what is frozen is not said anew",
         "it gives that no new versions meanwhile",
+    ),
+    (
+        "a word of ours that we forgot is taken as it is",
+        "nor when it hears later words of its own",
     ),
     (
         "keeping an address that was found in use",
