@@ -53,7 +53,18 @@ fn assert_status(mix: &Mix, is_encrypted: bool) {
         if line.is_empty() {
             continue;
         }
-        for part in ["established", "sleeve", "mtu="] {
+        // The originals of this lab have no fast datapath, and an encrypted one needs ESP, which a kernel may lack.
+        let are_wefts = [from, to].map(|at| matches!(mix.peers[at], Peer::Weft(..))) == [true; 2];
+        let tunnels: &[&str] = match (are_wefts, is_encrypted) {
+            (false, _) => &["sleeve"],
+            (true, false) => &["fastdp"],
+            (true, true) => &["sleeve", "fastdp"],
+        };
+        assert!(
+            tunnels.iter().any(|tunnel| line.contains(tunnel)),
+            "{from} about {to}: {line}"
+        );
+        for part in ["established", "mtu="] {
             assert!(line.contains(part), "{from} about {to}: {line}");
         }
         assert_eq!(
