@@ -57,7 +57,7 @@ fn who_uses_an_address_that_is_held_back_is_given_it_before_who_asked_earlier() 
     let gained = c.get(3, Request::TakeOver(TakeOver { peer, is_forced }));
     gained.expect("it is gone");
     let early = c.ask(5, claim("new", "10.32.0.5/24"));
-    let cidr = cluster::cidr("10.32.0.5/24");
+    let cidr = cidr("10.32.0.5/24");
     let found = Request::Keep(Keep {
         ident: "web".into(),
         cidr,
@@ -85,7 +85,7 @@ fn who_uses_a_held_address_is_given_it_though_it_was_given_another_just_before()
     let early = c.ask(3, claim("new", "10.32.0.5/24"));
     let found = Request::Keep(Keep {
         ident: "web".into(),
-        cidr: cluster::cidr("10.32.0.5/24"),
+        cidr: cidr("10.32.0.5/24"),
         is_container: true,
     });
     assert_eq!(c.get(2, found), Ok(Answer::Done));
