@@ -232,7 +232,7 @@ fn malformed_streams_are_named() {
         ("00", GobError::Truncated),
         ("03100000", GobError::UnknownType(8)),
         ("fc00a00001", GobError::MessageTooLarge(10_485_761)),
-        ("0b7f040102ff8200010c010c", GobError::DuplicateType),
+        ("0b7d040102ff8200010c010c", GobError::DuplicateType),
         ("0fff81040102ff8200010c010c000000", GobError::TrailingBytes),
         ("03ff8100", GobError::BadDefinition),
         (
@@ -248,6 +248,14 @@ fn malformed_streams_are_named() {
     for (stream, expected) in cases {
         assert_eq!(decode_all(&unhex(stream)), Err(expected), "{stream}");
     }
+}
+
+/// An original built by a recent Go gives this id to whichever type it happens to send first.
+#[test]
+fn a_type_may_have_the_id_64() {
+    let stream = unhex("0d7f040102ff8000010c010c000008ff80000101610162");
+    let pair = (Value::String("a".into()), Value::String("b".into()));
+    assert_eq!(decode_all(&stream), Ok(vec![Value::Map(vec![pair])]));
 }
 
 #[test]
