@@ -211,6 +211,36 @@ fn frame_to_a_group_too_big_for_the_bridge_is_cut_in_spite_of_df() {
     assert_eq!(two.drops(), []);
 }
 
+/// What host 2 gives its kernel of a frame from host 1 to host 3, and what host 1 gets back.
+fn onto_narrow_fast_datapath(frame: Vec<u8>) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+    let (mut one, mut two) = (sender(|_, _| ()), Host::before_the_fast_datapath());
+    two.receive = overlay::frame::receive::ReceivePath::new(true).with_bridge_mtu(1000);
+    let (mut a, mut b, mut c) = (Buffers::new(true), Buffers::new(true), Buffers::new(true));
+    one.capture(&mut plain(frame), &mut a);
+    two.receive(&mut a, &mut b);
+    one.receive(&mut b, &mut c);
+    let frames = |buffers: Buffers| {
+        let injected = buffers.injected.unwrap().into_iter();
+        injected.map(|(_, frame)| frame).collect()
+    };
+    (frames(b), frames(c))
+}
+
+#[test]
+fn frame_too_big_for_the_fast_datapath_is_cut_or_answered_by_who_relays_it() {
+    let (onward, back) = onto_narrow_fast_datapath(ip_frame(980, true));
+    assert_eq!((onward, back), (vec![ip_frame(980, true)], vec![]));
+    let (onward, back) = onto_narrow_fast_datapath(ip_frame(1300, false));
+    let lengths: Vec<usize> = onward.iter().map(Vec::len).collect();
+    assert_eq!(
+        (lengths, back),
+        (vec![14 + 20 + 976, 14 + 20 + 324], vec![])
+    );
+    let (onward, back) = onto_narrow_fast_datapath(ip_frame(981, true));
+    assert_eq!((onward.len(), back.len()), (0, 1));
+    assert_eq!(answered_mtu(&back[0]).0, 1000);
+}
+
 #[test]
 fn broadcast_reaches_each_host_once_and_its_sender_never() {
     let mut hosts = [1, 2, 3].map(|n| Host::new(n, |_, _| ()));

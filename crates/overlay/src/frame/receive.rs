@@ -16,7 +16,6 @@ use crate::frame::merge::Merger;
 use crate::frame::mss;
 use crate::frame::path::IpClass;
 use crate::frame::plan::{Hop, Plan};
-use crate::frame::segment::VnetHeader;
 use crate::frame::ways::{Class, Envelope, NextHop, Received, decide_received};
 use crate::mac::{Learned, MacTable, Sighting, is_announcement};
 
@@ -306,16 +305,9 @@ impl<F: Framing> ReceivePath<F> {
         range: Range<usize>,
         outlet: &mut impl Outlet<F>,
     ) {
-        if range.len() > self.bridge_mtu_bytes.saturating_add(ETHERNET_BYTES) {
-            match IpClass::of(&arena[range.clone()]) {
-                IpClass::DontFragment | IpClass::Ipv6 => {
-                    return self.refuse(scene, origin, &arena[range], outlet);
-                }
-                IpClass::MayFragment => {
-                    return self.deliver_pieces(scene, origin, &arena[range], outlet);
-                }
-                IpClass::NonIp => {}
-            }
+        let envelope = scene.for_us(origin);
+        if self.settle_too_big(scene, envelope, &arena[range.clone()], outlet) {
+            return;
         }
         if self.merging != origin {
             if scene.macs.is_none() {
@@ -323,19 +315,37 @@ impl<F: Framing> ReceivePath<F> {
             }
             self.merging = origin;
         }
-        let envelope = scene.for_us(origin);
         self.merger
             .push(arena, range, &mut |header: &_, arena: &_, parts: &_| {
                 outlet.inject(envelope, header, arena, parts);
             });
     }
 
-    /// A frame with DF is larger than our bridge takes: its sender, on a host with a larger bridge,
-    /// is told so.
+    /// Answers or cuts a frame for the kernel that is larger than our bridge takes, and so the fast datapath: its sender
+    /// is on a host with a larger bridge. Returns whether that was all there is to do.
+    fn settle_too_big(
+        &mut self,
+        scene: Scene<'_, F>,
+        envelope: Envelope,
+        frame: &[u8],
+        outlet: &mut impl Outlet<F>,
+    ) -> bool {
+        if frame.len() <= self.bridge_mtu_bytes.saturating_add(ETHERNET_BYTES) {
+            return false;
+        }
+        match IpClass::of(frame) {
+            IpClass::DontFragment | IpClass::Ipv6 => self.refuse(scene, envelope, frame, outlet),
+            IpClass::MayFragment => self.inject_pieces(scene, envelope, frame, outlet),
+            IpClass::NonIp => return false,
+        }
+        true
+    }
+
+    /// The sender of one with DF is told so.
     fn refuse(
         &mut self,
         scene: Scene<'_, F>,
-        origin: PeerName,
+        envelope: Envelope,
         frame: &[u8],
         outlet: &mut impl Outlet<F>,
     ) {
@@ -343,18 +353,18 @@ impl<F: Framing> ReceivePath<F> {
         let mut answer = [0; icmp::ANSWER_BYTES_MAX];
         if let Some(len) = icmp::too_big(frame, self.bridge_mtu_bytes, &mut answer) {
             let back = Envelope {
-                origin: scene.plan.us(),
-                destination: origin,
+                origin: envelope.destination,
+                destination: envelope.origin,
             };
             self.answer(scene, back, &answer[..len], outlet);
         }
     }
 
     /// One without DF is cut as a router would.
-    fn deliver_pieces(
+    fn inject_pieces(
         &mut self,
         scene: Scene<'_, F>,
-        origin: PeerName,
+        envelope: Envelope,
         frame: &[u8],
         outlet: &mut impl Outlet<F>,
     ) {
@@ -364,8 +374,7 @@ impl<F: Framing> ReceivePath<F> {
         while let Some(len) = cut.next_bytes() {
             self.piece.resize(len, 0);
             cut.write_next(frame, &mut self.piece);
-            let (part, envelope) = (0..len, scene.for_us(origin));
-            outlet.inject(envelope, &VnetHeader::default(), &self.piece, &[part]);
+            inject_whole(envelope, &self.piece, outlet);
         }
     }
 
@@ -381,7 +390,10 @@ impl<F: Framing> ReceivePath<F> {
         let way = match plan.way(next_hop) {
             Ok(way) => way,
             Err(DropReason::NoTunnel) if scene.macs.is_none() => {
-                return inject_whole(envelope, outgoing.frame, outlet);
+                if !self.settle_too_big(scene, envelope, outgoing.frame, outlet) {
+                    inject_whole(envelope, outgoing.frame, outlet);
+                }
+                return;
             }
             Err(reason) => return counters.count(reason),
         };

@@ -190,6 +190,8 @@ impl Outlet<Wireguard> for Buffers {
 pub(crate) struct Host<F: Framing = SleeveFraming> {
     pub(crate) plan: Plan<F>,
     pub(crate) macs: RwLock<MacTable>,
+    /// Whether the kernel's programs take what it receives, and know who is where.
+    pub(crate) has_programs: bool,
     pub(crate) counters: Counters,
     pub(crate) capture: CapturePath<F>,
     pub(crate) receive: ReceivePath<F>,
@@ -233,6 +235,21 @@ impl Host {
 
     /// The same among so many peers.
     pub(crate) fn among(peers: u64, us: u64, change: impl Fn(PeerName, &mut SleeveLane)) -> Self {
+        Self::by(Compiler::new().compile(&Self::table(peers, us, change)))
+    }
+
+    /// Host 2, which reaches host 3 by the kernel's programs alone.
+    pub(crate) fn before_the_fast_datapath() -> Self {
+        let mut table = Self::table(LINE, 2, |_, _| ());
+        let three = table.neighbours.get_mut(&name(3)).expect("a neighbour");
+        Arc::make_mut(three).chosen = Some(Kind::Fastdp);
+        Self {
+            has_programs: true,
+            ..Self::by(Compiler::new().compile(&table))
+        }
+    }
+
+    fn table(peers: u64, us: u64, change: impl Fn(PeerName, &mut SleeveLane)) -> ForwardingTable {
         let (routes, near) = line(us, peers);
         let neighbour = |&other: &u64| {
             let mut lane = lane(us, other);
@@ -246,12 +263,11 @@ impl Host {
             };
             (name(other), Arc::new(neighbour))
         };
-        let table = ForwardingTable {
+        ForwardingTable {
             us: name(us),
             routes: Arc::new(routes),
             neighbours: near.iter().map(neighbour).collect(),
-        };
-        Self::by(Compiler::new().compile(&table))
+        }
     }
 }
 
@@ -292,6 +308,7 @@ impl<F: Framing> Host<F> {
         Self {
             plan,
             macs: RwLock::new(MacTable::new()),
+            has_programs: false,
             counters: Counters::default(),
             capture: CapturePath::new(),
             receive: ReceivePath::new(true),
@@ -317,7 +334,7 @@ impl<F: Framing> Host<F> {
         let (plan, macs, counters) = (&self.plan, &self.macs, &self.counters);
         let scene = Scene {
             plan,
-            macs: Some(macs),
+            macs: (!self.has_programs).then_some(macs),
             now_millis: 0,
             counters,
         };
