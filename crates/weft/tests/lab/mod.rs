@@ -256,8 +256,12 @@ impl Drop for Lab {
     }
 }
 
-/// Says that the running test cannot run here, past the output capture of the test program.
+/// Says that the running test cannot run here, past the output capture of the test program. Once: the lines are counted.
 pub(crate) fn skip(reason: &str) {
+    thread_local!(static IS_SAID: Cell<bool> = const { Cell::new(false) });
+    if IS_SAID.replace(true) {
+        return;
+    }
     let thread = std::thread::current();
     say(&format!(
         "skipped: {}: {reason}\n",
