@@ -3,6 +3,7 @@
 #[path = "../lab/mod.rs"]
 mod lab;
 
+mod managers;
 mod surroundings;
 
 use std::cell::Cell;
@@ -504,46 +505,6 @@ fn syncconf_changes_settings_and_leaves_a_session_alone() {
     let shown = wg(&hosts[0], &["show", &one.name], "");
     for expected in ["10.9.5.0/24", "every 25 seconds", &stranger] {
         assert!(shown.contains(expected), "{shown}");
-    }
-}
-
-/// W12.
-#[test]
-fn ifupdown_gives_an_interface_its_address_and_takes_it_away() {
-    let Some((lab, hosts)) = hosts(Lab::plain()) else {
-        return;
-    };
-    if !is_installed("ifup") {
-        return lab::skip("needs ifupdown");
-    }
-    let [one, _other] = pair(&lab, &hosts, "192.168.77.2:1002");
-    let a = &hosts[0].namespace;
-    a.ip(&["address", "flush", "dev", &one.name]);
-    a.ip(&["link", "set", &one.name, "down"]);
-    let file = hosts[0].path("interfaces");
-    let text = format!("iface {} inet static\n address 10.9.0.1/24\n", one.name);
-    std::fs::write(&file, text).expect("written");
-    let [file, state] = [file, hosts[0].path("state")].map(|path| path.display().to_string());
-    let options = [
-        "--no-scripts",
-        "-i",
-        &file,
-        "--state-dir",
-        &state,
-        &one.name,
-    ];
-    let has_address = || {
-        a.ip(&["address", "show", &one.name])
-            .contains("10.9.0.1/24")
-    };
-    // Twice: it survives what takes its address away.
-    for _ in 0..2 {
-        a.run("ifup", &options);
-        assert!(has_address());
-        wait_ping(a, "10.9.0.2");
-        a.run("ifdown", &options);
-        assert!(!has_address());
-        assert_eq!(one.pids().len(), 1);
     }
 }
 
