@@ -88,6 +88,8 @@ fn measure(plan: &Plan) -> Outcome<bool> {
     let mut findings = vec![pair.lose()?];
     findings.extend(pair.compare_memory()?);
     findings.extend(pair.look_up()?);
+    // Memory that the others have freed would be used again, and not be seen to grow.
+    let pair = Pair::start(&stage, &weft, ("fresh", 3))?;
     findings.extend(pair.know_many()?);
     findings.extend(pair.bear_strangers(&weft)?);
     let (text, reached) = report("", &findings);
