@@ -41,6 +41,8 @@ const STRANGERS: [(&str, &str, &str); 3] = [
 ];
 /// Messages per second that a flood has to reach to count.
 const FLOOD_RATE: f64 = 100_000.0;
+/// Cores that a flood may cost: handshakes have one thread, and taking datagrams from the kernel is little beside it.
+const FLOOD_CORES: f64 = 1.25;
 /// How often an end forgets its keys in the long run.
 const NEW_KEYS_EVERY: Duration = Duration::from_secs(5);
 
@@ -340,7 +342,7 @@ impl<'s> Pair<'s> {
         findings.push(finding(
             "CPU of the costliest".to_owned(),
             cores,
-            1.0,
+            FLOOD_CORES,
             "cores",
         ));
         let more = self.resident_mb(1)? - before;
