@@ -17,6 +17,7 @@ mod establish;
 mod explain;
 mod gossip;
 mod holdings;
+mod occupants;
 mod ranges;
 mod reclaim;
 mod requests;
@@ -49,6 +50,7 @@ use disputes::Disputes;
 use donors::Donors;
 use election::Election;
 use holdings::Holdings;
+use occupants::Occupants;
 use reclaim::Victims;
 use store::{Foreign, Saved, Store, damaged};
 use waiting::Queues;
@@ -76,6 +78,7 @@ pub struct Ipam {
     queues: Queues,
     donors: Donors,
     askers: Askers,
+    occupants: Occupants,
     disputes: Disputes,
     victims: Victims,
     event: Event,
@@ -144,6 +147,7 @@ impl Ipam {
             queues: Queues::default(),
             donors: Donors::default(),
             askers: Askers::new(config.universe.size()),
+            occupants: Occupants::new(),
             disputes: Disputes::default(),
             victims: Victims::default(),
             event: Event {
@@ -172,6 +176,7 @@ impl Ipam {
         }
         self.disputes.unknown = saved.unknown;
         self.disputes.fence = saved.fence;
+        self.occupants = saved.occupants;
         if saved.remembers_nothing {
             self.disputes.remember_nothing();
         }
@@ -256,6 +261,7 @@ impl Ipam {
             queues: self.queues.clone(),
             donors: self.donors.clone(),
             askers: self.askers.clone(),
+            occupants: self.occupants.clone(),
             disputes: self.disputes.clone(),
             victims: self.victims.clone(),
             event: self.event.clone(),
@@ -501,6 +507,7 @@ impl Ipam {
             store.put_displaced(cidr, holder);
         }
         store.put_fence(&self.disputes.fence);
+        store.put_occupants(&self.occupants);
         store.put_unknown(&self.disputes.unknown);
         store.put_blank(self.disputes.remembers_nothing());
         store.put_election(self.election.to_save());

@@ -423,8 +423,10 @@ proptest! {
         living in addresses(1..8),
         rival in prop::sample::select(vec![1_u8, 4]),
         seconds in 0_u64..25,
+        is_word_lost in any::<bool>(),
     ) {
         let mut c = cluster();
+        c.has_originals_between = is_word_lost;
         join(&mut c, 4);
         c.gossip();
         c.crash(3);
@@ -434,6 +436,7 @@ proptest! {
         for &cidr in &living {
             c.ask(2, Request::Keep(Keep { ident: format!("web{}", cidr.address()), cidr, is_container: true }));
         }
+        c.gossip_from(2);
         c.restart(3);
         rest(&mut c);
         assert_whole(&c, 4);

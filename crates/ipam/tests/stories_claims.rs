@@ -5,12 +5,15 @@ mod cluster;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use cluster::{Cluster, allocate_container, cidr, claim, claim_soon, config, refused, unavailable};
+use cluster::{
+    Cluster, allocate_container, cidr, claim, claim_soon, config, name, refused, unavailable,
+};
 use ipam::{
     Answer, Claim, ContainerEvent, Delete, Free, Init, IpamConfig, Keep, Lookup, Patience, Request,
     TakeOver,
 };
 use wire::Ipv4Cidr;
+use wire::ipam::Unicast;
 use wire::message::Delivery;
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {
@@ -71,6 +74,71 @@ fn who_uses_an_address_that_is_held_back_is_given_it_before_who_asked_earlier() 
     refused(c.answer(5, early).expect("it is answered"));
     assert_eq!(c.held(2), [("web".to_owned(), cidr)]);
     assert_eq!(c.status(2).displaced, []);
+}
+
+/// Of all that it says only its ring arrives, once; then the holder forgets what it did not write down.
+#[test]
+fn a_ring_agrees_to_nothing_that_its_teller_uses() {
+    let mut c = Cluster::seeded(5, "10.32.0.0/24");
+    c.gossip();
+    c.has_originals_between = true;
+    c.crash(1);
+    c.deaf.insert(4);
+    let (peer, is_forced) = ("host1".into(), false);
+    let gained = c.get(3, Request::TakeOver(TakeOver { peer, is_forced }));
+    gained.expect("it is gone");
+    c.deaf.insert(3);
+    let cidr = cidr("10.32.0.5/24");
+    let found = Request::Keep(Keep {
+        ident: "web".into(),
+        cidr,
+        is_container: true,
+    });
+    assert_eq!(c.get(2, found), Ok(Answer::Done));
+    c.gossip_from(2);
+    c.isolate(2);
+    c.crash(3);
+    c.restart(3);
+    c.deaf.clear();
+    c.pass_secs(30);
+    let rival = c.ask(3, claim_soon("new", "10.32.0.5/24"));
+    c.pass_secs(6);
+    let answer = c.answer(3, rival).expect("it is answered");
+    assert!(answer.is_err(), "{answer:?}");
+    c.heal();
+    c.gossip();
+    c.pass_secs(6);
+    assert_eq!(c.held(2), [("web".to_owned(), cidr)]);
+}
+
+#[test]
+fn an_address_that_is_kept_for_its_user_is_no_part_of_a_gift_to_the_last_who_agrees() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    // So that what it takes over is its largest free block.
+    c.allocate(3, "own");
+    c.gossip();
+    c.crash(1);
+    c.deaf.insert(4);
+    let (peer, is_forced) = ("host1".into(), false);
+    let gained = c.get(3, Request::TakeOver(TakeOver { peer, is_forced }));
+    gained.expect("it is gone");
+    let kept = cidr("10.32.0.60/24");
+    let found = Request::Keep(Keep {
+        ident: "web".into(),
+        cidr: kept,
+        is_container: true,
+    });
+    assert_eq!(c.get(2, found), Ok(Answer::Done));
+    // It seems to have enough, so its request waits for its ring.
+    for number in 0..40 {
+        c.allocate(4, &format!("c{number}"));
+    }
+    let everything = c.config_of(3).universe.range();
+    let request = Unicast::SpaceRequest(everything).encode();
+    c.deliver(3, Delivery::Unicast(name(4)), &request);
+    c.gossip_from(4);
+    assert!(c.shares(3)[&4] > 64, "{:?}", c.ring(3));
+    assert_eq!(c.held(2), [("web".to_owned(), kept)]);
 }
 
 #[test]
@@ -286,11 +354,11 @@ fn a_denied_request_for_any_address_fails_no_claim_of_another_owner() {
     let mut c = Cluster::seeded(3, "10.32.0.0/24");
     c.isolate(3);
     let ticket = c.ask(2, claim("b", "10.32.0.200/24"));
-    let denied = wire::ipam::Unicast::Denied(wire::Range {
+    let denied = Unicast::Denied(wire::Range {
         start: u32::from(ip(10, 32, 0, 0)),
         end: u32::from(ip(10, 32, 1, 0)),
     });
-    c.deliver(2, Delivery::Unicast(cluster::name(1)), &denied.encode());
+    c.deliver(2, Delivery::Unicast(name(1)), &denied.encode());
     assert_eq!(c.answer(2, ticket), None);
 }
 

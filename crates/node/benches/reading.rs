@@ -207,6 +207,7 @@ impl Bench {
                 entries: entries.collect(),
                 seeds: vec![name(1)],
             }),
+            used: Vec::new(),
         };
         self.gossip(ipam::CHANNEL, encode_state(&state));
     }

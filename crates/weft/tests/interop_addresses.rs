@@ -152,6 +152,33 @@ fn an_original_claims_from_a_weft() {
     claim("WO");
 }
 
+#[test]
+fn an_original_reads_a_ring_behind_which_a_weft_says_what_it_uses() {
+    let Some(ring) = Ring::start("OW", RANGE, &["seed=::1", "observer"]) else {
+        return;
+    };
+    let [original, weft] = &ring.members[..] else {
+        unreachable!("two were asked for")
+    };
+    // An address that clashes is said for as long as it is used.
+    let taken = original.allocate("c1");
+    let container = ring.lab.attached(weft.host(), "c2", &[]);
+    weft.stop();
+    std::fs::remove_file(weft.host().path("state").join("weft.redb")).expect("it has a state");
+    let namespace = &container.namespace;
+    namespace.ip(&["address", "add", &taken, "dev", "ethwe"]);
+    weft.launch();
+    wait_until("the clash to be named", || weft.shares().contains(&taken));
+    // The original learns of a gift by the giver's ring alone.
+    let spare = weft.allocate("c3");
+    weft.ask("DELETE", "/ip/c3").expect("an answer").ok();
+    let claimed = original.ask("PUT", &format!("/ip/c4/{spare}"));
+    claimed.expect("an answer").ok();
+    assert!(weft.shares().contains(&taken), "{}", weft.shares());
+    ring.wait_agreed();
+    ring.assert_healthy();
+}
+
 /// The last of two dies and the first takes its space over.
 fn take_over(kinds: &str) {
     let Some(ring) = Ring::start(kinds, RANGE, &["consensus=2"; 2]) else {

@@ -16,6 +16,8 @@ pub const NICKNAMES_MAX: usize = 16 * 1024;
 pub const NODES_MAX: usize = 4096;
 /// Most peers a ring is first divided among.
 pub const SEEDS_MAX: usize = 4096;
+/// Most addresses that are said to be in use beside one ring.
+pub const USED_MAX: usize = 4096;
 
 /// Payload of gossip, periodic and broadcast, and of a ring update.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -29,6 +31,9 @@ pub struct GossipState {
     pub paxos: Option<BTreeMap<NodeId, NodeClaims>>,
     /// The ring, once there is one.
     pub ring: Option<Ring>,
+    /// Addresses in use at the sender that the ring gives to others. Only Wefts say them, as a second value behind the
+    /// state, where an original does not read: bytes, four for each, big-endian. At most [`USED_MAX`] are read.
+    pub used: Vec<u32>,
 }
 
 /// One voter: a peer, as long as it remembers its promises.
@@ -151,7 +156,7 @@ impl Unicast {
     }
 }
 
-/// Encodes a gossip payload; byte for byte what a fresh original sends.
+/// Encodes a gossip payload; up to [`GossipState::used`] byte for byte what a fresh original sends.
 pub fn encode_state(state: &GossipState) -> Vec<u8> {
     let mut encoder = Encoder::new();
     encoder.definitions(&definitions::GOSSIP_STATE);
@@ -175,7 +180,12 @@ pub fn encode_state(state: &GossipState) -> Vec<u8> {
             record.record(3, |record| put_ring(record, ring));
         }
     });
-    encoder.finish()
+    let mut payload = encoder.finish();
+    if !state.used.is_empty() {
+        let used: Vec<u8> = state.used.iter().flat_map(|a| a.to_be_bytes()).collect();
+        gob::put_bytes_message(&mut payload, &used);
+    }
+    payload
 }
 
 /// Decodes a gossip payload. Fields we do not know are skipped, absent ones are zero.
@@ -201,6 +211,10 @@ pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
         state.paxos = Some(claims.collect::<Result<_, GobError>>()?);
     }
     state.ring = record.record("Ring")?.map(take_ring).transpose()?;
+    // Whatever else follows is passed over, as an original does.
+    let used = stream.require_bytes("used").unwrap_or_default();
+    let used = used.as_chunks().0.iter().take(USED_MAX);
+    state.used = used.copied().map(u32::from_be_bytes).collect();
     Ok(state)
 }
 

@@ -37,8 +37,8 @@ pub(super) struct Askers {
     /// How many addresses there are.
     everything: u64,
     askers: BTreeMap<PeerName, Asker>,
-    /// Single addresses that were asked for while they were held back: by whom, with which right, and when last.
-    claims: BTreeMap<u32, (PeerName, Right, Instant)>,
+    /// Single addresses that were asked for while they were held back: by whom, and when last.
+    claims: BTreeMap<u32, (PeerName, Instant)>,
     /// They got half of everything within a minute.
     pub(super) hoarders: BTreeSet<PeerName>,
 }
@@ -61,15 +61,6 @@ struct Asker {
     seen: Option<Instant>,
     /// How many addresses it owned before gifts within [`HOARDING`], at most one a second.
     owned: VecDeque<(Instant, u64)>,
-}
-
-/// Why a peer should get a certain address; the later counts more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Right {
-    /// It asks for it. An original says no more than that.
-    Asks,
-    /// It says that it has it in use.
-    Uses,
 }
 
 /// What one donation may still hold.
@@ -143,22 +134,14 @@ impl Askers {
         }
     }
 
-    /// Notes that a peer asks for an address that nobody may have yet. Of those with the best right the first has the claim.
-    pub(super) fn claim(&mut self, peer: PeerName, address: u32, right: Right, now: Instant) {
-        self.claims.retain(|_, (.., at)| now < *at + CLAIMED);
-        // Those who only ask cannot take all the room.
-        let most = match right {
-            Right::Asks => WAITING_MAX,
-            Right::Uses => 2 * WAITING_MAX,
-        };
-        let has_room = self.claims.len() < most;
-        let claim = match self.claims.get(&address) {
-            Some(&(first, had, _)) if first == peer => Some(right.max(had)),
-            Some(&(_, had, _)) => (right > had).then_some(right),
-            None => has_room.then_some(right),
-        };
-        self.claims
-            .extend(claim.map(|right| (address, (peer, right, now))));
+    /// Notes that a peer asks for an address that nobody may have yet. The first has the claim.
+    pub(super) fn claim(&mut self, peer: PeerName, address: u32, now: Instant) {
+        self.claims.retain(|_, (_, at)| now < *at + CLAIMED);
+        let has_room = self.claims.len() < WAITING_MAX;
+        let first = self.claims.get(&address);
+        if first.map_or(has_room, |(first, _)| *first == peer) {
+            self.claims.insert(address, (peer, now));
+        }
     }
 
     /// Takes the claims of addresses that can be given now, by peer.
@@ -168,7 +151,7 @@ impl Askers {
         now: Instant,
     ) -> BTreeMap<PeerName, Vec<Range>> {
         let mut claims = BTreeMap::<_, Vec<_>>::new();
-        self.claims.retain(|address, (peer, _, at)| {
+        self.claims.retain(|address, (peer, at)| {
             let is_due = can_be_given(*address);
             if is_due && now < *at + CLAIMED {
                 claims

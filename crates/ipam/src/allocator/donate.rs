@@ -7,7 +7,6 @@ use wire::ipam::{GossipState, Unicast};
 use wire::{PeerName, Range};
 
 use super::Ipam;
-use super::askers::Right;
 use crate::IpamOutput;
 use crate::address::Subnet;
 use crate::ring::Ring;
@@ -31,18 +30,6 @@ impl Ipam {
         self.donate_to_teller(to, now);
     }
 
-    /// A peer told that it has an address in use. If we hold that back, nobody who only asks for it comes before.
-    pub(super) fn reserve_for_user(&mut self, user: PeerName, range: Range, now: Instant) {
-        let (address, space) = (range.start, &self.space);
-        let is_free = space.is_owned(address) && !space.is_used(address);
-        let can_be_given =
-            self.mesh.known.contains(&user) && !self.disputes.refused().contains_key(&user);
-        if can_be_given && range.size() == 1 && is_free && !space.is_usable(address) {
-            debug!(%user, "an address that is held is kept for who uses it");
-            self.askers.claim(user, address, Right::Uses, now);
-        }
-    }
-
     /// Answers requests that waited long enough.
     pub(super) fn donate_late(&mut self, now: Instant) {
         for (to, was_questioned, ranges) in self.askers.take_due(now) {
@@ -62,6 +49,7 @@ impl Ipam {
             debug!(%to, "its ring is another: it would not hear of what we gave it");
             return ranges.iter().for_each(|range| self.deny(to, *range));
         }
+        self.give_to_users();
         let mut donation = self.askers.donation(to, now);
         let mut owned_before = None;
         let mut is_answered = false;
@@ -133,11 +121,10 @@ impl Ipam {
     /// for now.
     fn refuse(&mut self, to: PeerName, range: Range, now: Instant) {
         let address = range.start;
-        let is_free = self.space.is_owned(address) && !self.space.is_used(address);
-        if range.size() == 1 && is_free {
+        if range.size() == 1 && self.is_unused_of_ours(address) {
             let mut ours = self.queues.claims.iter();
             if !ours.any(|claim| claim.what.cidr.address().to_bits() == address) {
-                self.askers.claim(to, address, Right::Asks, now);
+                self.askers.claim(to, address, now);
             }
         } else if !self.disputes.awaits(to, range) && !self.is_better_asked_elsewhere(range) {
             self.deny(to, range);

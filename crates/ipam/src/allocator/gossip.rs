@@ -38,6 +38,11 @@ impl Ipam {
             nicknames: BTreeMap::clone(&self.mesh.nicknames),
             paxos: (!has_ring && self.is_elector()).then(votes),
             ring: has_ring.then(|| self.ring.to_wire()),
+            used: if has_ring {
+                self.used_of_others()
+            } else {
+                Vec::new()
+            },
         }
     }
 
@@ -69,7 +74,13 @@ impl Ipam {
             let Some(teller) = self.teller(delivery, &theirs) else {
                 return debug!(%sender, peer = %theirs.peer, "ignoring the ring of an unknown peer");
             };
-            self.receive_ring(teller, &theirs, now);
+            // What is passed on unread is not the word of who passes it on.
+            let used = if theirs.peer == teller {
+                &state.used[..]
+            } else {
+                &[]
+            };
+            self.receive_ring(teller, &theirs, used, now);
             if theirs.peer == teller {
                 self.donate_to_teller(teller, now);
             }
@@ -171,8 +182,14 @@ impl Ipam {
         }
     }
 
-    /// Merges a ring, and works out what came of it.
-    fn receive_ring(&mut self, teller: PeerName, theirs: &wire::ipam::Ring, now: Instant) {
+    /// Merges a ring, and works out what came of it. `used`: what its teller has in use of other peers' ranges.
+    fn receive_ring(
+        &mut self,
+        teller: PeerName,
+        theirs: &wire::ipam::Ring,
+        used: &[u32],
+        now: Instant,
+    ) {
         // Rings of different ranges have different seeds too, mostly: the range says more.
         if self.hear_range(teller, Range::new(theirs.start, theirs.end)) {
             return;
@@ -207,6 +224,8 @@ impl Ipam {
             } else if self.disputes.remembers_nothing() {
                 self.mistrust_late_ring(teller, &merged, &others, now);
             }
+            // Before this ring ends a contest or opens a fence.
+            self.keep_for_user(teller, used);
             if self.yield_to(theirs, &merged.contests, now) {
                 continue;
             }

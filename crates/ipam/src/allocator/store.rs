@@ -9,6 +9,7 @@
 //! | `ipam/paxos` | what we promised and accepted, while there is an election |
 //! | `ipam/fence` | ranges we were given but do not use yet |
 //! | `ipam/unknown` | those of them that begin anew when we may use them |
+//! | `ipam/occupants` | addresses of them that are in use at other hosts, and at which |
 //! | `ipam/blank` | `true` while others may tell us of ranges we had before our disk was lost |
 //! | `ipam/votes` | what we promised and accepted about peers that are gone |
 //!
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use wire::ipam::{AcceptedValue, Entry, NodeClaims, NodeId, ProposalId};
 use wire::{Ipv4Cidr, PeerName, Range};
 
+use super::occupants::Occupants;
 use crate::address::Subnet;
 use crate::rows::{RestoreError, RowWrite};
 
@@ -34,6 +36,7 @@ const OWNED: &str = "ipam/owned/";
 const DISPLACED: &str = "ipam/displaced/";
 const PAXOS: &str = "ipam/paxos";
 const FENCE: &str = "ipam/fence";
+const OCCUPANTS: &str = "ipam/occupants";
 const UNKNOWN: &str = "ipam/unknown";
 const BLANK: &str = "ipam/blank";
 const VOTES: &str = "ipam/votes";
@@ -121,6 +124,7 @@ pub(super) struct Saved {
     pub(super) election: Option<SavedElection>,
     pub(super) fence: Vec<(Range, PeerName)>,
     pub(super) unknown: Vec<Range>,
+    pub(super) occupants: Occupants,
     pub(super) remembers_nothing: bool,
     /// JSON of the votes; their module reads it.
     pub(super) votes: Option<Vec<u8>>,
@@ -148,6 +152,8 @@ pub(super) struct Store {
     seeds: Vec<PeerName>,
     /// The fence as it is stored.
     fence: Vec<(Range, PeerName)>,
+    /// The occupants as they are stored.
+    occupants: Occupants,
     /// The election as it was noted last, once it was.
     election: Option<Option<SavedClaims>>,
     changes: Vec<RowWrite>,
@@ -190,6 +196,7 @@ impl Store {
         store.ring.clone_from(&saved.entries);
         store.seeds.clone_from(&saved.seeds);
         store.fence.clone_from(&saved.fence);
+        store.occupants.clone_from(&saved.occupants);
         let others = rows.into_iter().filter(|(name, _)| !name.starts_with(RING));
         store.rows = others.collect();
         Ok((store, Ok(saved)))
@@ -306,6 +313,21 @@ impl Store {
         self.put(FENCE.to_owned(), (!rows.is_empty()).then(|| json(&rows)));
     }
 
+    /// Notes who uses addresses that we hold back.
+    pub(super) fn put_occupants(&mut self, occupants: &Occupants) {
+        if self.occupants == *occupants {
+            return;
+        }
+        self.occupants.clone_from(occupants);
+        let rows = occupants.iter();
+        let rows = rows.map(|(address, user)| (Ipv4Addr::from_bits(*address), user.to_string()));
+        let rows: BTreeMap<Ipv4Addr, String> = rows.collect();
+        self.put(
+            OCCUPANTS.to_owned(),
+            (!rows.is_empty()).then(|| json(&rows)),
+        );
+    }
+
     /// Notes the ranges whose history nobody knows.
     pub(super) fn put_unknown(&mut self, unknown: &[Range]) {
         let ends = |range: &Range| [range.start, range.end].map(Ipv4Addr::from_bits);
@@ -377,6 +399,12 @@ fn read(rows: &BTreeMap<String, Vec<u8>>, header: &HeaderRow) -> Result<Saved, R
             for row in fence {
                 let range = Range::new(row.start.to_bits(), row.end.to_bits());
                 saved.fence.push((range, parse_name(FENCE, &row.former)?));
+            }
+        } else if name == OCCUPANTS {
+            let occupants: BTreeMap<Ipv4Addr, String> = parse(OCCUPANTS, value)?;
+            for (address, user) in occupants {
+                let user = parse_name(OCCUPANTS, &user)?;
+                saved.occupants.insert(address.to_bits(), user);
             }
         } else if name == UNKNOWN {
             let unknown: Vec<[Ipv4Addr; 2]> = parse(UNKNOWN, value)?;

@@ -240,6 +240,7 @@ impl Original {
             nicknames: self.nicknames.clone(),
             paxos: None,
             ring: (!self.ring.is_empty()).then(|| self.ring.to_wire()),
+            used: Vec::new(),
         }
     }
 

@@ -95,6 +95,7 @@ fn state(json: &Json) -> GossipState {
             .as_object()
             .map(|map| map.iter().map(claims).collect()),
         ring: json.get("ring").map(ring),
+        used: Vec::new(),
     }
 }
 

@@ -247,11 +247,8 @@ fn occupant() -> Scene {
         Talk(0, 1),
     ];
     let open = [Return { peer: 2 }];
-    let mut scene = staged("occupant", &[0, 1, 2], &opening, &open)
-        .promising(&[Kept(3), Owner { host: 1, peer: 1 }]);
-    // As for `claimant`.
-    scene.crashes = 0;
-    scene
+    staged("occupant", &[0, 1, 2], &opening, &open)
+        .promising(&[Kept(3), Owner { host: 1, peer: 1 }])
 }
 
 /// A container outlives the disk of 0, and others want its address.

@@ -63,9 +63,9 @@ prop_compose! {
         now in any::<i64>(),
         nicknames in btree_map(name(), any::<String>(), 0..4),
         paxos in option::of(btree_map(node(), claims(), 0..4)),
-        ring in option::of(ring()),
+        (ring, used) in (option::of(ring()), vec(any::<u32>(), 0..3)),
     ) -> GossipState {
-        GossipState { now, nicknames, paxos, ring }
+        GossipState { now, nicknames, paxos, ring, used }
     }
 }
 
