@@ -50,9 +50,8 @@ use disputes::Disputes;
 use donors::Donors;
 use election::Election;
 use holdings::Holdings;
-use occupants::Occupants;
 use reclaim::Victims;
-use store::{Foreign, Saved, Store, damaged};
+use store::{Foreign, Occupants, Saved, Store, damaged};
 use waiting::Queues;
 
 /// How often pending requests are tried again and dead containers looked at.

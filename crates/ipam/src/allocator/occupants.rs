@@ -4,7 +4,7 @@
 //! still uses there, each ring it tells names those addresses (`GossipState::used`). We write them down before we count the
 //! ring as its consent, and give them to it the moment they are held no more.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tracing::{debug, info};
 use wire::ipam::USED_MAX;
@@ -15,9 +15,6 @@ use crate::IpamOutput;
 
 /// Most addresses that are kept for all others together; for one, [`USED_MAX`].
 const KEPT_MAX: usize = 4 * USED_MAX;
-
-/// Who uses each.
-pub(super) type Occupants = BTreeMap<u32, PeerName>;
 
 impl Ipam {
     /// What we use of ranges that are not ours, for who may hold them back.

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use wire::ipam::{AcceptedValue, Entry, NodeClaims, NodeId, ProposalId};
 use wire::{Ipv4Cidr, PeerName, Range};
 
-use super::occupants::Occupants;
 use crate::address::Subnet;
 use crate::rows::{RestoreError, RowWrite};
 
@@ -62,6 +61,9 @@ struct OwnedRow {
     ident: String,
     is_container: bool,
 }
+
+/// Addresses that we hold back, each with the peer that uses it.
+pub(super) type Occupants = BTreeMap<u32, PeerName>;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct FenceRow {
