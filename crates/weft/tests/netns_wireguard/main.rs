@@ -3,7 +3,7 @@
 #[path = "../lab/mod.rs"]
 mod lab;
 
-mod managers;
+mod ifupdown_and_networkd;
 mod surroundings;
 
 use std::cell::Cell;
