@@ -12,7 +12,7 @@
 //! | voted off while it lived, likewise | `note_absence` |
 //! | a gift that its taker never heard of | `excuse`, `excuse_overtaken` |
 //! | removed in two parts of a network | `note_second_taker`, `excuse_equals` |
-//! | a gift lost with a disk and all who knew of it | `has_forgotten` |
+//! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
@@ -230,9 +230,11 @@ impl World<'_> {
         forgetful.is_some()
     }
 
-    /// Whether a peer lost its disk, and with it that it gave something to somebody of whom nobody it met knew.
+    /// Whether a peer lost its disk, and with it that it gave something to somebody of whom nobody it met knew. An
+    /// original that was reset believes the first ring it hears, however old, and asks nobody.
     fn has_forgotten(&self, n: usize, heir: usize) -> bool {
-        self.lost_disk(n) && !self.knows_as_owner(n, heir)
+        let has_asked = !self.peers[n].site.is_original && self.knows_as_owner(n, heir);
+        self.lost_disk(n) && !has_asked
     }
 
     /// Whoever was given a range by one that had lost it, or forgot it since, and cannot know that, is bound by no rule
