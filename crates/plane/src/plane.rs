@@ -459,6 +459,11 @@ impl Plane {
             .collect()
     }
 
+    /// How many Ethernet addresses the kernel forwards by, if it does. Reads all of its table.
+    pub fn kernel_macs(&self) -> Option<usize> {
+        Some(self.shared.kernel.as_ref()?.macs().len())
+    }
+
     /// The short id we had, if the kernel goes on forwarding with it.
     pub fn short_id(&self) -> Option<u16> {
         self.shared.kernel.as_ref()?.short_id()

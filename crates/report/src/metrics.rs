@@ -35,6 +35,8 @@ pub struct Counts {
     pub datapath: BTreeMap<String, u64>,
     /// The same by neighbour.
     pub traffic: BTreeMap<String, BTreeMap<String, u64>>,
+    /// Ethernet addresses that the kernel forwards by; none without the fast datapath.
+    pub flows: Option<usize>,
     /// Address allocation; zeros while it is off.
     pub allocation: Allocation,
     /// Names registered on this host that live; 0 while there are none (`--no-dns`).
@@ -129,6 +131,7 @@ pub fn render(counts: &Counts) -> String {
         "Number of DNS entries.",
         entries,
     );
+    flows(&mut text, counts.flows);
     let name = "weft_build_info";
     head(&mut text, name, "gauge", "Version of the daemon.");
     let _ = writeln!(text, "{name}{{version=\"{}\"}} 1", escape(&counts.version));
@@ -161,6 +164,14 @@ pub fn render(counts: &Counts) -> String {
     questions(&mut text, counts.questions);
     process(&mut text, &counts.process);
     text
+}
+
+/// The original has a flow for each pair of machines that talk; we have an entry for each machine.
+fn flows(text: &mut String, flows: Option<usize>) {
+    if let Some(flows) = flows {
+        let help = "Number of Ethernet addresses that the fast datapath forwards by.";
+        gauge(text, "weave_flows", help, flows);
+    }
 }
 
 fn tunnels(text: &mut String, tunnels: &[Tunnel]) {
@@ -386,6 +397,14 @@ mod tests {
         );
         assert!(text.contains("\nweave_connection_terminations_total 0\n"));
         assert!(text.contains("\nweave_ips{state=\"local-used\"} 0\n"));
+    }
+
+    #[test]
+    fn flows_are_told_only_where_there_is_a_fast_datapath() {
+        let mut counts = sample();
+        assert!(!render(&counts).contains("weave_flows"));
+        counts.flows = Some(0);
+        assert!(render(&counts).contains("\nweave_flows 0\n"));
     }
 
     #[test]

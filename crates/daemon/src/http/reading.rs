@@ -173,6 +173,7 @@ impl Reading {
                 traffic: traffic
                     .map(|of| (of.peer.to_string(), of.counters))
                     .collect(),
+                flows: reading.plane.kernel_macs(),
                 process: process::read(),
                 questions: dns.map(Dns::questions).unwrap_or_default(),
                 ..snapshot::counts(&counts)

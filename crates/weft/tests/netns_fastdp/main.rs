@@ -175,6 +175,11 @@ fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
     assert!(metrics.contains(&sent), "{metrics}");
     let tunnel = ",reason=\"preferred\",type=\"fastdp\"} 1376\n";
     assert!(metrics.contains(tunnel), "{metrics}");
+    let flows = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("weave_flows ")?.parse::<u32>().ok());
+    // The containers; the hosts may have spoken too.
+    assert!(flows >= Some(2), "{metrics}");
 }
 
 #[test]
