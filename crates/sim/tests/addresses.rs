@@ -138,6 +138,18 @@ fn histories_that_once_failed_among_a_million_break_no_rule() {
             6_824_960_144_291,
             "who lost its disk needs space while its ring says that it has some",
         ),
+        (
+            5_215_440_667_107,
+            "a host's consent arrives, and its word about what it uses does not",
+        ),
+        (
+            3_949_420_562_547,
+            "an original believes an old ring after a reset",
+        ),
+        (
+            9_225_750_461_562,
+            "an original waits in two subnets that both hold the whole range",
+        ),
     ] {
         let setting = Setting {
             seed,

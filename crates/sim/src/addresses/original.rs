@@ -3,7 +3,7 @@
 //! nobody's word.
 //!
 //! Left out: elections (its cluster has seeds), claims, that it drops links whose rings it cannot merge, and that two who
-//! wait can hand useless addresses back and forth as fast as the network lets them: it asks for space once per tick.
+//! wait can hand useless addresses back and forth as fast as the network lets them: it asks for each subnet once per tick.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -213,10 +213,10 @@ impl Original {
         let Some(wanted) = range.intersection(self.config.universe.range()) else {
             return;
         };
-        if self.asked.contains(&wanted) {
+        if self.asked.contains(&range) {
             return;
         }
-        self.asked.push(wanted);
+        self.asked.push(range);
         let donors = self.ring.choose_donors(wanted, &mut self.rng);
         if let Some(to) = donors.into_iter().find(|donor| self.known.contains(donor)) {
             self.send(to, &Unicast::SpaceRequest(range));
