@@ -383,6 +383,25 @@ proptest! {
     }
 
     #[test]
+    fn an_owner_that_agrees_and_never_takes_our_ring_holds_nothing_back_for_good(
+        wanted in addresses(1..128),
+        pause_secs in 1_u64..20,
+    ) {
+        let mut c = Cluster::seeded(2, "10.32.0.0/24");
+        c.gossip();
+        c.isolate(1);
+        c.lose_disk(1);
+        let told = told_by(&c, 2);
+        grab_within(&mut c, 1, &wanted, 0);
+        for seconds in (0..60).step_by(pause_secs as usize) {
+            c.deliver(1, Delivery::Neighbour(name(2)), &told);
+            prop_assert!(seconds >= 30 || held(&c, 1).is_empty());
+            c.pass_secs(pause_secs);
+        }
+        prop_assert_eq!(held(&c, 1), wanted);
+    }
+
+    #[test]
     fn a_gift_from_before_its_giver_began_anew_takes_nothing_that_the_giver_uses(
         subnets in gifts(),
         used in 0_usize..4,
@@ -440,6 +459,30 @@ proptest! {
         c.restart(3);
         rest(&mut c);
         assert_whole(&c, 4);
+        prop_assert_eq!(held(&c, 2), living);
+    }
+
+    #[test]
+    fn who_holds_addresses_back_remembers_their_user_over_a_restart(
+        living in addresses(1..64),
+        rival in 3_u8..5,
+    ) {
+        let mut c = Cluster::seeded(4, "10.32.0.0/24");
+        c.gossip();
+        c.has_originals_between = true;
+        c.crash(1);
+        c.deaf.extend([3, 4]);
+        remove(&mut c, 3, 1);
+        for &cidr in &living {
+            c.ask(2, Request::Keep(Keep { ident: cidr.to_string(), cidr, is_container: true }));
+        }
+        c.gossip_from(2);
+        c.isolate(2);
+        c.crash(3);
+        c.restart(3);
+        c.deaf.clear();
+        prop_assert_eq!(grab(&mut c, rival, &living), 0);
+        rest(&mut c);
         prop_assert_eq!(held(&c, 2), living);
     }
 
@@ -580,6 +623,26 @@ proptest! {
         assert_whole(&c, 3);
         prop_assert_eq!(c.shares(1), shares);
         prop_assert_eq!(held(&c, 3), passed_on);
+    }
+
+    #[test]
+    fn what_a_removed_peer_kept_behind_unheard_cuts_is_its_takers(
+        subnets in gifts(),
+        is_back_first in any::<bool>(),
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &subnets);
+        let given = c.shares(3)[&3];
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        for n in if is_back_first { [1, 3] } else { [3, 1] } {
+            c.restart(n);
+            rest(&mut c);
+        }
+        assert_whole(&c, 3);
+        prop_assert_eq!(c.shares(1), [(2, 256 - given), (3, given)].into());
     }
 
     #[test]

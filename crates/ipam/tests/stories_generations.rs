@@ -79,6 +79,14 @@ fn a_removed_peer_that_returns_and_had_cut_its_range_unheard_agrees_with_who_too
 }
 
 #[test]
+fn what_a_removed_peer_kept_behind_an_unheard_cut_goes_with_its_range() {
+    let mut c = removed_unheard();
+    come_back(&mut c, &[1, 3]);
+    assert_eq!(c.ring(1), c.ring(2));
+    assert_eq!(c.shares(2).get(&1), None);
+}
+
+#[test]
 fn the_old_ring_of_a_busy_peer_that_was_removed_undoes_nothing() {
     let mut c = Cluster::seeded(3, "10.32.0.0/24");
     c.gossip();

@@ -91,8 +91,10 @@ pub(super) fn all() -> Vec<Scene> {
         bystander(),
         anew(),
         old_gift(),
+        deaf_owner(),
         claimant(),
         occupant(),
+        exception(),
         survivor(),
         no_outbidding(),
         witness(),
@@ -101,6 +103,7 @@ pub(super) fn all() -> Vec<Scene> {
         recovery(),
         unused_cut(),
         used_cut(),
+        remains(),
         heir(),
         user(),
         vote(),
@@ -215,6 +218,18 @@ fn old_gift() -> Scene {
     after_gift_that_never_arrived("old-gift", Talk(0, 1))
 }
 
+/// Peer 1 says again and again that the range is 0's, never hears that 0 began anew, and goes away.
+fn deaf_owner() -> Scene {
+    let round = [Gossip(1), Tell(1, 0), Gossip(0), Talk(0, 2), Lose];
+    let opening = [
+        &[Ask(Forget { peer: 0 })],
+        &round.repeat(16)[..],
+        &[Ask(Vanish { peer: 1 })],
+    ];
+    let open = [Claim { peer: 0, host: 3 }, Return { peer: 1 }];
+    staged("deaf-owner", &[0, 1, 2], &opening.concat(), &open).promising(&[Served(2)])
+}
+
 /// Peer 1 asks for the lowest address that 0 holds back, where somebody waits for any. No other is free.
 fn claimant() -> Scene {
     let opening = [
@@ -249,6 +264,25 @@ fn occupant() -> Scene {
     let open = [Return { peer: 2 }];
     staged("occupant", &[0, 1, 2], &opening, &open)
         .promising(&[Kept(3), Owner { host: 1, peer: 1 }])
+}
+
+/// Peer 1 agrees to a takeover by 0 but for an address that it uses, and goes away before 2 has agreed too.
+fn exception() -> Scene {
+    let opening = [
+        Ask(Keep { peer: 1, host: 6 }),
+        Ask(TakeOver {
+            peer: 0,
+            of: ABSENT,
+        }),
+        Talk(0, 1),
+        Lose,
+        Ask(Vanish { peer: 1 }),
+    ];
+    let open = [Claim { peer: 0, host: 6 }, Return { peer: 1 }];
+    let promises = [Kept(0), Owner { host: 6, peer: 1 }];
+    let mut scene = staged("exception", &[0, 1, 2, ABSENT], &opening, &open).promising(&promises);
+    scene.staging.has_originals_between = true;
+    scene
 }
 
 /// A container outlives the disk of 0, and others want its address.
@@ -367,6 +401,23 @@ fn unused_cut() -> Scene {
 /// It is one of the gift.
 fn used_cut() -> Scene {
     after_unheard_cut("used-cut", 6, 1)
+}
+
+/// Peer 0 comes back with what it kept behind a gift to 2, of which its taker never heard.
+fn remains() -> Scene {
+    let opening = [
+        Ask(Claim { peer: 2, host: 2 }),
+        Talk(0, 2),
+        Lose,
+        Ask(Vanish { peer: 2 }),
+        Ask(Vanish { peer: 0 }),
+        Ask(TakeOver { peer: 1, of: 0 }),
+        Ask(Return { peer: 0 }),
+    ];
+    let promises = [Kept(0), Owner { host: 5, peer: 1 }];
+    let mut scene = staged("remains", &[0], &opening, &[Return { peer: 2 }]).promising(&promises);
+    scene.staging.unaware = Some(2);
+    scene
 }
 
 /// Peer 2 took over from 0, out of sight of 1; 0 comes back and leaves the same to 1.
