@@ -642,7 +642,7 @@ fn assert_is_a_peer(variable: &str) {
     wait_ping(a, "10.9.0.2");
     let begun = || wg(&hosts[0], &["show", &one.name, "latest-handshakes"], "");
     let first = begun();
-    // Two minutes.
+    // Two minutes; after three the keys are refused, and a transfer fails.
     while begun() == first {
         transfer(a, b, "10.9.0.2", 50_000_000);
         transfer(b, a, "fd09::1", 50_000_000);
