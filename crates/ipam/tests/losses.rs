@@ -685,6 +685,32 @@ proptest! {
     }
 
     #[test]
+    fn a_taker_gives_out_nothing_that_a_rival_it_has_heard_still_may(
+        wanted in addresses(1..64),
+        seconds in 0_u64..120,
+        rings in 1_usize..4,
+    ) {
+        let mut c = Cluster::seeded(4, "10.32.0.0/24");
+        c.gossip();
+        c.crash(1);
+        c.isolate(3);
+        c.deaf.insert(4);
+        remove(&mut c, 2, 1);
+        remove(&mut c, 3, 1);
+        let known = [2, 3, 4].map(|n| (name(n), format!("host{n}"))).into();
+        c.at(2, |ipam, now| ipam.handle_peers(known, now));
+        let told = told_by(&c, 3);
+        (0..rings).for_each(|_| c.deliver(2, Delivery::Neighbour(name(3)), &told));
+        prop_assert!(!c.status(2).unconfirmed.is_empty(), "its witness is still awaited");
+        c.deaf.clear();
+        prop_assert_eq!(grab_within(&mut c, 2, &wanted, seconds), 0);
+        prop_assert_eq!(grab(&mut c, 3, &wanted), wanted.len());
+        rest(&mut c);
+        prop_assert_eq!(c.ring(2), c.ring(3));
+        prop_assert_eq!((held(&c, 2).len(), held(&c, 3)), (0, wanted));
+    }
+
+    #[test]
     fn an_heir_by_vote_leaves_another_taker_only_the_addresses_it_uses(
         used in addresses(193..255),
     ) {

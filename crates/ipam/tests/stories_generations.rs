@@ -126,6 +126,42 @@ fn of_two_who_took_over_the_same_the_one_that_uses_it_keeps_it() {
     assert_eq!(c.status(3).displaced, []);
 }
 
+/// Peer 1 was removed at 2 and at 3, which is cut off. Peer 2 hears 3 before 4 has agreed, and before its mesh knows 3 again.
+fn rival_heard() -> Cluster {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    c.isolate(3);
+    c.deaf.insert(4);
+    for n in [2, 3] {
+        let (peer, is_forced) = ("host1".into(), false);
+        let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
+        assert_eq!(gained, Ok(Answer::TakenOver(64)));
+    }
+    let told = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    c.deliver(2, Delivery::Neighbour(name(3)), &told);
+    c.deaf.clear();
+    c
+}
+
+#[test]
+fn a_taker_that_hears_of_a_rival_uses_nothing_until_that_one_has_given_way() {
+    let mut c = rival_heard();
+    let early = c.ask(2, claim("x", "10.32.0.7/24"));
+    c.pass_secs(20);
+    assert_eq!(c.answer(2, early), None);
+    come_back(&mut c, &[]);
+    assert_eq!(c.answer(2, early), Some(&Ok(Answer::Done)));
+}
+
+#[test]
+fn a_contest_whose_teller_never_comes_into_reach_ends() {
+    let mut c = rival_heard();
+    assert_eq!(c.status(2).contested.len(), 1);
+    c.pass_secs(45);
+    assert_eq!(c.status(2).contested, []);
+}
+
 /// Peer 1 was removed at 2, which nobody else heard of, returns, and leaves what it had to 3. That one gives much of it out.
 #[test]
 fn who_took_a_range_over_keeps_what_it_uses_though_its_old_owner_came_back_and_left_it_to_another()

@@ -150,6 +150,10 @@ fn histories_that_once_failed_among_a_million_break_no_rule() {
             9_225_750_461_562,
             "an original waits in two subnets that both hold the whole range",
         ),
+        (
+            418_750_750_649,
+            "a taker hears a rival that does not hear it, and then its last witness",
+        ),
     ] {
         let setting = Setting {
             seed,

@@ -1,7 +1,8 @@
 //! Ranges nobody here may use for now: contested ones and those behind the fence.
 //!
 //! A range is *contested* while the ring somebody told us gives it to another although addresses in
-//! use here are in it; our ring is kept. A range is *fenced* that a ring gave to us although by our
+//! use here are in it, or to a rival who took it over too; our ring is kept.
+//! A range is *fenced* that a ring gave to us although by our
 //! own ring it belonged to a peer who is in reach and said nothing itself: that peer may be using
 //! it. Both end by themselves: by the next ring of whoever told us, by the former owner's consent,
 //! or when these peers are gone, a former owner for half a minute.
@@ -203,6 +204,15 @@ impl Disputes {
         let before = self.contests.len();
         self.contests.retain(|teller, _| known.contains(teller));
         self.refused.retain(|teller, _| known.contains(teller));
+        before != self.contests.len()
+    }
+
+    /// Forgets contests of who has not come into reach for half a minute: a ring may come before the mesh knows its teller, and
+    /// after that has gone. Returns whether there were any.
+    pub(super) fn forget_unreached(&mut self, known: &BTreeSet<PeerName>) -> bool {
+        let before = self.contests.len();
+        self.contests
+            .retain(|teller, told| known.contains(teller) || told.rounds <= ASKED_MAX);
         before != self.contests.len()
     }
 

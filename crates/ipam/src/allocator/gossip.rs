@@ -12,7 +12,7 @@ use wire::{PeerName, Range};
 use super::Ipam;
 use crate::IpamOutput;
 use crate::address::{merge_ranges, overlaps_any};
-use crate::ring::{Entry, Gain, Merged, Ring};
+use crate::ring::{Contest, Entry, Gain, Merged, Ring};
 
 /// Most nicknames kept, of whomever.
 const NICKNAMES_MAX: usize = 16 * 1024;
@@ -166,7 +166,8 @@ impl Ipam {
     /// they may say otherwise by now. A state without a ring is answered with one. Who is to agree to a takeover is told
     /// of it first, by the same way: a broadcast may come later than the question.
     pub(super) fn ask_about_disputes(&mut self) {
-        if self.disputes.ask_again(&self.ring.owners()) {
+        let is_less = self.disputes.forget_unreached(&self.mesh.known);
+        if self.disputes.ask_again(&self.ring.owners()) || is_less {
             self.after_blocking_changed();
         }
         let witnesses = self.disputes.witnesses();
@@ -232,10 +233,19 @@ impl Ipam {
             for contest in &merged.contests {
                 debug!(%teller, text = contest.text, "contest");
             }
-            if self.disputes.tell(teller, merged.contests) {
+            let rivalled = self.rivalled(teller, theirs, &merged.contests);
+            let is_rival = !rivalled.is_empty();
+            if self
+                .disputes
+                .tell(teller, [merged.contests, rivalled].concat())
+            {
                 let count = self.disputes.contested().len();
                 warn!(%teller, count, "contested ranges changed");
                 self.after_blocking_changed();
+                if is_rival {
+                    debug!(%teller, "who took over the same is awaited too");
+                    self.send_ring(teller);
+                }
             }
             break;
         }
@@ -243,6 +253,26 @@ impl Ipam {
         if self.disputes.remembers_nothing() {
             self.may_ask_for_space(teller);
         }
+    }
+
+    /// Who took over the same as we did, out of our reach, may be giving it out until it hears that our word stands. An entry
+    /// of which we still hold something back is contested so long, unless the merge `found` it to be already, or the rival is
+    /// a witness, whose word settles it.
+    fn rivalled(
+        &self,
+        teller: PeerName,
+        theirs: &wire::ipam::Ring,
+        found: &[Contest],
+    ) -> Vec<Contest> {
+        if !self.disputes.are_open() {
+            return Vec::new();
+        }
+        let held = self.disputes.blocked();
+        let found = merge_ranges(found.iter().map(|contest| contest.range).collect());
+        let mut rivalled = self.ring.rivalled_by(teller, &theirs.entries);
+        rivalled.retain(|it| overlaps_any(&held, it.range) && !overlaps_any(&found, it.range));
+        rivalled.retain(|it| !self.disputes.awaits(teller, it.range));
+        rivalled
     }
 
     /// All others there may be: owners, those in reach, and those of whom others speak, as the mesh may be a moment behind.

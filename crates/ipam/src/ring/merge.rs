@@ -48,7 +48,7 @@ pub struct Gain {
 /// An entry that was left out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contest {
-    /// What we would lose: ours by our ring, and at least one address is in use. It reaches from
+    /// What we would lose: ours by our ring, and at least one address is in use, here or perhaps at a rival. It reaches from
     /// the entry's token to the next; where that wraps there is one contest for either part.
     pub range: Range,
     /// We.
@@ -67,6 +67,30 @@ pub struct Contest {
 }
 
 impl Ring {
+    /// Entries of ours that by the entries a peer told, once they are merged, are its own in the same generation, and not the
+    /// first: both took the range over, and our word stands.
+    pub(crate) fn rivalled_by(&self, rival: PeerName, theirs: &[Entry]) -> Vec<Contest> {
+        let ours = self.segments().filter(|(_, owner)| *owner == self.us);
+        let contest = |(range, _): (Range, PeerName)| {
+            let (mine, their) = (
+                around(&self.entries, range.start)?,
+                around(theirs, range.start)?,
+            );
+            let generation = first_of_generation(their.version);
+            let is_equal = generation > 0 && generation == first_of_generation(mine.version);
+            (their.peer == rival && is_equal).then(|| Contest {
+                range,
+                ours: self.us,
+                theirs: rival,
+                version: their.version,
+                is_lost: false,
+                is_taken_over: false,
+                text: contest_text(*mine, *their),
+            })
+        };
+        ours.filter_map(contest).collect()
+    }
+
     /// Merges a ring received. `is_free` says whether no address of a range of ours is in use.
     pub fn merge(
         &mut self,

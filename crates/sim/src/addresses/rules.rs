@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 45] = [
+const RULES: [(&str, &str); 46] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -21,6 +21,10 @@ const RULES: [(&str, &str); 45] = [
     (
         "who comes into reach is awaited too",
         "who comes into reach while a lost disk is asked about is asked too",
+    ),
+    (
+        "who took over the same is awaited too",
+        "a taker that still holds back waits for another taker that it hears",
     ),
     (
         "who never takes our ring is not awaited any more",

@@ -106,6 +106,7 @@ pub(super) fn all() -> Vec<Scene> {
         remains(),
         heir(),
         user(),
+        rival(),
         vote(),
         hearsay(),
         contest(),
@@ -452,6 +453,34 @@ fn user() -> Scene {
     let promises = [Owner { host: 2, peer: 2 }];
     let mut scene = staged("user", &[0, 1, 2], &opening, &[]).promising(&promises);
     scene.staging.unaware = Some(1);
+    scene
+}
+
+/// Peer 1 took over while it was alone. Peer 0 does the same, and hears 1 before the word of 2 arrives; 1 hears nothing.
+fn rival() -> Scene {
+    let take_over = |peer| Ask(TakeOver { peer, of: ABSENT });
+    let opening = [
+        Ask(Vanish { peer: 0 }),
+        Ask(Vanish { peer: 2 }),
+        take_over(1),
+        Ask(Vanish { peer: 1 }),
+        Lose,
+        Ask(Return { peer: 0 }),
+        Ask(Return { peer: 2 }),
+        take_over(0),
+        Lose,
+        Ask(Return { peer: 1 }),
+        Tell(1, 0),
+        Gossip(0),
+        Talk(0, 2),
+        Ask(Claim { peer: 1, host: 6 }),
+        Lose,
+    ];
+    let open = [Claim { peer: 0, host: 6 }];
+    let mut scene = staged("rival", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(8)]);
+    scene.staging.unaware = Some(1);
+    // Contests are not on disk.
+    scene.crashes = 0;
     scene
 }
 
