@@ -711,6 +711,29 @@ proptest! {
     }
 
     #[test]
+    fn neither_of_two_takers_gives_out_what_their_witness_was_given(given in addresses(1..64)) {
+        let mut c = Cluster::seeded(4, "10.32.0.0/24");
+        c.gossip();
+        c.isolate(2);
+        c.isolate(3);
+        grab(&mut c, 4, &given);
+        c.crash(1);
+        let [of_2, of_3] = [2, 3].map(|n| {
+            let known = [2, 3, 4].map(|n| (name(n), format!("host{n}"))).into();
+            c.at(n, |ipam, now| ipam.handle_peers(known, now));
+            remove(&mut c, n, 1);
+            told_by(&c, n)
+        });
+        c.deliver(3, Delivery::Neighbour(name(2)), &of_2);
+        c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+        let answer = told_by(&c, 2);
+        c.deliver(3, Delivery::Neighbour(name(2)), &answer);
+        prop_assert_eq!([2, 3].map(|n| grab_within(&mut c, n, &given, 10)), [0, 0]);
+        rest(&mut c);
+        prop_assert_eq!(held(&c, 4), given);
+    }
+
+    #[test]
     fn an_heir_by_vote_leaves_another_taker_only_the_addresses_it_uses(
         used in addresses(193..255),
     ) {

@@ -155,6 +155,32 @@ fn a_taker_that_hears_of_a_rival_uses_nothing_until_that_one_has_given_way() {
 }
 
 #[test]
+fn two_takers_whose_rings_cross_still_wait_for_their_witness() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.isolate(2);
+    c.isolate(3);
+    c.claim(4, "web", "10.32.0.7/24").expect("1 gives it");
+    c.crash(1);
+    let [of_2, of_3] = [2, 3].map(|n| {
+        let known = [2, 3, 4].map(|n| (name(n), format!("host{n}"))).into();
+        c.at(n, |ipam, now| ipam.handle_peers(known, now));
+        let (peer, is_forced) = ("host1".into(), false);
+        let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
+        assert_eq!(gained, Ok(Answer::TakenOver(64)));
+        c.peers[&n].ipam.gossip_state().expect("it has a ring")
+    });
+    c.deliver(3, Delivery::Neighbour(name(2)), &of_2);
+    c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+    let answer = c.peers[&2].ipam.gossip_state().expect("it has a ring");
+    c.deliver(3, Delivery::Neighbour(name(2)), &answer);
+    assert_eq!(c.shares(3)[&2], 128);
+    assert_eq!(c.status(2).unconfirmed.len(), 1);
+    come_back(&mut c, &[]);
+    assert_eq!(c.held(4).len(), 1);
+}
+
+#[test]
 fn a_contest_whose_teller_never_comes_into_reach_ends() {
     let mut c = rival_heard();
     assert_eq!(c.status(2).contested.len(), 1);

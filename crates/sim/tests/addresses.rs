@@ -154,6 +154,10 @@ fn histories_that_once_failed_among_a_million_break_no_rule() {
             418_750_750_649,
             "a taker hears a rival that does not hear it, and then its last witness",
         ),
+        (
+            6_698_790_387_586,
+            "a taker hands a rival what their witness has not agreed to",
+        ),
     ] {
         let setting = Setting {
             seed,

@@ -443,6 +443,8 @@ impl Ipam {
 
     /// Gives fenced ranges back to a former owner whose own ring says that they are its own still:
     /// it never agreed, nothing of them was used here, and it may have addresses in use there.
+    ///
+    /// Not to a rival while others are awaited: it knows no better than we what they were given, and would use our gift at once.
     fn give_back(&mut self, theirs: &Ring) {
         if self.event.is_leaving || self.event.namesake.is_some() {
             return;
@@ -450,10 +452,21 @@ impl Ipam {
         let former = theirs.us();
         let claimed = theirs.owned_ranges(former);
         let fence = self.disputes.fence.iter();
-        let fenced = fence.filter(|(_, owner)| *owner == former);
+        let (fenced, others): (Vec<_>, Vec<_>) = fence.partition(|(_, owner)| *owner == former);
+        let others = merge_ranges(others.into_iter().map(|(range, _)| range).collect());
         let objected = fenced
-            .flat_map(|(fenced, _)| claimed.iter().filter_map(|c| c.intersection(*fenced)))
-            .filter(|range| self.space.is_free_range(*range));
+            .into_iter()
+            .flat_map(|(fenced, _)| claimed.iter().filter_map(move |c| c.intersection(fenced)))
+            .filter(|range| self.space.is_free_range(*range))
+            .filter(|range| {
+                let generation = theirs.generation(range.start);
+                let is_rival = generation > 0 && generation == self.ring.generation(range.start);
+                let is_early = is_rival && overlaps_any(&others, *range);
+                if is_early {
+                    debug!(%range, %former, "a rival gets nothing that others have not agreed to");
+                }
+                !is_early
+            });
         let objected = merge_ranges(objected.collect());
         if objected.is_empty() {
             return;

@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 46] = [
+const RULES: [(&str, &str); 47] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -25,6 +25,10 @@ const RULES: [(&str, &str); 46] = [
     (
         "who took over the same is awaited too",
         "a taker that still holds back waits for another taker that it hears",
+    ),
+    (
+        "a rival gets nothing that others have not agreed to",
+        "and gives it nothing while others are awaited",
     ),
     (
         "who never takes our ring is not awaited any more",

@@ -107,6 +107,7 @@ pub(super) fn all() -> Vec<Scene> {
         heir(),
         user(),
         rival(),
+        crossing(),
         vote(),
         hearsay(),
         contest(),
@@ -482,6 +483,22 @@ fn rival() -> Scene {
     // Contests are not on disk.
     scene.crashes = 0;
     scene
+}
+
+/// The rings of two takers cross before either has heard 2, which uses an address of what they took.
+fn crossing() -> Scene {
+    let take_over = |peer| Ask(TakeOver { peer, of: ABSENT });
+    let opening = [
+        Ask(Keep { peer: 2, host: 6 }),
+        take_over(0),
+        take_over(1),
+        Tell(0, 1),
+        Tell(1, 0),
+        Tell(0, 1),
+        Lose,
+    ];
+    let open = [Claim { peer: 1, host: 6 }];
+    staged("crossing", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(0)])
 }
 
 /// Peer 1 is heir by a vote. Peer 2, which owns nothing, is cut off before it hears that ring, takes over the same, and uses it.
