@@ -636,6 +636,8 @@ fn cut_underlay_and_garbage_from_strangers_are_survived() {
     sh(&format!("ip -n {id}h1 link set under1 down"));
     lab.container(1, "! ping -c 3 -i 0.1 -W 1 10.32.0.2");
     sh(&format!("ip -n {id}h1 link set under1 up"));
+    // The other end of the cable notices a moment later, and drops what is sent before.
+    lab.container(1, "ping -c 1 -w 20 10.32.0.2");
     lab.in_host(2, || {
         let stranger = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
         let known = [&name(2).to_bytes()[..], &[7; 60]].concat();
