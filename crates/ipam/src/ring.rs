@@ -182,6 +182,13 @@ impl Ring {
         entry.map_or(0, |entry| first_of_generation(entry.version))
     }
 
+    /// Whether a word of this version about an address is of the same generation as ours, and that is not the first: as when
+    /// two took the same over.
+    pub(crate) fn is_rival_word(&self, address: u32, version: u32) -> bool {
+        let generation = first_of_generation(version);
+        generation > 0 && generation == self.generation(address)
+    }
+
     /// What is ours by another ring too, ascending and merged: all of it, and what is of no later generation than that
     /// ring knows.
     pub(crate) fn agreed_by(&self, theirs: &Self) -> [Vec<Range>; 2] {

@@ -460,7 +460,7 @@ impl Ipam {
             .filter(|range| self.space.is_free_range(*range))
             .filter(|range| {
                 let generation = theirs.generation(range.start);
-                let is_rival = generation > 0 && generation == self.ring.generation(range.start);
+                let is_rival = self.ring.is_rival_word(range.start, generation);
                 let is_early = is_rival && overlaps_any(&others, *range);
                 if is_early {
                     debug!(%range, %former, "a rival gets nothing that others have not agreed to");

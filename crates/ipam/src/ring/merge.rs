@@ -76,16 +76,16 @@ impl Ring {
                 around(&self.entries, range.start)?,
                 around(theirs, range.start)?,
             );
-            let generation = first_of_generation(their.version);
-            let is_equal = generation > 0 && generation == first_of_generation(mine.version);
-            (their.peer == rival && is_equal).then(|| Contest {
-                range,
-                ours: self.us,
-                theirs: rival,
-                version: their.version,
-                is_lost: false,
-                is_taken_over: false,
-                text: contest_text(*mine, *their),
+            (their.peer == rival && self.is_rival_word(range.start, their.version)).then(|| {
+                Contest {
+                    range,
+                    ours: self.us,
+                    theirs: rival,
+                    version: their.version,
+                    is_lost: false,
+                    is_taken_over: false,
+                    text: contest_text(*mine, *their),
+                }
             })
         };
         ours.filter_map(contest).collect()
