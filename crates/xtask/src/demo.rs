@@ -67,8 +67,6 @@ fn prepare() -> Outcome<PathBuf> {
 /// Builds the release binary and says where it is.
 pub(crate) fn build_release() -> Outcome<PathBuf> {
     println!("building weft");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let root = crate::tidy::workspace_root();
     let arguments = [
         "build",
         "--release",
@@ -77,13 +75,9 @@ pub(crate) fn build_release() -> Outcome<PathBuf> {
         // What is wrong is for people, on standard error.
         "--message-format=json-render-diagnostics",
     ];
-    let mut command = Command::new(cargo);
-    command
-        .args(arguments)
+    let output = crate::cargo::cargo(&arguments)
         .arg("--quiet")
-        .current_dir(root)
-        .stderr(Stdio::inherit());
-    let output = command
+        .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;
     if !output.status.success() {

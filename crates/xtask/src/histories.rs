@@ -4,7 +4,7 @@
 //! with what repeats them, shortened, and end none of the others.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 
 use crate::chance::Chance;
 use crate::options::{Options, exit_code};
@@ -85,13 +85,11 @@ fn histories(plan: &Plan) -> Outcome<bool> {
 
 /// What the simulator prints of so many histories, and whether none broke a rule.
 fn simulate(flags: &[&str], seed: u64, count: u64) -> Outcome<(String, bool)> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    command.args(["run", "--quiet", "--release", "--package", "sim", "--"]);
+    let mut command =
+        crate::cargo::cargo(&["run", "--quiet", "--release", "--package", "sim", "--"]);
     command.args(flags);
     let numbers = [seed, count].map(|number| number.to_string());
     command.args(["--seed", &numbers[0], "--histories", &numbers[1]]);
-    command.current_dir(crate::tidy::workspace_root());
     let broken = |error: std::io::Error| format!("cargo run --package sim: {error}");
     let mut simulator = command.stdout(Stdio::piped()).spawn().map_err(broken)?;
     let output = simulator.stdout.take().expect("it is piped");

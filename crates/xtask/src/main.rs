@@ -13,6 +13,7 @@ mod allocations;
 mod attaching;
 mod bench;
 mod bpf;
+mod cargo;
 mod chance;
 mod crash;
 mod demo;

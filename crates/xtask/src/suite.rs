@@ -162,11 +162,7 @@ fn prepare() {
 }
 
 fn cargo(arguments: &[&str]) -> Command {
-    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .current_dir(crate::tidy::workspace_root());
+    let mut command = crate::cargo::cargo(arguments);
     command.env("PATH", setup::search_path());
     command
 }
