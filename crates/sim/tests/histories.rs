@@ -45,6 +45,11 @@ fn an_original_that_nobody_tells_of_a_change_does_not_undo_it_for_others() {
 }
 
 #[test]
+fn a_host_that_wakes_with_an_old_entry_does_not_undo_the_new_one_for_others() {
+    all_are_right(9_469_390_004_364..9_469_390_004_365, None, None);
+}
+
+#[test]
 fn a_pair_and_a_single_peer_are_right() {
     all_are_right(0..20, Some(1), Some(3));
     all_are_right(0..40, Some(2), None);

@@ -7,9 +7,9 @@
 //! - A version nobody reaches by counting changes loses against any that can be reached.
 //! - What a neighbour says about itself wins over what others say about it, once it has said so for
 //!   longer than honest news can overtake each other.
-//! - What somebody goes on saying for long although we hold a greater version wins: honest older
-//!   news die out within a gossip interval or two. The entry that lost is not taken again for a
-//!   while, so that those who still hold it cannot bring it back before they have let go of it too.
+//! - What one neighbour goes on saying for long, without a pause, although we hold a greater version
+//!   wins: who is honest and behind takes ours when we answer. The entry that lost is not taken again
+//!   for a while, so that those who still hold it cannot bring it back before they have let go of it too.
 //! - Of *twins*, entries of one version that say different things, the one wins that the next hop
 //!   towards their peer holds. So the truth spreads from the peer outwards, hop by hop.
 
@@ -31,6 +31,8 @@ const SMALL_LEAD: u64 = 1 << 20;
 const PATIENCE_FIRST_HAND: Duration = Duration::from_secs(15);
 /// How long anybody else has to.
 const PATIENCE_HEARSAY: Duration = Duration::from_secs(90);
+/// After what silence hearsay counts as taken back: two rounds of gossip may leave us out, not more.
+const HEARSAY_LAPSES: Duration = Duration::from_secs(75);
 /// How long an entry that lost is refused: longer than all others need to let go of it.
 const REFUSED_FOR: Duration = Duration::from_secs(900);
 
@@ -72,10 +74,18 @@ pub(crate) enum Witness {
 /// Entries that are contradicted, and those that lost. At most a few per entry of the table.
 #[derive(Debug, Default)]
 pub(crate) struct Doubts {
-    contradicted_since: BTreeMap<(PeerName, Witness), Instant>,
+    contradictions: BTreeMap<(PeerName, Witness), Contradiction>,
     refused: BTreeMap<PeerName, Refused>,
     /// By peer, as of the last round of gossip.
     next_hops: BTreeMap<PeerName, PeerName>,
+}
+
+/// One neighbour says less of an entry than we hold, again and again.
+#[derive(Debug, Clone, Copy)]
+struct Contradiction {
+    by: PeerName,
+    since: Instant,
+    last: Instant,
 }
 
 #[derive(Debug)]
@@ -97,23 +107,36 @@ impl Doubts {
         teller.name != name && self.next_hops.get(&name) == Some(&teller.name)
     }
 
-    /// Somebody says less than we hold. Whether it has been said for so long that it wins.
-    pub(crate) fn contradict(&mut self, name: PeerName, witness: Witness, now: Instant) -> bool {
-        let since = *self
-            .contradicted_since
-            .entry((name, witness))
-            .or_insert(now);
-        let patience = match witness {
-            Witness::FirstHand => PATIENCE_FIRST_HAND,
-            Witness::Hearsay => PATIENCE_HEARSAY,
+    /// A neighbour says less than we hold. Whether it has said so for so long that it wins. Only who
+    /// began is counted, until it falls silent.
+    pub(crate) fn contradict(
+        &mut self,
+        name: PeerName,
+        by: PeerName,
+        witness: Witness,
+        now: Instant,
+    ) -> bool {
+        let (patience, lapses) = match witness {
+            Witness::FirstHand => (PATIENCE_FIRST_HAND, Duration::MAX),
+            Witness::Hearsay => (PATIENCE_HEARSAY, HEARSAY_LAPSES),
         };
-        now.saturating_duration_since(since) >= patience
+        let (since, last) = (now, now);
+        let begun = Contradiction { by, since, last };
+        let running = self.contradictions.entry((name, witness)).or_insert(begun);
+        if now.saturating_duration_since(running.last) > lapses {
+            *running = begun;
+        }
+        if running.by != by {
+            return false;
+        }
+        running.last = now;
+        now.saturating_duration_since(running.since) >= patience
     }
 
     /// An entry was replaced, so nothing contradicts it yet.
     pub(crate) fn settle(&mut self, name: PeerName) {
-        self.contradicted_since.remove(&(name, Witness::FirstHand));
-        self.contradicted_since.remove(&(name, Witness::Hearsay));
+        self.contradictions.remove(&(name, Witness::FirstHand));
+        self.contradictions.remove(&(name, Witness::Hearsay));
     }
 
     /// An entry lost against a contradiction of a smaller version.
@@ -158,7 +181,7 @@ impl Doubts {
 
     /// How much is remembered.
     pub(crate) fn len(&self) -> usize {
-        self.contradicted_since.len() + self.refused.len()
+        self.contradictions.len() + self.refused.len()
     }
 }
 

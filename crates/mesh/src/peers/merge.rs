@@ -86,15 +86,8 @@ impl PeerTable {
             let new = Peer::from_summary(summary);
             return !known.agrees(new.check(), new.short_id);
         }
-        let is_less = ages.0 < ages.1;
-        let is_real = summary.version > 0 && summary.uid != 0;
-        let witness = match (is_first_hand, known.is_held()) {
-            (true, _) => Witness::FirstHand,
-            (false, false) => Witness::Hearsay,
-            // Of a neighbour we shall hear from itself.
-            (false, true) => return false,
-        };
-        if !is_less || !is_real || !self.doubts().contradict(name, witness, now) {
+        let (uid, version) = (summary.uid, summary.version);
+        if !self.is_doubted(teller, &KnownEntry { name, uid, version }, now) {
             return false;
         }
         let known = self.get(name).cloned().expect("was there just now");
@@ -119,9 +112,11 @@ impl PeerTable {
         let witness = match (is_first_hand, known.is_held()) {
             (true, _) => Witness::FirstHand,
             (false, false) => Witness::Hearsay,
+            // Of a neighbour we shall hear from itself.
             (false, true) => return false,
         };
-        is_less && is_real && self.doubts().contradict(entry.name, witness, now)
+        let doubts = self.doubts();
+        is_less && is_real && doubts.contradict(entry.name, teller.name, witness, now)
     }
 
     /// Goes past a version of our own entry that somebody has and we never had.

@@ -243,6 +243,23 @@ fn what_is_contradicted_for_minutes_gives_way_and_does_not_come_back() {
     );
 }
 
+#[test]
+fn neighbours_that_are_behind_now_and_then_bring_no_old_entry_back() {
+    let him = PeerName::from_u64(5);
+    let (old, new) = ([summary(him, 13, 7, &[8])], [summary(him, 21, 7, &[6])]);
+    let one_with_pauses = [(1, 1), (1, 100), (1, 200)];
+    let several_in_turn = [(1, 1), (2, 40), (3, 80), (4, 120), (5, 160)];
+    for words in [&one_with_pauses[..], &several_in_turn] {
+        let mut table = table();
+        table.merge_from(SOMEBODY, &new, base_plus(0));
+        for &(who, secs) in words {
+            let name = PeerName::from_u64(0x100 + who);
+            table.merge_from(Teller { name, uid: who }, &old, base_plus(secs));
+            assert_eq!(table.get(him).unwrap().version, 21, "{words:?}");
+        }
+    }
+}
+
 fn base_plus(secs: u64) -> Instant {
     thread_local!(static BASE: Instant = base());
     BASE.with(|base| *base) + std::time::Duration::from_secs(secs)
