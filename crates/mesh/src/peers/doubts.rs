@@ -8,7 +8,8 @@
 //! - What a neighbour says about itself wins over what others say about it, once it has said so for
 //!   longer than honest news can overtake each other.
 //! - What one neighbour goes on saying for long, without a pause, although we hold a greater version
-//!   wins: who is honest and behind takes ours when we answer. The entry that lost is not taken again
+//!   wins: who is honest and behind takes ours when we answer. Against a version too great for its peer
+//!   to go past, everybody's words count together. The entry that lost is not taken again
 //!   for a while, so that those who still hold it cannot bring it back before they have let go of it too.
 //! - Of *twins*, entries of one version that say different things, the one wins that the next hop
 //!   towards their peer holds. So the truth spreads from the peer outwards, hop by hop.
@@ -31,7 +32,7 @@ const SMALL_LEAD: u64 = 1 << 20;
 const PATIENCE_FIRST_HAND: Duration = Duration::from_secs(15);
 /// How long anybody else has to.
 const PATIENCE_HEARSAY: Duration = Duration::from_secs(90);
-/// After what silence hearsay counts as taken back: two rounds of gossip may leave us out, not more.
+/// After what silence hearsay counts as taken back: a round of gossip may leave us out, but not two.
 const HEARSAY_LAPSES: Duration = Duration::from_secs(75);
 /// How long an entry that lost is refused: longer than all others need to let go of it.
 const REFUSED_FOR: Duration = Duration::from_secs(900);
@@ -67,8 +68,10 @@ pub(crate) struct Teller {
 pub(crate) enum Witness {
     /// The peer's own.
     FirstHand,
-    /// Somebody's.
+    /// That of one other neighbour.
     Hearsay,
+    /// Those of all others, against a version of [`OUTRUN_VERSIONS`] or more: only a lie leads there.
+    Everybody,
 }
 
 /// Entries that are contradicted, and those that lost. At most a few per entry of the table.
@@ -107,8 +110,8 @@ impl Doubts {
         teller.name != name && self.next_hops.get(&name) == Some(&teller.name)
     }
 
-    /// A neighbour says less than we hold. Whether it has said so for so long that it wins. Only who
-    /// began is counted, until it falls silent.
+    /// A neighbour says less than we hold. Whether that has been said for so long that it wins. Of
+    /// hearsay only who began is counted, until it falls silent.
     pub(crate) fn contradict(
         &mut self,
         name: PeerName,
@@ -116,27 +119,30 @@ impl Doubts {
         witness: Witness,
         now: Instant,
     ) -> bool {
-        let (patience, lapses) = match witness {
-            Witness::FirstHand => (PATIENCE_FIRST_HAND, Duration::MAX),
-            Witness::Hearsay => (PATIENCE_HEARSAY, HEARSAY_LAPSES),
+        let patience = match witness {
+            Witness::FirstHand => PATIENCE_FIRST_HAND,
+            Witness::Hearsay | Witness::Everybody => PATIENCE_HEARSAY,
         };
         let (since, last) = (now, now);
         let begun = Contradiction { by, since, last };
         let running = self.contradictions.entry((name, witness)).or_insert(begun);
-        if now.saturating_duration_since(running.last) > lapses {
-            *running = begun;
+        if witness == Witness::Hearsay {
+            if now.saturating_duration_since(running.last) > HEARSAY_LAPSES {
+                *running = begun;
+            }
+            if running.by != by {
+                return false;
+            }
+            running.last = now;
         }
-        if running.by != by {
-            return false;
-        }
-        running.last = now;
         now.saturating_duration_since(running.since) >= patience
     }
 
     /// An entry was replaced, so nothing contradicts it yet.
     pub(crate) fn settle(&mut self, name: PeerName) {
-        self.contradictions.remove(&(name, Witness::FirstHand));
-        self.contradictions.remove(&(name, Witness::Hearsay));
+        for witness in [Witness::FirstHand, Witness::Hearsay, Witness::Everybody] {
+            self.contradictions.remove(&(name, witness));
+        }
     }
 
     /// An entry lost against a contradiction of a smaller version.

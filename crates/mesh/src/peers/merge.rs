@@ -8,7 +8,7 @@ use wire::PeerName;
 use wire::delta::KnownEntry;
 use wire::topology::PeerSummary;
 
-use super::doubts::{Teller, Witness, age, can_outrun};
+use super::doubts::{OUTRUN_VERSIONS, Teller, Witness, age, can_outrun};
 use super::entry::{Peer, usable_short_id};
 use super::table::{PeerTable, Rival};
 
@@ -111,6 +111,7 @@ impl PeerTable {
         let is_first_hand = teller.name == entry.name && teller.uid == entry.uid;
         let witness = match (is_first_hand, known.is_held()) {
             (true, _) => Witness::FirstHand,
+            (false, false) if known.version >= OUTRUN_VERSIONS => Witness::Everybody,
             (false, false) => Witness::Hearsay,
             // Of a neighbour we shall hear from itself.
             (false, true) => return false,

@@ -260,6 +260,23 @@ fn neighbours_that_are_behind_now_and_then_bring_no_old_entry_back() {
     }
 }
 
+#[test]
+fn a_forgery_out_of_reach_gives_way_to_neighbours_who_each_speak_once() {
+    let him = PeerName::from_u64(5);
+    let mut table = table();
+    table.merge_from(
+        SOMEBODY,
+        &[summary(him, OUTRUN_VERSIONS, 7, &[6])],
+        base_plus(0),
+    );
+    for who in 1..=4 {
+        let name = PeerName::from_u64(0x100 + who);
+        let real = [summary(him, 3, 7, &[8])];
+        table.merge_from(Teller { name, uid: who }, &real, base_plus(30 * who));
+    }
+    assert_eq!(table.get(him).unwrap().version, 3);
+}
+
 fn base_plus(secs: u64) -> Instant {
     thread_local!(static BASE: Instant = base());
     BASE.with(|base| *base) + std::time::Duration::from_secs(secs)
