@@ -1,9 +1,12 @@
-//! Two WireGuard interfaces and somebody between them who alters, repeats, cuts and invents.
+//! Two WireGuard interfaces and somebody between them who alters, repeats, cuts, lengthens and invents.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blake2::digest::consts::U16;
+use blake2::digest::{KeyInit, Mac};
+use blake2::{Blake2s256, Blake2sMac, Digest};
 use wireguard::device::Device;
 use wireguard::inbound::{Inbound, Table};
 use wireguard::keys::{PrivateKey, to_hex};
@@ -12,11 +15,13 @@ use wireguard::message::{
     COOKIE_BYTES, DATA_HEAD_BYTES, INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES, kind,
 };
 use wireguard::output::{Now, Output};
-use wireguard::session::Session;
+use wireguard::session::{Refused, Session};
 use wireguard::settings::Settings;
 
 /// Of one peer: the current one, the next, and three older ones.
 const SESSIONS_MAX: usize = 5;
+/// Where both sides listen.
+const PORT: u16 = 51820;
 /// Headers of an empty packet from side 0 and side 1 to the other.
 const PACKETS: [[u8; 20]; 2] = [packet(1, 2), packet(2, 1)];
 
@@ -35,11 +40,14 @@ struct Scene {
     mail: VecDeque<Mail>,
     last: Option<Mail>,
     is_busy: bool,
-    /// Messages whose packets were heard.
-    heard: BTreeSet<Vec<u8>>,
+    /// The port that messages come from.
+    port: u16,
+    /// What was sealed and not heard yet, by its message.
+    unheard: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-/// No packet is heard that was not sent, none twice, and nothing piles up.
+/// No packet is heard that was not sent, none twice and none of a foreign address; no forged packet moves a peer, and
+/// nothing piles up.
 pub fn run(bytes: &[u8]) {
     let mut scene = Scene::new();
     for step in bytes.chunks_exact(3).take(2000) {
@@ -63,15 +71,30 @@ fn endpoint(side: usize) -> Endpoint {
         [192, 0, 2, 2]
     };
     Endpoint {
-        address: (ip, 51820).into(),
+        address: (ip, PORT).into(),
         local: None,
+    }
+}
+
+fn key(side: usize) -> PrivateKey {
+    PrivateKey::from_bytes(&[side as u8 + 1; 32])
+}
+
+/// Gives a handshake for a side its first authenticator, as everybody can who knows that side (the paper, 5.4.4).
+fn sign(message: &mut [u8], to: usize) {
+    if matches!(kind(message), Some(Kind::Initiation | Kind::Response)) {
+        let label = Blake2s256::digest([b"mac1----", &key(to).public().0[..]].concat());
+        let mut mac = <Blake2sMac<U16> as KeyInit>::new_from_slice(&label).expect("32 bytes");
+        let (body, macs) = message.split_at_mut(message.len() - 32);
+        Mac::update(&mut mac, body);
+        macs[..16].copy_from_slice(&mac.finalize().into_bytes());
     }
 }
 
 impl Side {
     fn new(side: usize) -> Self {
         let number = if side == 0 { 1 } else { 2 };
-        let other = PrivateKey::from_bytes(&[3 - number; 32]).public();
+        let other = key(1 - side).public();
         let text = format!(
             "private_key={}\npublic_key={}\nendpoint={}\nallowed_ip=10.0.0.{}\n",
             *to_hex(&[number; 32]),
@@ -105,13 +128,22 @@ impl Scene {
             mail: VecDeque::new(),
             last: None,
             is_busy: false,
-            heard: BTreeSet::new(),
+            port: PORT,
+            unheard: BTreeMap::new(),
         }
     }
 
     fn step(&mut self, what: u8, where_: usize, value: u8) {
+        // Most steps have a second kind.
+        let is_worse = what & 8 != 0;
         match what % 8 {
-            0 => self.say(where_ % 2),
+            0 => {
+                let mut packet = PACKETS[where_ % 2];
+                if is_worse {
+                    packet[where_ / 2 % packet.len()] = value;
+                }
+                self.say(where_ % 2, &packet);
+            }
             1 => {
                 if let Some(mail) = self.mail.pop_front() {
                     self.deliver(mail);
@@ -121,6 +153,9 @@ impl Scene {
                 if let Some((to, mut message, _)) = self.mail.pop_front() {
                     let place = where_ * message.len() / 256;
                     message[place] ^= value;
+                    if is_worse {
+                        sign(&mut message, to);
+                    }
                     self.deliver((to, message, value == 0));
                 }
             }
@@ -146,21 +181,28 @@ impl Scene {
                 ];
                 let mut message = vec![value; lengths[where_ % 4]];
                 message[..4].copy_from_slice(&[(where_ % 4) as u8 + 1, 0, 0, 0]);
-                self.deliver((where_ / 4 % 2, message, false));
+                let to = where_ / 4 % 2;
+                if is_worse {
+                    sign(&mut message, to);
+                }
+                self.deliver((to, message, false));
             }
             6 => {
                 if let Some((to, mut message, _)) = self.mail.pop_front() {
-                    let is_whole = where_ >= message.len();
-                    message.truncate(where_);
+                    let before = message.len();
+                    let longer = where_ * usize::from(value);
+                    message.resize(if is_worse { longer } else { where_.min(before) }, value);
+                    let is_whole = message.len() == before;
                     self.deliver((to, message, is_whole));
                 }
             }
+            _ if is_worse => self.port = PORT + u16::from(value),
             _ => self.is_busy = !self.is_busy,
         }
     }
 
     /// A packet is to be sent; if it cannot be yet, it is lost.
-    fn say(&mut self, from: usize) {
+    fn say(&mut self, from: usize, packet: &[u8]) {
         let Side { device, table, .. } = &mut self.sides[from];
         let to = if from == 0 {
             [10, 0, 0, 2]
@@ -174,11 +216,14 @@ impl Scene {
             true
         };
         if let Some(way) = lane.way(self.now, &mut tell) {
-            let packet = PACKETS[from];
             let mut message = vec![0; Session::message_bytes(packet.len(), 1420)];
-            message[DATA_HEAD_BYTES..][..packet.len()].copy_from_slice(&packet);
+            message[DATA_HEAD_BYTES..][..packet.len()].copy_from_slice(packet);
             if way.session.seal(&mut message) {
                 lane.note_sent(message.len(), true, self.now, &mut tell);
+                // With its padding, which a packet may claim as its own.
+                let mut padded = packet.to_vec();
+                padded.resize(message.len() - KEEPALIVE_BYTES, 0);
+                self.unheard.insert(message.clone(), padded);
                 self.mail.push_back((1 - from, message, true));
             }
         }
@@ -194,7 +239,8 @@ impl Scene {
         let sealed = message.clone();
         self.last = Some(mail);
         let now = at(self.now);
-        let from = endpoint(1 - to);
+        let mut from = endpoint(1 - to);
+        from.address.set_port(self.port);
         let Side {
             device,
             table,
@@ -206,14 +252,26 @@ impl Scene {
                 events.push(event);
                 true
             };
+            let source = [10, 0, 0, 2 - to as u8];
+            let lane = table.routes().find(source.into()).cloned().expect("a peer");
+            let place = lane.endpoint();
             inbound.begin(table);
             let opened = inbound.open(table, from, &mut message, self.now, &mut tell);
             inbound.flush(self.now, &mut tell);
-            if let Ok(Some(packet)) = opened {
-                assert!(is_whole, "altered");
-                assert_eq!(message[packet], PACKETS[1 - to]);
-                let is_new = self.heard.insert(sealed);
-                assert!(is_new, "heard twice");
+            match opened {
+                Ok(Some(packet)) => {
+                    assert!(is_whole, "altered");
+                    let sent = self
+                        .unheard
+                        .remove(&sealed)
+                        .expect("sent, and not heard before");
+                    assert!(sent.starts_with(&message[packet]));
+                    assert_eq!(sent[12..16], source);
+                }
+                Err(Refused::NoSession | Refused::Forged | Refused::Replayed) => {
+                    assert_eq!(lane.endpoint(), place);
+                }
+                Ok(None) | Err(Refused::NoPacket | Refused::Source) => {}
             }
             events
                 .into_iter()
@@ -226,7 +284,7 @@ impl Scene {
 
     fn collect(&mut self, from: usize) {
         while let Some(output) = self.sides[from].device.poll_output() {
-            if let Output::Send { message, .. } = output {
+            if let Output::Send { message, .. } | Output::Offer { message, .. } = output {
                 self.mail.push_back((1 - from, message, true));
             }
         }

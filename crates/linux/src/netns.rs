@@ -174,7 +174,7 @@ impl Netns {
         Self::of_file(file, label)
     }
 
-    fn of_file(file: File, label: String) -> Result<Self, NetnsError> {
+    pub(crate) fn of_file(file: File, label: String) -> Result<Self, NetnsError> {
         let metadata = file.metadata();
         let metadata = metadata.map_err(|e| NetnsError::unusable(&label, e))?;
         if !is_netns(&file) {

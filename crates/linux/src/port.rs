@@ -29,6 +29,8 @@ pub struct Port {
     v4: Vec<Socket>,
     v6: Vec<Socket>,
     number: u16,
+    /// What a socket holds of datagrams that have not left yet, as the kernel counts.
+    room_bytes: usize,
 }
 
 /// What one receive call gave.
@@ -68,7 +70,16 @@ impl Port {
             threads,
         )?;
         let number = at(&v6).unwrap_or(number);
-        Ok(Self { v4, v6, number })
+        let room_bytes = v4
+            .iter()
+            .chain(&v6)
+            .find_map(|socket| socket.send_buffer_size().ok());
+        Ok(Self {
+            v4,
+            v6,
+            number,
+            room_bytes: room_bytes.unwrap_or_default(),
+        })
     }
 
     /// Its number.
@@ -96,11 +107,8 @@ impl Port {
         bytes: &[u8],
         datagram_bytes: usize,
     ) -> io::Result<()> {
-        let socket = match to.address {
-            SocketAddr::V4(_) => &self.v4,
-            SocketAddr::V6(_) => &self.v6,
-        };
-        let socket = socket.first().ok_or(io::ErrorKind::NetworkUnreachable)?;
+        let socket = self.sender(to.address);
+        let socket = socket.ok_or(io::ErrorKind::NetworkUnreachable)?;
         let error = match transmit(socket, to, congestion, bytes, datagram_bytes) {
             Ok(()) => return Ok(()),
             Err(error) => error,
@@ -113,9 +121,27 @@ impl Port {
         if to.local.is_some() && error.kind() != io::ErrorKind::WouldBlock {
             // That address may be gone.
             let to = Correspondent { local: None, ..to };
-            return transmit(socket, to, congestion, bytes, datagram_bytes);
+            return self.send(to, congestion, bytes, datagram_bytes);
         }
         Err(error)
+    }
+
+    /// The share of its room that datagrams of this protocol take which have not left yet. Those for a neighbour that
+    /// does not exist stay for seconds, and at 1 nothing is sent to anybody.
+    pub fn taken(&self, to: SocketAddr) -> f64 {
+        let mut bytes: c_int = 0;
+        if let Some(socket) = self.sender(to) {
+            // SAFETY: the kernel writes one int, or fails and leaves it 0. `SIOCOUTQ` is another name of this request.
+            unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+        }
+        f64::from(bytes) / self.room_bytes.max(1) as f64
+    }
+
+    fn sender(&self, to: SocketAddr) -> Option<&Socket> {
+        match to {
+            SocketAddr::V4(_) => self.v4.first(),
+            SocketAddr::V6(_) => self.v6.first(),
+        }
     }
 }
 

@@ -7,12 +7,12 @@
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
-use std::os::unix::fs::MetadataExt as _;
 
 use libc::{c_int, c_short, c_uint, c_ulong};
 use socket2::{Domain, Socket, Type};
 
 use crate::netlink::check_name;
+use crate::netns::{Netns, run_in};
 use crate::steering;
 
 const DEVICE: &std::ffi::CStr = c"/dev/net/tun";
@@ -229,9 +229,10 @@ impl Tap {
         String::from_utf8(name.to_vec()).ok()
     }
 
-    /// Largest packet it passes, bytes. `None`: it is not in the namespace of the calling thread.
+    /// Largest packet it passes, bytes. `None`: it was removed, or moved to a namespace that we may not enter.
     pub fn mtu_bytes(&self) -> Option<usize> {
-        let mtu_bytes = self.ask(libc::SIOCGIFMTU as _)?;
+        let ask = || self.ask(libc::SIOCGIFMTU as _);
+        let mtu_bytes = ask().or_else(|| run_in(&namespace(self, TUNGETDEVNETNS)?, ask).ok()?)?;
         usize::try_from(mtu_bytes).ok()
     }
 
@@ -248,7 +249,8 @@ impl Tap {
         let name = self.name()?;
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).ok()?;
         // Elsewhere the name may be another's.
-        if namespace(self, TUNGETDEVNETNS)? != namespace(&socket, SIOCGSKNS)? {
+        if namespace(self, TUNGETDEVNETNS)?.identity() != namespace(&socket, SIOCGSKNS)?.identity()
+        {
             return None;
         }
         let mut request = NumberRequest {
@@ -286,14 +288,14 @@ impl AsRawFd for Tap {
     }
 }
 
-/// The inode of the network namespace that such a request opens.
-fn namespace(of: &impl AsRawFd, request: libc::Ioctl) -> Option<u64> {
+/// The network namespace that such a request opens.
+fn namespace(of: &impl AsRawFd, request: libc::Ioctl) -> Option<Netns> {
     // SAFETY: both requests take no argument.
     let fd = unsafe { libc::ioctl(of.as_raw_fd(), request) };
     check(fd).ok()?;
     // SAFETY: the descriptor is new, and nobody else's.
     let namespace = unsafe { File::from_raw_fd(fd) };
-    Some(namespace.metadata().ok()?.ino())
+    Netns::of_file(namespace, String::new()).ok()
 }
 
 fn set_offloads(fd: RawFd, offloads: c_uint) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! The thread that does handshakes and timers.
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -93,9 +94,12 @@ fn take(
     }
 }
 
-/// Looks whether the interface is up, and tells the device if that has changed.
+/// Looks what the interface carries and whether it is up, and tells the device if that has changed.
 fn look(shared: &Shared, is_up: &mut bool, now: Now) {
-    // One in another namespace cannot be asked.
+    if let Some(mtu_bytes) = shared.tun().mtu_bytes() {
+        shared.mtu_bytes.store(mtu_bytes, Relaxed);
+    }
+    // Of one in another namespace we would not hear when it comes up again.
     let was_up = std::mem::replace(is_up, shared.tun().is_up().unwrap_or(true));
     if was_up != *is_up {
         without_traces(|| shared.device().set_up(*is_up, now));
@@ -109,7 +113,8 @@ fn carry_out(shared: &Shared, now: Duration, noticed: &mut [Duration; 4]) {
             return;
         };
         match output {
-            Output::Send { to, message } => {
+            Output::Offer { to, is_known, .. } if !has_room(shared, to, is_known) => {}
+            Output::Send { to, message } | Output::Offer { to, message, .. } => {
                 let port = shared.port.load();
                 let sent = port.send(correspondent(to), 0, &message, message.len());
                 if let Err(error) = sent {
@@ -129,6 +134,11 @@ fn carry_out(shared: &Shared, now: Duration, noticed: &mut [Duration; 4]) {
             }
         }
     }
+}
+
+/// Cookies may take a quarter of a socket's room, and half where peers are known to be.
+fn has_room(shared: &Shared, to: Endpoint, is_known: bool) -> bool {
+    shared.port.load().taken(to.address) < if is_known { 0.5 } else { 0.25 }
 }
 
 const fn kind(notice: Notice) -> usize {

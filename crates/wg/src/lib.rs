@@ -31,11 +31,9 @@ use linux::udp::UdpError;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify;
 
-use shared::Shared;
+use shared::{MTU_BYTES, Shared};
 use socket::{Socket, SocketError};
 
-/// Largest packet unless somebody says otherwise, bytes: what fits into 1500 over IPv6.
-const MTU_BYTES: u32 = 1420;
 /// Most bytes the kernel hands over at once: its datagrams fit one call.
 const SUPER_PACKET_BYTES_MAX: u32 = 62_000;
 /// Names the file that gets the name of the interface, as other implementations know it.

@@ -38,7 +38,7 @@ const PARKED_MAX: usize = 128;
 const PARKED_ALL_MAX: usize = 1024;
 /// How often those are looked at without being called.
 pub(crate) const PARKED_LOOK: Duration = Duration::from_secs(1);
-/// How often the interface is asked what it carries.
+/// How often the control thread is to ask a busy interface what it carries: nobody tells of one in another namespace.
 const MTU_LOOK: Duration = Duration::from_secs(1);
 /// The Ethernet header begins so far into a datagram.
 const FRAME_START: usize = DATA_HEAD_BYTES - ETHERNET_HEADER_BYTES;
@@ -154,7 +154,8 @@ impl<'s> Outward<'s> {
         }
         let congestion = congestion(&frame[ETHERNET_HEADER_BYTES..]);
         let since = since.unwrap_or(self.now);
-        if !self.train.aim(&lane, congestion, since) {
+        // The session may have come just now, after others were parked.
+        if !self.train.aim(&lane, congestion, since) || self.first_parked(&lane).is_some() {
             return self.park(lane, header, frame, since);
         }
         let kind = match packet.destination {
@@ -199,14 +200,22 @@ impl<'s> Outward<'s> {
         Some(lane)
     }
 
+    /// Where the oldest packet is that waits for this peer in our queue.
+    fn first_parked(&self, lane: &Arc<Lane>) -> Option<usize> {
+        if lane.parked.load(Relaxed) == 0 {
+            return None;
+        }
+        let is_for_it = |parked: &Parked| Arc::ptr_eq(&parked.lane, lane);
+        self.parked.iter().position(is_for_it)
+    }
+
     fn park(&mut self, lane: Arc<Lane>, header: VnetHeader, frame: &[u8], since: Duration) {
         if lane.endpoint().is_none() {
             return;
         }
         // The oldest makes room: it is least likely to be waited for.
         let oldest = if lane.parked.load(Relaxed) >= PARKED_MAX {
-            let is_for_it = |parked: &Parked| Arc::ptr_eq(&parked.lane, &lane);
-            let Some(at) = self.parked.iter().position(is_for_it) else {
+            let Some(at) = self.first_parked(&lane) else {
                 // Other queues have them all.
                 return;
             };
@@ -252,7 +261,7 @@ impl<'s> Train<'s> {
         Self {
             shared,
             now: Duration::ZERO,
-            mtu_bytes: shared.tun().mtu_bytes().unwrap_or_default(),
+            mtu_bytes: 0,
             mtu_looked: Duration::ZERO,
             aim: None,
             buffer: vec![0; 2 * READ_BYTES].into(),
@@ -265,10 +274,10 @@ impl<'s> Train<'s> {
 
     fn begin(&mut self, now: Duration) {
         self.now = now;
+        self.mtu_bytes = self.shared.mtu_bytes.load(Relaxed);
         if now >= self.mtu_looked + MTU_LOOK {
             self.mtu_looked = now;
-            // One that was moved to another namespace carries what it did.
-            self.mtu_bytes = self.shared.tun().mtu_bytes().unwrap_or(self.mtu_bytes);
+            self.shared.waiting.tell_changed();
         }
     }
 

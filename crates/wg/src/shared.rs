@@ -19,6 +19,9 @@ use zeroize::Zeroizing;
 use crate::clock;
 use crate::waiting::{News, Waiting};
 
+/// Largest packet unless somebody says otherwise, bytes: what fits into 1500 over IPv6.
+pub(crate) const MTU_BYTES: u32 = 1420;
+
 /// What one pair of threads serves, one for each way.
 pub(crate) struct Queue {
     pub(crate) tun: Tap,
@@ -34,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) queues: Vec<Queue>,
     pub(crate) port: ArcSwap<Port>,
     pub(crate) mark: AtomicUsize,
+    /// Largest packet of the interface, as the control thread last saw it.
+    pub(crate) mtu_bytes: AtomicUsize,
     pub(crate) table: Arc<Table>,
     device: Mutex<Device>,
     pub(crate) waiting: Waiting,
@@ -56,6 +61,7 @@ impl Shared {
             queues: tuns.into_iter().map(queue).collect::<io::Result<_>>()?,
             port: ArcSwap::from_pointee(port),
             mark: AtomicUsize::new(0),
+            mtu_bytes: AtomicUsize::new(MTU_BYTES as usize),
             table: device.table(),
             device: Mutex::new(device),
             waiting,

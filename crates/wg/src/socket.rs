@@ -232,9 +232,10 @@ fn answer(request: &[u8], shared: &Shared) -> Result<Zeroizing<String>, Errno> {
 }
 
 fn describe(shared: &Shared) -> Zeroizing<String> {
+    let device = shared.device();
     let number = shared.port.load().number();
     let mark = u32::try_from(shared.mark.load(Relaxed)).unwrap_or_default();
-    shared.device().describe(number, mark)
+    device.describe(number, mark)
 }
 
 /// Does what is asked, all or nothing.
@@ -252,11 +253,15 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
             });
         }
     };
+    // Requests take turns, also with the port and its mark.
+    let mut device = shared.device();
     if let Err(error) = set_port(shared, settings.listen_port, settings.mark) {
+        drop(device);
         tracing::warn!("configuration refused: {error}");
         return Err(Errno::from_io_error(&error).unwrap_or(Errno::IO));
     }
-    shared.device().apply(settings, clock::now());
+    device.apply(settings, clock::now());
+    drop(device);
     // If it hears of nothing now, it has much to do and looks soon.
     shared.waiting.tell_changed();
     Ok(())

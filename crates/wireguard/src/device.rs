@@ -34,6 +34,7 @@ pub struct Device {
     peers: BTreeMap<PublicKey, Peer>,
     /// When to look at whom.
     looks: BTreeSet<(Duration, PublicKey)>,
+    /// Whose each prefix is. Invariant: that peer lists it, and no other.
     allowed_ips: BTreeMap<Prefix, PublicKey>,
     door: Option<Door>,
     limiter: Limiter,
@@ -208,12 +209,14 @@ impl Device {
             _ if !is_busy => true,
             Shown::Place => self.limiter.admits(from.address.ip(), now.up),
             Shown::Knowledge => {
-                if self.places.contains(&from.address.ip()) || door.has_time(now.up) {
+                let is_known = self.places.contains(&from.address.ip());
+                if is_known || door.has_time(now.up) {
                     let reply = door.reply(message, from.address, now.up, &mut self.means.chance);
-                    let message = reply.to_vec();
-                    self.means
-                        .outputs
-                        .push_back(Output::Send { to: from, message });
+                    self.means.outputs.push_back(Output::Offer {
+                        to: from,
+                        message: reply.to_vec(),
+                        is_known,
+                    });
                 }
                 false
             }
@@ -270,12 +273,38 @@ impl Device {
     }
 
     fn remove(&mut self, key: PublicKey) {
+        self.disallow_all(key);
         if let Some(peer) = self.peers.remove(&key) {
             if let Some(look) = peer.look {
                 self.looks.remove(&(look, key));
             }
             peer.close(&mut self.means);
-            self.allowed_ips.retain(|_, owner| *owner != key);
+        }
+    }
+
+    /// Gives a prefix to a peer, and so takes it from who had it.
+    fn allow(&mut self, key: PublicKey, prefix: Prefix) {
+        if let Some(&before) = self.allowed_ips.get(&prefix) {
+            self.disallow(before, prefix);
+        }
+        if let Some(peer) = self.peers.get_mut(&key) {
+            peer.prefixes.insert(prefix);
+            self.allowed_ips.insert(prefix, key);
+        }
+    }
+
+    fn disallow(&mut self, key: PublicKey, prefix: Prefix) {
+        let peer = self.peers.get_mut(&key);
+        if peer.is_some_and(|peer| peer.prefixes.remove(&prefix)) {
+            self.allowed_ips.remove(&prefix);
+        }
+    }
+
+    fn disallow_all(&mut self, key: PublicKey) {
+        if let Some(peer) = self.peers.get_mut(&key) {
+            for prefix in std::mem::take(&mut peer.prefixes) {
+                self.allowed_ips.remove(&prefix);
+            }
         }
     }
 
@@ -294,13 +323,13 @@ impl Device {
             self.peers.insert(key, Peer::new(key, shared));
         }
         if settings.replace_allowed_ips {
-            self.allowed_ips.retain(|_, owner| *owner != key);
+            self.disallow_all(key);
         }
         for (prefix, is_allowed) in settings.allowed_ips {
             if is_allowed {
-                self.allowed_ips.insert(prefix, key);
-            } else if self.allowed_ips.get(&prefix) == Some(&key) {
-                self.allowed_ips.remove(&prefix);
+                self.allow(key, prefix);
+            } else {
+                self.disallow(key, prefix);
             }
         }
         let is_up = self.is_up;
@@ -338,13 +367,9 @@ impl Device {
         if mark != 0 {
             let _ = writeln!(text, "fwmark={mark}");
         }
-        let mut allowed: BTreeMap<PublicKey, Vec<Prefix>> = BTreeMap::new();
-        for (prefix, key) in &self.allowed_ips {
-            allowed.entry(*key).or_default().push(*prefix);
-        }
         for (key, peer) in &self.peers {
             describe_peer(&mut text, key, peer);
-            for prefix in allowed.get(key).into_iter().flatten() {
+            for prefix in &peer.prefixes {
                 let _ = writeln!(text, "allowed_ip={prefix}");
             }
         }

@@ -24,6 +24,15 @@ pub enum Output {
         /// What.
         message: Vec<u8>,
     },
+    /// Send a cookie to somebody who may not exist, unless it would take room that packets need.
+    Offer {
+        /// Where to.
+        to: Endpoint,
+        /// What.
+        message: Vec<u8>,
+        /// Whether a peer is known to be there.
+        is_known: bool,
+    },
     /// Packets that wait for a session may go now.
     Ready,
     /// An operator may want to know.

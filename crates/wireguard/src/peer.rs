@@ -8,13 +8,14 @@
 //!      └── an initiation of the peer: next session, current as soon as the peer uses it
 //! ```
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rand::RngExt;
 
+use crate::allowed_ips::Prefix;
 use crate::cookie::Stamp;
 use crate::inbound::Receiver;
 use crate::keys::{PresharedKey, PublicKey, Secret};
@@ -39,6 +40,8 @@ pub(crate) struct Peer {
     /// What our key and its key agree on; `None` while we have none.
     pub(crate) shared: Option<Box<Secret>>,
     pub(crate) preshared: PresharedKey,
+    /// Its allowed addresses.
+    pub(crate) prefixes: BTreeSet<Prefix>,
     /// How often something has to be sent.
     pub(crate) keepalive: Option<Duration>,
     /// Since when that counts.
@@ -71,6 +74,7 @@ impl Peer {
             lane: Arc::new(Lane::new(key)),
             shared: shared.map(Box::new),
             preshared: PresharedKey::default(),
+            prefixes: BTreeSet::new(),
             keepalive: None,
             kept_from: Duration::ZERO,
             look: None,
@@ -298,9 +302,10 @@ impl Peer {
     }
 
     /// Moves on to the next session if the peer uses it.
-    fn settle(&mut self, means: &Means, now: Now) {
+    fn settle(&mut self, means: &mut Means, now: Now) {
         if let Some(next) = self.next.take_if(|next| next.is_confirmed()) {
             // What we began ourselves is not needed any more.
+            self.drop_pending(means);
             self.retries = 0;
             self.retry_at = None;
             let current = self.current.replace(next);

@@ -160,10 +160,10 @@ impl Session {
         self.is_confirmed.load(Relaxed)
     }
 
-    /// Sets the next number; for tests of their end.
-    #[cfg(test)]
-    pub(crate) fn skip_to(&self, number: u64) {
-        self.next.store(number, Relaxed);
+    /// Leaves out all numbers below this one, for tests of their end. Never goes back.
+    pub fn skip_to(&self, number: u64) {
+        self.next
+            .fetch_max(number.min(REJECT_AFTER_MESSAGES), Relaxed);
     }
 }
 

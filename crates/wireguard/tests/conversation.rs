@@ -5,7 +5,10 @@ mod scene;
 use std::time::Duration;
 
 use scene::{Fate, Scene, Wire, mins, secs};
-use wireguard::limits::{REJECT_AFTER_TIME, REKEY_AFTER_TIME, REKEY_ATTEMPT_TIME, REKEY_TIMEOUT};
+use wireguard::limits::{
+    REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
+    REKEY_ATTEMPT_TIME, REKEY_TIMEOUT,
+};
 use wireguard::message::{INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES};
 use wireguard::output::Notice;
 
@@ -242,6 +245,84 @@ fn who_is_begun_with_meanwhile_does_not_try_again() {
     assert_eq!((scene.heard(0).len(), scene.heard(1).len()), (1, 1));
     let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
     assert_eq!(begun.count(), 2);
+}
+
+#[test]
+fn a_response_that_was_held_back_until_another_session_was_in_use_is_not_taken() {
+    let mut scene = Scene::pair();
+    scene.fate = |one, _| match (one.from, one.kind) {
+        (1, Kind::Response) => Fate::Lost,
+        _ => Fate::Arrives,
+    };
+    scene.say(0, 1, b"question");
+    scene.run(secs(1));
+    let held = scene.wire[1].clone();
+    assert_eq!(held.kind, Kind::Response);
+    // It knows nothing of that response any more, and calls.
+    scene.restart(1);
+    scene.say(1, 0, b"call");
+    scene.run(secs(1));
+    scene.inject("203.0.113.9:9", 0, held.message);
+    scene.say(0, 1, b"answer");
+    scene.run(secs(1));
+    assert_eq!(scene.heard(1), [&b"question"[..], b"answer"]);
+}
+
+/// "Message limits not enforced".
+#[test]
+fn either_end_renews_a_session_on_which_it_has_sent_very_many_messages() {
+    for (from, to) in [(0, 1), (1, 0)] {
+        let mut scene = Scene::pair();
+        scene.say(0, 1, b"question");
+        scene.run(secs(6));
+        let before = scene.heard(to).len();
+        scene.wire.clear();
+        scene.skip_to(from, to, REKEY_AFTER_MESSAGES);
+        for _ in 0..8 {
+            scene.say(from, to, b"more");
+            scene.run(secs(1));
+        }
+        let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+        assert_eq!(begun.map(|one| one.from).collect::<Vec<_>>(), [from]);
+        assert_eq!(scene.heard(to).len(), before + 8);
+    }
+}
+
+#[test]
+fn packets_wait_for_a_new_session_when_the_old_one_has_no_number_left() {
+    let mut scene = Scene::pair();
+    scene.say(0, 1, b"question");
+    scene.run(secs(6));
+    scene.fate = |one, _| match (one.from, one.kind) {
+        (0, Kind::Initiation) => Fate::Lost,
+        _ => Fate::Arrives,
+    };
+    scene.skip_to(0, 1, REJECT_AFTER_MESSAGES - 1);
+    scene.say(0, 1, b"the last");
+    scene.say(0, 1, b"one more");
+    scene.run(secs(1));
+    assert_eq!(scene.heard(1), [b"question", b"the last"]);
+    scene.fate = |_, _| Fate::Arrives;
+    scene.run(secs(6));
+    assert_eq!(scene.heard(1), [b"question", b"the last", b"one more"]);
+}
+
+#[test]
+fn an_allowed_address_belongs_to_the_peer_that_was_given_it_last() {
+    let mut scene = Scene::new(3);
+    scene.set(0, 2, "allowed_ip=10.0.0.1/32");
+    // Neither takes anything from the new owner.
+    scene.set(0, 1, "allowed_ip=-10.0.0.1/32");
+    scene.set(0, 1, "replace_allowed_ips=true\nallowed_ip=10.5.0.0/16");
+    assert_eq!(
+        scene.allowed(0),
+        ["10.0.0.1/32", "10.0.0.2/32", "10.5.0.0/16"]
+    );
+    scene.say(0, 1, b"for the new owner");
+    scene.run(secs(1));
+    assert_eq!((scene.heard(1).len(), scene.heard(2).len()), (0, 1));
+    scene.set(0, 2, "remove=true");
+    assert_eq!(scene.allowed(0), ["10.5.0.0/16"]);
 }
 
 #[test]

@@ -582,7 +582,7 @@ fn boringtun_is_a_peer_like_any_other() {
     assert_is_a_peer("WEFT_PEER_BORINGTUN");
 }
 
-/// Somebody else's program serves the other end: both protocols inside and outside, a pre-shared key, a port of ours that changes,
+/// Somebody else's program serves the other end: both protocols inside and outside, a pre-shared key, ports that change at both ends,
 /// and a new session in the middle of much traffic.
 fn assert_is_a_peer(variable: &str) {
     let Some(program) = std::env::var_os(variable) else {
@@ -637,8 +637,13 @@ fn assert_is_a_peer(variable: &str) {
     wg(&hosts[0], &["set", &one.name, "listen-port", "1003"], "");
     assert_pings(a, "10.9.0.2");
     transfer(b, a, "fd09::1", 3_000_000);
+    // And we where it went.
+    wg(&hosts[1], &["set", &other.name, "listen-port", "1004"], "");
+    wait_ping(b, "10.9.0.1");
+    let place = wg(&hosts[0], &["show", &one.name, "endpoints"], "");
+    assert!(place.ends_with("192.168.77.2:1004"), "{place}");
     let peer = ["set", &one.name, "peer", &other.public, "endpoint"];
-    wg(&hosts[0], &[&peer[..], &["[fd77::2]:1002"]].concat(), "");
+    wg(&hosts[0], &[&peer[..], &["[fd77::2]:1004"]].concat(), "");
     wait_ping(a, "10.9.0.2");
     let begun = || wg(&hosts[0], &["show", &one.name, "latest-handshakes"], "");
     let first = begun();

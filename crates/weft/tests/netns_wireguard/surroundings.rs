@@ -1,6 +1,7 @@
-//! What an interface takes from the system around it and leaves there: namesakes, congestion, its log, its memory.
+//! What an interface takes from the system around it and leaves there: namesakes, neighbours, congestion, its log, its memory.
 
 use std::fs::File;
+use std::net::UdpSocket;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixDatagram;
 
@@ -25,6 +26,84 @@ fn an_interface_that_was_moved_does_not_follow_a_namesake_where_it_was_made() {
     outside.ip(&["link", "add", &one.name, "type", "bridge"]);
     assert_pings(inside, "10.9.0.2");
     assert_pings(inside, "10.9.0.2");
+}
+
+#[test]
+fn an_interface_that_was_moved_pads_no_packet_beyond_the_mtu_it_has_there() {
+    let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
+        return;
+    };
+    let [one, _other] = pair(&lab, &hosts, "192.168.77.2:1002");
+    let container = lab.container(&hosts[0], "alone");
+    let (outside, inside) = (&hosts[0].namespace, &container.namespace);
+    outside.ip(&["link", "set", &one.name, "netns", inside.name()]);
+    inside.ip(&["link", "set", &one.name, "mtu", "1412"]);
+    one.address(inside, &["10.9.0.1/24"]);
+    wait_ping(inside, "10.9.0.2");
+    wait_until("a full packet costs sixty bytes", || {
+        let capture = lab.capture();
+        ping(inside, "10.9.0.2", 1, &["-s", "1384"]);
+        !capture
+            .matching("udp src port 1001 and ip[2:2] = 1472")
+            .is_empty()
+    });
+}
+
+/// A cookie for a forged address on our own link waits for a neighbour who never answers, and takes room meanwhile.
+#[test]
+fn cookies_for_neighbours_that_do_not_exist_leave_room_for_the_packets_of_peers() {
+    let Some((lab, hosts)) = hosts(Lab::plain()) else {
+        return;
+    };
+    let [_one, other] = pair(&lab, &hosts, "192.168.77.2:1002");
+    let [a, b] = [&hosts[0].namespace, &hosts[1].namespace];
+    wait_ping(a, "10.9.0.2");
+    a.ip(&["route", "add", "local", "192.168.77.128/26", "dev", "lo"]);
+    a.run(
+        "sh",
+        &["-c", "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore"],
+    );
+    // They wait as long as the test takes, however slow the machine is.
+    b.run(
+        "sh",
+        &[
+            "-c",
+            "echo 60000 >/proc/sys/net/ipv4/neigh/eth0/retrans_time_ms",
+        ],
+    );
+
+    let ear = a.within(|| UdpSocket::bind("127.0.0.1:7200").expect("bound"));
+    ear.set_read_timeout(Some(LONG)).expect("a socket");
+    let stranger = Interface::new(&lab, &hosts[0]);
+    stranger.start();
+    stranger.configure(1003, &other, "10.8.0.2", Some("127.0.0.1:7200"));
+    stranger.address(a, &["10.8.0.1/24"]);
+    ping(a, "10.8.0.2", 1, &[]);
+    let mut initiation = [0; 148];
+    ear.recv(&mut initiation).expect("it calls");
+
+    let forged = |last| UdpSocket::bind(format!("192.168.77.{last}:0")).expect("bound");
+    let crowd: Vec<UdpSocket> = a.within(|| (129..191).map(forged).collect());
+    let held_bytes = || -> usize {
+        let sockets = b.run("ss", &["-4uanH", "sport = :1002"]);
+        let bytes = |line: &str| line.split_whitespace().nth(2)?.parse::<usize>().ok();
+        sockets.lines().filter_map(bytes).sum()
+    };
+    let mut rounds_without_more = 0;
+    wait_until("cookies pile up, and then no more", || {
+        let before = held_bytes();
+        for socket in crowd.iter().flat_map(|socket| [socket; 64]) {
+            socket
+                .send_to(&initiation, "192.168.77.2:1002")
+                .expect("sent");
+        }
+        let is_still = before >= 2 << 20 && held_bytes() <= before;
+        rounds_without_more = if is_still { rounds_without_more + 1 } else { 0 };
+        rounds_without_more == 5
+    });
+    // A quarter of its room, and no more.
+    assert!(held_bytes() < 3 << 20, "{}", held_bytes());
+    assert_pings(a, "10.9.0.2");
 }
 
 #[test]

@@ -160,6 +160,25 @@ impl Scene {
         self.sides[side].address = address.parse().expect("an address");
     }
 
+    /// It is as if one had sent so many messages to another on the present session.
+    pub(crate) fn skip_to(&self, from: usize, to: usize, number: u64) {
+        let routes = self.sides[from].table.routes();
+        let lane = routes.find(ip(to)).expect("a peer");
+        let way = lane.way(self.now, &mut |_: Event| false);
+        way.expect("a session").session.skip_to(number);
+    }
+
+    /// The allowed addresses of all its peers, as `wg show` is told.
+    pub(crate) fn allowed(&self, side: usize) -> Vec<String> {
+        let text = self.sides[side].device.describe(0, 0);
+        let lines = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("allowed_ip="));
+        let mut all: Vec<String> = lines.map(str::to_owned).collect();
+        all.sort();
+        all
+    }
+
     fn time(&self) -> Now {
         Now {
             up: self.now,
@@ -318,7 +337,9 @@ impl Scene {
     fn carry_out(&mut self, side: usize) {
         while let Some(output) = self.sides[side].device.poll_output() {
             match output {
-                Output::Send { to, message } => self.send(side, to, message),
+                Output::Send { to, message } | Output::Offer { to, message, .. } => {
+                    self.send(side, to, message);
+                }
                 Output::Ready => self.unpark(side),
                 Output::Notice(notice) => self.notices.push((side, notice)),
             }
