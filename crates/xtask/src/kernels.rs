@@ -6,6 +6,7 @@
 //!
 //! `kernels/hosts.sh` is the script, `kernels/init.sh` what makes a machine of a kernel. Given the path of an original,
 //! `kernels/mixes.sh` runs as well, where kernels forward between both: this machine's may lack what the original needs.
+//! `kernels/wireguard.sh` has a kernel's WireGuard as the peer of ours.
 
 mod guest;
 
@@ -23,8 +24,9 @@ use guest::{Guest, Load};
 
 /// What is tried, in the words of a shell.
 const SCRIPT: &str = include_str!("kernels/hosts.sh");
-/// What is tried with originals, and on which kernel.
+/// What is tried with originals and with the kernel's WireGuard, and on which kernel.
 const MIXES: &str = include_str!("kernels/mixes.sh");
+const WIREGUARD: &str = include_str!("kernels/wireguard.sh");
 const MIXED: usize = 1;
 /// Names the daemon of an original.
 const PEER: &str = "WEFT_PEER_WEAVER";
@@ -125,6 +127,12 @@ impl Plan {
             reports.push(run_script(&mut guest.command(&load, self.asleep)?)?);
         }
         let (version, suite) = DEBIAN[MIXED];
+        if self.wants(version) {
+            println!("\n== with the WireGuard of kernel {version}, emulated");
+            let guest = Guest::get(version, suite)?;
+            let load = Load::new(WIREGUARD, &weft, &xtask);
+            reports.push(run_script(&mut guest.command(&load, 0)?)?);
+        }
         match std::env::var_os(PEER) {
             _ if !self.wants(version) => {}
             None => println!("\nskipped: kernels between Weft and originals; {PEER} names none"),

@@ -51,7 +51,8 @@ usage: cargo xtask <command>
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
                        sleep (for 30 s); or on the kernels of these versions only. If WEFT_PEER_WEAVER names the
-                       original router's daemon, also both in one network by the kernel alone, on 6.1
+                       original router's daemon, also both in one network by the kernel alone, on 6.1. There
+                       the kernel's WireGuard is also a peer of `weft wg`
   race [--rounds N] [--seconds N] [--only PART,...] [--check] [--write] [--weft PATH] [--weight N]
                        throughput, CPU cost and round trips beside the raw network, and beside the
                        original router if WEFT_PEER_WEAVER names its daemon. Parts: tcp, flows,
@@ -80,7 +81,8 @@ usage: cargo xtask <command>
   tunnels [--minutes N] [--check] [--write] [--weft PATH]
                        what interfaces of `weft wg` bear: many peers, many allowed addresses, strangers who
                        flood them; memory beside wireguard-go if WEFT_PEER_WIREGUARD_GO names it. With
-                       --minutes: traffic for so long, while both ends lose their keys again and again
+                       --minutes: traffic for so long, while both ends lose their keys again and again; one of
+                       them is that wireguard-go, if it is named
   crash [--kills N] [--seed N] [--write] [--weft PATH]
                        kills daemons at random moments under traffic, measures how they come back, and
                        looks for what reset leaves; --write records it in docs/reliability.md

@@ -78,6 +78,7 @@ pub(crate) const FOR_KERNELS: &[Program] = &[
     program("nft", "nftables"),
     program("ping", "iputils-ping"),
     program("busybox", "busybox-static"),
+    program("wg", "wireguard-tools"),
     program("depmod", "kmod"),
     program("qemu-system-x86_64", "qemu-system-x86"),
 ];

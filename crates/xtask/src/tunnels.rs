@@ -22,7 +22,8 @@ use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
 use crate::stopwatch::Stopwatch;
 
 const STAGE: &str = "wefttunnels";
-/// Environment variable with the path of another program of this kind, whose memory is compared.
+/// Environment variable with the path of another program of this kind, whose memory is compared, and which is the
+/// second end of a long run.
 const OTHER: &str = "WEFT_PEER_WIREGUARD_GO";
 const LIMIT: Duration = Duration::from_secs(90);
 const PEERS: usize = 1000;
@@ -82,16 +83,20 @@ fn measure(plan: &Plan) -> Outcome<bool> {
     stage.add("two")?;
     let near = ("one", "eth0", "192.168.88.1/24");
     stage.cable(near, ("two", "eth0", "192.168.88.2/24"))?;
-    let pair = Pair::start(&stage, &weft, ("weft", 1))?;
     if plan.minutes > 0 {
-        let (text, reached) = report("long", &pair.endure(plan.minutes)?);
+        let other = std::env::var_os(OTHER).map(|program| vec![program]);
+        let programs = [&weft[..], other.as_ref().unwrap_or(&weft)];
+        let pair = Pair::start(&stage, programs, ("long", 1))?;
+        let findings = pair.endure(plan.minutes, other.is_some())?;
+        let (text, reached) = report("long", &findings);
         return plan.bench.finish("tunnels-long", &text, reached);
     }
+    let pair = Pair::start(&stage, [&weft; 2], ("weft", 1))?;
     let mut findings = vec![pair.lose()?];
     findings.extend(pair.compare_memory()?);
     findings.extend(pair.look_up()?);
     // Memory that the others have freed would be used again, and not be seen to grow.
-    let pair = Pair::start(&stage, &weft, ("fresh", 3))?;
+    let pair = Pair::start(&stage, [&weft; 2], ("fresh", 3))?;
     findings.extend(pair.know_many()?);
     findings.extend(pair.bear_strangers(&weft)?);
     let (text, reached) = report("", &findings);
@@ -106,7 +111,7 @@ fn report(kind: &str, findings: &[Finding]) -> (String, bool) {
     };
     let (table, is_reached) = table(findings);
     let text = format!(
-        "## {title}\n\nWritten by `cargo xtask tunnels{option} --write`: two interfaces of `weft wg` on one machine, {}.\n\n{table}",
+        "## {title}\n\nWritten by `cargo xtask tunnels{option} --write`: two interfaces on one machine, {}.\n\n{table}",
         document::machine(),
     );
     (text, is_reached)
@@ -126,8 +131,12 @@ struct Pair<'s> {
 const HOSTS: [&str; 2] = ["one", "two"];
 
 impl<'s> Pair<'s> {
-    /// `program` takes the name of an interface; all names begin with `prefix`.
-    fn start(stage: &'s Stage, program: &[OsString], (prefix, net): (&str, u8)) -> Outcome<Self> {
+    /// The program of each end takes the name of an interface; all names begin with `prefix`.
+    fn start(
+        stage: &'s Stage,
+        programs: [&[OsString]; 2],
+        (prefix, net): (&str, u8),
+    ) -> Outcome<Self> {
         let secrets = [genkey()?, genkey()?];
         let public = |secret: &String| {
             let mut shell = Command::new("sh");
@@ -144,7 +153,7 @@ impl<'s> Pair<'s> {
         };
         for (at, secret) in secrets.iter().enumerate() {
             let (host, name) = (HOSTS[at], &pair.names[at]);
-            serve(stage, host, program, name)?;
+            serve(stage, host, programs[at], name)?;
             let port = 51_820 + u16::from(net);
             let script = format!(
                 "echo \"$KEY\" | wg set {name} private-key /dev/stdin listen-port {port} peer {} \
@@ -270,7 +279,7 @@ impl<'s> Pair<'s> {
             println!("NOT COMPARED: the memory of wireguard-go; set {OTHER} to its program");
             return Ok(Vec::new());
         };
-        let other = Pair::start(self.stage, &[program], ("go", 2))?;
+        let other = Pair::start(self.stage, [std::slice::from_ref(&program); 2], ("go", 2))?;
         other.stream(5)?;
         let theirs = other.resident_mb(1)?;
         println!("memory after streams: {ours:.1} MB, wireguard-go {theirs:.1} MB");
@@ -358,8 +367,8 @@ impl<'s> Pair<'s> {
         self.stage.ip(HOSTS[end], &["link", "set", name, "up"])
     }
 
-    /// Streams both ways for long, while the ends lose their keys in turn.
-    fn endure(&self, minutes: u64) -> Outcome<Vec<Finding>> {
+    /// Streams both ways for long, while the ends lose their keys in turn. `is_mixed`: the second is wireguard-go.
+    fn endure(&self, minutes: u64, is_mixed: bool) -> Outcome<Vec<Finding>> {
         // Nobody reads what it says until it ends, and what waits for that is less than an hour's.
         let silent = ["-s", "-1", "--logfile", "/dev/null"];
         let server = start(self.stage.command("two", "iperf3").args(silent))?;
@@ -389,8 +398,13 @@ impl<'s> Pair<'s> {
         }
         finish_started(client, "iperf3")?;
         finish_started(server, "iperf3")?;
-        let more = (after[0] - before[0]).max(after[1] - before[1]);
-        let what = format!("{minutes} minutes, keys lost {keys} times");
+        let more = [0, 1].map(|end| after[end] - before[end]);
+        let (more, with) = if is_mixed {
+            (more[0], " with wireguard-go")
+        } else {
+            (more[0].max(more[1]), "")
+        };
+        let what = format!("{minutes} minutes{with}, keys lost {keys} times");
         Ok(vec![
             finding(
                 format!("{what}: longest wait for an answer"),

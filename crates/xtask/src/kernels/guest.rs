@@ -20,7 +20,7 @@ const MIRROR: &str = "http://deb.debian.org/debian";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Of a kernel's package, what is needed.
-const PARTS: [&str; 10] = [
+const PARTS: [&str; 11] = [
     "*/boot/vmlinuz-*",
     "*/modules.builtin*",
     "*/modules.order",
@@ -31,6 +31,7 @@ const PARTS: [&str; 10] = [
     "*/kernel/drivers/net/tun.ko*",
     "*/kernel/drivers/net/veth.ko*",
     "*/kernel/drivers/net/vxlan*",
+    "*/kernel/drivers/net/wireguard/*",
 ];
 
 /// Archives beside a kernel: its modules, and what it starts with, which is these and the programs.
@@ -39,7 +40,7 @@ const MEMORY: &str = "memory.cpio";
 
 /// Programs of this machine that the emulated one gets, and where; the kernel itself looks for `modprobe`. What
 /// else the script calls is in busybox.
-const PROGRAMS: [(&str, &str); 7] = [
+const PROGRAMS: [(&str, &str); 8] = [
     ("sh", "bin/sh"),
     ("busybox", "bin/busybox"),
     ("kmod", "sbin/modprobe"),
@@ -47,6 +48,7 @@ const PROGRAMS: [(&str, &str); 7] = [
     ("tc", "bin/tc"),
     ("nft", "bin/nft"),
     ("ping", "bin/ping"),
+    ("wg", "bin/wg"),
 ];
 
 /// Where the firewall program that originals call has its parts.
