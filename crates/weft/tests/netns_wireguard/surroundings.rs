@@ -30,7 +30,7 @@ fn an_interface_that_was_moved_does_not_follow_a_namesake_where_it_was_made() {
 
 #[test]
 fn an_interface_that_was_moved_pads_no_packet_beyond_the_mtu_it_has_there() {
-    let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
+    let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
     };
     let [one, _other] = pair(&lab, &hosts, "192.168.77.2:1002");
