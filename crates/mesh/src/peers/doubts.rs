@@ -32,7 +32,7 @@ const SMALL_LEAD: u64 = 1 << 20;
 const PATIENCE_FIRST_HAND: Duration = Duration::from_secs(15);
 /// How long anybody else has to.
 const PATIENCE_HEARSAY: Duration = Duration::from_secs(90);
-/// After what silence hearsay counts as taken back: a round of gossip may leave us out, but not two.
+/// After what silence hearsay counts as taken back: it lasts over one missed round of gossip, not two.
 const HEARSAY_LAPSES: Duration = Duration::from_secs(75);
 /// How long an entry that lost is refused: longer than all others need to let go of it.
 const REFUSED_FOR: Duration = Duration::from_secs(900);
