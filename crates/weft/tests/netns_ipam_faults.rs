@@ -62,13 +62,6 @@ fn ask_for_many(space: &Namespace, member: usize, each: usize) -> Vec<(String, S
     })
 }
 
-/// What runs on a host besides its daemon: who starts it again.
-fn parents(host: &Host) -> Vec<i32> {
-    let daemon = host.daemon_pid();
-    let all = host.processes().into_iter().map(|(pid, _)| pid);
-    all.filter(|pid| Some(*pid) != daemon).collect()
-}
-
 /// Who holds what by the word of a daemon.
 fn holdings(member: &Member) -> BTreeMap<String, String> {
     let body = wait_for("the list of addresses", || {
@@ -96,7 +89,6 @@ fn daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_tw
     ring.members[0].allocate("first");
     let each = ALLOCATIONS / ring.members.len() / CLIENTS + 1;
     let spaces: Vec<&Namespace> = ring.members.iter().map(|m| &m.host().namespace).collect();
-    let parents: Vec<Vec<i32>> = ring.members.iter().map(|m| parents(m.host())).collect();
     let done = AtomicBool::new(false);
     let (mut turns, mut kills) = (0, 0);
     let given: Vec<Vec<(String, String)>> = std::thread::scope(|scope| {
@@ -116,8 +108,7 @@ fn daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_tw
             let member = turns % ring.members.len();
             turns += 1;
             // Now and then it is not up again yet, and only its parent runs.
-            let running = ring.members[member].host().daemon_pid();
-            let daemon = running.filter(|pid| !parents[member].contains(pid));
+            let daemon = ring.members[member].host().daemon_pid();
             if let Some(daemon) = daemon.filter(|_| kills < KILLS_MAX) {
                 signal(daemon, Signal::KILL);
                 kills += 1;
@@ -198,14 +189,7 @@ impl Cramped {
 
     /// Runs a program that sees the daemon's files.
     fn beside(&self, program: &str, arguments: &[&str]) -> Output {
-        let pid = wait_for("a process of ours", || {
-            self.host
-                .processes()
-                .first()
-                .map(|(pid, _)| *pid)
-                .ok_or_else(String::new)
-        });
-        let pid = pid.to_string();
+        let pid = self.host.supervisor_pid().expect("it runs").to_string();
         let mut command = std::process::Command::new("nsenter");
         command
             .args(["--mount", "--target", &pid, program])
@@ -283,8 +267,8 @@ fn a_disk_that_became_read_only_refuses_requests_and_loses_nothing() {
         assert!(output.status.success(), "{}", text(&output.stderr));
     };
     // Its parent is kept from starting another until nobody has a file open.
-    let parents = parents(&cramped.host);
-    parents.iter().for_each(|pid| signal(*pid, Signal::STOP));
+    let supervisor = cramped.host.supervisor_pid().expect("it runs");
+    signal(supervisor, Signal::STOP);
     cramped.host.kill_daemon();
     wait_for("the mount to be idle", || {
         let output = cramped.beside("mount", &["-o", "remount,bind,ro", &state]);
@@ -294,7 +278,7 @@ fn a_disk_that_became_read_only_refuses_requests_and_loses_nothing() {
             Err(text(&output.stderr))
         }
     });
-    parents.iter().for_each(|pid| signal(*pid, Signal::CONT));
+    signal(supervisor, Signal::CONT);
     let log = wait_for("the reason in the log", || {
         let log = cramped.log();
         if log.contains("Read-only file system") {

@@ -36,18 +36,12 @@ enum Outcome {
 use Outcome::{Again, Both, Nothing};
 use Victim::{Daemon, Supervisor};
 
-fn supervisor(host: &Host) -> Option<i32> {
-    let is_supervisor = |line: &str| line.split(' ').nth(1) == Some("supervise");
-    let mut processes = host.processes().into_iter();
-    processes.find_map(|(pid, line)| is_supervisor(&line).then_some(pid))
-}
-
 /// Ends one of a host's processes, and waits for what has to come of it.
 fn assert_comes_of(host: &Host, victim: Victim, how: Signal, outcome: Outcome) {
     let first = host.daemon_pid().expect("it runs");
     let pid = match victim {
         Daemon => first,
-        Supervisor => supervisor(host).expect("it runs"),
+        Supervisor => host.supervisor_pid().expect("it runs"),
     };
     signal(pid, how);
     match outcome {
@@ -66,7 +60,7 @@ fn assert_comes_of(host: &Host, victim: Victim, how: Signal, outcome: Outcome) {
             host.launch(&[]);
         }
         Both => holds_for(Duration::from_millis(500), "they run", || {
-            host.daemon_pid() == Some(first) && supervisor(host).is_some()
+            host.daemon_pid() == Some(first) && host.supervisor_pid().is_some()
         }),
     }
 }
@@ -110,8 +104,10 @@ fn a_daemon_that_lost_its_supervisor_is_watched_again_as_it_was_launched() {
     ] {
         let host = lab.host(if outcome == Nothing { "once" } else { "again" });
         host.launch(arguments);
-        signal(supervisor(&host).expect("it runs"), Signal::KILL);
-        wait_until("the supervisor to be gone", || supervisor(&host).is_none());
+        signal(host.supervisor_pid().expect("it runs"), Signal::KILL);
+        wait_until("the supervisor to be gone", || {
+            host.supervisor_pid().is_none()
+        });
         let found = host.try_launch(&[]);
         assert_eq!(found.code, 3, "{found:?}");
         assert!(found.err.contains("It is watched again"), "{found:?}");
@@ -125,8 +121,10 @@ fn a_daemon_whose_supervisor_died_is_watched_again_by_its_own_passphrase_alone()
     let Some(lab) = Lab::encrypted() else { return };
     let host = lab.host("a");
     host.launch(&[]);
-    signal(supervisor(&host).expect("it runs"), Signal::KILL);
-    wait_until("the supervisor to be gone", || supervisor(&host).is_none());
+    signal(host.supervisor_pid().expect("it runs"), Signal::KILL);
+    wait_until("the supervisor to be gone", || {
+        host.supervisor_pid().is_none()
+    });
     for (password, is_watched) in [
         (None, false),
         (Some("another"), false),
@@ -141,7 +139,7 @@ fn a_daemon_whose_supervisor_died_is_watched_again_by_its_own_passphrase_alone()
             "takes its own passphrase"
         };
         assert!(again.err.contains(words), "{again:?}");
-        assert_eq!(supervisor(&host).is_some(), is_watched);
+        assert_eq!(host.supervisor_pid().is_some(), is_watched);
     }
 }
 
@@ -150,15 +148,19 @@ fn a_daemon_whose_supervisor_died_can_be_stopped_and_launched() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     host.launch(&[]);
-    signal(supervisor(&host).expect("it runs"), Signal::KILL);
-    wait_until("the supervisor to be gone", || supervisor(&host).is_none());
+    signal(host.supervisor_pid().expect("it runs"), Signal::KILL);
+    wait_until("the supervisor to be gone", || {
+        host.supervisor_pid().is_none()
+    });
     host.weft(&["status"]).ok();
     host.weft(&["stop"]).ok();
     assert_eq!(host.processes(), []);
     host.launch(&[]);
     // The next launch finds it, and another supervisor watches it.
-    signal(supervisor(&host).expect("it runs"), Signal::KILL);
-    wait_until("the supervisor to be gone", || supervisor(&host).is_none());
+    signal(host.supervisor_pid().expect("it runs"), Signal::KILL);
+    wait_until("the supervisor to be gone", || {
+        host.supervisor_pid().is_none()
+    });
     let lonely = host.daemon_pid().expect("it goes on");
     let again = host.weft(&["launch", "--plugin=false", "--proxy=false"]);
     assert_eq!(again.code, 3, "{again:?}");
@@ -168,7 +170,7 @@ fn a_daemon_whose_supervisor_died_can_be_stopped_and_launched() {
     wait_until("another daemon", || {
         host.daemon_pid().is_some_and(|another| another != lonely)
     });
-    signal(supervisor(&host).expect("it runs"), Signal::KILL);
+    signal(host.supervisor_pid().expect("it runs"), Signal::KILL);
     let killed = host.kill_daemon();
     wait_until("both to be gone", || {
         host.processes().iter().all(|(pid, _)| *pid != killed)

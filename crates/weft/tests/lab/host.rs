@@ -259,16 +259,27 @@ impl Host {
 
     /// The daemon itself. A program it is about to start looks like it for a moment, but is its child.
     pub(crate) fn daemon_pid(&self) -> Option<i32> {
-        let is_daemon = |line: &str| line.split_whitespace().nth(1) == Some("daemon");
+        self.pid_of("daemon")
+    }
+
+    /// The process that runs this verb, and is no child of another that does.
+    fn pid_of(&self, verb: &str) -> Option<i32> {
+        let runs_it = |line: &str| line.split_whitespace().nth(1) == Some(verb);
         let processes = self.processes().into_iter();
-        let daemons = processes.filter(|(_, line)| is_daemon(line));
-        let daemons: Vec<i32> = daemons.map(|(pid, _)| pid).collect();
+        let alike = processes.filter(|(_, line)| runs_it(line));
+        let alike: Vec<i32> = alike.map(|(pid, _)| pid).collect();
         let parent = |pid: i32| -> Option<i32> {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
             stat.rsplit(") ").next()?.split(' ').nth(1)?.parse().ok()
         };
-        let is_child = |pid: i32| parent(pid).is_some_and(|parent| daemons.contains(&parent));
-        daemons.iter().copied().filter(|pid| !is_child(*pid)).max()
+        // Who has no parent to be read has ended meanwhile.
+        let is_itself = |pid: &i32| parent(*pid).is_some_and(|parent| !alike.contains(&parent));
+        alike.iter().copied().filter(is_itself).max()
+    }
+
+    /// Who starts the daemon again. A daemon it is about to start looks like it for a moment, but is its child.
+    pub(crate) fn supervisor_pid(&self) -> Option<i32> {
+        self.pid_of("supervise")
     }
 
     /// Ends the daemon the hard way, and only it.
