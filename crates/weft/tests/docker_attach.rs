@@ -1,13 +1,11 @@
 //! Kernel tests with real Docker engines, one per host: containers attached by id and by name.
 
-mod lab;
-
 use std::rc::Rc;
 
+use lab::control::request;
 use lab::docker::Engine;
 use lab::host::Host;
 use lab::patience::wait_until;
-use lab::ring::request;
 use lab::{Lab, PASSWORD};
 
 /// Launches with the engine's address; returns the arguments that make the command line find it too.

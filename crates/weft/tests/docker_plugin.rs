@@ -3,8 +3,6 @@
 //!
 //! Engines of one machine look for plugins in one directory, so each host's driver has a name of its own.
 
-mod lab;
-
 use std::rc::Rc;
 
 use lab::Lab;

@@ -1,8 +1,6 @@
 //! Containers that join by themselves, with a real engine behind the proxy (spec/docker.md A; T and a
 //! number: `docs/weave-tests.md`).
 
-mod lab;
-
 use lab::docker::{Engine, IMAGE, Place};
 use lab::namespace::{run, text};
 use lab::patience::wait_until;

@@ -1,7 +1,5 @@
 //! Containers of three hosts, each with an engine of its own, that join by themselves.
 
-mod lab;
-
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,8 +1,6 @@
 //! Containers unlike most, and of people who mean no good, join like all others and reach nothing beside their own
 //! container.
 
-mod lab;
-
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 

@@ -1,7 +1,5 @@
 //! Containers that join again whenever they start, whoever starts them (T and a number: `docs/weave-tests.md`).
 
-mod lab;
-
 use lab::docker::{IMAGE, Place};
 use lab::namespace::{run, signal, text};
 use lab::patience::{LONG, Stopwatch, wait_for};

@@ -1,7 +1,5 @@
 //! Names of containers that join by themselves (T and a number: `docs/weave-tests.md`).
 
-mod lab;
-
 use lab::docker::Place;
 
 /// T270 and T680.

@@ -1,8 +1,6 @@
 //! The proxy between a client and an engine that say byte for byte what we want them to: what engines of other
 //! versions do, and what no engine does at will.
 
-mod lab;
-
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};

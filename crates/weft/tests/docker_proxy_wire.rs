@@ -1,7 +1,5 @@
 //! What goes through the proxy as it came, and the ways there (T and a number: `docs/weave-tests.md`).
 
-mod lab;
-
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::Stdio;

@@ -4,8 +4,6 @@
 //! Peers are named by letters in the order they start, `O` original and `W` Weft; each has a role,
 //! which is its `--ipalloc-init`.
 
-mod lab;
-
 use std::collections::BTreeSet;
 
 use lab::patience::{wait_for, wait_until};

@@ -1,8 +1,6 @@
 //! Live interop with the original router, which `WEFT_PEER_WEAVER` names: Docker containers behind our proxy and
 //! containers on originals find and reach each other by name.
 
-mod lab;
-
 use api::client::Endpoint;
 use lab::docker::Engine;
 use lab::mix::{Mix, Peer, Recipe, Shape, address};

@@ -1,8 +1,6 @@
 //! Live interop with the original router where the network misbehaves: addresses that move, narrow
 //! underlays, firewalls that let datagrams through one way only.
 
-mod lab;
-
 use lab::mix::{Mix, Recipe, Shape, address};
 use lab::namespace;
 use lab::traffic::{assert_pings, wait_ping};

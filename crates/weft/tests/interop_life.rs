@@ -1,7 +1,5 @@
 //! Live interop with the original router over time: restarts, crashes and quiet minutes.
 
-mod lab;
-
 use std::time::Duration;
 
 use lab::mix::{Mix, Peer, Recipe, Shape};

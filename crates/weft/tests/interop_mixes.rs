@@ -9,8 +9,6 @@
 //! each side shows the others as established; and no original has to complain. Megabytes of the
 //! large transfers: `WEFT_INTEROP_MEGABYTES`.
 
-mod lab;
-
 use lab::capture::Capture;
 use lab::mix::{Mix, Peer, Recipe, Shape, address};
 use lab::traffic::stream;

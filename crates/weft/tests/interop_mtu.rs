@@ -6,8 +6,6 @@
 //!
 //! The original only notices what its own kernel refuses, so its side is the one that narrows.
 
-mod lab;
-
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -3,8 +3,6 @@
 //!
 //! Peers are named by letters in the order they start, `O` original and `W` Weft.
 
-mod lab;
-
 use std::collections::BTreeSet;
 
 use api::client::Endpoint;

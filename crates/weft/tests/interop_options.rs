@@ -1,8 +1,6 @@
 //! Live interop with the original router: protocol version 1, trusted subnets and passwords that
 //! differ.
 
-mod lab;
-
 use lab::PASSWORD;
 use lab::mix::{Mix, Peer, Recipe, Shape};
 use lab::patience::wait_for;

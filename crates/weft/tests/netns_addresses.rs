@@ -5,15 +5,13 @@
 //! 310 (an address outlives a restart of the engine), and of 140, 190, 195 and 660 the parts about
 //! containers.
 
-mod lab;
-
 use std::process::Stdio;
 use std::rc::Rc;
 
 use lab::Lab;
+use lab::control::{Said, request};
 use lab::host::{Container, Host};
 use lab::patience::{holds_for, wait_for, wait_until};
-use lab::ring::{Said, request};
 use lab::traffic::{assert_no_pings, wait_ping};
 
 /// A range and a smaller default subnet.

@@ -1,7 +1,5 @@
 //! Kernel tests of the host's side: attach, detach, expose, hide, ps, and what they answer.
 
-mod lab;
-
 use std::rc::Rc;
 
 use lab::Lab;

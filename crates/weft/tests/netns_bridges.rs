@@ -7,8 +7,6 @@
 //!
 //! An original without its fast data path has a bridge for 65535 bytes and makes the same difference.
 
-mod lab;
-
 use std::net::UdpSocket;
 
 use lab::Lab;

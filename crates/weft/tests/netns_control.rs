@@ -1,7 +1,5 @@
 //! Kernel tests of who may control a daemon: by TCP root of its host, by the socket whoever may open the file.
 
-mod lab;
-
 use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

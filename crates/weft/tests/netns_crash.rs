@@ -9,8 +9,6 @@
 //!
 //! `cargo xtask crash` does the same for longer and measures how soon hosts are joined again.
 
-mod lab;
-
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Stdio;
 use std::rc::Rc;

@@ -5,8 +5,6 @@
 //!   container ── dig, getent, busybox ──► weft daemon of its host ──► dnsmasq, for all the rest
 //! ```
 
-mod lab;
-
 use std::rc::Rc;
 
 use lab::Lab;

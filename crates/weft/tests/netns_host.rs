@@ -4,8 +4,6 @@
 //! The rules themselves are tested without root in the crate `host`; here each kind is seen to work on
 //! a real kernel, through the built binary.
 
-mod lab;
-
 use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
@@ -265,7 +263,9 @@ fn addresses_a_container_gave_itself_cost_few_claims_and_one_line() {
     kill_and_wait(&host);
     let other = lab.container(&host, "other");
     assert_ne!(other.attach(&[]), own);
-    let count = host.namespace.within(|| lab::ring::request("GET", "/ip"));
+    let count = host
+        .namespace
+        .within(|| lab::control::request("GET", "/ip"));
     let count = count.expect("it answers").ok().matches("10.33.").count();
     assert!((200..=256).contains(&count), "{count} claimed");
     let log = std::fs::read_to_string(host.path("run/weft.log")).unwrap_or_default();
@@ -372,7 +372,9 @@ fn addresses_of_interfaces_that_nobody_labelled_before_the_start_are_kept_while_
     host.namespace.ip(&["link", "set", &port, "alias", ""]);
     host.launch(&["--ipalloc-range", "10.2.0.0/24"]);
     let owned = || {
-        let list = host.namespace.within(|| lab::ring::request("GET", "/ip"));
+        let list = host
+            .namespace
+            .within(|| lab::control::request("GET", "/ip"));
         list.expect("it answers").ok().contains(address.trim())
     };
     // Longer than the addresses of an ended container are kept.
@@ -391,7 +393,9 @@ fn addresses_of_short_lives_are_given_back() {
         drop(container);
     }
     let held = || {
-        let list = host.namespace.within(|| lab::ring::request("GET", "/ip"));
+        let list = host
+            .namespace
+            .within(|| lab::control::request("GET", "/ip"));
         list.expect("it answers").ok()
     };
     wait_until("all addresses to be back", || {

@@ -1,7 +1,5 @@
 //! Kernel tests of the HTTP API: routes, refusals, who may ask, and what a signal does to it.
 
-mod lab;
-
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::rc::Rc;

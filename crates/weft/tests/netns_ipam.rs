@@ -5,17 +5,15 @@
 //! rest of them. F13 (hundreds of hosts) is simulated. 310 needs Docker and is left for the tests of the
 //! Docker edge.
 
-mod lab;
-
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
 use lab::Lab;
+use lab::control::request;
 use lab::host::{Container, Host};
 use lab::patience::{Stopwatch, holds_for, wait_for, wait_until};
-use lab::ring::request;
 use lab::traffic::wait_ping;
 
 const RANGE: [&str; 2] = ["--ipalloc-range", "10.2.0.0/16"];

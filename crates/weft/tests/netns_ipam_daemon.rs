@@ -1,8 +1,6 @@
 //! Kernel tests of the daemon around the allocator: how often it waits for its disk, callers that
 //! hang up, two machines of one name, and what the routes of a host say about the range.
 
-mod lab;
-
 use std::io::Write;
 use std::net::TcpStream;
 

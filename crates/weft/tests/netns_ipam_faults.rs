@@ -4,8 +4,6 @@
 //! The invariant is always the same: an address that was acknowledged belongs to whom it was given to,
 //! and to nobody else, until it is given back.
 
-mod lab;
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Output;
@@ -14,10 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lab::Lab;
+use lab::control::{Said, request};
 use lab::host::Host;
 use lab::namespace::{Namespace, run, signal, text};
 use lab::patience::wait_for;
-use lab::ring::{Member, Ring, Said, request};
+use lab::ring::{Member, Ring};
 use rustix::process::Signal;
 
 const RANGE: &str = "10.40.0.0/16";

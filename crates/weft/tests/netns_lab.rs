@@ -1,7 +1,5 @@
 //! Kernel tests of the lab itself: what the other tests rely on.
 
-mod lab;
-
 use std::net::{Ipv4Addr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

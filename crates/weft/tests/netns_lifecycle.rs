@@ -1,7 +1,5 @@
 //! Kernel tests of a daemon's life: launch, stop, restart, crash, reset, and what they answer.
 
-mod lab;
-
 use std::rc::Rc;
 
 use lab::Lab;

@@ -7,8 +7,6 @@
 //!   square   a ─ b ─ c ─ d ─ a  opposite corners meet through the mesh alone
 //! ```
 
-mod lab;
-
 use std::io::Write;
 use std::net::TcpListener;
 use std::rc::Rc;

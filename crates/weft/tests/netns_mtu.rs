@@ -9,8 +9,6 @@
 //! in UDP datagrams both ways, does each side know the MTU exactly, and is a container told it?
 //! Containers have an MTU of 8900, so every step is smaller than what they would send.
 
-mod lab;
-
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;

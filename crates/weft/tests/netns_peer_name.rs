@@ -8,8 +8,6 @@
 //!   machine: process 1 ── weft launch --host-root DIR       DIR/etc/machine-id says which one
 //! ```
 
-mod lab;
-
 use std::collections::BTreeMap;
 
 use lab::Lab;

@@ -1,7 +1,5 @@
 //! Kernel tests of what containers reach of their hosts: what is there for them, and no port of ours.
 
-mod lab;
-
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::rc::Rc;

@@ -1,7 +1,5 @@
 //! Kernel tests of the password: who gets in, and what can be seen from outside.
 
-mod lab;
-
 use std::fs::File;
 use std::net::TcpStream;
 use std::os::unix::fs::{FileExt, MetadataExt};

@@ -4,8 +4,6 @@
 //!   launch ── supervisor ── daemon      each may end without the other
 //! ```
 
-mod lab;
-
 use std::rc::Rc;
 use std::time::Duration;
 

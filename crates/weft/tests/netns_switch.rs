@@ -1,7 +1,5 @@
 //! Kernel tests of what makes the network one Ethernet switch: broadcast, multicast, subnets.
 
-mod lab;
-
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;

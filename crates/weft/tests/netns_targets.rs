@@ -1,8 +1,6 @@
 //! Kernel tests of how operators name peers: by names that resolvers know, or cannot tell, and by addresses that need an
 //! interface.
 
-mod lab;
-
 use std::net::UdpSocket;
 use std::time::Duration;
 

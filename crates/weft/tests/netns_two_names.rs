@@ -5,8 +5,6 @@
 //!   host a: weft daemon ◄── weft …, weave …
 //! ```
 
-mod lab;
-
 use std::path::PathBuf;
 use std::process::Command;
 

@@ -5,8 +5,6 @@
 //!   rest:  a ─ b, with the fault on the cable or in one host's firewall
 //! ```
 
-mod lab;
-
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! The wait program in real namespaces: when it runs what is behind it, and when not (spec/docker.md B).
 
-mod lab;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -1,9 +1,6 @@
 //! Programs that others wrote for Docker, through the proxy and to the engine itself: both times the same comes of
 //! it, but for what the proxy is there for.
 
-#[path = "../lab/mod.rs"]
-mod lab;
-
 use std::path::Path;
 use std::process::Command;
 

@@ -12,13 +12,13 @@ use rustix::net;
 use wire::PeerName;
 use wire::handshake::{FLAG_ENCRYPTED, encode_header};
 
-use crate::lab::Lab;
-use crate::lab::host::Host;
-use crate::lab::namespace::Namespace;
-use crate::lab::patience::{Stopwatch, wait_for};
-use crate::lab::traffic::{assert_pings, transfer, wait_ping};
 use crate::vitals::{Vitals, has_all_descriptors};
 use crate::{log_of, told};
+use lab::Lab;
+use lab::host::Host;
+use lab::namespace::Namespace;
+use lab::patience::{Stopwatch, wait_for};
+use lab::traffic::{assert_pings, transfer, wait_ping};
 
 /// The daemon under attack.
 const TARGET: &str = "192.168.77.1:6783";

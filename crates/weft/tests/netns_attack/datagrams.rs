@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use wire::sleeve::{COUNTER_DF_BIT, parse_datagram, parse_sealed_body};
 
-use crate::lab::Lab;
-use crate::lab::capture::MARKER;
-use crate::lab::host::{Container, Host};
-use crate::lab::traffic::{assert_pings, transfer, wait_ping};
 use crate::log_of;
 use crate::middle::{Middle, Way, lock};
+use lab::Lab;
+use lab::capture::MARKER;
+use lab::host::{Container, Host};
+use lab::traffic::{assert_pings, transfer, wait_ping};
 
 /// Port of the container that counts.
 const PORT: u16 = 7000;

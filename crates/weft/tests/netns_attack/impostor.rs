@@ -13,7 +13,7 @@ use wire::message::{FrameReader, Message, encode_frame};
 use wire::sleeve::nonce;
 
 use super::middle::is_timeout;
-use crate::lab::namespace::Namespace;
+use lab::namespace::Namespace;
 
 /// How long it waits for a peer's next word.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -9,11 +9,11 @@ use wire::message::Message;
 use wire::topology::{ConnectionSummary, PeerSummary};
 
 use crate::impostor::{Impostor, dial, features};
-use crate::lab::host::{Container, Host};
-use crate::lab::patience::wait_until;
-use crate::lab::traffic::wait_ping;
-use crate::lab::{Lab, PASSWORD};
 use crate::vitals::Vitals;
+use lab::host::{Container, Host};
+use lab::patience::wait_until;
+use lab::traffic::wait_ping;
+use lab::{Lab, PASSWORD};
 
 /// Name of the liar.
 const LIAR: u64 = 0x0200_0000_0666;

@@ -12,9 +12,9 @@ use wire::gob::{Stream, StreamReader, Value};
 use wire::handshake::{FLAG_ENCRYPTED, HEADER_BYTES, PUBLIC_KEY_BYTES, encode_header};
 
 use crate::impostor::{Impostor, dial, features};
-use crate::lab::patience::{LONG, holds_for, wait_for};
-use crate::lab::{Lab, PASSWORD};
 use crate::middle::{Middle, Way};
+use lab::patience::{LONG, holds_for, wait_for};
+use lab::{Lab, PASSWORD};
 
 /// Where the public key is in what an encrypted side says first.
 const KEY: std::ops::Range<usize> = HEADER_BYTES + 1..HEADER_BYTES + 1 + PUBLIC_KEY_BYTES;

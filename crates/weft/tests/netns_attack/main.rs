@@ -3,9 +3,6 @@
 //! The attacker is test code: a host in the middle of a path ([`middle`]), a peer that says what it is
 //! told ([`impostor`]), and crowds of strangers. What a daemon uses meanwhile is counted ([`vitals`]).
 
-#[path = "../lab/mod.rs"]
-mod lab;
-
 mod impostor;
 mod middle;
 mod vitals;

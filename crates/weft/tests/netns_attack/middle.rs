@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::lab::host::Host;
-use crate::lab::namespace::Namespace;
+use lab::host::Host;
+use lab::namespace::Namespace;
 
 /// How long a thread waits before it looks whether it is still wanted.
 const LOOK: Duration = Duration::from_millis(20);

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::lab::Lab;
-use crate::lab::host::Host;
-use crate::lab::patience::{LONG, wait_for};
 use crate::vitals::{Vitals, forget_peak, peak_kib};
+use lab::Lab;
+use lab::host::Host;
+use lab::patience::{LONG, wait_for};
 
 const CONTROL: &str = "127.0.0.1:6784";
 const STATUS: &str = "127.0.0.1:6782";

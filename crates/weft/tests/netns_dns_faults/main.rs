@@ -5,9 +5,6 @@
 //!   container ── libc, crowds ──► weft daemon ──► resolvers that misbehave
 //! ```
 
-#[path = "../lab/mod.rs"]
-mod lab;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};

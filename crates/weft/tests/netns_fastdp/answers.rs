@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use crate::lab::Lab;
-use crate::lab::host::{Container, Host};
-use crate::lab::patience::wait_until;
-use crate::lab::traffic::{ping, wait_ping};
 use crate::{counter, pair, pair_with, wait_by};
+use lab::Lab;
+use lab::host::{Container, Host};
+use lab::patience::wait_until;
+use lab::traffic::{ping, wait_ping};
 
 fn answers(host: &Host) -> u64 {
     counter(host, "kernel_arp_answers")

@@ -5,11 +5,11 @@ use std::net::{Ipv6Addr, UdpSocket};
 
 use linux::tap::{Layer, READ_BYTES, Tap};
 
-use crate::lab::Lab;
-use crate::lab::host::Host;
-use crate::lab::patience::wait_until;
-use crate::lab::traffic::{assert_pings, wait_ping};
 use crate::{counter, pair, short_id, switch_off, traffic, wait_by};
+use lab::Lab;
+use lab::host::Host;
+use lab::patience::wait_until;
+use lab::traffic::{assert_pings, wait_ping};
 
 /// What stands in front of a frame that wants no offloads.
 const PLAIN: [u8; 10] = [0; 10];

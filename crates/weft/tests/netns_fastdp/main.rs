@@ -1,8 +1,5 @@
 //! Kernel tests of the fast datapath: what the kernel forwards between hosts that do not encrypt (docs/fastdp.md).
 
-#[path = "../lab/mod.rs"]
-mod lab;
-
 mod answers;
 mod frames;
 mod meddling;

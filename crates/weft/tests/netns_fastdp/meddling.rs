@@ -1,10 +1,10 @@
 //! What others do to the devices and programs of the fast datapath.
 
-use crate::lab::Lab;
-use crate::lab::host::Host;
-use crate::lab::patience::wait_until;
-use crate::lab::traffic::{assert_no_pings, wait_ping};
 use crate::{pair, wait_by};
+use lab::Lab;
+use lab::host::Host;
+use lab::patience::wait_until;
+use lab::traffic::{assert_no_pings, wait_ping};
 
 pub(crate) fn shell(host: &Host, line: &str) -> String {
     host.namespace.run("sh", &["-c", line])

@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
-use crate::lab::Lab;
-use crate::lab::host::{Container, Host};
-use crate::lab::patience::wait_until;
-use crate::lab::traffic::{ping, transfer, wait_ping};
 use crate::meddling::shell;
 use crate::{MEGABYTE, counter, pair};
+use lab::Lab;
+use lab::host::{Container, Host};
+use lab::patience::wait_until;
+use lab::traffic::{ping, transfer, wait_ping};
 
 /// Whether the kernel has TCX; says so if not.
 fn has_shortcuts() -> bool {

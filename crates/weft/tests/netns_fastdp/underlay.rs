@@ -1,10 +1,10 @@
 //! The fast datapath over other networks than a veth with IPv4.
 
-use crate::lab::Lab;
-use crate::lab::patience::wait_until;
-use crate::lab::traffic::{assert_pings, transfer, wait_ping};
 use crate::meddling::shell;
 use crate::{MEGABYTE, counter, pair, pair_with, traffic, wait_by};
+use lab::Lab;
+use lab::patience::wait_until;
+use lab::traffic::{assert_pings, transfer, wait_ping};
 
 #[test]
 fn ipv6_carries_vxlan_between_wefts() {

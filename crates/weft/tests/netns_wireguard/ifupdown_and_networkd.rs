@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use super::lab::namespace::is_installed;
-use super::lab::patience::wait_until;
-use super::lab::traffic::wait_ping;
-use super::lab::{self, Lab};
 use super::{Interface, hosts, pair};
+use lab::namespace::is_installed;
+use lab::patience::wait_until;
+use lab::traffic::wait_ping;
+use lab::{self, Lab};
 
 const ADDRESS: &str = "10.9.0.1/24";
 const NETWORKD: &str = "/lib/systemd/systemd-networkd";

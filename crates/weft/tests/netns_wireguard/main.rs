@@ -1,8 +1,5 @@
 //! `weft wg` as others use it: by `wg`, `ip` and `wg-quick`, in real namespaces.
 
-#[path = "../lab/mod.rs"]
-mod lab;
-
 mod ifupdown_and_networkd;
 mod surroundings;
 

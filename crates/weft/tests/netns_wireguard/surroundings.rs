@@ -5,11 +5,11 @@ use std::net::UdpSocket;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixDatagram;
 
-use crate::lab::Lab;
-use crate::lab::namespace::run;
-use crate::lab::patience::{LONG, wait_until};
-use crate::lab::traffic::{assert_pings, ping, transfer, wait_ping};
 use crate::{Interface, hosts, pair, wg};
+use lab::Lab;
+use lab::namespace::run;
+use lab::patience::{LONG, wait_until};
+use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 /// W2: in a container it may well be called as one of the host's.
 #[test]
@@ -163,7 +163,7 @@ fn is_in_memory(pid: i32, bytes: &[u8]) -> bool {
     });
     ranges.any(|[from, to]| {
         let mut all = vec![0; (to - from) as usize];
-        memory.read_exact_at(&mut all, from).is_ok() && crate::lab::capture::count(&all, bytes) > 0
+        memory.read_exact_at(&mut all, from).is_ok() && lab::capture::count(&all, bytes) > 0
     })
 }
 

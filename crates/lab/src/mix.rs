@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use super::Lab;
-use super::host::Host;
-use super::namespace::{Namespace, run};
-use super::original::{DNS_LISTEN, Original, find_original, peer_name};
-use super::patience::wait_for;
-use super::traffic::{Listener, assert_heard_once, assert_pings, transfer, wait_ping};
-use super::{PASSWORD, host::Container};
+use crate::Lab;
+use crate::host::Host;
+use crate::namespace::{Namespace, run};
+use crate::original::{DNS_LISTEN, Original, find_original, peer_name};
+use crate::patience::wait_for;
+use crate::traffic::{Listener, assert_heard_once, assert_pings, transfer, wait_ping};
+use crate::{PASSWORD, host::Container};
 
 /// Bytes of the small transfers.
 const SMALL_BYTES: usize = 1_000_000;
@@ -17,7 +17,7 @@ const SHOUT_PORT: u16 = 7000;
 
 /// Which kind a peer is of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+enum Kind {
     /// The original router.
     Original,
     /// Ours.
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 
 /// How peers are cabled and told of each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub enum Shape {
     /// All on one underlay network; all but the first know the first.
     Flat,
     /// Neighbours share a network and nobody forwards; each but the first knows the one before it.
@@ -35,23 +35,26 @@ pub(crate) enum Shape {
 
 /// What a mix is made of.
 #[derive(Clone, Copy)]
-pub(crate) struct Recipe<'a> {
+pub struct Recipe<'a> {
     /// One letter per peer: `O` original, `W` Weft.
-    pub(crate) kinds: &'a str,
-    pub(crate) shape: Shape,
-    pub(crate) is_encrypted: bool,
+    pub kinds: &'a str,
+    /// How they are cabled.
+    pub shape: Shape,
+    /// Whether the originals have a password.
+    pub is_encrypted: bool,
     /// Trusted subnets of originals and of Wefts.
-    pub(crate) trusted: (Option<&'a str>, Option<&'a str>),
+    pub trusted: (Option<&'a str>, Option<&'a str>),
     /// Highest protocol version our peers speak.
-    pub(crate) weft_speaks: &'a str,
+    pub weft_speaks: &'a str,
     /// Password of our peers.
-    pub(crate) weft_password: Option<&'a str>,
+    pub weft_password: Option<&'a str>,
     /// Whether originals take part in names too.
-    pub(crate) has_names: bool,
+    pub has_names: bool,
 }
 
 impl<'a> Recipe<'a> {
-    pub(crate) const fn new(kinds: &'a str, shape: Shape, is_encrypted: bool) -> Self {
+    /// Without trusted subnets and names, and with one password for all or none.
+    pub const fn new(kinds: &'a str, shape: Shape, is_encrypted: bool) -> Self {
         Self {
             kinds,
             shape,
@@ -65,20 +68,24 @@ impl<'a> Recipe<'a> {
 }
 
 /// One peer with its container.
-pub(crate) enum Peer {
+pub enum Peer {
+    /// An original, and a namespace plugged by hand.
     Original(Original, Namespace),
+    /// Ours.
     Weft(Rc<Host>, Container),
 }
 
 impl Peer {
-    pub(crate) fn host(&self) -> &Host {
+    /// Where it runs.
+    pub fn host(&self) -> &Host {
         match self {
             Self::Original(original, _) => original.host(),
             Self::Weft(host, _) => host,
         }
     }
 
-    pub(crate) fn container(&self) -> &Namespace {
+    /// The namespace of its container.
+    pub fn container(&self) -> &Namespace {
         match self {
             Self::Original(_, namespace) => namespace,
             Self::Weft(_, container) => &container.namespace,
@@ -86,14 +93,15 @@ impl Peer {
     }
 
     /// What it says about its connections or peers.
-    pub(crate) fn status(&self, what: &str) -> String {
+    pub fn status(&self, what: &str) -> String {
         match self {
             Self::Original(original, _) => original.status(what),
             Self::Weft(host, _) => host.status(what),
         }
     }
 
-    pub(crate) fn stop(&self) {
+    /// Ends its daemon the polite way.
+    pub fn stop(&self) {
         match self {
             Self::Original(original, _) => original.stop(),
             Self::Weft(host, _) => drop(host.weft(&["stop"]).ok()),
@@ -102,19 +110,20 @@ impl Peer {
 }
 
 /// A running network of both kinds, one container on each peer.
-pub(crate) struct Mix {
-    pub(crate) peers: Vec<Peer>,
+pub struct Mix {
+    /// The peers, in the order of their letters.
+    pub peers: Vec<Peer>,
     arguments: Vec<Vec<String>>,
     weft_speaks: String,
     shape: Shape,
     weft_password: Option<String>,
-    // Dropped last: it ends what runs on its hosts.
-    pub(crate) lab: Lab,
+    /// Dropped last: it ends what runs on its hosts.
+    pub lab: Lab,
 }
 
 impl Mix {
     /// Starts everything and waits for all connections; `None`, loudly, where that cannot be.
-    pub(crate) fn start(recipe: Recipe<'_>) -> Option<Self> {
+    pub fn start(recipe: Recipe<'_>) -> Option<Self> {
         let mix = Self::launched(recipe)?;
         mix.wait_connected();
         mix.plug_containers();
@@ -122,7 +131,7 @@ impl Mix {
     }
 
     /// Starts all daemons; `None`, loudly, where that cannot be.
-    pub(crate) fn launched(recipe: Recipe<'_>) -> Option<Self> {
+    pub fn launched(recipe: Recipe<'_>) -> Option<Self> {
         let binary = find_original()?;
         let lab = Lab::plain()?;
         let password = recipe.is_encrypted.then(|| PASSWORD.to_owned());
@@ -160,7 +169,7 @@ impl Mix {
     }
 
     /// Starts (again) the daemon of one peer.
-    pub(crate) fn launch(&self, index: usize) {
+    pub fn launch(&self, index: usize) {
         let arguments: Vec<&str> = self.arguments[index].iter().map(String::as_str).collect();
         match &self.peers[index] {
             Peer::Original(original, _) => original.launch(&arguments),
@@ -198,7 +207,7 @@ impl Mix {
     }
 
     /// Waits until every peer shows all its connections as established and knows everybody.
-    pub(crate) fn wait_connected(&self) {
+    pub fn wait_connected(&self) {
         for (index, peer) in self.peers.iter().enumerate() {
             let name = peer.host().name();
             wait_for(&format!("all connections of {name}"), || {
@@ -220,7 +229,7 @@ impl Mix {
     }
 
     /// The lines of `status connections` of one peer that name another.
-    pub(crate) fn connection(&self, from: usize, to: usize) -> String {
+    pub fn connection(&self, from: usize, to: usize) -> String {
         let other = format!("({})", self.peers[to].host().name());
         let status = self.peers[from].status("connections");
         status
@@ -231,7 +240,7 @@ impl Mix {
     }
 
     /// Every container pings every other, moves data to it, and hears it shout once.
-    pub(crate) fn assert_all_reach_all(&self) {
+    pub fn assert_all_reach_all(&self) {
         self.assert_all_ping();
         for (from, to) in self.pairs().into_iter().filter(|(from, to)| from < to) {
             let (a, b) = (self.peers[from].container(), self.peers[to].container());
@@ -242,7 +251,7 @@ impl Mix {
     }
 
     /// Small pings, and large ones that the network or the peers have to cut.
-    pub(crate) fn assert_all_ping(&self) {
+    pub fn assert_all_ping(&self) {
         for (from, to) in self.pairs() {
             wait_ping(self.peers[from].container(), &address(to));
         }
@@ -255,7 +264,7 @@ impl Mix {
             let namespace = self.peers[from].container();
             assert_pings(namespace, &address(to));
             let large = ["-s", "20000", "-M", "dont"];
-            let pings = super::traffic::ping(namespace, &address(to), 3, &large);
+            let pings = crate::traffic::ping(namespace, &address(to), 3, &large);
             assert_eq!(
                 pings.received,
                 3,
@@ -271,7 +280,7 @@ impl Mix {
     }
 
     /// What a container sends to everybody, and to a group, arrives once at each of the others.
-    pub(crate) fn assert_heard_by_all(&self, from: usize) {
+    pub fn assert_heard_by_all(&self, from: usize) {
         let own = |index| address(index).parse().expect("an address");
         for target in [[10, 32, 0, 255], [239, 1, 2, 3]].map(Into::into) {
             let others = (0..self.peers.len()).filter(|other| *other != from);
@@ -286,7 +295,7 @@ impl Mix {
     }
 
     /// Nobody crashed, and no original says anything that another original would not make it say.
-    pub(crate) fn assert_no_complaints(&self, expected: &[&str]) {
+    pub fn assert_no_complaints(&self, expected: &[&str]) {
         for peer in &self.peers {
             match peer {
                 Peer::Original(original, _) => {
@@ -307,7 +316,7 @@ impl Mix {
     }
 
     /// All ordered pairs of peers.
-    pub(crate) fn pairs(&self) -> Vec<(usize, usize)> {
+    pub fn pairs(&self) -> Vec<(usize, usize)> {
         let count = self.peers.len();
         let all = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
         all.filter(|(from, to)| from != to).collect()
@@ -329,7 +338,7 @@ impl Mix {
 }
 
 /// The address of the container on the `index`th peer.
-pub(crate) fn address(index: usize) -> String {
+pub fn address(index: usize) -> String {
     format!("10.32.0.{}", index + 1)
 }
 

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 /// A thread that does the same again and again, and ends with this value.
-pub(crate) struct Service {
+pub struct Service {
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Service {
     /// Begins it. No `step` may wait for long.
-    pub(crate) fn start(mut step: impl FnMut() + Send + 'static) -> Self {
+    pub fn start(mut step: impl FnMut() + Send + 'static) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let over = Arc::clone(&is_over);
         let thread = std::thread::spawn(move || {

@@ -4,17 +4,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::Lab;
-use super::host::{Container, Host};
-use super::namespace::{Namespace, is_installed, run, text};
-use super::patience::wait_for;
-use super::skip;
+use crate::Lab;
+use crate::host::{Container, Host};
+use crate::namespace::{Namespace, is_installed, run, text};
+use crate::patience::wait_for;
+use crate::skip;
 
 /// Programs that ask, and one that answers.
 const NEEDED: [&str; 4] = ["dig", "dnsmasq", "getent", "busybox"];
 
 /// Whether names can be tried here; said if not.
-pub(crate) fn can_ask() -> bool {
+pub fn can_ask() -> bool {
     let missing = NEEDED.into_iter().find(|name| !is_installed(name));
     if let Some(missing) = missing {
         skip(&format!("needs the program {missing}"));
@@ -23,13 +23,13 @@ pub(crate) fn can_ask() -> bool {
 }
 
 /// Gives a host an address in the network, and returns where its containers ask for names.
-pub(crate) fn expose(host: &Host) -> String {
+pub fn expose(host: &Host) -> String {
     host.weft(&["expose"]).ok();
     server(host)
 }
 
 /// Where the containers of a host ask for names.
-pub(crate) fn server(host: &Host) -> String {
+pub fn server(host: &Host) -> String {
     wait_for("names to be answered where containers are", || {
         let answer = host.weft(&["dns-args"]);
         let address = answer.out.split_whitespace().next();
@@ -39,12 +39,12 @@ pub(crate) fn server(host: &Host) -> String {
 }
 
 /// Gives a container a name for all of its addresses.
-pub(crate) fn name(container: &Container, name: &str) {
+pub fn name(container: &Container, name: &str) {
     container.weft("dns-add", &["-h", name]).ok();
 }
 
 /// What `dig` prints about a question, its lines in order.
-pub(crate) fn dig(from: &Namespace, server: &str, words: &[&str]) -> String {
+pub fn dig(from: &Namespace, server: &str, words: &[&str]) -> String {
     let server = format!("@{server}");
     let output = run(from
         .command("dig")
@@ -58,13 +58,13 @@ pub(crate) fn dig(from: &Namespace, server: &str, words: &[&str]) -> String {
 }
 
 /// The answers to a question, sorted.
-pub(crate) fn short(from: &Namespace, server: &str, words: &[&str]) -> Vec<String> {
+pub fn short(from: &Namespace, server: &str, words: &[&str]) -> Vec<String> {
     let answer = dig(from, server, &[words, &["+short"]].concat());
     answer.lines().map(str::to_owned).collect()
 }
 
 /// Status and counts of an answer, as `NOERROR 1 0`: the answers, then what the authority adds.
-pub(crate) fn status(from: &Namespace, server: &str, words: &[&str]) -> String {
+pub fn status(from: &Namespace, server: &str, words: &[&str]) -> String {
     let answer = dig(from, server, words);
     let after = |mark: &str| {
         let rest = answer.split(mark).nth(1)?;
@@ -78,7 +78,7 @@ pub(crate) fn status(from: &Namespace, server: &str, words: &[&str]) -> String {
 }
 
 /// Waits until a question has these answers.
-pub(crate) fn wait_answer(from: &Namespace, server: &str, words: &[&str], wanted: &[&str]) {
+pub fn wait_answer(from: &Namespace, server: &str, words: &[&str], wanted: &[&str]) {
     wait_for(&format!("{wanted:?} as answer to {words:?}"), || {
         let answers = short(from, server, words);
         if answers == wanted {
@@ -90,7 +90,7 @@ pub(crate) fn wait_answer(from: &Namespace, server: &str, words: &[&str], wanted
 }
 
 /// A program inside a namespace, with a resolv.conf of its own and no other source of names.
-pub(crate) fn resolving(lab: &Lab, from: &Namespace, list: &str, program: &str) -> Command {
+pub fn resolving(lab: &Lab, from: &Namespace, list: &str, program: &str) -> Command {
     let directory = lab.directory();
     let file = |name: &str, text: &str| -> PathBuf {
         let path = directory.join(format!("{}-{name}", from.name()));
@@ -109,7 +109,7 @@ pub(crate) fn resolving(lab: &Lab, from: &Namespace, list: &str, program: &str) 
 }
 
 /// The addresses that the C library finds for a name, sorted and each once.
-pub(crate) fn getent(lab: &Lab, from: &Namespace, list: &str, name: &str) -> Vec<String> {
+pub fn getent(lab: &Lab, from: &Namespace, list: &str, name: &str) -> Vec<String> {
     let output = run(resolving(lab, from, list, "getent").args(["ahosts", name]));
     let printed = text(&output.stdout);
     let addresses = printed.lines().filter_map(|line| line.split(' ').next());
@@ -120,14 +120,14 @@ pub(crate) fn getent(lab: &Lab, from: &Namespace, list: &str, name: &str) -> Vec
 }
 
 /// Another resolver, which ends with this value.
-pub(crate) struct Resolver {
+pub struct Resolver {
     process: Child,
     log: PathBuf,
 }
 
 impl Resolver {
     /// Answers inside a namespace, at this address, what its options say.
-    pub(crate) fn start(lab: &Lab, at: &Namespace, address: &str, options: &[&str]) -> Self {
+    pub fn start(lab: &Lab, at: &Namespace, address: &str, options: &[&str]) -> Self {
         let log = lab.directory().join(format!("{}-{address}.log", at.name()));
         let process = at
             .entered("dnsmasq")
@@ -160,7 +160,7 @@ impl Resolver {
     }
 
     /// What it was asked, and what it did.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
@@ -174,7 +174,7 @@ impl Drop for Resolver {
 }
 
 /// Writes the list of other resolvers that a daemon is told to use.
-pub(crate) fn write_list(path: &Path, servers: &[&str]) {
+pub fn write_list(path: &Path, servers: &[&str]) {
     let lines = servers
         .iter()
         .map(|server| format!("nameserver {server}\n"));

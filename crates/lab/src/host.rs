@@ -8,15 +8,15 @@ use std::rc::Rc;
 
 use rustix::process::Signal;
 
-use super::namespace::{Namespace, run, signal, text};
-use super::patience::{wait_for, wait_until};
+use crate::namespace::{Namespace, run, signal, text};
+use crate::patience::{wait_for, wait_until};
 
 /// A host; its daemon keeps everything in a directory of its own.
-pub(crate) struct Host {
+pub struct Host {
     name: String,
     number: usize,
     /// Its network namespace.
-    pub(crate) namespace: Namespace,
+    pub namespace: Namespace,
     directory: PathBuf,
     program: RefCell<String>,
     password: RefCell<Option<String>>,
@@ -28,17 +28,18 @@ pub(crate) struct Host {
 
 /// What a run of the command line gave.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub struct Answer {
     /// Exit code.
-    pub(crate) code: i32,
+    pub code: i32,
     /// Standard output.
-    pub(crate) out: String,
+    pub out: String,
     /// Standard error.
-    pub(crate) err: String,
+    pub err: String,
 }
 
 impl Answer {
-    pub(crate) fn new(output: &Output) -> Self {
+    /// Of a program that has ended.
+    pub fn new(output: &Output) -> Self {
         let code = output.status.code().unwrap_or(-1);
         Self {
             code,
@@ -48,7 +49,7 @@ impl Answer {
     }
 
     /// Fails the test unless the exit code is 0; returns the standard output.
-    pub(crate) fn ok(self) -> String {
+    pub fn ok(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
         self.out
     }
@@ -71,24 +72,25 @@ impl Host {
             namespace,
             directory,
             password,
-            program: RefCell::new(env!("CARGO_BIN_EXE_weft").to_owned()),
+            program: RefCell::new(built_weft().display().to_string()),
             environment: RefCell::default(),
             interfaces: Cell::new(0),
             addresses: RefCell::new(Vec::new()),
         }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// Its name in the lab, and the nickname of its daemon.
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The name its daemon gets.
-    pub(crate) fn peer_name(&self) -> String {
+    pub fn peer_name(&self) -> String {
         format!("00:00:00:00:00:{:02x}", self.number)
     }
 
     /// Its address on the `index`th network it was joined to.
-    pub(crate) fn address(&self, index: usize) -> String {
+    pub fn address(&self, index: usize) -> String {
         self.addresses.borrow()[index]
             .split('/')
             .next()
@@ -97,22 +99,22 @@ impl Host {
     }
 
     /// Where the daemon keeps its state (`state`) and its run files (`run`).
-    pub(crate) fn path(&self, part: &str) -> PathBuf {
+    pub fn path(&self, part: &str) -> PathBuf {
         self.directory.join(part)
     }
 
-    pub(super) fn next_interface(&self) -> String {
+    pub(crate) fn next_interface(&self) -> String {
         format!("eth{}", self.interfaces.replace(self.interfaces.get() + 1))
     }
 
     /// The underlay interfaces.
-    pub(crate) fn interfaces(&self) -> Vec<String> {
+    pub fn interfaces(&self) -> Vec<String> {
         (0..self.interfaces.get())
             .map(|number| format!("eth{number}"))
             .collect()
     }
 
-    pub(super) fn plug(&self, interface: &str, address: &str) {
+    pub(crate) fn plug(&self, interface: &str, address: &str) {
         if address.contains(':') {
             self.namespace
                 .ip(&["addr", "add", address, "dev", interface, "nodad"]);
@@ -125,31 +127,31 @@ impl Host {
     }
 
     /// Gives this host's daemon another password, or none.
-    pub(crate) fn set_password(&self, password: Option<&str>) {
+    pub fn set_password(&self, password: Option<&str>) {
         *self.password.borrow_mut() = password.map(str::to_owned);
     }
 
     /// Gives daemons launched from now on this environment variable.
-    pub(crate) fn set_environment(&self, name: &str, value: &str) {
+    pub fn set_environment(&self, name: &str, value: &str) {
         let mut environment = self.environment.borrow_mut();
         environment.retain(|(known, _)| known != name);
         environment.push((name.to_owned(), value.to_owned()));
     }
 
     /// Has it use another file than the one that was built.
-    pub(crate) fn set_program(&self, path: &Path) {
+    pub fn set_program(&self, path: &Path) {
         *self.program.borrow_mut() = path.display().to_string();
     }
 
     /// The command line, to be run on this host.
-    pub(crate) fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         let mut command = self.namespace.command(&*self.program.borrow());
         self.dress(&mut command);
         command
     }
 
     /// The command line with the environment that daemons of this host are to have.
-    pub(crate) fn launcher(&self) -> Command {
+    pub fn launcher(&self) -> Command {
         let mut command = self.command();
         command.envs(self.environment.borrow().iter().cloned());
         command
@@ -170,13 +172,13 @@ impl Host {
     }
 
     /// Runs the command line.
-    pub(crate) fn weft(&self, arguments: &[&str]) -> Answer {
+    pub fn weft(&self, arguments: &[&str]) -> Answer {
         Answer::new(&run(self.command().args(arguments)))
     }
 
     /// `weft launch`, with the password in the environment, and with names that show which host it
     /// is: all hosts of a lab are one machine and would derive the same name from it.
-    pub(crate) fn try_launch(&self, arguments: &[&str]) -> Answer {
+    pub fn try_launch(&self, arguments: &[&str]) -> Answer {
         let mut command = self.launcher();
         if let Some(password) = self.password.borrow().as_deref() {
             command.env("WEAVE_PASSWORD", password);
@@ -192,23 +194,23 @@ impl Host {
     }
 
     /// `weft launch` that has to succeed.
-    pub(crate) fn launch(&self, arguments: &[&str]) {
+    pub fn launch(&self, arguments: &[&str]) {
         self.try_launch(arguments).ok();
     }
 
     /// `weft launch` with the first address of each of these hosts as peers.
-    pub(crate) fn join(&self, peers: &[&Self]) {
+    pub fn join(&self, peers: &[&Self]) {
         let addresses: Vec<String> = peers.iter().map(|peer| peer.address(0)).collect();
         self.launch(&addresses.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
     /// `weft status <what>`.
-    pub(crate) fn status(&self, what: &str) -> String {
+    pub fn status(&self, what: &str) -> String {
         self.weft(&["status", what]).out
     }
 
     /// Waits until exactly `count` connections are established.
-    pub(crate) fn wait_established(&self, count: usize) {
+    pub fn wait_established(&self, count: usize) {
         wait_for(
             &format!("{count} established connections on {}", self.name),
             || {
@@ -224,7 +226,7 @@ impl Host {
     }
 
     /// Waits until `status <what>` satisfies `fact`, and returns it.
-    pub(crate) fn wait_status(&self, what: &str, fact: impl Fn(&str) -> bool) -> String {
+    pub fn wait_status(&self, what: &str, fact: impl Fn(&str) -> bool) -> String {
         wait_for(&format!("status {what} on {}", self.name), || {
             let status = self.status(what);
             if fact(&status) {
@@ -236,7 +238,7 @@ impl Host {
     }
 
     /// Waits until this host knows `count` peers, itself included.
-    pub(crate) fn wait_peers(&self, count: usize) {
+    pub fn wait_peers(&self, count: usize) {
         self.wait_status("peers", |status| {
             status
                 .lines()
@@ -247,7 +249,7 @@ impl Host {
     }
 
     /// Everything that runs on this host, with command lines.
-    pub(crate) fn processes(&self) -> Vec<(i32, String)> {
+    pub fn processes(&self) -> Vec<(i32, String)> {
         let read = |pid: i32| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let spaced = |bytes: &[u8]| text(bytes).replace('\0', " ");
         self.namespace
@@ -258,7 +260,7 @@ impl Host {
     }
 
     /// The daemon itself. A program it is about to start looks like it for a moment, but is its child.
-    pub(crate) fn daemon_pid(&self) -> Option<i32> {
+    pub fn daemon_pid(&self) -> Option<i32> {
         self.pid_of("daemon")
     }
 
@@ -278,19 +280,19 @@ impl Host {
     }
 
     /// Who starts the daemon again. A daemon it is about to start looks like it for a moment, but is its child.
-    pub(crate) fn supervisor_pid(&self) -> Option<i32> {
+    pub fn supervisor_pid(&self) -> Option<i32> {
         self.pid_of("supervise")
     }
 
     /// Ends the daemon the hard way, and only it.
-    pub(crate) fn kill_daemon(&self) -> i32 {
+    pub fn kill_daemon(&self) -> i32 {
         let pid = self.daemon_pid().expect("a daemon runs");
         signal(pid, Signal::KILL);
         pid
     }
 
     /// Ends every process on this host the hard way.
-    pub(crate) fn kill_everything(&self) {
+    pub fn kill_everything(&self) {
         let pids = self.namespace.pids();
         pids.iter().for_each(|pid| signal(*pid, Signal::KILL));
         if !std::thread::panicking() {
@@ -301,7 +303,7 @@ impl Host {
     }
 
     /// Status and the end of each log, for the message of a failed test.
-    pub(crate) fn story(&self) -> String {
+    pub fn story(&self) -> String {
         let mut story = format!("\n==== host {}\n", self.name);
         for what in ["connections", "peers"] {
             let answer = self.weft(&["status", what]);
@@ -320,6 +322,13 @@ impl Host {
         }
         story
     }
+}
+
+/// The `weft` that Cargo built for the running test program, which lies in `deps` beside it.
+fn built_weft() -> PathBuf {
+    let own = std::env::current_exe().expect("a process knows its program");
+    let profile = own.ancestors().nth(2).expect("a directory of Cargo's");
+    profile.join("weft")
 }
 
 /// Whether a process has ended and given back what it held; nobody may have asked for its status yet.
@@ -352,34 +361,35 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// A container: a namespace on a host that can be attached.
-pub(crate) struct Container {
+pub struct Container {
     /// Its network namespace.
-    pub(crate) namespace: Namespace,
+    pub namespace: Namespace,
     host: Rc<Host>,
 }
 
 impl Container {
-    pub(super) fn new(namespace: Namespace, host: Rc<Host>) -> Self {
+    pub(crate) fn new(namespace: Namespace, host: Rc<Host>) -> Self {
         Self { namespace, host }
     }
 
-    pub(crate) fn host(&self) -> &Host {
+    /// The host it is on.
+    pub fn host(&self) -> &Host {
         &self.host
     }
 
     /// Runs `weft <verb> [addresses] --netns <this>`.
-    pub(crate) fn weft(&self, verb: &str, addresses: &[&str]) -> Answer {
+    pub fn weft(&self, verb: &str, addresses: &[&str]) -> Answer {
         let place = ["--netns", self.namespace.name()];
         self.host.weft(&[&[verb], addresses, &place].concat())
     }
 
     /// Attaches it; has to succeed. Returns what the command printed.
-    pub(crate) fn attach(&self, addresses: &[&str]) -> String {
+    pub fn attach(&self, addresses: &[&str]) -> String {
         self.weft("attach", addresses).ok()
     }
 
     /// Detaches it; has to succeed. Returns what the command printed.
-    pub(crate) fn detach(&self, addresses: &[&str]) -> String {
+    pub fn detach(&self, addresses: &[&str]) -> String {
         self.weft("detach", addresses).ok()
     }
 }

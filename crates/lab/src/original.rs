@@ -5,23 +5,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::rc::Rc;
 
 use rustix::process::Signal;
 
-use super::host::Host;
-use super::namespace::{Namespace, is_installed, signal, text};
-use super::patience::{LONG, wait_for, wait_until};
-use super::skip;
+use crate::control::{self, request};
+use crate::host::Host;
+use crate::namespace::{Namespace, is_installed, signal, text};
+use crate::patience::{wait_for, wait_until};
+use crate::skip;
 
 /// Environment variable with the path of the original's router.
 const PATH_VARIABLE: &str = "WEFT_PEER_WEAVER";
-/// Its control and status interface.
-const HTTP_ADDRESS: &str = "127.0.0.1:6784";
 /// The option that says where to answer questions for names.
 pub(crate) const DNS_LISTEN: &str = "--dns-listen-address";
 /// Largest packet of a container on its bridge, bytes.
@@ -64,7 +61,7 @@ const HARMLESS_UNSETTLED: [&str; 4] = [
 ];
 
 /// An original router on a host of the lab.
-pub(crate) struct Original {
+pub struct Original {
     host: Rc<Host>,
     binary: PathBuf,
     number: usize,
@@ -75,7 +72,7 @@ pub(crate) struct Original {
 }
 
 /// The path of the original, or `None`, loudly.
-pub(crate) fn find_original() -> Option<PathBuf> {
+pub fn find_original() -> Option<PathBuf> {
     let Some(path) = std::env::var_os(PATH_VARIABLE).map(PathBuf::from) else {
         skip(&format!(
             "needs {PATH_VARIABLE}, the path of an original router"
@@ -96,12 +93,7 @@ pub(crate) fn find_original() -> Option<PathBuf> {
 
 impl Original {
     /// A router that does not run yet. `number` becomes its peer name.
-    pub(crate) fn new(
-        host: Rc<Host>,
-        binary: PathBuf,
-        number: usize,
-        password: Option<String>,
-    ) -> Self {
+    pub fn new(host: Rc<Host>, binary: PathBuf, number: usize, password: Option<String>) -> Self {
         let process = RefCell::new(None);
         Self {
             host,
@@ -113,12 +105,13 @@ impl Original {
         }
     }
 
-    pub(crate) fn host(&self) -> &Rc<Host> {
+    /// Where it runs.
+    pub fn host(&self) -> &Rc<Host> {
         &self.host
     }
 
     /// Starts it and waits until it answers.
-    pub(crate) fn launch(&self, arguments: &[&str]) {
+    pub fn launch(&self, arguments: &[&str]) {
         let directory = self.host.path("original");
         std::fs::create_dir_all(&directory).expect("the lab's directory is writable");
         // Left by a run before, it makes the router use the peers of that run.
@@ -145,7 +138,7 @@ impl Original {
             .args((!arguments.contains(&DNS_LISTEN)).then_some("--no-dns"))
             .args([
                 "--http-addr",
-                HTTP_ADDRESS,
+                control::ADDRESS,
                 "--status-addr",
                 "127.0.0.1:6782",
             ])
@@ -180,7 +173,7 @@ impl Original {
     }
 
     /// Ends it the polite way.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         let mut process = self.process.borrow_mut();
         let child = process.as_mut().expect("it runs");
         for pid in self.host.namespace.pids() {
@@ -196,7 +189,7 @@ impl Original {
     }
 
     /// Whether it was started and has not ended.
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         let mut process = self.process.borrow_mut();
         process
             .as_mut()
@@ -205,36 +198,21 @@ impl Original {
 
     /// A page of its HTTP interface.
     fn get(&self, path: &str) -> Result<String, String> {
-        self.host.namespace.within(|| {
-            let request = format!("GET {path} HTTP/1.0\r\nHost: {HTTP_ADDRESS}\r\n\r\n");
-            let mut answer = Vec::new();
-            let exchange = || -> std::io::Result<()> {
-                let mut stream = TcpStream::connect(HTTP_ADDRESS)?;
-                stream.set_read_timeout(Some(LONG))?;
-                stream.write_all(request.as_bytes())?;
-                stream.read_to_end(&mut answer).map(drop)
-            };
-            let mut exchange = exchange;
-            exchange().map_err(|error| error.to_string())?;
-            let answer = text(&answer);
-            let (head, body) = answer.split_once("\r\n\r\n").ok_or("no body")?;
-            let is_good = head.split(' ').nth(1) == Some("200");
-            if is_good {
-                Ok(body.to_owned())
-            } else {
-                Err(answer)
-            }
-        })
+        let said = self.host.namespace.within(|| request("GET", path))?;
+        match said.status {
+            200 => Ok(said.body),
+            _ => Err(format!("{said:?}")),
+        }
     }
 
     /// `status <what>` as its command line would show it.
-    pub(crate) fn status(&self, what: &str) -> String {
+    pub fn status(&self, what: &str) -> String {
         self.get(&format!("/status/{what}"))
             .unwrap_or_else(|error| error)
     }
 
     /// A container on its bridge, plugged by hand.
-    pub(crate) fn plug(&self, namespace: &Namespace, address: &str) {
+    pub fn plug(&self, namespace: &Namespace, address: &str) {
         let port = format!("port{}", namespace.name().len());
         let mtu = ["mtu", CONTAINER_MTU_BYTES];
         let veth = ["type", "veth", "peer", "name", "ethwe"];
@@ -252,7 +230,7 @@ impl Original {
     }
 
     /// Everything it has said, in all its runs.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read(self.log_path())
             .map(|bytes| text(&bytes))
             .unwrap_or_default()
@@ -266,7 +244,7 @@ impl Original {
 
     /// Lines of its log that another original would not have caused. `expected` are parts of lines
     /// the test itself provokes.
-    pub(crate) fn complaints(&self, expected: &[&str]) -> Vec<String> {
+    pub fn complaints(&self, expected: &[&str]) -> Vec<String> {
         let is_harmless = |number: usize, line: &str| {
             let is_unsettled = number < self.settled_lines.get();
             let unsettled = HARMLESS_UNSETTLED.iter().filter(|_| is_unsettled);
@@ -299,6 +277,6 @@ impl Drop for Original {
 }
 
 /// The peer name of the `number`th peer of a mix.
-pub(crate) fn peer_name(number: usize) -> String {
+pub fn peer_name(number: usize) -> String {
     format!("00:00:00:00:00:{number:02x}")
 }

@@ -4,30 +4,32 @@ use std::time::{Duration, Instant};
 
 /// Longer than anything a daemon promises (it gives a silent peer 60 s), so that a busy machine fails
 /// no test.
-pub(crate) const LONG: Duration = Duration::from_secs(100);
+pub const LONG: Duration = Duration::from_secs(100);
 
 /// Pause between two looks.
 const STEP: Duration = Duration::from_millis(100);
 
 /// Time since its making.
-pub(crate) struct Stopwatch(Instant);
+pub struct Stopwatch(Instant);
 
 impl Stopwatch {
+    /// Begins to count.
     #[expect(
         clippy::disallowed_methods,
         reason = "kernel tests wait for real daemons"
     )]
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self(Instant::now())
     }
 
-    pub(crate) fn elapsed(&self) -> Duration {
+    /// The time since.
+    pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
 }
 
 /// Looks until `fact` gives a value. `Err` holds what it saw last, for the message.
-pub(crate) fn wait_for<T>(what: &str, mut fact: impl FnMut() -> Result<T, String>) -> T {
+pub fn wait_for<T>(what: &str, mut fact: impl FnMut() -> Result<T, String>) -> T {
     let watch = Stopwatch::start();
     loop {
         match fact() {
@@ -39,12 +41,12 @@ pub(crate) fn wait_for<T>(what: &str, mut fact: impl FnMut() -> Result<T, String
 }
 
 /// Looks until `fact` holds.
-pub(crate) fn wait_until(what: &str, mut fact: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut fact: impl FnMut() -> bool) {
     wait_for(what, || if fact() { Ok(()) } else { Err(String::new()) });
 }
 
 /// Looks for `time` that `fact` goes on holding.
-pub(crate) fn holds_for(time: Duration, what: &str, mut fact: impl FnMut() -> bool) {
+pub fn holds_for(time: Duration, what: &str, mut fact: impl FnMut() -> bool) {
     let watch = Stopwatch::start();
     while watch.elapsed() < time {
         assert!(fact(), "{what} stopped being true");

@@ -14,20 +14,20 @@
 //! A lab is made for one test, has names and directories of its own, and removes everything when it
 //! is dropped, also after a panic. With a password set it watches the underlay from before the first
 //! daemon starts, and fails the test when container bytes are seen there (the plaintext tripwire).
-#![allow(dead_code, reason = "each test program uses its own part of the lab")]
 
-pub(crate) mod capture;
-pub(crate) mod docker;
-pub(crate) mod host;
-pub(crate) mod mix;
-pub(crate) mod names;
-pub(crate) mod namespace;
-pub(crate) mod order;
-pub(crate) mod original;
-pub(crate) mod patience;
-pub(crate) mod ring;
-pub(crate) mod service;
-pub(crate) mod traffic;
+pub mod capture;
+pub mod control;
+pub mod docker;
+pub mod host;
+pub mod mix;
+pub mod names;
+pub mod namespace;
+pub mod order;
+pub mod original;
+pub mod patience;
+pub mod ring;
+pub mod service;
+pub mod traffic;
 
 use std::cell::{Cell, RefCell};
 use std::io::Write;
@@ -39,13 +39,13 @@ use host::{Container, Host};
 use namespace::Namespace;
 
 /// The password of encrypted labs.
-pub(crate) const PASSWORD: &str = "correct-horse-battery-staple-orbit-velvet-42";
+pub const PASSWORD: &str = "correct-horse-battery-staple-orbit-velvet-42";
 
 /// Programs without which there is no lab.
 const NEEDED: [&str; 4] = ["ip", "tcpdump", "ping", "nsenter"];
 
 /// One test's hosts, cables and files.
-pub(crate) struct Lab {
+pub struct Lab {
     id: String,
     directory: PathBuf,
     switch: Namespace,
@@ -56,7 +56,7 @@ pub(crate) struct Lab {
 }
 
 /// A cable between a host and an underlay network.
-pub(crate) struct Cable<'a> {
+pub struct Cable<'a> {
     switch: &'a Namespace,
     /// The port of the switch.
     port: String,
@@ -64,23 +64,24 @@ pub(crate) struct Cable<'a> {
 
 impl Cable<'_> {
     /// Cuts it: the host keeps its carrierless interface and its address.
-    pub(crate) fn cut(&self) {
+    pub fn cut(&self) {
         self.switch.ip(&["link", "set", &self.port, "down"]);
     }
 
-    pub(crate) fn heal(&self) {
+    /// Mends it.
+    pub fn heal(&self) {
         self.switch.ip(&["link", "set", &self.port, "up"]);
     }
 }
 
 impl Lab {
     /// A lab whose daemons get no password; `None`, loudly, where labs cannot be made.
-    pub(crate) fn plain() -> Option<Self> {
+    pub fn plain() -> Option<Self> {
         Self::new(None)
     }
 
     /// A lab whose daemons share a password, with the tripwire armed.
-    pub(crate) fn encrypted() -> Option<Self> {
+    pub fn encrypted() -> Option<Self> {
         Self::new(Some(PASSWORD.to_owned()))
     }
 
@@ -109,7 +110,7 @@ impl Lab {
     }
 
     /// A host with no cable yet.
-    pub(crate) fn host(&self, name: &str) -> Rc<Host> {
+    pub fn host(&self, name: &str) -> Rc<Host> {
         let namespace = Namespace::new(&format!("{}-{name}", self.id));
         let directory = self.directory.join(name);
         let number = self.hosts.borrow().len() + 1;
@@ -120,14 +121,14 @@ impl Lab {
     }
 
     /// Hosts of these names on one underlay network, 192.168.77.1 and up.
-    pub(crate) fn hosts<const N: usize>(&self, names: [&str; N]) -> [Rc<Host>; N] {
+    pub fn hosts<const N: usize>(&self, names: [&str; N]) -> [Rc<Host>; N] {
         let hosts = names.map(|name| self.host(name));
         self.network("192.168.77", &hosts.each_ref().map(AsRef::as_ref));
         hosts
     }
 
     /// A line of three: neighbours share a network, the ends cannot reach each other.
-    pub(crate) fn line(&self, names: [&str; 3]) -> [Rc<Host>; 3] {
+    pub fn line(&self, names: [&str; 3]) -> [Rc<Host>; 3] {
         let hosts = names.map(|name| self.host(name));
         self.network("192.168.81", &[&hosts[0], &hosts[1]]);
         self.network("192.168.82", &[&hosts[1], &hosts[2]]);
@@ -135,7 +136,7 @@ impl Lab {
     }
 
     /// A ring of four: neighbours share a network, opposite corners cannot reach each other.
-    pub(crate) fn square(&self) -> [Rc<Host>; 4] {
+    pub fn square(&self) -> [Rc<Host>; 4] {
         let hosts = ["a", "b", "c", "d"].map(|name| self.host(name));
         for (index, host) in hosts.iter().enumerate() {
             let next = &hosts[(index + 1) % hosts.len()];
@@ -145,7 +146,7 @@ impl Lab {
     }
 
     /// Joins hosts to a new underlay network; the first gets `PREFIX.1`, and so on. Returns the cables.
-    pub(crate) fn network(&self, prefix: &str, hosts: &[&Host]) -> Vec<Cable<'_>> {
+    pub fn network(&self, prefix: &str, hosts: &[&Host]) -> Vec<Cable<'_>> {
         let number = self.networks.replace(self.networks.get() + 1);
         let bridge = format!("net{number}");
         self.switch.ip(&["link", "add", &bridge, "type", "bridge"]);
@@ -174,7 +175,7 @@ impl Lab {
     }
 
     /// Limits the size of packets on every cable laid so far.
-    pub(crate) fn limit_underlay(&self, mtu_bytes: usize) {
+    pub fn limit_underlay(&self, mtu_bytes: usize) {
         let mtu = mtu_bytes.to_string();
         for host in self.hosts.borrow().iter() {
             for interface in host.interfaces() {
@@ -187,7 +188,7 @@ impl Lab {
     }
 
     /// Has every cable laid so far behave as between network cards: packets are cut before it, and merged behind it.
-    pub(crate) fn cut_and_merge(&self) {
+    pub fn cut_and_merge(&self) {
         let set = |space: &Namespace, link: &str, gro: &str| {
             space.run(
                 "ethtool",
@@ -206,25 +207,25 @@ impl Lab {
     }
 
     /// A container on `host`: an empty namespace.
-    pub(crate) fn container(&self, host: &Rc<Host>, name: &str) -> Container {
+    pub fn container(&self, host: &Rc<Host>, name: &str) -> Container {
         let namespace = Namespace::new(&format!("{}-{}-{name}", self.id, host.name()));
         Container::new(namespace, Rc::clone(host))
     }
 
     /// A container on `host` attached with these addresses.
-    pub(crate) fn attached(&self, host: &Rc<Host>, name: &str, addresses: &[&str]) -> Container {
+    pub fn attached(&self, host: &Rc<Host>, name: &str, addresses: &[&str]) -> Container {
         let container = self.container(host, name);
         container.attach(addresses);
         container
     }
 
     /// Where this lab keeps its files.
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// Starts watching the underlay of a lab without a password.
-    pub(crate) fn capture(&self) -> Capture {
+    pub fn capture(&self) -> Capture {
         Capture::start(&self.switch, &self.directory)
     }
 }
@@ -257,7 +258,7 @@ impl Drop for Lab {
 }
 
 /// Says that the running test cannot run here, past the output capture of the test program. Once: the lines are counted.
-pub(crate) fn skip(reason: &str) {
+pub fn skip(reason: &str) {
     thread_local!(static IS_SAID: Cell<bool> = const { Cell::new(false) });
     if IS_SAID.replace(true) {
         return;
@@ -270,7 +271,7 @@ pub(crate) fn skip(reason: &str) {
 }
 
 /// Writes to the standard error even when the test program captures output.
-pub(crate) fn say(text: &str) {
+pub fn say(text: &str) {
     // Nobody is left to tell when the standard error is gone.
     let _ = std::io::stderr().write_all(text.as_bytes());
 }

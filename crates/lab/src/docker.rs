@@ -7,13 +7,13 @@ use std::rc::Rc;
 
 use rustix::process::Signal;
 
-use super::host::{Answer, Host};
-use super::namespace::{is_installed, run, signal, text};
-use super::patience::{LONG, Stopwatch, wait_for};
-use super::{Lab, skip};
+use crate::host::{Answer, Host};
+use crate::namespace::{is_installed, run, signal, text};
+use crate::patience::{LONG, Stopwatch, wait_for};
+use crate::{Lab, skip};
 
 /// The image every container is made of: busybox and nothing else.
-pub(crate) const IMAGE: &str = "lab/busybox";
+pub const IMAGE: &str = "lab/busybox";
 
 /// What containers can run.
 const PROGRAMS: [&str; 18] = [
@@ -22,7 +22,7 @@ const PROGRAMS: [&str; 18] = [
 ];
 
 /// A running engine whose network is that of a host.
-pub(crate) struct Engine {
+pub struct Engine {
     host: Rc<Host>,
     /// Flags that are its own.
     flags: Vec<String>,
@@ -33,12 +33,12 @@ pub(crate) struct Engine {
 impl Engine {
     /// Starts an engine on a host; `None`, loudly, where that cannot be. `number` keeps the engines'
     /// own bridges apart.
-    pub(crate) fn start(host: &Rc<Host>, number: u8) -> Option<Self> {
+    pub fn start(host: &Rc<Host>, number: u8) -> Option<Self> {
         Self::start_with(host, &["--bip", &format!("172.21.{number}.1/24")])
     }
 
     /// Starts an engine with flags that say how its bridge is made, and what else is its own.
-    pub(crate) fn start_with(host: &Rc<Host>, flags: &[&str]) -> Option<Self> {
+    pub fn start_with(host: &Rc<Host>, flags: &[&str]) -> Option<Self> {
         if let Some(missing) = ["dockerd", "docker", "busybox", "tar"]
             .into_iter()
             .find(|program| !is_installed(program))
@@ -111,12 +111,12 @@ impl Engine {
     }
 
     /// The address of the engine, as Docker's tools write it.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         Self::url_on(&self.host)
     }
 
     /// The address that the engine of a host will have.
-    pub(crate) fn url_on(host: &Host) -> String {
+    pub fn url_on(host: &Host) -> String {
         format!("unix://{}", host.path("docker/sock").display())
     }
 
@@ -127,7 +127,7 @@ impl Engine {
     }
 
     /// Runs a Docker command that has to succeed, and returns what it printed.
-    pub(crate) fn docker(&self, arguments: &[&str]) -> String {
+    pub fn docker(&self, arguments: &[&str]) -> String {
         let output = run(self.command().args(arguments));
         assert!(
             output.status.success(),
@@ -138,7 +138,7 @@ impl Engine {
     }
 
     /// Where clients find the proxy of the host's daemon.
-    pub(crate) fn proxy_url(&self) -> String {
+    pub fn proxy_url(&self) -> String {
         format!(
             "unix://{}",
             self.host.path("run").join("weave.sock").display()
@@ -146,27 +146,27 @@ impl Engine {
     }
 
     /// A Docker command, through the proxy.
-    pub(crate) fn proxied(&self, arguments: &[&str]) -> Command {
+    pub fn proxied(&self, arguments: &[&str]) -> Command {
         let mut command = self.host.namespace.entered("docker");
         command.args(["-H", &self.proxy_url()]).args(arguments);
         command
     }
 
     /// A Docker command, to the engine itself.
-    pub(crate) fn direct(&self, arguments: &[&str]) -> Command {
+    pub fn direct(&self, arguments: &[&str]) -> Command {
         let mut command = self.command();
         command.args(arguments);
         command
     }
 
     /// Runs a Docker command at any address.
-    pub(crate) fn at(&self, url: &str, arguments: &[&str]) -> Answer {
+    pub fn at(&self, url: &str, arguments: &[&str]) -> Answer {
         let mut command = self.host.namespace.entered("docker");
         Answer::new(&run(command.args(["-H", url]).args(arguments)))
     }
 
     /// Asks by the proxy for something that no client of today would; returns status and body.
-    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let socket = self.host.path("run").join("weave.sock");
         let mut command = self.host.namespace.entered("curl");
         command.args(["-s", "-w", "\\n%{http_code}", "-X", method, "--unix-socket"]);
@@ -178,34 +178,34 @@ impl Engine {
     }
 
     /// Runs a Docker command through the proxy.
-    pub(crate) fn try_through(&self, arguments: &[&str]) -> Answer {
+    pub fn try_through(&self, arguments: &[&str]) -> Answer {
         Answer::new(&run(&mut self.proxied(arguments)))
     }
 
     /// Runs a Docker command through the proxy that has to succeed, and returns what it printed.
-    pub(crate) fn through(&self, arguments: &[&str]) -> String {
+    pub fn through(&self, arguments: &[&str]) -> String {
         self.try_through(arguments).ok().trim_end().to_owned()
     }
 
     /// Runs something in a new container, through the proxy.
-    pub(crate) fn run_through(&self, options: &[&str], words: &[&str]) -> String {
+    pub fn run_through(&self, options: &[&str], words: &[&str]) -> String {
         self.through(&[&["run", "--rm"], options, &[IMAGE], words].concat())
     }
 
     /// Starts a container that does nothing, through the proxy, and returns its id.
-    pub(crate) fn idle_through(&self, name: &str, options: &[&str]) -> String {
+    pub fn idle_through(&self, name: &str, options: &[&str]) -> String {
         let what = ["run", "-d", "--name", name];
         self.through(&[&what[..], options, &[IMAGE, "sleep", "100000"]].concat())
     }
 
     /// Starts a container that does nothing, and returns its id.
-    pub(crate) fn run_idle(&self, name: &str, options: &[&str]) -> String {
+    pub fn run_idle(&self, name: &str, options: &[&str]) -> String {
         let what = ["run", "-d", "--name", name];
         self.docker(&[&what[..], options, &[IMAGE, "sleep", "100000"]].concat())
     }
 
     /// Pings from inside a container until there is an answer.
-    pub(crate) fn wait_ping(&self, container: &str, address: &str) {
+    pub fn wait_ping(&self, container: &str, address: &str) {
         wait_for(&format!("a ping from {container} to {address}"), || {
             let ping = ["exec", container, "ping", "-c", "1", "-W", "1", address];
             let output = run(self.command().args(ping));
@@ -219,15 +219,17 @@ impl Engine {
 }
 
 /// One host with an engine and a daemon.
-pub(crate) struct Place {
-    pub(crate) engine: Engine,
-    pub(crate) host: Rc<Host>,
+pub struct Place {
+    /// The engine.
+    pub engine: Engine,
+    /// The host, whose daemon runs.
+    pub host: Rc<Host>,
     lab: Lab,
 }
 
 impl Place {
     /// With a daemon launched like that; `None`, loudly, where that cannot be.
-    pub(crate) fn new(number: u8, flags: &[&str]) -> Option<Self> {
+    pub fn new(number: u8, flags: &[&str]) -> Option<Self> {
         let lab = Lab::plain()?;
         let [host] = lab.hosts(["a"]);
         let engine = Engine::start(&host, number)?;
@@ -236,7 +238,7 @@ impl Place {
     }
 
     /// Where files may be put.
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         self.lab.directory()
     }
 }
@@ -299,7 +301,7 @@ impl Drop for Engine {
 
 impl Engine {
     /// Stops the engine, and with it its containers.
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         let pid = i32::try_from(self.process.id()).expect("a pid fits");
         signal(pid, Signal::TERM);
         let watch = Stopwatch::start();
@@ -312,14 +314,14 @@ impl Engine {
     }
 
     /// Starts the engine again after a stop; it starts the containers that are to run always.
-    pub(crate) fn start_again(&mut self) {
+    pub fn start_again(&mut self) {
         self.process = start_process(&self.host, &self.directory, &self.flags);
         assert!(self.is_ready(), "the engine does not start again");
     }
 
     /// Makes an image of one program, `/busybox`, which is its entry point. If it needs libraries they lie beside it, where
     /// no other program looks for them.
-    pub(crate) fn bare_image(&self, name: &str) {
+    pub fn bare_image(&self, name: &str) {
         let busybox = self.directory.join("root/bin/busybox");
         let libraries = libraries(&busybox);
         let archive = self.directory.join("bare.tar");
@@ -336,7 +338,7 @@ impl Engine {
     }
 
     /// Makes an image of the usual one with changes in the words of a Dockerfile.
-    pub(crate) fn image(&self, name: &str, changes: &[&str]) {
+    pub fn image(&self, name: &str, changes: &[&str]) {
         self.import(&self.directory.join("image.tar"), name, changes);
     }
 

@@ -5,49 +5,31 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use api::client::Endpoint;
-
-use super::Lab;
-use super::host::Host;
-use super::namespace::Namespace;
-use super::original::{Original, find_original};
-use super::patience::wait_for;
-
-/// The control interface of either kind, inside its host.
-const CONTROL: &str = "127.0.0.1:6784";
+use crate::Lab;
+use crate::control::{Said, request};
+use crate::host::Host;
+use crate::namespace::Namespace;
+use crate::original::{Original, find_original};
+use crate::patience::wait_for;
 
 /// One peer of a ring.
-pub(crate) struct Member {
+pub struct Member {
     host: Rc<Host>,
     original: Option<Original>,
     arguments: Vec<String>,
 }
 
 /// A running network whose peers share out addresses. No peer has a container.
-pub(crate) struct Ring {
-    pub(crate) members: Vec<Member>,
-    // Dropped last: it ends what runs on its hosts.
-    pub(crate) lab: Lab,
-}
-
-/// Status and body of an answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Said {
-    pub(crate) status: u16,
-    pub(crate) body: String,
-}
-
-impl Said {
-    /// The body; fails the test unless the status is one of success.
-    pub(crate) fn ok(self) -> String {
-        assert!((200..300).contains(&self.status), "{self:?}");
-        self.body
-    }
+pub struct Ring {
+    /// The peers, in the order of their letters.
+    pub members: Vec<Member>,
+    /// Dropped last: it ends what runs on its hosts.
+    pub lab: Lab,
 }
 
 impl Member {
     /// Starts (again) its daemon.
-    pub(crate) fn launch(&self) {
+    pub fn launch(&self) {
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
         match &self.original {
             Some(original) => original.launch(&arguments),
@@ -56,7 +38,7 @@ impl Member {
     }
 
     /// Ends its daemon the polite way.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         match &self.original {
             Some(original) => original.stop(),
             None => drop(self.host.weft(&["stop"]).ok()),
@@ -64,26 +46,27 @@ impl Member {
     }
 
     /// Ends everything on its host the hard way.
-    pub(crate) fn kill(&self) {
+    pub fn kill(&self) {
         self.host.kill_everything();
     }
 
-    pub(crate) fn host(&self) -> &Rc<Host> {
+    /// Where it runs.
+    pub fn host(&self) -> &Rc<Host> {
         &self.host
     }
 
     /// The name other peers know it by.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.host.peer_name()
     }
 
     /// One request to its daemon.
-    pub(crate) fn ask(&self, method: &str, path: &str) -> Result<Said, String> {
+    pub fn ask(&self, method: &str, path: &str) -> Result<Said, String> {
         self.host.namespace.within(|| request(method, path))
     }
 
     /// Asks for an address until there is one.
-    pub(crate) fn allocate(&self, ident: &str) -> String {
+    pub fn allocate(&self, ident: &str) -> String {
         wait_for(&format!("an address on {}", self.host.name()), || {
             let said = self.ask("POST", &format!("/ip/{ident}?wait=true"))?;
             match said.status {
@@ -94,13 +77,13 @@ impl Member {
     }
 
     /// `status ipam`.
-    pub(crate) fn shares(&self) -> String {
+    pub fn shares(&self) -> String {
         let answer = self.ask("GET", "/status/ipam");
         answer.map_or_else(|error| error, |said| said.body)
     }
 
     /// How many addresses each peer owns, by name, as this one sees it.
-    pub(crate) fn owners(&self) -> BTreeMap<String, u64> {
+    pub fn owners(&self) -> BTreeMap<String, u64> {
         let shares = self.shares();
         let lines = shares.lines().filter_map(|line| {
             let name = line.split('(').next()?.to_owned();
@@ -111,7 +94,7 @@ impl Member {
     }
 
     /// What it said, for the message of a failed test.
-    pub(crate) fn story(&self) -> String {
+    pub fn story(&self) -> String {
         let log = self.original.as_ref().map(Original::log);
         let log = log.unwrap_or_else(|| self.host.story());
         let lines: Vec<&str> = log.lines().collect();
@@ -119,7 +102,7 @@ impl Member {
     }
 
     /// Fails the test if its daemon ended or panicked.
-    pub(crate) fn assert_healthy(&self) {
+    pub fn assert_healthy(&self) {
         let story = self.story();
         assert!(!story.contains("panic"), "{story}");
         if let Some(original) = &self.original {
@@ -131,7 +114,7 @@ impl Member {
 impl Ring {
     /// Hosts on one network with a daemon of the kind each letter says (`O` original, `W` Weft),
     /// none started. Each knows the first. `None`, loudly, where that cannot be.
-    pub(crate) fn prepare(kinds: &str, range: &str, roles: &[&str]) -> Option<Self> {
+    fn prepare(kinds: &str, range: &str, roles: &[&str]) -> Option<Self> {
         let binary = match kinds.contains('O') {
             true => Some(find_original()?),
             false => None,
@@ -160,7 +143,7 @@ impl Ring {
     }
 
     /// As `prepare`, with all daemons started in the order of the letters and connected.
-    pub(crate) fn start(kinds: &str, range: &str, roles: &[&str]) -> Option<Self> {
+    pub fn start(kinds: &str, range: &str, roles: &[&str]) -> Option<Self> {
         let ring = Self::prepare(kinds, range, roles)?;
         ring.members.iter().for_each(Member::launch);
         ring.wait_connected();
@@ -168,7 +151,7 @@ impl Ring {
     }
 
     /// Waits until everybody has a connection to everybody.
-    pub(crate) fn wait_connected(&self) {
+    pub fn wait_connected(&self) {
         for member in &self.members {
             let wanted = self.members.len() - 1;
             wait_for(&format!("connections of {}", member.host.name()), || {
@@ -184,7 +167,7 @@ impl Ring {
     }
 
     /// Waits until all members agree on who owns how much.
-    pub(crate) fn wait_agreed(&self) -> BTreeMap<String, u64> {
+    pub fn wait_agreed(&self) -> BTreeMap<String, u64> {
         wait_for("one view of the ring", || {
             let views: Vec<_> = self.members.iter().map(Member::owners).collect();
             let same = views
@@ -199,13 +182,14 @@ impl Ring {
         })
     }
 
-    pub(crate) fn assert_healthy(&self) {
+    /// Fails the test if a daemon ended or panicked.
+    pub fn assert_healthy(&self) {
         self.members.iter().for_each(Member::assert_healthy);
     }
 }
 
 /// Asks all members at once for many addresses, each by several clients.
-pub(crate) fn allocate_everywhere(members: &[Member], clients: usize, each: usize) -> Vec<String> {
+pub fn allocate_everywhere(members: &[Member], clients: usize, each: usize) -> Vec<String> {
     let spaces: Vec<&Namespace> = members.iter().map(|m| &m.host.namespace).collect();
     std::thread::scope(|scope| {
         let client = |member: usize, number: usize| {
@@ -231,15 +215,4 @@ pub(crate) fn allocate_everywhere(members: &[Member], clients: usize, each: usiz
 fn original(host: &Rc<Host>, binary: Option<&PathBuf>, number: usize) -> Original {
     let binary = binary.expect("looked for").clone();
     Original::new(Rc::clone(host), binary, number, None)
-}
-
-/// One request to the daemon of the network namespace this thread is in.
-pub(crate) fn request(method: &str, path: &str) -> Result<Said, String> {
-    let endpoint = Endpoint::Tcp(CONTROL.to_owned());
-    let answer = endpoint.request(method, path, None, None);
-    let answer = answer.map_err(|error| error.to_string())?;
-    Ok(Said {
-        status: answer.status,
-        body: answer.body,
-    })
 }

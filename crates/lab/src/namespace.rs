@@ -17,7 +17,7 @@ static NEXT: AtomicUsize = AtomicUsize::new(1);
 static SWEEP: Once = Once::new();
 
 /// A name for one lab, used by no other lab on this machine.
-pub(crate) fn next_id() -> String {
+pub fn next_id() -> String {
     format!(
         "{PREFIX}{}-{}",
         std::process::id(),
@@ -26,16 +26,18 @@ pub(crate) fn next_id() -> String {
 }
 
 /// A network namespace under `/run/netns`; removed on drop, after whatever runs in it.
-pub(crate) struct Namespace {
+pub struct Namespace {
     name: String,
 }
 
 impl Namespace {
-    pub(crate) fn new(name: &str) -> Self {
+    /// Makes it, with `lo` up; fails the test if it cannot be.
+    pub fn new(name: &str) -> Self {
         Self::try_new(name).expect("a network namespace can be made")
     }
 
-    pub(crate) fn try_new(name: &str) -> Result<Self, String> {
+    /// Makes it, with `lo` up, or says why not.
+    pub fn try_new(name: &str) -> Result<Self, String> {
         let output = run(Command::new("ip").args(["netns", "add", name]));
         if !output.status.success() {
             return Err(text(&output.stderr));
@@ -47,12 +49,13 @@ impl Namespace {
         Ok(namespace)
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// Its name for `ip netns`.
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Runs `ip` on it and returns what it printed; fails the test if `ip` fails.
-    pub(crate) fn ip(&self, arguments: &[&str]) -> String {
+    pub fn ip(&self, arguments: &[&str]) -> String {
         let output = run(Command::new("ip").args(["-n", &self.name]).args(arguments));
         let error = text(&output.stderr);
         assert!(
@@ -65,21 +68,21 @@ impl Namespace {
     }
 
     /// A program that will run inside, with `/sys` as seen from inside.
-    pub(crate) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name]).arg(program);
         command
     }
 
     /// A program that will run inside the network namespace and shares everything else with us.
-    pub(crate) fn entered(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub fn entered(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.path())).arg(program);
         command
     }
 
     /// Runs a program inside and returns what it printed; fails the test if it fails.
-    pub(crate) fn run(&self, program: &str, arguments: &[&str]) -> String {
+    pub fn run(&self, program: &str, arguments: &[&str]) -> String {
         let output = run(self.command(program).args(arguments));
         let error = text(&output.stderr);
         assert!(
@@ -91,7 +94,7 @@ impl Namespace {
     }
 
     /// Does `work` on a thread inside; sockets it opens stay inside wherever they are used.
-    pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let file = File::open(self.path()).expect("the namespace exists");
         std::thread::scope(|scope| {
             let thread = scope.spawn(move || {
@@ -107,7 +110,7 @@ impl Namespace {
     }
 
     /// The MAC of an interface.
-    pub(crate) fn mac(&self, interface: &str) -> String {
+    pub fn mac(&self, interface: &str) -> String {
         let link = self.ip(&["-o", "link", "show", interface]);
         let mut words = link.split_whitespace();
         let is_found = words.any(|word| word == "link/ether");
@@ -116,14 +119,14 @@ impl Namespace {
     }
 
     /// The index of an interface.
-    pub(crate) fn index(&self, interface: &str) -> u32 {
+    pub fn index(&self, interface: &str) -> u32 {
         let link = self.ip(&["-o", "link", "show", interface]);
         let index = link.split(':').next().and_then(|index| index.parse().ok());
         index.expect("ip begins with it")
     }
 
     /// Names of its interfaces that begin with `prefix`.
-    pub(crate) fn interfaces(&self, prefix: &str) -> Vec<String> {
+    pub fn interfaces(&self, prefix: &str) -> Vec<String> {
         self.ip(&["-o", "link", "show"])
             .lines()
             .filter_map(|line| line.split(": ").nth(1))
@@ -133,7 +136,7 @@ impl Namespace {
     }
 
     /// The processes that run in it.
-    pub(crate) fn pids(&self) -> Vec<i32> {
+    pub fn pids(&self) -> Vec<i32> {
         pids_in(&self.name)
     }
 
@@ -149,14 +152,15 @@ impl Drop for Namespace {
 }
 
 /// Sends a signal; a process that is gone already is fine.
-pub(crate) fn signal(pid: i32, signal: Signal) {
+pub fn signal(pid: i32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid) {
         // Ends in an error only if the process has ended by itself.
         let _ = kill_process(pid, signal);
     }
 }
 
-pub(crate) fn is_installed(program: &str) -> bool {
+/// Whether a program is on the path, or where those for root are.
+pub fn is_installed(program: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default();
     path.split(':')
         .chain(["/usr/sbin", "/sbin"])
@@ -164,7 +168,7 @@ pub(crate) fn is_installed(program: &str) -> bool {
 }
 
 /// Removes what test programs that were killed have left behind, once per test program.
-pub(crate) fn sweep_once() {
+pub fn sweep_once() {
     SWEEP.call_once(|| {
         let output = run(Command::new("ip").args(["netns", "list"]));
         for line in text(&output.stdout).lines() {
@@ -197,7 +201,7 @@ fn pids_in(name: &str) -> Vec<i32> {
 }
 
 /// Runs a program to its end.
-pub(crate) fn run(command: &mut Command) -> Output {
+pub fn run(command: &mut Command) -> Output {
     command.stdin(std::process::Stdio::null());
     command
         .output()
@@ -205,6 +209,6 @@ pub(crate) fn run(command: &mut Command) -> Output {
 }
 
 /// What a program printed, as text.
-pub(crate) fn text(bytes: &[u8]) -> String {
+pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

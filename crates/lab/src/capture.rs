@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::namespace::{Namespace, run, signal, text};
-use super::patience::Stopwatch;
+use crate::namespace::{Namespace, run, signal, text};
+use crate::patience::Stopwatch;
 
 /// Sixteen bytes that every container payload of the tests is made of.
-pub(crate) const MARKER: &[u8; 16] = b"WEFT-TRIPWIRE-01";
+pub const MARKER: &[u8; 16] = b"WEFT-TRIPWIRE-01";
 
 /// A record that has not grown for so long is complete.
 const SETTLE: Duration = Duration::from_millis(300);
@@ -20,14 +20,14 @@ const SETTLE: Duration = Duration::from_millis(300);
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 
 /// A running capture of all ports of a switch.
-pub(crate) struct Capture {
+pub struct Capture {
     tcpdump: Child,
     file: PathBuf,
 }
 
 impl Capture {
     /// Returns when the capture is really running.
-    pub(crate) fn start(switch: &Namespace, directory: &Path) -> Self {
+    pub fn start(switch: &Namespace, directory: &Path) -> Self {
         let file = directory.join("underlay.pcap");
         let mut tcpdump = switch
             .entered("tcpdump")
@@ -52,7 +52,7 @@ impl Capture {
     }
 
     /// Ends the capture, once what is on its way has been written, and returns the bytes recorded.
-    pub(crate) fn stop(mut self) -> Vec<u8> {
+    pub fn stop(mut self) -> Vec<u8> {
         let size = || std::fs::metadata(&self.file).map_or(0, |metadata| metadata.len());
         let (watch, mut last) = (Stopwatch::start(), None);
         while last != Some(size()) && watch.elapsed() < SETTLE_MAX {
@@ -64,7 +64,7 @@ impl Capture {
     }
 
     /// Ends the capture and returns what of it a tcpdump filter lets through, one packet per line.
-    pub(crate) fn matching(self, filter: &str) -> String {
+    pub fn matching(self, filter: &str) -> String {
         let file = self.file.clone();
         self.stop();
         let output = run(Command::new("tcpdump")
@@ -76,7 +76,7 @@ impl Capture {
     }
 
     /// Ends the capture and counts how often container payload appears in it.
-    pub(crate) fn marker_count(self) -> usize {
+    pub fn marker_count(self) -> usize {
         count(&self.stop(), MARKER)
     }
 
@@ -95,7 +95,7 @@ impl Drop for Capture {
 }
 
 /// How often `needle` appears in `bytes`.
-pub(crate) fn count(bytes: &[u8], needle: &[u8]) -> usize {
+pub fn count(bytes: &[u8], needle: &[u8]) -> usize {
     let first = needle[0];
     let mut found = 0;
     let mut rest = bytes;

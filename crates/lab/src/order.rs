@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use super::namespace::Namespace;
+use crate::namespace::Namespace;
 
 const PORT: u16 = 7100;
 const DATAGRAMS: u32 = 8000;
@@ -44,7 +44,7 @@ impl End {
 }
 
 /// Sends numbered datagrams between each pair of addresses, all at once and both ways.
-pub(crate) fn assert_order(a: &Namespace, b: &Namespace, pairs: &[(String, String)]) {
+pub fn assert_order(a: &Namespace, b: &Namespace, pairs: &[(String, String)]) {
     let ends = |(one, other): &(String, String)| [End::new(a, one, other), End::new(b, other, one)];
     let mut ends: Vec<End> = pairs.iter().flat_map(ends).collect();
     for number in 0..DATAGRAMS {

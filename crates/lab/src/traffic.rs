@@ -7,24 +7,24 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use super::capture::MARKER;
-use super::namespace::{Namespace, run, text};
-use super::patience::{LONG, wait_for};
+use crate::capture::MARKER;
+use crate::namespace::{Namespace, run, text};
+use crate::patience::{LONG, wait_for};
 
 /// How long listeners go on after the last expected datagram, to see duplicates.
 const SETTLE: Duration = Duration::from_millis(700);
 
 /// The result of one `ping` run.
 #[derive(Debug)]
-pub(crate) struct Pings {
+pub struct Pings {
     /// What `ping` printed.
-    pub(crate) text: String,
+    pub text: String,
     /// Answers.
-    pub(crate) received: usize,
+    pub received: usize,
 }
 
 /// Sends `count` pings of `size_bytes` payload, extra options before the address.
-pub(crate) fn ping(from: &Namespace, to: &str, count: usize, options: &[&str]) -> Pings {
+pub fn ping(from: &Namespace, to: &str, count: usize, options: &[&str]) -> Pings {
     let pattern: String = MARKER.iter().map(|byte| format!("{byte:02x}")).collect();
     let output = run(from
         .command("ping")
@@ -50,7 +50,7 @@ pub(crate) fn ping(from: &Namespace, to: &str, count: usize, options: &[&str]) -
 }
 
 /// Pings until there is an answer.
-pub(crate) fn wait_ping(from: &Namespace, to: &str) {
+pub fn wait_ping(from: &Namespace, to: &str) {
     wait_for(&format!("a ping from {} to {to}", from.name()), || {
         let pings = ping(from, to, 1, &["-W", "1"]);
         if pings.received == 1 {
@@ -62,7 +62,7 @@ pub(crate) fn wait_ping(from: &Namespace, to: &str) {
 }
 
 /// Ten pings, all answered.
-pub(crate) fn assert_pings(from: &Namespace, to: &str) {
+pub fn assert_pings(from: &Namespace, to: &str) {
     let pings = ping(from, to, 10, &[]);
     assert_eq!(
         pings.received,
@@ -74,13 +74,13 @@ pub(crate) fn assert_pings(from: &Namespace, to: &str) {
 }
 
 /// Three pings, none answered.
-pub(crate) fn assert_no_pings(from: &Namespace, to: &str) {
+pub fn assert_no_pings(from: &Namespace, to: &str) {
     let pings = ping(from, to, 3, &["-W", "1"]);
     assert_eq!(pings.received, 0, "{} to {to}: {}", from.name(), pings.text);
 }
 
 /// Moves `size_bytes` by TCP and compares what arrives with what was sent.
-pub(crate) fn transfer(from: &Namespace, to: &Namespace, address: &str, size_bytes: usize) {
+pub fn transfer(from: &Namespace, to: &Namespace, address: &str, size_bytes: usize) {
     let sent = payload(size_bytes);
     let write = |stream: &mut TcpStream| {
         stream
@@ -98,7 +98,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 
 /// Moves so many blocks of 1 MiB by TCP without keeping them, and compares the checksums of both
 /// ends. For volumes that memory has no room for.
-pub(crate) fn stream(from: &Namespace, to: &Namespace, address: &str, blocks: usize) {
+pub fn stream(from: &Namespace, to: &Namespace, address: &str, blocks: usize) {
     let send = |stream: &mut TcpStream| {
         let mut block = payload(BLOCK_BYTES);
         let mut sum = 0;
@@ -223,13 +223,13 @@ fn checksum(bytes: &[u8]) -> u64 {
 }
 
 /// A container that listens to one group or broadcast address.
-pub(crate) struct Listener {
+pub struct Listener {
     socket: UdpSocket,
 }
 
 impl Listener {
     /// Listens inside `namespace`, joining `group` on the interface with `own` (of IPv6, on `ethwe`) if it is multicast.
-    pub(crate) fn new(namespace: &Namespace, group: IpAddr, own: Ipv4Addr, port: u16) -> Self {
+    pub fn new(namespace: &Namespace, group: IpAddr, own: Ipv4Addr, port: u16) -> Self {
         let index = scope(namespace, group);
         let socket = namespace.within(|| {
             let any: IpAddr = match group {
@@ -310,7 +310,7 @@ fn shout(namespace: &Namespace, own: Ipv4Addr, target: IpAddr, port: u16, count:
 
 /// Shouts from one container until all listeners hear it, then shouts twenty times and asserts that
 /// every listener got exactly one copy of each.
-pub(crate) fn assert_heard_once(
+pub fn assert_heard_once(
     from: &Namespace,
     own: Ipv4Addr,
     target: IpAddr,
@@ -334,7 +334,7 @@ pub(crate) fn assert_heard_once(
 
 /// How fast data is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub enum Pace {
     /// As fast as it goes.
     Fast,
     /// A piece every few milliseconds, so that something can happen meanwhile.
@@ -345,13 +345,7 @@ pub(crate) enum Pace {
 const PIECE: (usize, Duration) = (32 << 10, Duration::from_millis(50));
 
 /// Moves `size_bytes` by TCP at a pace and compares the checksums of both ends.
-pub(crate) fn paced(
-    from: &Namespace,
-    to: &Namespace,
-    address: &str,
-    size_bytes: usize,
-    pace: Pace,
-) {
+pub fn paced(from: &Namespace, to: &Namespace, address: &str, size_bytes: usize, pace: Pace) {
     if pace == Pace::Fast {
         return transfer(from, to, address, size_bytes);
     }
@@ -379,7 +373,7 @@ const DATAGRAM_WAIT: Duration = Duration::from_millis(100);
 
 /// Moves `size_bytes` in numbered UDP datagrams of several sizes, each sent until it is
 /// acknowledged, and compares the checksums of both ends.
-pub(crate) fn datagrams(from: &Namespace, to: &Namespace, address: &str, size_bytes: usize) {
+pub fn datagrams(from: &Namespace, to: &Namespace, address: &str, size_bytes: usize) {
     let address: IpAddr = address.parse().expect("an address");
     let receiver = to.within(|| UdpSocket::bind((address, 0)).expect("the address is there"));
     let target = receiver.local_addr().expect("bound");
@@ -486,7 +480,7 @@ fn collect(socket: &UdpSocket, count: usize) -> Vec<u8> {
 }
 
 /// The segment size both ends of a new connection hold the other to, bytes.
-pub(crate) fn offered_segment(from: &Namespace, to: &Namespace, address: &str) -> [usize; 2] {
+pub fn offered_segment(from: &Namespace, to: &Namespace, address: &str) -> [usize; 2] {
     let address: IpAddr = address.parse().expect("an address");
     let listener = to.within(|| TcpListener::bind((address, 0)).expect("the address is there"));
     let target = SocketAddr::new(address, listener.local_addr().expect("bound").port());
