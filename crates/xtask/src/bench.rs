@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use crate::demo::build_release;
+use crate::cargo::build_release;
 use crate::options::Options;
 use crate::race::document;
 use crate::stage::Outcome;

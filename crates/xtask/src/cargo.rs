@@ -1,6 +1,9 @@
 //! Cargo, called by a program that Cargo itself has started.
 
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::stage::Outcome;
 
 /// How the variables begin in which `cargo run` describes the package it runs.
 const ABOUT_THIS_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
@@ -24,4 +27,30 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
         }
     }
     command
+}
+
+/// Builds the release binary and says where it is.
+pub(crate) fn build_release() -> Outcome<PathBuf> {
+    println!("building weft");
+    build_weft("release")
+}
+
+/// Builds the binary, with cargo saying what it is at, and says where it is.
+pub(crate) fn build_weft(profile: &str) -> Outcome<PathBuf> {
+    let output = cargo(&["build", "--profile", profile, "--package", "weft"])
+        // What is wrong is for people, on standard error.
+        .arg("--message-format=json-render-diagnostics")
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(|error| format!("cargo: {error}"))?;
+    if !output.status.success() {
+        return Err("weft does not build".to_owned());
+    }
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .filter_map(|line| line.split("\"executable\":\"").nth(1)?.split('"').next())
+        .map(Path::new)
+        .find(|path| path.ends_with("weft"))
+        .map(Path::to_owned)
+        .ok_or_else(|| "cargo built no weft".to_owned())
 }

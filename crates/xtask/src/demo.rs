@@ -1,421 +1,258 @@
 //! `cargo xtask demo`: one network over three hosts, on this machine, told step by step.
 //!
-//! ```text
-//!   host a                 host b                  host c
-//!   container web    ───   container middle  ───   containers db, cache
-//!      192.0.2.1 ─ cable ─ 192.0.2.2
-//!                          198.51.100.1 ─ cable ─ 198.51.100.2
-//! ```
+//! This is the process that the terminal knows. It does nothing on the stage itself: it starts this
+//! program again to play (`story`) and once more to remove everything (`sweep`), each in a process group
+//! of its own. So a signal, however often it comes, never ends the removing, and the prompt is back only
+//! when that is done.
 
 mod docker;
+mod shell;
+mod story;
+mod sweep;
+mod text;
 
-use std::fs;
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::io::{self, Read as _};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{self, Command, ExitCode, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+
+use self::text::{complain, say};
+use crate::options::Options;
 use crate::setup;
-use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
+use crate::stage::Outcome;
 use crate::stopwatch::Stopwatch;
-use crate::traffic;
 
 const STAGE: &str = "weftdemo";
-const PASSWORD: &str = "a-long-random-passphrase-for-the-demo";
-const LIMIT: Duration = Duration::from_secs(40);
-const MEGABYTES: &str = "100";
+/// Longer names would not leave room in the paths of the engines' sockets.
+const NAME_CHARACTERS_MAX: usize = 12;
+/// A file in the stage's directory, which says that it was left standing on purpose.
+const KEPT: &str = "kept";
+/// What shells report of a program that Ctrl-C ended.
+const INTERRUPTED: u8 = 130;
 
-/// Host, container, address.
-const CONTAINERS: [(&str, &str, &str); 4] = [
-    ("a", "web", "10.32.0.1/24"),
-    ("b", "middle", "10.32.0.2/24"),
-    ("c", "db", "10.32.0.3/24"),
-    ("c", "cache", "10.32.0.4/24"),
-];
+/// What was asked for.
+#[derive(Debug, Default)]
+struct Wish {
+    keep: bool,
+    remove: bool,
+    /// Tells this demo from others on the machine.
+    name: Option<String>,
+    /// A binary to be shown instead of one built from these sources.
+    weft: Option<PathBuf>,
+}
 
-/// Runs the demonstration.
-pub(crate) fn run_demo(keep: bool) -> ExitCode {
-    match prepare().and_then(|weft| show(&weft, keep)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            println!("\nThe demonstration failed: {error}");
-            ExitCode::FAILURE
+/// Runs the demonstration, or one of the two parts that it starts.
+pub(crate) fn run_demo(arguments: &[&str]) -> ExitCode {
+    let outcome = match arguments {
+        ["play", rest @ ..] => Wish::read(rest).and_then(|wish| play(&wish)),
+        ["sweep", stage, group @ ..] if stage.starts_with(STAGE) => {
+            let group = group.first().and_then(|group| group.parse().ok());
+            sweep::sweep(stage, group).map(|()| ExitCode::SUCCESS)
         }
-    }
+        _ => Wish::read(arguments).and_then(|wish| direct(&wish, arguments)),
+    };
+    outcome.unwrap_or_else(|error| {
+        complain(&format!("demo: {error}"));
+        ExitCode::FAILURE
+    })
 }
 
-/// Removes what `demo --keep` left.
-pub(crate) fn remove() -> ExitCode {
-    match Stage::new(STAGE) {
-        Ok(_) => ExitCode::SUCCESS,
-        Err(error) => {
-            println!("{error}");
-            ExitCode::FAILURE
+impl Wish {
+    fn read(arguments: &[&str]) -> Outcome<Self> {
+        let mut wish = Self::default();
+        let mut options = Options::of(arguments);
+        while let Some(name) = options.next_name() {
+            match name {
+                "--keep" => wish.keep = true,
+                "--remove" => wish.remove = true,
+                "--name" => wish.name = Some(options.value()?.to_owned()),
+                "--weft" => wish.weft = Some(PathBuf::from(options.value()?)),
+                _ => return options.unknown(),
+            }
         }
+        let is_word = |name: &String| {
+            (1..=NAME_CHARACTERS_MAX).contains(&name.len())
+                && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        };
+        if !wish.name.iter().all(is_word) {
+            return Err(format!(
+                "--name takes up to {NAME_CHARACTERS_MAX} letters and digits"
+            ));
+        }
+        Ok(wish)
+    }
+
+    /// Without a dash, so that the namespaces of one never begin like those of another.
+    fn stage(&self) -> String {
+        let name = self.name.as_ref();
+        name.map_or_else(|| STAGE.to_owned(), |name| format!("{STAGE}_{name}"))
+    }
+
+    /// The command that removes this demo.
+    fn removal(&self) -> String {
+        let name = self.name.as_ref().map(|name| format!(" --name {name}"));
+        format!("cargo xtask demo --remove{}", name.unwrap_or_default())
     }
 }
 
-fn prepare() -> Outcome<PathBuf> {
-    let missing = setup::ensure(setup::FOR_DEMO);
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
+/// Has the demo played and removed.
+fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
+    if !setup::is_root() {
+        return Err("network namespaces need root; please run it with sudo".to_owned());
     }
-    build_release()
-}
-
-/// Builds the release binary and says where it is.
-pub(crate) fn build_release() -> Outcome<PathBuf> {
-    println!("building weft");
-    let arguments = [
-        "build",
-        "--release",
-        "--package",
-        "weft",
-        // What is wrong is for people, on standard error.
-        "--message-format=json-render-diagnostics",
-    ];
-    let output = crate::cargo::cargo(&arguments)
-        .arg("--quiet")
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|error| format!("cargo: {error}"))?;
-    if !output.status.success() {
-        return Err("weft does not build".to_owned());
-    }
-    String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .filter_map(|line| line.split("\"executable\":\"").nth(1)?.split('"').next())
-        .map(PathBuf::from)
-        .find(|path| path.file_name().is_some_and(|name| name == "weft"))
-        .ok_or_else(|| "cargo built no weft".to_owned())
-}
-
-fn say(words: &str) {
-    println!("\n{words}");
-}
-
-fn show_output(output: &str) {
-    for line in output.lines().filter(|line| !line.trim().is_empty()) {
-        println!("    {line}");
-    }
-}
-
-fn show(weft: &Path, keep: bool) -> Outcome<()> {
     let watch = Stopwatch::start();
-    let mut stage = Stage::new(STAGE)?;
-    if keep {
-        stage.keep();
+    let interrupted = notice_signals().map_err(|error| format!("signals: {error}"))?;
+    let is_interrupted = || interrupted.load(Ordering::Relaxed);
+    let stage = wish.stage();
+    let _lock = lock(&stage)?;
+    if !wish.remove && directory(&stage).join(KEPT).exists() {
+        return Err(format!(
+            "another demo was kept here; remove it, or run one beside it with --name WORD:\n    {}",
+            wish.removal()
+        ));
     }
-    lay_cables(&stage)?;
-    let record = Record::start(&stage)?;
-    start_daemons(&stage, weft)?;
-    attach(&stage, weft)?;
-    tell_status(&stage, weft)?;
-    move_data(&stage)?;
-    cut_and_heal(&stage)?;
-    find_by_name(&stage, weft)?;
-    tell_record(record)?;
-    docker::show(&stage, weft)?;
-    if keep {
-        tell_how_to_enter(&stage, weft);
-    } else {
-        for host in ["a", "b", "c"] {
-            run(&mut stage.weft(host, weft, &["reset"]))?;
+    remove(&stage, None)?;
+    if wish.remove {
+        say("Nothing of the demo is left.");
+        return Ok(ExitCode::SUCCESS);
+    }
+    install(is_interrupted)?;
+    let mut player = apart(&[&["play"], arguments].concat())?;
+    let mut player = (player.stdin(Stdio::piped()).spawn()).map_err(|error| error.to_string())?;
+    let has_worked = loop {
+        match player.try_wait() {
+            Ok(None) if !is_interrupted() => thread::sleep(Duration::from_millis(20)),
+            status => break matches!(status, Ok(Some(status)) if status.success()),
         }
-        drop(stage);
+    };
+    if is_interrupted() {
+        // At once, so that it does not talk on.
+        let _ = player.kill();
+        let _ = player.wait();
+        say("Interrupted. Removing what was made for this.");
+    }
+    if is_interrupted() || !has_worked || !wish.keep {
+        remove(&stage, Some(player.id()))?;
         say("All daemons are stopped and everything made for this has been removed.");
     }
-    say(&format!("Everything worked, in {watch}."));
+    if has_worked {
+        say(&format!("Everything worked, in {watch}."));
+        return Ok(ExitCode::SUCCESS);
+    }
+    Ok(ExitCode::from(if is_interrupted() {
+        INTERRUPTED
+    } else {
+        1
+    }))
+}
+
+fn notice_signals() -> io::Result<Arc<AtomicBool>> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP, SIGQUIT] {
+        signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
+    }
+    Ok(interrupted)
+}
+
+/// Holds the stage's name while this process lives: an abstract socket, of which no file remains.
+fn lock(stage: &str) -> Outcome<UnixListener> {
+    let address = SocketAddr::from_abstract_name(stage);
+    let bound = address.and_then(|address| UnixListener::bind_addr(&address));
+    bound.map_err(|error| {
+        if error.kind() == io::ErrorKind::AddrInUse {
+            format!(
+                "another demo is running in the namespaces {stage}-*; wait for its end, or run one \
+                 beside it with --name WORD"
+            )
+        } else {
+            format!("the lock of {stage}: {error}")
+        }
+    })
+}
+
+/// Not left to the player, who may be killed while services are forbidden to start.
+fn install(is_interrupted: impl Fn() -> bool) -> Outcome<()> {
+    let missing = setup::ensure(setup::FOR_DEMO);
+    if !missing.is_empty() && !is_interrupted() {
+        return Err(format!("please install: {}", missing.join(" ")));
+    }
+    for programs in [setup::DOCKER, setup::FOR_IMAGES] {
+        if !is_interrupted() {
+            // The second act says what it misses.
+            setup::ensure(programs);
+        }
+    }
     Ok(())
 }
 
-fn lay_cables(stage: &Stage) -> Outcome<()> {
+/// Where a stage has its files.
+fn directory(stage: &str) -> PathBuf {
+    std::env::temp_dir().join(stage)
+}
+
+/// A part of the demo, out of reach of the terminal's signals.
+fn apart(arguments: &[&str]) -> Outcome<Command> {
+    let own = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
+    let mut command = Command::new(own);
+    command.arg("demo").args(arguments).process_group(0);
+    command
+        .env("PATH", setup::search_path())
+        .stdin(Stdio::null());
+    Ok(command)
+}
+
+/// Has the stage removed, with what is left of the process group that played on it.
+fn remove(stage: &str, group: Option<u32>) -> Outcome<()> {
+    let mut sweeper = apart(&["sweep", stage])?;
+    sweeper.args(group.map(|group| group.to_string()));
+    // A signal can hit it in the moment before it has left our group.
+    if (0..3).any(|_| sweeper.status().is_ok_and(|status| status.success())) {
+        Ok(())
+    } else {
+        Err(format!("not all of {stage} could be removed"))
+    }
+}
+
+fn play(wish: &Wish) -> Outcome<ExitCode> {
+    let stage = wish.stage();
+    thread::spawn(move || {
+        // Nothing is ever written: this returns if who started us was killed, and cannot tidy up.
+        let _ = io::stdin().read(&mut [0]);
+        let _ = remove(&stage, Some(process::id()));
+    });
+    let weft = wish.weft.clone().map_or_else(build_for_demo, Ok)?;
+    let weft = (weft.canonicalize()).map_err(|error| format!("{}: {error}", weft.display()))?;
+    story::tell(wish, &weft)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn build_for_demo() -> Outcome<PathBuf> {
     say(
-        "Three hosts, a, b and c, each a network namespace of this machine. Cables go from a to b and\n\
-         from b to c. There is none from a to c, and b does not forward packets between its cables.",
+        "Building weft without optimisation, which is quickest. So no time below says how fast Weft \
+         is; `cargo xtask race` measures that.",
     );
-    ["a", "b", "c"]
-        .into_iter()
-        .try_for_each(|host| stage.add(host))?;
-    stage.cable(("a", "eth0", "192.0.2.1/24"), ("b", "eth0", "192.0.2.2/24"))?;
-    stage.cable(
-        ("b", "eth1", "198.51.100.1/24"),
-        ("c", "eth0", "198.51.100.2/24"),
-    )?;
-    if ping(stage, "a", "198.51.100.2", 1).is_ok() {
-        return Err("host a reaches host c, which it should not".to_owned());
-    }
-    println!("    a cannot reach c: yes, a ping gets no answer");
-    Ok(())
+    crate::cargo::build_weft("demo")
 }
 
-fn start_daemons(stage: &Stage, weft: &Path) -> Outcome<()> {
-    say(
-        "On each host a Weft daemon is launched, all with the same password. a and c are told of b.",
-    );
-    let peers: [(&str, &[&str]); 3] = [("b", &[]), ("a", &["192.0.2.2"]), ("c", &["198.51.100.1"])];
-    for (host, peers) in peers {
-        // By default a peer's name comes from its machine, which is the same for all three here.
-        let name = format!("00:00:00:00:00:0{host}");
-        let launch = [&["launch", "--nickname", host, "--name", &name][..], peers].concat();
-        println!("    {host}# weft {}", launch.join(" "));
-        run(stage
-            .weft(host, weft, &launch)
-            .env("WEAVE_PASSWORD", PASSWORD)
-            .env("DOCKER_HOST", crate::docker::socket(stage, host)))?;
-    }
-    Ok(())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn attach(stage: &Stage, weft: &Path) -> Outcome<()> {
-    say("Four containers, here bare namespaces, are attached with addresses of one subnet.");
-    for (host, container, address) in CONTAINERS {
-        stage.add(container)?;
-        let name = stage.full(container);
-        println!("    {host}# weft attach {address} --netns {name}");
-        run(&mut stage.weft(host, weft, &["attach", address, "--netns", &name]))?;
-    }
-    Ok(())
-}
-
-fn tell_status(stage: &Stage, weft: &Path) -> Outcome<()> {
-    wait_for("a connection of b to both others", LIMIT, || {
-        let status = run(&mut stage.weft("b", weft, &["status", "connections"]))?;
-        let established = status.matches(" established ").count();
-        if established == 2 && status.matches("mtu=").count() == 2 {
-            Ok(())
-        } else {
-            Err(status)
+    #[test]
+    fn a_name_cannot_reach_into_another_demo_or_directory() {
+        for name in ["", "a-b", "../x", "muchtoolongforit"] {
+            assert!(Wish::read(&["--name", name]).is_err(), "{name}");
         }
-    })?;
-    say("b has an encrypted connection to each of the others.");
-    println!("    b# weft status connections");
-    show_output(&run(&mut stage.weft(
-        "b",
-        weft,
-        &["status", "connections"],
-    ))?);
-    let peers = wait_for("three peers at a", LIMIT, || {
-        let peers = run(&mut stage.weft("a", weft, &["status", "peers"]))?;
-        let count = peers.lines().filter(|line| !line.starts_with(' ')).count();
-        if count == 3 { Ok(peers) } else { Err(peers) }
-    })?;
-    say("a knows all three peers and who is connected to whom, though it is connected to b only.");
-    println!("    a# weft status peers");
-    show_output(&peers);
-    say(
-        "So a knows its routes: the peer on the right is where frames for the one on the left go next.",
-    );
-    let template = "{{range .Router.UnicastRoutes}}{{.Dest}} via {{.Via}}{{\"\\n\"}}{{end}}";
-    println!("    a# weft report -f '…Router.UnicastRoutes…'");
-    show_output(&wait_for("a route to every peer", LIMIT, || {
-        let routes = run(&mut stage.weft("a", weft, &["report", "-f", template]))?;
-        if routes.lines().count() == 3 {
-            Ok(routes)
-        } else {
-            Err(routes)
-        }
-    })?);
-    Ok(())
-}
-
-fn move_data(stage: &Stage) -> Outcome<()> {
-    say("Container web on a pings container db on c. The frames pass through b.");
-    wait_for("an answer from db", LIMIT, || {
-        ping(stage, "web", "10.32.0.3", 1)
-    })?;
-    show_output(&ping(stage, "web", "10.32.0.3", 3)?);
-    for (container, address) in [
-        ("middle", "10.32.0.1"),
-        ("cache", "10.32.0.1"),
-        ("db", "10.32.0.4"),
-    ] {
-        wait_for(&format!("an answer to {container}"), LIMIT, || {
-            ping(stage, container, address, 1)
-        })?;
+        let wish = Wish::read(&["--keep", "--name", "a"]).unwrap();
+        assert_eq!(wish.stage(), "weftdemo_a");
+        assert_eq!(wish.removal(), "cargo xtask demo --remove --name a");
     }
-    say(&format!(
-        "web sends db {MEGABYTES} megabytes by TCP; both ends compute a checksum."
-    ));
-    let receiver = start(&mut stage.traffic("db", &["receive", "10.32.0.3"])?)?;
-    let watch = Stopwatch::start();
-    let sent = wait_for("the transfer", LIMIT, || {
-        run(&mut stage.traffic("web", &["send", "10.32.0.3", MEGABYTES])?)
-    })?;
-    let received = finish_started(receiver, "the receiving end")?;
-    show_output(&format!("sent     {sent}\nreceived {received}"));
-    if sent != received {
-        return Err("what arrived is not what was sent".to_owned());
-    }
-    let bytes: f64 = sent
-        .split(' ')
-        .next()
-        .and_then(|b| b.parse().ok())
-        .unwrap_or(0.0);
-    let rate = bytes * 8.0 / 1e6 / watch.elapsed().as_secs_f64();
-    println!("    The same, in {watch}: {rate:.0} Mbit/s, encrypted twice on the way.");
-    Ok(())
-}
-
-fn cut_and_heal(stage: &Stage) -> Outcome<()> {
-    say("The cable between b and c is cut.");
-    stage.ip("b", &["link", "set", "eth1", "down"])?;
-    if ping(stage, "web", "10.32.0.3", 2).is_ok() {
-        return Err("web still reaches db without a cable".to_owned());
-    }
-    println!("    web does not reach db any more; middle, on b, it does:");
-    show_output(&ping(stage, "web", "10.32.0.2", 2)?);
-    say("The cable is healed. Nobody tells Weft.");
-    let watch = Stopwatch::start();
-    stage.ip("b", &["link", "set", "eth1", "up"])?;
-    wait_for("an answer from db", LIMIT, || {
-        ping(stage, "web", "10.32.0.3", 1)
-    })?;
-    println!("    web reaches db again, {watch} later");
-    Ok(())
-}
-
-fn find_by_name(stage: &Stage, weft: &Path) -> Outcome<()> {
-    say("Containers find each other by name. middle on b and cache on c both get the name shop.");
-    for (host, container) in [("b", "middle"), ("c", "cache")] {
-        let name = stage.full(container);
-        println!("    {host}# weft dns-add --netns {name} -h shop.weave.local");
-        let words = ["dns-add", "--netns", &name, "-h", "shop.weave.local"];
-        run(&mut stage.weft(host, weft, &words))?;
-    }
-    let look_up = || run(&mut stage.weft("a", weft, &["dns-lookup", "shop"]));
-    let first = |answer: &str| answer.lines().next().unwrap_or_default().to_owned();
-    let mut firsts = Vec::new();
-    wait_for("each of the two to come first once", LIMIT, || {
-        let answer = look_up()?;
-        firsts.extend(Some(first(&answer)).filter(|first| !first.is_empty()));
-        let has = |address: &str| firsts.iter().any(|first| first == address);
-        let is_done = has("10.32.0.2") && has("10.32.0.4");
-        if is_done { Ok(()) } else { Err(answer) }
-    })?;
-    println!("    a# weft dns-lookup shop     which of them comes first is left to chance:");
-    show_output(&firsts.join("\n"));
-    say("cache dies: its namespace is deleted. Nobody tells Weft.");
-    run(Command::new("ip").args(["netns", "delete", &stage.full("cache")]))?;
-    let watch = Stopwatch::start();
-    let left = wait_for("the name to be that of middle only", LIMIT, || {
-        let answer = look_up()?;
-        if answer.trim() == "10.32.0.2" {
-            Ok(answer)
-        } else {
-            Err(answer)
-        }
-    })?;
-    println!("    a# weft dns-lookup shop     {watch} later:");
-    show_output(&left);
-    Ok(())
-}
-
-/// Pings; the two summary lines, or an error if nothing came back.
-fn ping(stage: &Stage, from: &str, address: &str, count: u32) -> Outcome<String> {
-    let mut command = stage.command(from, "ping");
-    command.args([
-        "-n",
-        "-i",
-        "0.2",
-        "-W",
-        "1",
-        "-c",
-        &count.to_string(),
-        address,
-    ]);
-    let output = run(&mut command)?;
-    Ok(output
-        .lines()
-        .filter(|line| line.contains(" = ") || line.contains("received"))
-        .collect::<Vec<_>>()
-        .join("\n"))
-}
-
-/// A recording of both of b's cables.
-struct Record {
-    tcpdump: Child,
-    file: PathBuf,
-}
-
-impl Record {
-    fn start(stage: &Stage) -> Outcome<Self> {
-        let file = stage.directory().join("cables.pcap");
-        let mut command = stage.command("b", "tcpdump");
-        command.args([
-            "-i",
-            "any",
-            "--immediate-mode",
-            "-U",
-            "-s",
-            "0",
-            "-B",
-            "65536",
-        ]);
-        command
-            .args(["-Z", "root", "port", "6783", "-w"])
-            .arg(&file);
-        let mut tcpdump = start(&mut command)?;
-        let words = tcpdump.stderr.take().expect("started with a pipe");
-        let listens = BufReader::new(words)
-            .lines()
-            .map_while(Result::ok)
-            .any(|line| line.contains("listening on"));
-        if listens {
-            Ok(Self { tcpdump, file })
-        } else {
-            Err("tcpdump does not start".to_owned())
-        }
-    }
-}
-
-fn tell_record(mut record: Record) -> Outcome<()> {
-    thread::sleep(Duration::from_millis(500));
-    let pid = record.tcpdump.id().to_string();
-    run(Command::new("kill").args(["-INT", &pid]))?;
-    // It ends by the signal; its verdict on itself is of no interest.
-    let _ = record.tcpdump.wait();
-    let bytes = fs::read(&record.file).map_err(|e| format!("{}: {e}", record.file.display()))?;
-    let seen = bytes
-        .windows(traffic::TEXT.len())
-        .filter(|w| *w == traffic::TEXT)
-        .count();
-    let megabytes = bytes.len() / 1_000_000;
-    say(&format!(
-        "All that time {megabytes} megabytes on b's cables were recorded. The text that web sent to db\n\
-         appears in them {seen} times."
-    ));
-    if bytes.len() < 1_000_000 {
-        return Err("the recording is too short to prove anything".to_owned());
-    }
-    if seen > 0 {
-        return Err("container bytes were on a cable in clear".to_owned());
-    }
-    Ok(())
-}
-
-fn tell_how_to_enter(stage: &Stage, weft: &Path) {
-    say("Everything is left running. To enter a host, and then use weft there:");
-    for host in ["a", "b", "c"] {
-        let environment: Vec<String> = stage
-            .environment(host)
-            .iter()
-            .map(|(name, value)| format!("{name}={}", value.display()))
-            .collect();
-        println!(
-            "    ip netns exec {} env {} bash",
-            stage.full(host),
-            environment.join(" ")
-        );
-    }
-    println!("    alias weft={}", weft.display());
-    say("To enter a container:");
-    for (_, container, address) in CONTAINERS {
-        println!(
-            "    ip netns exec {} bash    # {address}",
-            stage.full(container)
-        );
-    }
-    say("To remove it all:\n    cargo xtask demo --remove");
 }

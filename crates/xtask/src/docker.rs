@@ -24,7 +24,6 @@ pub(crate) fn socket(stage: &Stage, host: &str) -> String {
 
 /// A Docker engine in the network of a host.
 pub(crate) struct Engine {
-    host: &'static str,
     netns: String,
     directory: PathBuf,
     socket: String,
@@ -53,7 +52,6 @@ impl Engine {
             .stderr(log);
         let process = process.spawn().map_err(|error| error.to_string())?;
         let mut engine = Self {
-            host,
             netns,
             directory,
             socket,
@@ -67,11 +65,6 @@ impl Engine {
         })??;
         engine.import_image()?;
         Ok(engine)
-    }
-
-    /// The host it is on.
-    pub(crate) const fn host(&self) -> &'static str {
-        self.host
     }
 
     /// A Docker command.

@@ -15,7 +15,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-use crate::demo::build_release;
+use crate::cargo::build_release;
 use crate::options::{Options, exit_code};
 use crate::setup;
 use crate::stage::Outcome;

@@ -1,6 +1,6 @@
-//! Repository commands: `cargo xtask tidy|bpf|test|demo|race|allocations|attaching|starts|upkeep|lookups|tunnels|crash|soak|fuzz|histories`.
+//! Repository commands: `cargo xtask tidy|bpf|test|demo|dist|race|allocations|attaching|starts|upkeep|lookups|tunnels|crash|soak|fuzz|histories`.
 //!
-//! Depends on the standard library alone, so that it builds in seconds on a fresh clone.
+//! Depends on next to nothing but the standard library, so that it builds in seconds on a fresh clone.
 //!
 //! # Size
 //!
@@ -17,6 +17,7 @@ mod cargo;
 mod chance;
 mod crash;
 mod demo;
+mod dist;
 mod docker;
 mod engine;
 mod findings;
@@ -25,6 +26,7 @@ mod histories;
 mod kernels;
 mod lookups;
 mod options;
+mod promtool;
 mod race;
 mod reliability;
 mod setup;
@@ -43,8 +45,11 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
-  demo [--keep]        three hosts and four containers on this machine, explained step by step;
-                       --keep leaves them running, `demo --remove` removes them
+  demo [--keep | --remove] [--name WORD] [--weft PATH]
+                       three hosts and their containers on this machine, explained step by step;
+                       --keep leaves them running, --remove removes what was kept; demos with
+                       different names can run at the same time
+  dist [--weft PATH]   the release binary, stripped, and its symbols, in target/dist; fails above 12 MB
   test [word]...       every test there is, or the test programs whose name contains a word;
                        ends with `N passed, N failed, N skipped`
   test --vm [--kernel VERSION]... [--asleep SECONDS] [--weft PATH]
@@ -106,9 +111,8 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["demo"] => demo::run_demo(false),
-        ["demo", "--keep"] => demo::run_demo(true),
-        ["demo", "--remove"] => demo::remove(),
+        ["demo", plan @ ..] => demo::run_demo(plan),
+        ["dist", plan @ ..] => dist::run_dist(plan),
         ["allocations", plan @ ..] => allocations::run_allocations(plan),
         ["attaching", plan @ ..] => attaching::run_attaching(plan),
         ["starts", plan @ ..] => starts::run_starts(plan),

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::slice::Iter;
 
+use crate::cargo::build_release;
 use crate::chance::Chance;
-use crate::demo::build_release;
 use crate::setup;
 use crate::stage::Outcome;
 

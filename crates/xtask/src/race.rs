@@ -26,7 +26,7 @@ mod table;
 
 use std::process::ExitCode;
 
-use crate::demo::build_release;
+use crate::cargo::build_release;
 use crate::setup;
 use crate::stage::{Outcome, Stage};
 use contestants::{Binaries, Ground};

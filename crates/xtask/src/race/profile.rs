@@ -15,7 +15,7 @@ use super::network::{Lane, Shape, Underlay};
 use super::plan::{Contestant, WEIGHT_MAX};
 use super::samples::{Sample, Tally, Work};
 use super::{PACKETS, STAGE, contestants, document, guard};
-use crate::demo::build_release;
+use crate::cargo::build_release;
 use crate::options::Options;
 use crate::setup;
 use crate::stage::{Outcome, Stage, finish_started, run, start};

@@ -1,0 +1,120 @@
+//! Runs the commands that the demo shows, as the text that it shows, so that they can be pasted.
+//!
+//! They reach hosts and containers by a script `on`, which lies in the stage's directory beside `weft`.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use super::text::{quote, say, show_command, show_output};
+use crate::setup;
+use crate::stage::{Outcome, Stage, text, wait_for};
+
+const PASSWORD: &str = "a-long-random-passphrase-for-the-demo";
+/// The longest wait is for a silent link to be given up, which takes a minute.
+pub(super) const LIMIT: Duration = Duration::from_secs(180);
+
+/// A shell in which the demo's first commands were given.
+pub(super) struct Shell {
+    exports: [String; 2],
+}
+
+impl Shell {
+    /// Writes `on`, and shows how a shell gets to know it.
+    pub(super) fn open(stage: &Stage, weft: &Path) -> Outcome<Self> {
+        let bin = stage.directory().join("bin");
+        let made = || -> std::io::Result<()> {
+            // Root is going to run what is in there, and anybody can make a directory of that name.
+            if stage.directory().symlink_metadata()?.uid() != 0 {
+                return Err(std::io::Error::other("it belongs to somebody else"));
+            }
+            fs::create_dir(&bin)?;
+            symlink(weft, bin.join("weft"))?;
+            fs::write(bin.join("on"), script(stage))?;
+            fs::set_permissions(bin.join("on"), fs::Permissions::from_mode(0o755))
+        };
+        made().map_err(|error| format!("{}: {error}", bin.display()))?;
+        let exports = [
+            format!("export PATH={}:\"$PATH\"", quote(&bin.to_string_lossy())),
+            format!("export WEAVE_PASSWORD={PASSWORD}"),
+        ];
+        say(
+            "Every command below is run as it is shown, and after `--keep` you can paste it into a \
+             shell of root. `on PLACE COMMAND` runs one on a host or in a container. These come first:",
+        );
+        exports.iter().for_each(|export| show_command(export));
+        Ok(Self { exports })
+    }
+
+    /// Runs a command without showing it. What it printed is the error if it failed.
+    pub(super) fn run(&self, command: &str) -> Outcome<String> {
+        let script = format!("exec 2>&1\n{}\n{command}", self.exports.join("\n"));
+        let mut shell = Command::new("sh");
+        shell.env("PATH", setup::search_path());
+        let output = shell.args(["-c", &script]).output();
+        let output = output.map_err(|error| format!("sh: {error}"))?;
+        if output.status.success() {
+            Ok(text(&output.stdout))
+        } else {
+            Err(text(&output.stdout))
+        }
+    }
+
+    /// Shows a command, runs it, and shows what it printed.
+    pub(super) fn show(&self, command: &str) -> Outcome<()> {
+        show_command(command);
+        let output = self.run(command);
+        show_output(&output.map_err(|said| format!("`{command}` failed: {said}"))?);
+        Ok(())
+    }
+
+    /// Runs a command until what it prints is as expected, and returns that.
+    pub(super) fn until(
+        &self,
+        command: &str,
+        is_expected: impl Fn(&str) -> bool,
+    ) -> Outcome<String> {
+        wait_for(
+            &format!("the expected output of `{command}`"),
+            LIMIT,
+            || {
+                let output = self.run(command)?;
+                if is_expected(&output) {
+                    return Ok(output);
+                }
+                // Each try is several processes, on a machine that may be small.
+                std::thread::sleep(Duration::from_millis(200));
+                Err(output)
+            },
+        )
+    }
+
+    /// Shows a command, and its output as soon as that is as expected.
+    pub(super) fn show_when(
+        &self,
+        command: &str,
+        is_expected: impl Fn(&str) -> bool,
+    ) -> Outcome<()> {
+        show_command(command);
+        show_output(&self.until(command, is_expected)?);
+        Ok(())
+    }
+}
+
+fn script(stage: &Stage) -> String {
+    let directory = quote(&stage.directory().to_string_lossy());
+    let prefix = stage.full("");
+    format!(
+        r#"#!/bin/sh
+# on PLACE COMMAND...: runs a command on a host or in a container of Weft's demo.
+place=${{1:?usage: on PLACE COMMAND...}}
+shift
+home={directory}/$place
+export WEFT_STATE_DIR="$home/state" WEFT_RUN_DIR="$home/run" DOCKER_HOST="unix://$home/docker.sock"
+PATH=$PATH:/usr/sbin:/sbin
+exec ip netns exec "{prefix}$place" "$@"
+"#
+    )
+}

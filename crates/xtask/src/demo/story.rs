@@ -1,0 +1,281 @@
+//! What the demo does and says, step by step. It removes nothing: that is for `sweep`.
+//!
+//! ```text
+//!   host a                 host b                  host c
+//!   container web    ───   container middle  ───   containers db, cache
+//!      192.0.2.1 ─ cable ─ 192.0.2.2
+//!                          198.51.100.1 ─ cable ─ 198.51.100.2
+//! ```
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use super::shell::{LIMIT, Shell};
+use super::text::{confirm, say, show_command, show_output};
+use super::{KEPT, Wish, docker};
+use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
+use crate::stopwatch::Stopwatch;
+use crate::traffic;
+
+const HOSTS: [&str; 3] = ["a", "b", "c"];
+/// Few enough for a binary that is not optimised.
+const MEGABYTES: &str = "10";
+
+/// Host, container, address.
+const CONTAINERS: [(&str, &str, &str); 4] = [
+    ("a", "web", "10.32.0.1/24"),
+    ("b", "middle", "10.32.0.2/24"),
+    ("c", "db", "10.32.0.3/24"),
+    ("c", "cache", "10.32.0.4/24"),
+];
+
+/// Plays all of it, and leaves it standing.
+pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
+    let mut stage = Stage::new(&wish.stage())?;
+    stage.keep();
+    let shell = Shell::open(&stage, weft)?;
+    lay_cables(&stage, &shell)?;
+    let record = Record::start(&stage)?;
+    launch(&shell)?;
+    attach(&stage, &shell)?;
+    tell_status(&shell)?;
+    move_data(&stage, &shell)?;
+    record.tell()?;
+    find_by_name(&stage, &shell)?;
+    docker::show(&stage, &shell)?;
+    cut(&shell)?;
+    heal(&shell)?;
+    if wish.keep {
+        leave(wish, &stage, &shell)?;
+    }
+    Ok(())
+}
+
+/// Makes the stage fit for the commands that were shown, and says how to go on.
+fn leave(wish: &Wish, stage: &Stage, shell: &Shell) -> Outcome<()> {
+    let [.., (host, cache, address)] = CONTAINERS;
+    stage.add(cache)?;
+    // The address of the dead is kept for half a minute.
+    let name = stage.full(cache);
+    shell.until(
+        &format!("on {host} weft attach {address} --netns {name}"),
+        |_| true,
+    )?;
+    fs::write(stage.directory().join(KEPT), "").map_err(|error| format!("{KEPT}: {error}"))?;
+    say(
+        "Everything is left running, and there is a new cache. Paste the two `export` lines from the \
+         top, then any command; `on a bash` gives you a shell on a host. To launch the daemons \
+         yourself, stop them first:",
+    );
+    show_command("for host in a b c; do on $host weft stop; done");
+    say("To remove it all:");
+    show_command(&wish.removal());
+    Ok(())
+}
+
+fn lay_cables(stage: &Stage, shell: &Shell) -> Outcome<()> {
+    say(
+        "Three hosts, a, b and c, each a network namespace of this machine. Cables go from a to b and \
+         from b to c. There is none from a to c, and b does not forward packets between its cables.",
+    );
+    HOSTS.into_iter().try_for_each(|host| stage.add(host))?;
+    stage.cable(("a", "eth0", "192.0.2.1/24"), ("b", "eth0", "192.0.2.2/24"))?;
+    stage.cable(
+        ("b", "eth1", "198.51.100.1/24"),
+        ("c", "eth0", "198.51.100.2/24"),
+    )?;
+    ping_in_vain(shell, "a", "198.51.100.2")?;
+    confirm("a does not reach c.");
+    Ok(())
+}
+
+fn launch(shell: &Shell) -> Outcome<()> {
+    say(
+        "On each host a Weft daemon is launched, all with that password. a and c are told of b. A \
+         peer's name comes from its machine, which is the same for all three here, so they are given one.",
+    );
+    for (host, peer) in [("b", ""), ("a", " 192.0.2.2"), ("c", " 198.51.100.1")] {
+        shell.show(&format!(
+            "on {host} weft launch --nickname {host} --name 00:00:00:00:00:0{host}{peer}"
+        ))?;
+    }
+    Ok(())
+}
+
+fn attach(stage: &Stage, shell: &Shell) -> Outcome<()> {
+    say("Four containers, here bare namespaces, are attached with addresses of one subnet.");
+    for (host, container, address) in CONTAINERS {
+        stage.add(container)?;
+        let name = stage.full(container);
+        shell.show(&format!("on {host} weft attach {address} --netns {name}"))?;
+    }
+    Ok(())
+}
+
+fn tell_status(shell: &Shell) -> Outcome<()> {
+    say("b has an encrypted connection to each of the others.");
+    shell.show_when("on b weft status connections", has_both_connections)?;
+    say("a knows all three peers and who is connected to whom, though it is connected to b only.");
+    shell.show_when("on a weft status peers", |peers| {
+        peers.matches("established").count() == 4
+    })?;
+    say(
+        "So a knows its routes: the peer on the right is where frames for the one on the left go next.",
+    );
+    shell.show_when(
+        r#"on a weft report -f '{{range .Router.UnicastRoutes}}{{.Dest}} via {{.Via}}{{"\n"}}{{end}}'"#,
+        |routes| routes.matches(" via ").count() == 3,
+    )
+}
+
+fn has_both_connections(status: &str) -> bool {
+    let stands = |line: &&str| line.contains(" established ") && line.contains(" mtu=");
+    status.lines().filter(stands).count() == 2
+}
+
+fn move_data(stage: &Stage, shell: &Shell) -> Outcome<()> {
+    say("Container web on a pings container db on c. The frames pass through b.");
+    ping(shell, "web", "10.32.0.3")?;
+    say(&format!(
+        "web sends db {MEGABYTES} megabytes by TCP; both ends count the bytes and compute a checksum."
+    ));
+    let receiver = start(&mut stage.traffic("db", &["receive", "10.32.0.3"])?)?;
+    let sent = wait_for("the transfer", LIMIT, || {
+        run(&mut stage.traffic("web", &["send", "10.32.0.3", MEGABYTES])?)
+    })?;
+    let received = finish_started(receiver, "the receiving end")?;
+    if sent != received {
+        return Err(format!("sent {sent}, but received {received}"));
+    }
+    confirm(&format!("Both say: {sent}"));
+    Ok(())
+}
+
+fn find_by_name(stage: &Stage, shell: &Shell) -> Outcome<()> {
+    const LOOK_UP: &str = "on a weft dns-lookup shop";
+    let [middle, cache] = ["middle", "cache"].map(|container| stage.full(container));
+    let name = |host: &str, container: &str| {
+        shell.show(&format!(
+            "on {host} weft dns-add --netns {container} -h shop.weave.local"
+        ))
+    };
+    say(
+        "Containers find each other by name. middle on b and cache on c both get the name shop; which \
+         of them comes first in an answer is left to chance.",
+    );
+    name("b", &middle)?;
+    name("c", &cache)?;
+    shell.show_when(LOOK_UP, |answer| answer.lines().count() == 2)?;
+    say("cache dies: its namespace is deleted. Nobody tells Weft.");
+    shell.show(&format!("ip netns delete {cache}"))?;
+    shell.show_when(LOOK_UP, |answer| answer.trim() == "10.32.0.2")
+}
+
+fn cut(shell: &Shell) -> Outcome<()> {
+    say(
+        "Last act: the cable between b and c is cut. web does not reach db any more; middle, on b, it does.",
+    );
+    let watch = Stopwatch::start();
+    shell.show("on b ip link set eth1 down")?;
+    ping_in_vain(shell, "web", "10.32.0.3")?;
+    ping(shell, "web", "10.32.0.2")?;
+    say(
+        "A cut cable is only silent, so b and c hold on to their link for a minute before they give it \
+         up. The cable stays cut until both have.",
+    );
+    shell.show_when("on b weft status connections", |status| {
+        !status.contains("(c)")
+    })?;
+    shell.show_when("on c weft status connections", |status| {
+        !status.contains(" established ") && !status.contains(" pending ")
+    })?;
+    shell.show_when("on a weft status peers", |peers| !peers.contains("(c)"))?;
+    confirm(&format!(
+        "The link is broken, {watch} after the cut, and a has forgotten c."
+    ));
+    ping_in_vain(shell, "web", "10.32.0.3")
+}
+
+fn heal(shell: &Shell) -> Outcome<()> {
+    say("The cable is mended. Nobody tells Weft.");
+    shell.show("on b ip link set eth1 up")?;
+    shell.show_when("on b weft status connections", has_both_connections)?;
+    ping(shell, "web", "10.32.0.3")?;
+    confirm("c has made a new link, and web reaches db again.");
+    Ok(())
+}
+
+/// Shows a ping of which nothing is lost, as soon as there is one.
+fn ping(shell: &Shell, from: &str, address: &str) -> Outcome<()> {
+    shell.show_when(&ping_command(from, address), |said| {
+        said.contains(" 0% packet loss")
+    })
+}
+
+/// Shows a ping that must get no answer.
+fn ping_in_vain(shell: &Shell, from: &str, address: &str) -> Outcome<()> {
+    let command = ping_command(from, address);
+    show_command(&command);
+    let said = shell.run(&command).unwrap_or_else(|said| said);
+    show_output(&said);
+    if said.contains("100% packet loss") || said.contains("unreachable") {
+        Ok(())
+    } else {
+        Err(format!("{from} reaches {address}, which it should not"))
+    }
+}
+
+/// Without the round trips, which would be those of a binary that is not optimised.
+fn ping_command(from: &str, address: &str) -> String {
+    format!("on {from} ping -c 3 -i 0.2 -W 1 {address} | grep loss")
+}
+
+/// A recording of both of b's cables.
+struct Record {
+    tcpdump: Child,
+    file: PathBuf,
+}
+
+impl Record {
+    fn start(stage: &Stage) -> Outcome<Self> {
+        let file = stage.directory().join("cables.pcap");
+        let mut command = stage.command("b", "tcpdump");
+        command.args(["-i", "any", "--immediate-mode", "-U", "-s", "0"]);
+        command.args(["-B", "65536", "-Z", "root", "-w"]).arg(&file);
+        let mut tcpdump = start(command.args(["portrange", "6783-6784"]))?;
+        let words = tcpdump.stderr.take().expect("started with a pipe");
+        let listens = BufReader::new(words)
+            .lines()
+            .map_while(Result::ok)
+            .any(|line| line.contains("listening on"));
+        if listens {
+            Ok(Self { tcpdump, file })
+        } else {
+            Err("tcpdump does not start".to_owned())
+        }
+    }
+
+    fn tell(mut self) -> Outcome<()> {
+        wait_for("a recording long enough to prove anything", LIMIT, || {
+            let bytes = fs::metadata(&self.file).map_or(0, |file| file.len());
+            (bytes >= 1_000_000)
+                .then_some(())
+                .ok_or_else(|| format!("{bytes} bytes"))
+        })?;
+        let end = format!("kill -TERM {}", self.tcpdump.id());
+        run(Command::new("sh").args(["-c", &end]))?;
+        // It ends by the signal; its verdict on itself is of no interest.
+        let _ = self.tcpdump.wait();
+        let bytes = fs::read(&self.file).map_err(|e| format!("{}: {e}", self.file.display()))?;
+        if String::from_utf8_lossy(&bytes).contains(&*String::from_utf8_lossy(traffic::TEXT)) {
+            return Err("container bytes were on a cable in clear".to_owned());
+        }
+        confirm(&format!(
+            "Meanwhile {} megabytes were recorded on b's cables. The text that web sent is not in them.",
+            bytes.len() / 1_000_000
+        ));
+        Ok(())
+    }
+}

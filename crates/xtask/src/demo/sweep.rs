@@ -1,0 +1,201 @@
+//! Removes a demo, at whatever moment it was stopped: processes, mounts, namespaces and files.
+//!
+//! It goes by what it finds, not by what was done. Engines are asked to end and given time, because only
+//! they know all they have made outside of the stage; what they leave all the same is removed after them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::stage::{Outcome, run, wait_for};
+
+const NAMESPACES: &str = "/run/netns";
+const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
+/// Where the processes between an engine and its containers listen, whatever the engine was told.
+const SHIM_SOCKETS: &str = "/run/containerd/s/";
+/// How long an engine may take to end by itself, and anything to die.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Removes the stage, and what is left of the process `group` that played on it.
+pub(super) fn sweep(stage: &str, group: Option<u32>) -> Outcome<()> {
+    let directory = super::directory(stage);
+    let is_engine = |process: &Process| process.is_engine_in(&directory);
+    // First those who make things, so that nothing comes after it was looked for.
+    kill_all(|process| Some(process.group) == group && !is_engine(process))?;
+    let prefix = format!("{stage}-");
+    let mut namespaces = entries(Path::new(NAMESPACES));
+    namespaces.retain(|path| name(path).starts_with(&prefix));
+    let networks: Vec<_> = namespaces.iter().filter_map(identity).collect();
+    let is_inside = |process: &Process| process.network.is_some_and(|own| networks.contains(&own));
+
+    let mut remains = Remains::default();
+    signal("TERM", is_engine);
+    // One that does not end is killed with the rest.
+    let _ = wait_for("the end of the engines", PATIENCE, || {
+        remains.note(&directory, is_engine);
+        // It would wait ten seconds for each container that ignores it.
+        signal("KILL", |process| remains.contains(process));
+        none(&processes(is_engine))
+    });
+    remains.note(&directory, is_inside);
+    kill_all(|process| is_engine(process) || is_inside(process) || remains.contains(process))?;
+
+    remains.remove();
+    let mut errors = Vec::new();
+    for mount in mounts_below(&directory) {
+        // It may have gone with another; if it stays, so does the directory, which is said.
+        let _ = run(Command::new("umount").arg("--lazy").arg(mount));
+    }
+    for namespace in &namespaces {
+        errors.extend(run(Command::new("ip").args(["netns", "delete", &name(namespace)])).err());
+    }
+    if directory.exists() {
+        let removed = fs::remove_dir_all(&directory);
+        errors.extend((removed.err()).map(|error| format!("{}: {error}", directory.display())));
+    }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors.join("\n"))
+    }
+}
+
+/// What engines have outside of the stage's namespaces and directory.
+#[derive(Default)]
+struct Remains {
+    /// Ids of containers, after which their control groups are called.
+    containers: BTreeSet<String>,
+    sockets: BTreeSet<String>,
+}
+
+impl Remains {
+    /// Adds the containers there are, and the sockets in the networks of some processes.
+    fn note(&mut self, directory: &Path, is_ours: impl Fn(&Process) -> bool) {
+        for host in entries(directory) {
+            let containers = entries(&host.join("docker/data/containers"));
+            let ids = containers.iter().map(|path| name(path));
+            self.containers.extend(ids.filter(|id| id.len() == 64));
+        }
+        // An engine that is just being started is still in the machine's own network.
+        let machine = identity("/proc/self/ns/net");
+        for process in processes(|process| is_ours(process) && process.network != machine) {
+            let sockets = fs::read_to_string(format!("/proc/{}/net/unix", process.id));
+            let sockets = sockets.unwrap_or_default();
+            let paths = sockets.split_whitespace();
+            let paths = paths.filter(|word| word.starts_with(SHIM_SOCKETS));
+            self.sockets.extend(paths.map(str::to_owned));
+        }
+    }
+
+    fn contains(&self, process: &Process) -> bool {
+        (self.containers.iter()).any(|id| process.control_groups.contains(id))
+    }
+
+    /// Usually the engines have left none of it.
+    fn remove(&self) {
+        for socket in &self.sockets {
+            let _ = fs::remove_file(socket);
+        }
+        let mut hierarchies = entries(Path::new(CONTROL_GROUPS));
+        hierarchies.push(PathBuf::from(CONTROL_GROUPS));
+        for hierarchy in hierarchies {
+            for id in &self.containers {
+                let _ = fs::remove_dir(hierarchy.join("docker").join(id));
+            }
+        }
+    }
+}
+
+/// A living process other than this one.
+struct Process {
+    id: u32,
+    group: u32,
+    network: Option<(u64, u64)>,
+    /// Its arguments, each ended by a zero.
+    command: String,
+    control_groups: String,
+}
+
+impl Process {
+    fn read(path: &Path) -> Option<Self> {
+        let id = name(path).parse().ok()?;
+        let file = |name: &str| Some(crate::stage::text(&fs::read(path.join(name)).ok()?));
+        let status = file("stat")?;
+        let mut fields = status.rsplit_once(") ")?.1.split(' ');
+        let is_dead = matches!(fields.next()?, "Z" | "X");
+        let process = Self {
+            id,
+            group: fields.nth(1)?.parse().ok()?,
+            network: identity(path.join("ns/net")),
+            command: file("cmdline")?,
+            control_groups: file("cgroup").unwrap_or_default(),
+        };
+        (!is_dead && id != std::process::id()).then_some(process)
+    }
+
+    fn is_engine_in(&self, directory: &Path) -> bool {
+        let root = format!("\0--data-root\0{}/", directory.display());
+        self.command.contains(&root)
+    }
+}
+
+fn processes(is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
+    let all = entries(Path::new("/proc"));
+    let all = all.iter().filter_map(|path| Process::read(path));
+    all.filter(is_wanted).collect()
+}
+
+/// Sends a signal, and returns to whom.
+fn signal(signal: &str, is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
+    let found = processes(is_wanted);
+    if !found.is_empty() {
+        let mut kill = Command::new("sh");
+        kill.args(["-c", &format!("kill -{signal} \"$@\""), "sh"]);
+        // One may have ended by itself meanwhile.
+        let _ = run(kill.args(found.iter().map(|process| process.id.to_string())));
+    }
+    found
+}
+
+fn kill_all(is_wanted: impl Fn(&Process) -> bool) -> Outcome<()> {
+    wait_for("the end of all processes", PATIENCE, || {
+        none(&signal("KILL", &is_wanted))
+    })
+}
+
+fn none(processes: &[Process]) -> Outcome<()> {
+    let first = processes.first();
+    first.map_or(Ok(()), |process| Err(format!("{} lives", process.id)))
+}
+
+/// Innermost first.
+fn mounts_below(directory: &Path) -> Vec<PathBuf> {
+    let Ok(directory) = directory.canonicalize() else {
+        return Vec::new();
+    };
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let points = mounts
+        .lines()
+        .rev()
+        .filter_map(|line| line.split(' ').nth(1));
+    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    points.filter(|path| path.starts_with(&directory)).collect()
+}
+
+/// Device and inode, by which a namespace is known under all of its paths.
+fn identity(path: impl AsRef<Path>) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+fn name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}

@@ -1,0 +1,295 @@
+//! The demo as a person meets it: interrupted, twice at once, on a terminal, and pasted from.
+//!
+//! Each test has a `--name` of its own, so that demos which others run or keep are not touched. The binary
+//! shown is the `weft` that lies beside `xtask`, which `cargo xtask test` has built.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, BufRead, BufReader, Lines, PipeReader, Write};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
+/// Inherited by all that a demo starts, but for what runs in Docker's containers.
+const MARK: &str = "DEMO_UNDER_TEST";
+/// Said when the cable is cut and the link not yet given up.
+const WAITING: &str = "A cut cable is only silent";
+
+#[test]
+fn signals_leave_nothing_behind_also_while_docker_containers_run() {
+    let Some(name) = name_for(
+        "signals_leave_nothing_behind_also_while_docker_containers_run",
+        "s",
+    ) else {
+        return;
+    };
+    for (signal, moments) in [
+        ("TERM", &["Three hosts"][..]),
+        ("HUP", &["on a weft launch"]),
+        ("INT", &["ping -c 2 kitchen", "Left out"]),
+    ] {
+        let mut demo = Demo::start(&name, &["--keep"]);
+        demo.read_until(moments);
+        let containers = containers(&name);
+        demo.signal(signal);
+        demo.read_until(&["Interrupted"]);
+        // People are impatient.
+        demo.signal(signal);
+        assert_eq!(demo.process.wait().unwrap().code(), Some(130));
+        assert_eq!(leftovers(&name, &containers), [""; 0], "after {signal}");
+    }
+}
+
+#[test]
+fn a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name() {
+    let test = "a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name";
+    let Some(name) = name_for(test, "t") else {
+        return;
+    };
+    let mut first = Demo::start(&name, &[]);
+    first.read_until(&["Three hosts"]);
+    for words in [&[][..], &["--remove"]] {
+        let mut second = Demo::start(&name, words);
+        assert_eq!(second.finish(), Some(1));
+        assert!(second.said[0].contains("another demo is running"));
+    }
+    let other = format!("{name}x");
+    let mut beside = Demo::start(&other, &[]);
+    beside.read_until(&["b has an encrypted connection"]);
+    beside.signal("KILL");
+    beside.finish();
+    assert_eq!(leftovers(&other, &[]), [""; 0], "after KILL");
+    first.read_until(&["Both say"]);
+}
+
+#[test]
+fn a_terminal_gets_colour_unless_no_color_is_set() {
+    let Some(name) = name_for("a_terminal_gets_colour_unless_no_color_is_set", "c") else {
+        return;
+    };
+    let line = format!("'{XTASK}' demo --name {name} --weft /nonexistent");
+    let is_coloured = |no_color| {
+        let mut script = Command::new("script");
+        script.args(["-qc", &line, "/dev/null"]);
+        script.envs([("TERM", "xterm"), ("NO_COLOR", no_color)]);
+        script.output().unwrap().stdout.contains(&0x1b)
+    };
+    assert!(is_coloured(""));
+    assert!(!is_coloured("1"));
+}
+
+#[test]
+fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
+    let test = "a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed";
+    let Some(name) = name_for(test, "k") else {
+        return;
+    };
+    let mut demo = Demo::start(&name, &["--keep"]);
+    demo.read_until(&[WAITING]);
+    let exports = steps(&demo.said)[..2]
+        .iter()
+        .map(|step| step.0.clone())
+        .collect::<Vec<_>>()
+        .join("\n");
+    // Spares the minute of silence, where the kernel can do it.
+    let hurry = || {
+        paste(
+            &exports,
+            "for host in b c; do on $host ss -Kt dst 198.51.100.0/24; done",
+        )
+    };
+    hurry();
+    assert_eq!(demo.finish(), Some(0), "{}", demo.said.join("\n"));
+    for line in &demo.said {
+        assert!(line.chars().count() <= 100, "{line}");
+        assert!(!line.contains('\x1b'), "{line}");
+    }
+    let mut second = Demo::start(&name, &[]);
+    assert_eq!(second.finish(), Some(1));
+    assert!(second.said[0].contains("another demo was kept"));
+
+    let steps = steps(&demo.said);
+    let [_, _, story @ .., stop, removal] = &steps[..] else {
+        panic!("too few commands: {steps:?}");
+    };
+    let is_in_vain = |step: &&(String, String)| step.1.contains("100% packet loss");
+    assert_eq!(story.iter().filter(is_in_vain).count(), 2);
+    let cut = story
+        .iter()
+        .skip_while(|step| !step.0.ends_with("eth1 down"));
+    let mut cut = cut.take_while(|step| !step.0.ends_with("eth1 up"));
+    let of_b = cut.find(|step| step.0.ends_with("on b weft status connections"));
+    assert!(!of_b.unwrap().1.contains("(c)"), "healed before it broke");
+    for (command, shown) in [stop].into_iter().chain(story) {
+        paste_until_it_prints(&exports, command, shown);
+        if command.ends_with("eth1 down") {
+            hurry();
+        }
+    }
+    let removal = removal.0.replace("cargo xtask", &format!("'{XTASK}'"));
+    assert!(paste("", &removal).0);
+    assert_eq!(leftovers(&name, &[]), [""; 0]);
+}
+
+/// A demo in a process group of its own, as a shell starts it.
+struct Demo {
+    name: String,
+    process: Child,
+    lines: Lines<BufReader<PipeReader>>,
+    said: Vec<String>,
+}
+
+impl Demo {
+    fn start(name: &str, words: &[&str]) -> Self {
+        let (reader, writer) = io::pipe().expect("a pipe");
+        let mut command = Command::new(XTASK);
+        command.args(["demo", "--name", name, "--weft"]).arg(weft());
+        command.args(words).env(MARK, name).process_group(0);
+        command.stdout(writer.try_clone().expect("a second end"));
+        command.stderr(writer).stdin(Stdio::null());
+        Self {
+            name: name.to_owned(),
+            process: command.spawn().expect("xtask starts"),
+            lines: BufReader::new(reader).lines(),
+            said: Vec::new(),
+        }
+    }
+
+    fn read_until(&mut self, any: &[&str]) {
+        for line in self.lines.by_ref().map_while(Result::ok) {
+            let is_there = any.iter().any(|words| line.contains(words));
+            self.said.push(line);
+            if is_there {
+                return;
+            }
+        }
+        panic!("it never said {any:?}:\n{}", self.said.join("\n"));
+    }
+
+    /// To the whole group, as a terminal does it.
+    fn signal(&self, signal: &str) {
+        paste("", &format!("kill -{signal} -- -{}", self.process.id()));
+    }
+
+    fn finish(&mut self) -> Option<i32> {
+        self.said.extend(self.lines.by_ref().map_while(Result::ok));
+        self.process.wait().expect("it is our child").code()
+    }
+}
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        if matches!(self.process.try_wait(), Ok(None)) {
+            self.signal("INT");
+            self.finish();
+        }
+        if thread::panicking() {
+            paste("", &format!("'{XTASK}' demo --remove --name {}", self.name));
+        }
+    }
+}
+
+fn weft() -> PathBuf {
+    Path::new(XTASK).with_file_name("weft")
+}
+
+/// A name that no other demo has, if the test can run.
+fn name_for(test: &str, letter: &str) -> Option<String> {
+    let why = if fs::metadata("/proc/self").is_ok_and(|own| own.uid() != 0) {
+        "needs root"
+    } else if !weft().exists() {
+        "needs weft to be built"
+    } else if !paste("", "type ip ping tcpdump script").0 {
+        "needs ip, ping, tcpdump and script"
+    } else {
+        return Some(format!("{letter}{}", std::process::id()));
+    };
+    // Not by the macro, whose words the harness would swallow.
+    let _ = io::stderr().write_all(format!("skipped: {test}: {why}\n").as_bytes());
+    None
+}
+
+/// The commands in what a demo said, as a person would copy them, each with its output.
+fn steps(said: &[String]) -> Vec<(String, String)> {
+    let mut steps: Vec<(String, String)> = Vec::new();
+    for line in said.iter().filter(|line| line.starts_with("    ")) {
+        match (steps.last_mut(), line.strip_prefix("    |")) {
+            (Some((_, shown)), Some(output)) => shown.push_str(output),
+            (Some((command, _)), None) if command.ends_with('\\') => {
+                *command = format!("{command}\n{line}");
+            }
+            _ => steps.push((line.clone(), String::new())),
+        }
+    }
+    steps
+}
+
+/// Whether it succeeded, and what it printed.
+fn paste(exports: &str, command: &str) -> (bool, String) {
+    let script = format!("exec 2>&1\nPATH=$PATH:/usr/sbin:/sbin\n{exports}\n{command}");
+    let output = Command::new("bash").args(["-c", &script]).output();
+    let output = output.expect("bash runs");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    (output.status.success(), printed)
+}
+
+/// Commands that only look are repeated, as the demo does it; the others have to work at once.
+fn paste_until_it_prints(exports: &str, command: &str, shown: &str) {
+    let only_looks = [" status ", " report ", " dns-lookup ", " ping "];
+    let only_looks = only_looks.iter().any(|verb| command.contains(verb));
+    let mut printed = String::new();
+    for _ in 0..if only_looks { 600 } else { 1 } {
+        let has_worked;
+        (has_worked, printed) = paste(exports, command);
+        if (has_worked || shown.contains("unreachable")) && facts(&printed) == facts(shown) {
+            return;
+        }
+        thread::sleep(Duration::from_millis(200));
+    }
+    panic!("{command}\nwas shown with\n{shown}\nbut printed\n{printed}");
+}
+
+/// The words of an output that are not left to chance, as ports and times are.
+fn facts(output: &str) -> BTreeSet<&str> {
+    let is_fact = |word: &&str| {
+        ["established", "pending", "0%", "100%", "kitchen"].contains(word)
+            || word.starts_with("10.32.0.")
+    };
+    // Whom a peer has lost is said only until it tries again.
+    let has_peers = output.contains("established") || output.contains(" via ");
+    let is_peer = |word: &&str| has_peers && word.starts_with("00:00:00:00:00:0");
+    let words = output.split_whitespace();
+    words
+        .filter(|word| is_fact(word) || is_peer(word))
+        .collect()
+}
+
+/// The ids of the Docker containers on host a.
+fn containers(name: &str) -> Vec<String> {
+    let path = format!("weftdemo_{name}/a/docker/data/containers");
+    let entries = fs::read_dir(std::env::temp_dir().join(path));
+    let entries = entries.into_iter().flatten().flatten();
+    let ids = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    ids.collect()
+}
+
+/// The files that tell of a process, mount, namespace or directory of a demo.
+fn leftovers(name: &str, containers: &[String]) -> Vec<String> {
+    let (stage, temporary) = (format!("weftdemo_{name}"), std::env::temp_dir());
+    let mut script = format!(
+        "ls -d /run/netns/{stage}-* '{}/{stage}'
+         grep -lzx {MARK}={name} /proc/[0-9]*/environ
+         grep '{stage}[-/]' /proc/mounts",
+        temporary.display()
+    );
+    for id in containers {
+        script +=
+            &format!("\ngrep -l {id} /proc/[0-9]*/cgroup; find /sys/fs/cgroup -name '*{id}*'");
+    }
+    let found = paste("exec 2>/dev/null", &script).1;
+    found.lines().map(str::to_owned).collect()
+}
