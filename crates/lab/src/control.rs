@@ -5,8 +5,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::namespace::text;
 use crate::patience::LONG;
+use crate::program::text;
 
 /// Where it is.
 pub const ADDRESS: &str = "127.0.0.1:6784";

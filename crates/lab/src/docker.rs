@@ -1,33 +1,26 @@
 //! A Docker engine of one host's own, and containers in it.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::rc::Rc;
 
-use rustix::process::Signal;
-
+use crate::dockerd::{self, Dockerd};
 use crate::host::{Answer, Host};
-use crate::namespace::{is_installed, run, signal, text};
-use crate::patience::{LONG, Stopwatch, wait_for};
+use crate::namespace::{is_installed, run, text};
+use crate::patience::wait_for;
+use crate::program::{find, libraries};
 use crate::{Lab, skip};
 
 /// The image every container is made of: busybox and nothing else.
 pub const IMAGE: &str = "lab/busybox";
 
-/// What containers can run.
-const PROGRAMS: [&str; 18] = [
-    "cat", "date", "echo", "env", "grep", "head", "hostname", "id", "ip", "nslookup", "ping", "sh",
-    "sleep", "touch", "tr", "wc", "md5sum", "kill",
-];
-
 /// A running engine whose network is that of a host.
 pub struct Engine {
+    // Dropped first: it needs the namespace of its host to end.
+    process: Dockerd,
     host: Rc<Host>,
-    /// Flags that are its own.
-    flags: Vec<String>,
-    process: Child,
-    directory: PathBuf,
+    /// What the usual image was made of.
+    archive: PathBuf,
 }
 
 impl Engine {
@@ -46,68 +39,21 @@ impl Engine {
             skip(&format!("needs the program {missing}"));
             return None;
         }
-        let directory = host.path("docker");
-        std::fs::create_dir_all(&directory).expect("the lab's directory is writable");
-        let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let process = start_process(host, &directory, &flags);
-        let mut engine = Self {
-            host: Rc::clone(host),
-            flags,
-            process,
-            directory,
+        let process = match Dockerd::start(host.namespace.name(), &host.path("docker"), flags) {
+            Ok(process) => process,
+            Err(error) => {
+                skip(&format!("the Docker engine does not start here: {error}"));
+                return None;
+            }
         };
-        if !engine.is_ready() {
-            let log = std::fs::read_to_string(engine.directory.join("engine.log"));
-            let log = log.unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            let tail = lines[lines.len().saturating_sub(3)..].join(" | ");
-            skip(&format!("the Docker engine does not start here: {tail}"));
-            return None;
-        }
-        engine.import_image();
-        host.set_environment("DOCKER_HOST", &engine.url());
-        Some(engine)
-    }
-
-    /// Waits until the engine answers; false if it ends instead.
-    fn is_ready(&mut self) -> bool {
-        let watch = Stopwatch::start();
-        while watch.elapsed() < LONG {
-            if run(self.command().arg("version")).status.success() {
-                return true;
-            }
-            if !matches!(self.process.try_wait(), Ok(None)) {
-                return false;
-            }
-            std::thread::sleep(std::time::Duration::from_millis(200));
-        }
-        false
-    }
-
-    fn import_image(&self) {
-        let root = self.directory.join("root");
-        let bin = root.join("bin");
-        std::fs::create_dir_all(&bin).expect("the lab's directory is writable");
-        let path = std::env::var("PATH").unwrap_or_default();
-        let busybox = path
-            .split(':')
-            .map(|directory| PathBuf::from(directory).join("busybox"))
-            .find(|path| path.is_file())
-            .expect("busybox is installed");
-        std::fs::copy(&busybox, bin.join("busybox")).expect("busybox can be copied");
-        // The busybox that most machines have for their boot is not a static one.
-        for library in libraries(&busybox) {
-            let copied = run(Command::new("cp").args(["--parents", &library]).arg(&root));
-            assert!(copied.status.success(), "{}", text(&copied.stderr));
-        }
-        for name in PROGRAMS {
-            std::os::unix::fs::symlink("busybox", bin.join(name)).expect("a new name");
-        }
-        let archive = self.directory.join("image.tar");
-        let mut tar = Command::new("tar");
-        let packed = run(tar.arg("-C").arg(&root).arg("-cf").arg(&archive).arg("."));
-        assert!(packed.status.success(), "{}", text(&packed.stderr));
-        self.import(&archive, IMAGE, &[]);
+        let archive = process.import_busybox(IMAGE).expect("an image is made");
+        host.set_environment("DOCKER_HOST", &process.url());
+        let host = Rc::clone(host);
+        Some(Self {
+            process,
+            host,
+            archive,
+        })
     }
 
     /// The address of the engine, as Docker's tools write it.
@@ -117,13 +63,11 @@ impl Engine {
 
     /// The address that the engine of a host will have.
     pub fn url_on(host: &Host) -> String {
-        format!("unix://{}", host.path("docker/sock").display())
+        dockerd::url(&host.path("docker"))
     }
 
     fn command(&self) -> Command {
-        let mut command = self.host.namespace.entered("docker");
-        command.args(["-H", &self.url()]);
-        command
+        self.process.client()
     }
 
     /// Runs a Docker command that has to succeed, and returns what it printed.
@@ -243,94 +187,30 @@ impl Place {
     }
 }
 
-/// An engine that sees other ranges of users than the machine has.
-fn with_other_users(host: &Host, directory: &Path) -> Command {
-    let ranges = directory.join("users");
-    std::fs::write(&ranges, "nobody:100000:65536\nnogroup:100000:65536\n")
-        .expect("the lab's directory is writable");
-    let script = "for file in /etc/subuid /etc/subgid; do mount --bind \"$0\" $file || exit; done; exec dockerd \"$@\"";
-    let mut command = host.namespace.entered("unshare");
-    command.args(["--mount", "sh", "-c", script]).arg(ranges);
-    command
-}
-
-/// Starts the engine's process, with everything of its own but the programs.
-fn start_process(host: &Host, directory: &Path, flags: &[String]) -> Child {
-    let part = |name: &str| directory.join(name).to_string_lossy().into_owned();
-    let log = File::options()
-        .append(true)
-        .create(true)
-        .open(directory.join("engine.log"))
-        .expect("the lab's directory is writable");
-    let mut command = if flags.iter().any(|flag| flag == "--userns-remap") {
-        with_other_users(host, directory)
-    } else {
-        host.namespace.entered("dockerd")
-    };
-    command
-        .args(["--data-root", &part("data"), "--exec-root", &part("exec")])
-        .args([
-            "-p",
-            &part("pid"),
-            "-H",
-            &format!("unix://{}", part("sock")),
-        ])
-        .args(["--storage-driver", "vfs"])
-        .args(flags)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().expect("a file can be shared"))
-        .stderr(log)
-        .spawn()
-        .expect("dockerd starts")
-}
-
-impl Drop for Engine {
-    fn drop(&mut self) {
-        let ids = run(self.command().args(["ps", "-aq"]));
-        for id in text(&ids.stdout).split_whitespace() {
-            run(self.command().args(["rm", "-f", id]));
-        }
-        self.stop();
-        // Network namespaces the engine keeps by a mount; gone already if it could tidy up.
-        let kept = std::fs::read_dir(self.directory.join("exec/netns"));
-        for entry in kept.into_iter().flatten().flatten() {
-            run(Command::new("umount").arg(entry.path()));
-        }
-    }
-}
-
 impl Engine {
     /// Stops the engine, and with it its containers.
     pub fn stop(&mut self) {
-        let pid = i32::try_from(self.process.id()).expect("a pid fits");
-        signal(pid, Signal::TERM);
-        let watch = Stopwatch::start();
-        while matches!(self.process.try_wait(), Ok(None)) && watch.elapsed() < LONG / 4 {
-            std::thread::sleep(std::time::Duration::from_millis(50));
-        }
-        // It has ended, or is too stuck to end by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.stop();
     }
 
     /// Starts the engine again after a stop; it starts the containers that are to run always.
     pub fn start_again(&mut self) {
-        self.process = start_process(&self.host, &self.directory, &self.flags);
-        assert!(self.is_ready(), "the engine does not start again");
+        self.process.start_again().expect("the engine starts again");
     }
 
     /// Makes an image of one program, `/busybox`, which is its entry point. If it needs libraries they lie beside it, where
     /// no other program looks for them.
     pub fn bare_image(&self, name: &str) {
-        let busybox = self.directory.join("root/bin/busybox");
+        let busybox = find("busybox").expect("busybox is installed");
         let libraries = libraries(&busybox);
-        let archive = self.directory.join("bare.tar");
+        let archive = self.archive.with_file_name("bare.tar");
         let mut tar = Command::new("tar");
         tar.args(["--dereference", "--transform=s|.*/||", "-cf"]);
         let packed = run(tar.args([&archive, &busybox]).args(&libraries));
         assert!(packed.status.success(), "{}", text(&packed.stderr));
         let loader = libraries
             .iter()
+            .filter_map(|path| path.to_str())
             .find_map(|path| path.get(path.find("/ld-")?..));
         let mut entry = loader.map_or_else(Vec::new, |loader| vec![loader, "--library-path", "/"]);
         entry.push("/busybox");
@@ -339,24 +219,11 @@ impl Engine {
 
     /// Makes an image of the usual one with changes in the words of a Dockerfile.
     pub fn image(&self, name: &str, changes: &[&str]) {
-        self.import(&self.directory.join("image.tar"), name, changes);
+        self.import(&self.archive, name, changes);
     }
 
     fn import(&self, archive: &Path, name: &str, changes: &[&str]) {
-        let mut words = vec!["import"];
-        changes
-            .iter()
-            .for_each(|change| words.extend(["-c", change]));
-        let archive = archive.to_string_lossy();
-        self.docker(&[&words[..], &[&archive, name]].concat());
+        let imported = self.process.import(archive, name, changes);
+        imported.expect("an image is made");
     }
-}
-
-/// The paths of the shared libraries of a program, its loader among them.
-fn libraries(program: &Path) -> Vec<String> {
-    let listed = text(&run(Command::new("ldd").arg(program)).stdout);
-    let paths = listed
-        .split_whitespace()
-        .filter(|word| word.starts_with('/'));
-    paths.map(str::to_owned).collect()
 }

@@ -5,9 +5,10 @@ use std::rc::Rc;
 use crate::Lab;
 use crate::host::Host;
 use crate::namespace::{Namespace, run};
-use crate::original::{DNS_LISTEN, Original, find_original, peer_name};
+use crate::original::{Original, find_original, peer_name};
 use crate::patience::wait_for;
 use crate::traffic::{Listener, assert_heard_once, assert_pings, transfer, wait_ping};
+use crate::weaver::DNS_LISTEN;
 use crate::{PASSWORD, host::Container};
 
 /// Bytes of the small transfers.
@@ -228,13 +229,14 @@ impl Mix {
         }
     }
 
-    /// The lines of `status connections` of one peer that name another.
+    /// The lines of `status connections` of one peer that are of a connection to another.
     pub fn connection(&self, from: usize, to: usize) -> String {
         let other = format!("({})", self.peers[to].host().name());
         let status = self.peers[from].status("connections");
         status
             .lines()
-            .filter(|line| line.contains(&other))
+            .filter(|line| !line.contains(" peer="))
+            .filter(|line| line.split(" relay=").take(1).any(|of| of.contains(&other)))
             .collect::<Vec<_>>()
             .join("\n")
     }

@@ -1,4 +1,4 @@
-//! Network namespaces: made, entered, and removed with everything that runs in them.
+//! The network namespaces of tests: each is a value, and goes with it.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+pub use crate::program::text;
+use crate::{netns, program};
 
 /// All our namespaces are called `wlab<pid>-<number>-<what>`.
 const PREFIX: &str = "wlab";
@@ -37,16 +40,10 @@ impl Namespace {
     }
 
     /// Makes it, with `lo` up, or says why not.
-    pub fn try_new(name: &str) -> Result<Self, String> {
-        let output = run(Command::new("ip").args(["netns", "add", name]));
-        if !output.status.success() {
-            return Err(text(&output.stderr));
-        }
-        let namespace = Self {
-            name: name.to_owned(),
-        };
-        namespace.ip(&["link", "set", "lo", "up"]);
-        Ok(namespace)
+    pub(crate) fn try_new(name: &str) -> Result<Self, String> {
+        netns::add(name)?;
+        let name = name.to_owned();
+        Ok(Self { name })
     }
 
     /// Its name for `ip netns`.
@@ -56,46 +53,28 @@ impl Namespace {
 
     /// Runs `ip` on it and returns what it printed; fails the test if `ip` fails.
     pub fn ip(&self, arguments: &[&str]) -> String {
-        let output = run(Command::new("ip").args(["-n", &self.name]).args(arguments));
-        let error = text(&output.stderr);
-        assert!(
-            output.status.success(),
-            "ip -n {} {}: {error}",
-            self.name,
-            arguments.join(" ")
-        );
-        text(&output.stdout)
+        netns::ip(&self.name, arguments).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// A program that will run inside, with `/sys` as seen from inside.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.name]).arg(program);
-        command
+        netns::exec(&self.name, program)
     }
 
     /// A program that will run inside the network namespace and shares everything else with us.
     pub fn entered(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", self.path())).arg(program);
-        command
+        netns::entered(&self.name, program)
     }
 
     /// Runs a program inside and returns what it printed; fails the test if it fails.
     pub fn run(&self, program: &str, arguments: &[&str]) -> String {
-        let output = run(self.command(program).args(arguments));
-        let error = text(&output.stderr);
-        assert!(
-            output.status.success(),
-            "{program} {}: {error}",
-            arguments.join(" ")
-        );
-        text(&output.stdout)
+        let output = program::output(self.command(program).args(arguments));
+        output.unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Does `work` on a thread inside; sockets it opens stay inside wherever they are used.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let file = File::open(self.path()).expect("the namespace exists");
+        let file = File::open(netns::path(&self.name)).expect("the namespace exists");
         std::thread::scope(|scope| {
             let thread = scope.spawn(move || {
                 move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
@@ -137,17 +116,15 @@ impl Namespace {
 
     /// The processes that run in it.
     pub fn pids(&self) -> Vec<i32> {
-        pids_in(&self.name)
-    }
-
-    fn path(&self) -> String {
-        format!("/run/netns/{}", self.name)
+        let pids = netns::pids(&self.name).into_iter();
+        pids.map(u32::cast_signed).collect()
     }
 }
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        remove(&self.name);
+        // The test may have removed it.
+        let _ = netns::remove(&[&self.name]);
     }
 }
 
@@ -161,43 +138,20 @@ pub fn signal(pid: i32, signal: Signal) {
 
 /// Whether a program is on the path, or where those for root are.
 pub fn is_installed(program: &str) -> bool {
-    let path = std::env::var("PATH").unwrap_or_default();
-    path.split(':')
-        .chain(["/usr/sbin", "/sbin"])
-        .any(|dir| Path::new(dir).join(program).is_file())
+    program::find(program).is_some()
 }
 
 /// Removes what test programs that were killed have left behind, once per test program.
-pub fn sweep_once() {
+pub(crate) fn sweep_once() {
     SWEEP.call_once(|| {
-        let output = run(Command::new("ip").args(["netns", "list"]));
-        for line in text(&output.stdout).lines() {
-            let name = line.split_whitespace().next().unwrap_or_default();
-            let owner = name
-                .strip_prefix(PREFIX)
-                .and_then(|rest| rest.split('-').next());
-            if owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
-                remove(name);
-            }
-        }
+        let mut left = netns::list(PREFIX);
+        left.retain(|name| {
+            let owner = name[PREFIX.len()..].split('-').next();
+            owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
+        });
+        // Another test program may be sweeping too.
+        let _ = netns::remove(&left);
     });
-}
-
-fn remove(name: &str) {
-    for pid in pids_in(name) {
-        signal(pid, Signal::KILL);
-    }
-    run(Command::new("ip").args(["netns", "del", name]));
-}
-
-fn pids_in(name: &str) -> Vec<i32> {
-    let output = run(Command::new("ip").args(["netns", "pids", name]));
-    let own = i32::try_from(std::process::id()).expect("a pid fits");
-    text(&output.stdout)
-        .split_whitespace()
-        .filter_map(|pid| pid.parse().ok())
-        .filter(|pid| *pid != own)
-        .collect()
 }
 
 /// Runs a program to its end.
@@ -206,9 +160,4 @@ pub fn run(command: &mut Command) -> Output {
     command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}"))
-}
-
-/// What a program printed, as text.
-pub fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,28 +1,21 @@
-//! The original router as a peer, for the interop tests: started as its users start it, asked over
+//! The original router as a peer, for the interop tests: on a host of the lab, asked over
 //! its own HTTP interface, and its log read for complaints.
-//!
-//! Where it is, `WEFT_PEER_WEAVER` says. Nothing of it is part of this project.
 
 use std::cell::{Cell, RefCell};
-use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::rc::Rc;
 
 use rustix::process::Signal;
 
-use crate::control::{self, request};
+use crate::control::request;
 use crate::host::Host;
 use crate::namespace::{Namespace, is_installed, signal, text};
 use crate::patience::{wait_for, wait_until};
+use crate::program::in_front_of;
 use crate::skip;
+use crate::weaver::{self, Launch, Setting, VARIABLE};
 
-/// Environment variable with the path of the original's router.
-const PATH_VARIABLE: &str = "WEFT_PEER_WEAVER";
-/// The option that says where to answer questions for names.
-pub(crate) const DNS_LISTEN: &str = "--dns-listen-address";
-/// Largest packet of a container on its bridge, bytes.
-const CONTAINER_MTU_BYTES: &str = "65535";
 /// Programs it runs, and those that put it and its containers in their place.
 const NEEDED: [&str; 4] = ["iptables", "ethtool", "unshare", "nice"];
 
@@ -73,15 +66,13 @@ pub struct Original {
 
 /// The path of the original, or `None`, loudly.
 pub fn find_original() -> Option<PathBuf> {
-    let Some(path) = std::env::var_os(PATH_VARIABLE).map(PathBuf::from) else {
-        skip(&format!(
-            "needs {PATH_VARIABLE}, the path of an original router"
-        ));
+    let Some(path) = weaver::path() else {
+        skip(&format!("needs {VARIABLE}, the path of an original router"));
         return None;
     };
     assert!(
         path.is_file(),
-        "{PATH_VARIABLE} is not a file: {}",
+        "{VARIABLE} is not a file: {}",
         path.display()
     );
     if let Some(missing) = NEEDED.into_iter().find(|name| !is_installed(name)) {
@@ -112,57 +103,18 @@ impl Original {
 
     /// Starts it and waits until it answers.
     pub fn launch(&self, arguments: &[&str]) {
-        let directory = self.host.path("original");
-        std::fs::create_dir_all(&directory).expect("the lab's directory is writable");
-        // Left by a run before, it makes the router use the peers of that run.
-        let _ = std::fs::remove_file(directory.join("restart.sentinel"));
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_path())
-            .expect("the lab's directory is writable");
-        let mut command = self.host.namespace.command("nice");
-        command
-            // It takes process 1 for the host's first, so it gets to be that itself.
-            .args([
-                "unshare",
-                "--mount",
-                "--pid",
-                "--fork",
-                "--kill-child",
-                "--mount-proc",
-            ])
-            .arg(&self.binary)
-            .args(["--no-fastdp", "--docker-api", "", "--port", "6783"])
-            // Where there is an address for names, there are names.
-            .args((!arguments.contains(&DNS_LISTEN)).then_some("--no-dns"))
-            .args([
-                "--http-addr",
-                control::ADDRESS,
-                "--status-addr",
-                "127.0.0.1:6782",
-            ])
-            .arg("--db-prefix")
-            .arg(directory.join("db"))
-            .args([
-                "--name",
-                &peer_name(self.number),
-                "--nickname",
-                self.host.name(),
-            ])
-            .args(arguments)
-            .current_dir(&directory)
-            .env("CHECKPOINT_DISABLE", "1")
-            .env_remove("DOCKER_HOST")
-            .env_remove("DOCKER_BRIDGE")
-            .env(
-                "WEAVE_PASSWORD",
-                self.password.as_deref().unwrap_or_default(),
-            )
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a file can be shared"))
-            .stderr(log);
-        *self.process.borrow_mut() = Some(command.spawn().expect("the original starts"));
+        let launch = Launch {
+            program: &self.binary,
+            netns: self.host.namespace.name(),
+            directory: &self.host.path("original"),
+            name: &peer_name(self.number),
+            nickname: self.host.name(),
+            password: self.password.as_deref(),
+            setting: Setting::Alone,
+            arguments,
+        };
+        let process = launch.spawn_by(|command| in_front_of("nice", &[], &command));
+        *self.process.borrow_mut() = Some(process.expect("the original starts"));
         wait_for(
             &format!("the original on {} to answer", self.host.name()),
             || {
@@ -213,20 +165,8 @@ impl Original {
 
     /// A container on its bridge, plugged by hand.
     pub fn plug(&self, namespace: &Namespace, address: &str) {
-        let port = format!("port{}", namespace.name().len());
-        let mtu = ["mtu", CONTAINER_MTU_BYTES];
-        let veth = ["type", "veth", "peer", "name", "ethwe"];
-        let place = ["netns", namespace.name()];
-        self.host
-            .namespace
-            .ip(&[&["link", "add", &port][..], &mtu, &veth, &mtu, &place].concat());
-        namespace.run("ethtool", &["-K", "ethwe", "tx", "off"]);
-        self.host
-            .namespace
-            .ip(&["link", "set", &port, "master", "weave", "up"]);
-        namespace.ip(&["addr", "add", address, "brd", "+", "dev", "ethwe"]);
-        namespace.ip(&["link", "set", "ethwe", "up"]);
-        namespace.ip(&["route", "add", "224.0.0.0/4", "dev", "ethwe"]);
+        let host = self.host.namespace.name();
+        weaver::plug(host, namespace.name(), address).expect("a container can be plugged");
     }
 
     /// Everything it has said, in all its runs.
@@ -262,7 +202,7 @@ impl Original {
 
     /// A file the lab shows when a test fails.
     fn log_path(&self) -> PathBuf {
-        self.host.path("original").join("original.log")
+        self.host.path("original").join(weaver::LOG)
     }
 }
 

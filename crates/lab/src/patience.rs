@@ -1,5 +1,6 @@
-//! Waiting for facts. The only place of the kernel tests that reads the clock.
+//! Waiting for facts. The only place of the lab that reads the clock.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 /// Longer than anything a daemon promises (it gives a silent peer 60 s), so that a busy machine fails
@@ -10,13 +11,14 @@ pub const LONG: Duration = Duration::from_secs(100);
 const STEP: Duration = Duration::from_millis(100);
 
 /// Time since its making.
+#[derive(Debug, Clone, Copy)]
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
     /// Begins to count.
     #[expect(
         clippy::disallowed_methods,
-        reason = "kernel tests wait for real daemons"
+        reason = "tests and trials wait for real daemons"
     )]
     pub fn start() -> Self {
         Self(Instant::now())
@@ -28,16 +30,33 @@ impl Stopwatch {
     }
 }
 
-/// Looks until `fact` gives a value. `Err` holds what it saw last, for the message.
-pub fn wait_for<T>(what: &str, mut fact: impl FnMut() -> Result<T, String>) -> T {
+impl fmt::Display for Stopwatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.1} s", self.elapsed().as_secs_f64())
+    }
+}
+
+/// Looks until `fact` gives a value, for `limit` at most. `Err` holds what it saw last, for the message.
+pub fn try_for<T>(
+    what: &str,
+    limit: Duration,
+    mut fact: impl FnMut() -> Result<T, String>,
+) -> Result<T, String> {
     let watch = Stopwatch::start();
     loop {
         match fact() {
-            Ok(value) => return value,
-            Err(seen) if watch.elapsed() > LONG => panic!("waited in vain for {what}:\n{seen}"),
+            Ok(value) => return Ok(value),
+            Err(seen) if watch.elapsed() > limit => {
+                return Err(format!("waited {watch} in vain for {what}: {seen}"));
+            }
             Err(_) => std::thread::sleep(STEP),
         }
     }
+}
+
+/// As [`try_for`], for [`LONG`]; then it fails the test.
+pub fn wait_for<T>(what: &str, fact: impl FnMut() -> Result<T, String>) -> T {
+    try_for(what, LONG, fact).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Looks until `fact` holds.

@@ -3,9 +3,11 @@
 //! Both daemons stand in a namespace of their own, alone in their ring, with their state on the same file
 //! system, and are asked in turn through the same HTTP requests, round after round.
 
-use std::path::{Path, PathBuf};
-use std::process::{ExitCode, Stdio};
+use std::path::Path;
+use std::process::ExitCode;
 use std::time::Duration;
+
+use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
 
 use crate::bench::{Bench, summary};
 use crate::options::exit_code;
@@ -14,8 +16,6 @@ use crate::setup;
 use crate::stage::{Outcome, Stage, run, wait_for};
 
 const STAGE: &str = "weftalloc";
-/// Environment variable with the path of the original router's daemon (`weaver`), if it is to take part.
-const ORIGINAL: &str = "WEFT_PEER_WEAVER";
 const SERVER: &str = "127.0.0.1:6784";
 const LIMIT: Duration = Duration::from_secs(30);
 const RANGE: &str = "10.32.0.0/12";
@@ -85,7 +85,7 @@ fn measure(plan: &Plan) -> Outcome<bool> {
     let weft = plan.bench.weft()?;
     let stage = Stage::new(STAGE)?;
     let mut contestants = vec![start_weft(&stage, &weft)?];
-    match std::env::var_os(ORIGINAL).map(PathBuf::from) {
+    match weaver::path() {
         Some(weaver) => contestants.push(start_original(&stage, &weaver)?),
         None => println!("NOT TAKING PART: the original router; set {ORIGINAL} to its weaver"),
     }
@@ -116,36 +116,20 @@ fn start_weft(stage: &Stage, weft: &Path) -> Outcome<Contestant> {
     })
 }
 
-/// Starts the daemon in a PID namespace of its own, because it takes `/proc/1` for the host.
 fn start_original(stage: &Stage, weaver: &Path) -> Outcome<Contestant> {
     let space = "original";
     stage.add(space)?;
-    let directory = stage.directory().join(space);
-    let error = |error: std::io::Error| format!("{}: {error}", directory.display());
-    std::fs::create_dir_all(directory.join("db")).map_err(error)?;
-    let log = std::fs::File::create(directory.join("log")).map_err(error)?;
-    let mut command = stage.command(space, "unshare");
-    command
-        .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
-        .arg(weaver);
-    command.args(["--no-fastdp", "--docker-api", "", "--no-dns"]);
-    command.args(["--port", "6783", "--http-addr", SERVER]);
-    command
-        .arg("--db-prefix")
-        .arg(directory.join("db/w"))
-        .args(["--name", "00:00:00:00:00:01", "--nickname", space])
-        .args(["--ipalloc-range", RANGE, "--ipalloc-init", "consensus=1"]);
-    command
-        .env("CHECKPOINT_DISABLE", "1")
-        .env_remove("DOCKER_HOST")
-        .current_dir(&directory)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().map_err(error)?)
-        .stderr(log);
-    // Ended with its namespace, when the stage is taken down.
-    command
-        .spawn()
-        .map_err(|error| format!("{}: {error}", weaver.display()))?;
+    let launch = Launch {
+        program: weaver,
+        netns: &stage.full(space),
+        directory: &stage.directory().join(space),
+        name: "00:00:00:00:00:01",
+        nickname: space,
+        password: None,
+        setting: Setting::Alone,
+        arguments: &["--ipalloc-range", RANGE, "--ipalloc-init", "consensus=1"],
+    };
+    launch.spawn()?;
     wait_for("the daemon of the original", LIMIT, || {
         let arguments = ["allocations", SERVER, "1", "1"];
         run(&mut stage.traffic(space, &arguments)?)

@@ -15,6 +15,8 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
+use lab::weaver::{self, Launch, Setting, VARIABLE as PEER};
+
 use crate::cargo::build_release;
 use crate::options::{Options, exit_code};
 use crate::setup;
@@ -28,8 +30,6 @@ const SCRIPT: &str = include_str!("kernels/hosts.sh");
 const MIXES: &str = include_str!("kernels/mixes.sh");
 const WIREGUARD: &str = include_str!("kernels/wireguard.sh");
 const MIXED: usize = 1;
-/// Names the daemon of an original.
-const PEER: &str = "WEFT_PEER_WEAVER";
 /// No kernel may take longer, in seconds, time asleep not counted; emulation is slow.
 const TIME_MAX: u64 = 1200;
 /// How long an emulated machine sleeps if nothing else was asked for, in seconds.
@@ -133,16 +133,15 @@ impl Plan {
             let load = Load::new(WIREGUARD, &weft, &xtask);
             reports.push(run_script(&mut guest.command(&load, 0)?)?);
         }
-        match std::env::var_os(PEER) {
+        match weaver::path() {
             _ if !self.wants(version) => {}
             None => println!("\nskipped: kernels between Weft and originals; {PEER} names none"),
             Some(original) => {
                 let guest = Guest::get(version, suite)?;
                 for (how, sealed) in [("in clear", ""), ("by IPsec", "yes")] {
                     println!("\n== with originals {how}, on kernel {version}, emulated");
-                    let script = format!("SEALED={sealed}\n{MIXES}");
-                    let load =
-                        Load::new(&script, &weft, &xtask).with_original(Path::new(&original))?;
+                    let script = format!("SEALED={sealed}\n{}\n{MIXES}", become_original());
+                    let load = Load::new(&script, &weft, &xtask).with_original(&original)?;
                     reports.push(run_script(&mut guest.command(&load, 0)?)?);
                 }
             }
@@ -153,6 +152,21 @@ impl Plan {
         }
         Ok(reports.iter().all(|report| report.failure.is_none()))
     }
+}
+
+/// The function by which `mixes.sh` starts an original, in the words of that script's variables.
+fn become_original() -> String {
+    let launch = Launch {
+        program: Path::new("$ORIGINAL"),
+        netns: "$host",
+        directory: Path::new("$HERE/$host"),
+        name: "$name",
+        nickname: "$host",
+        password: None,
+        setting: Setting::Emulated,
+        arguments: &["--ipalloc-range", "10.32.0.0/12", "$@"],
+    };
+    format!("become_original() {{ {}; }}", launch.shell_line())
 }
 
 /// Whether a kernel's version is the asked one or a later patch of it: 6.1.2 is a 6.1, 6.12 is none.
@@ -250,6 +264,21 @@ mod tests {
         let wanted = DEBIAN.iter().filter(|(version, _)| plan.wants(version));
         assert_eq!(wanted.count(), 2);
         assert!(Plan::read(&[]).unwrap().wants("6.1"));
+    }
+
+    #[test]
+    fn the_script_starts_an_original_with_its_own_variables_and_peers() {
+        let function = become_original().replace("exec \"ip\"", "printf '[%s]'");
+        let script = format!("ORIGINAL=/o HERE=/ host=dev name=n; {function}; become_original p q");
+        let words = crate::stage::run(Command::new("sh").args(["-c", &script])).unwrap();
+        for part in [
+            "[netns][exec][dev][busybox][unshare]",
+            "[/o][--datapath][datapath][--docker-api][][--no-dns]",
+            "[--db-prefix][//dev/db][--name][n][--nickname][dev]",
+            "[10.32.0.0/12][p][q]",
+        ] {
+            assert!(words.contains(part), "{words}");
+        }
     }
 
     #[test]

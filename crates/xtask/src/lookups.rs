@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use lab::program::in_front_of;
+use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
+
 use crate::bench::{Bench, summary};
 use crate::options::exit_code;
 use crate::race::document;
@@ -25,8 +28,6 @@ use crate::stage::{Outcome, Stage, run, wait_for};
 use lateness::{Lateness, Span};
 
 const STAGE: &str = "weftasks";
-/// Environment variable with the path of the original router's daemon (`weaver`), if it is to take part.
-const ORIGINAL: &str = "WEFT_PEER_WEAVER";
 const SERVER: &str = "10.53.0.1";
 const CLIENT: &str = "10.53.0.2";
 const LIMIT: Duration = Duration::from_secs(60);
@@ -146,7 +147,7 @@ fn measure(plan: &Plan) -> Outcome<bool> {
         ground.start_weft("weft", plan.names)?,
         ground.start_dnsmasq()?,
     ];
-    match std::env::var_os(ORIGINAL).map(PathBuf::from) {
+    match weaver::path() {
         Some(weaver) => contestants.push(ground.start_original(&weaver)?),
         None => println!("NOT TAKING PART: the original router; set {ORIGINAL} to its weaver"),
     }
@@ -291,29 +292,27 @@ impl Ground<'_> {
         self.name_all(name, names)
     }
 
-    /// Starts the daemon in a PID namespace of its own, because it takes `/proc/1` for the host.
     fn start_original(&self, weaver: &Path) -> Outcome<Contestant> {
         let name = "original";
         self.join(name)?;
-        let mut command = self.stage.command(name, "unshare");
-        command
-            .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
-            .arg(weaver)
-            .args([
-                "--no-fastdp",
-                "--docker-api",
-                "",
-                "--http-addr",
-                "127.0.0.1:6784",
-            ])
-            .args(["--name", "00:00:00:00:00:01", "--nickname", name])
-            .args(["--dns-listen-address", &format!("{SERVER}:53")])
-            .arg("--db-prefix")
-            .arg(self.file("original-db"))
-            .arg("--resolv-conf")
-            .arg(self.file("resolv.conf"))
-            .env("CHECKPOINT_DISABLE", "1");
-        self.spawn(name, name, &on_core(1, &command))?;
+        let (listen, list) = (format!("{SERVER}:53"), self.file("resolv.conf"));
+        let launch = Launch {
+            program: weaver,
+            netns: &self.stage.full(name),
+            directory: &self.file(name),
+            name: "00:00:00:00:00:01",
+            nickname: name,
+            password: None,
+            setting: Setting::Alone,
+            arguments: &[
+                weaver::DNS_LISTEN,
+                &listen,
+                "--resolv-conf",
+                &list.to_string_lossy(),
+            ],
+        };
+        let lane = lane(name, name);
+        launch.spawn_by(|command| self.meter.inside(&lane, name, &on_core(1, &command)))?;
         self.name_all(name, self.plan.names)
     }
 
@@ -459,22 +458,6 @@ fn lane(name: &str, space: &str) -> String {
 /// The same command on one core.
 fn on_core(core: usize, command: &Command) -> Command {
     in_front_of("taskset", &["-c", &core.to_string()], command)
-}
-
-/// The same command, started by a program that changes how it runs.
-fn in_front_of(program: &str, options: &[&str], command: &Command) -> Command {
-    let mut whole = Command::new(program);
-    whole
-        .args(options)
-        .arg(command.get_program())
-        .args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => whole.env(name, value),
-            None => whole.env_remove(name),
-        };
-    }
-    whole
 }
 
 fn number_after(said: &str, words: &str) -> Outcome<f64> {

@@ -4,8 +4,10 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+
+pub(crate) use lab::program::{find, libraries, search_path};
 
 /// A program and the Debian package that brings it.
 pub(crate) struct Program {
@@ -134,30 +136,6 @@ pub(crate) fn is_root() -> bool {
         .find_map(|line| line.strip_prefix("Uid:"))
         .and_then(|ids| ids.split_whitespace().nth(1))
         .is_some_and(|effective| effective == "0")
-}
-
-/// The search path with the system directories, which users often lack.
-pub(crate) fn search_path() -> String {
-    let own = std::env::var("PATH").unwrap_or_default();
-    format!("{own}:/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
-}
-
-/// Where a program is, if anywhere.
-pub(crate) fn find(name: &str) -> Option<PathBuf> {
-    search_path()
-        .split(':')
-        .filter(|directory| !directory.is_empty())
-        .map(|directory| Path::new(directory).join(name))
-        .find(|path| path.is_file())
-}
-
-/// The shared libraries of a program, its loader among them.
-pub(crate) fn libraries(program: &Path) -> Vec<PathBuf> {
-    let listed = Command::new("ldd").arg(program).output();
-    let listed = listed.map(|output| output.stdout).unwrap_or_default();
-    let listed = String::from_utf8_lossy(&listed);
-    let words = listed.split_whitespace().map(PathBuf::from);
-    words.filter(|word| word.is_absolute()).collect()
 }
 
 fn install(packages: &[&str]) {

@@ -17,7 +17,7 @@ mod schedule;
 mod verdict;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
@@ -36,8 +36,6 @@ use verdict::Verdict;
 pub(crate) use agent::run as run_agent;
 
 const STAGE: &str = "weftsoak";
-/// Environment variable with the path of the original router's daemon, if it is to take part.
-const ORIGINAL: &str = "WEFT_PEER_WEAVER";
 const PEERS: usize = 6;
 const WEFTS_AMONG_ORIGINALS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(120);
@@ -83,10 +81,13 @@ pub(crate) fn run_soak(arguments: &[&str]) -> ExitCode {
 
 fn soak(plan: &Plan) -> Outcome<bool> {
     let weft = plan.ordeal.prepare()?;
-    let weaver = std::env::var_os(ORIGINAL).map(PathBuf::from);
+    let weaver = lab::weaver::path();
     match &weaver {
         Some(_) => println!("three Weft (w) and three original (o) peers"),
-        None => println!("six Weft peers; set {ORIGINAL} to have originals among them"),
+        None => println!(
+            "six Weft peers; set {} to have originals among them",
+            lab::weaver::VARIABLE
+        ),
     }
     let stage = Stage::new(STAGE)?;
     let mut chance = Chance::new(plan.ordeal.seed);

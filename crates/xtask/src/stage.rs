@@ -6,12 +6,14 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::thread;
-use std::time::Duration;
+use std::process::{Child, Command, Stdio};
+
+use lab::netns;
+pub(crate) use lab::patience::try_for as wait_for;
+use lab::program::words;
+pub(crate) use lab::program::{output as run, text};
 
 use crate::setup;
-use crate::stopwatch::Stopwatch;
 
 /// A value, or what went wrong in words for the user.
 pub(crate) type Outcome<T> = Result<T, String>;
@@ -57,14 +59,12 @@ impl Stage {
 
     /// Makes a namespace.
     pub(crate) fn add(&self, space: &str) -> Outcome<()> {
-        let full = self.full(space);
-        ip(&["netns", "add", &full])?;
-        ip(&["-n", &full, "link", "set", "lo", "up"])
+        netns::add(&self.full(space))
     }
 
     /// Runs `ip` on a namespace.
     pub(crate) fn ip(&self, space: &str, arguments: &[&str]) -> Outcome<()> {
-        ip(&[&["-n", &self.full(space)][..], arguments].concat())
+        netns::ip(&self.full(space), arguments).map(drop)
     }
 
     /// Joins two namespaces by a cable with an address at each end.
@@ -99,14 +99,12 @@ impl Stage {
 
     /// A command that will run inside a namespace.
     pub(crate) fn command(&self, space: &str, program: impl AsRef<Path>) -> Command {
-        let mut command = Command::new("ip");
-        command
-            .args(["netns", "exec", &self.full(space)])
-            .arg(program.as_ref());
-        command
-            .env("PATH", setup::search_path())
-            .stdin(Stdio::null());
-        command
+        netns::exec(&self.full(space), program.as_ref())
+    }
+
+    /// The processes that run in a namespace.
+    pub(crate) fn pids(&self, space: &str) -> Vec<u32> {
+        netns::pids(&self.full(space))
     }
 
     /// A command of this tool itself that will run inside a namespace.
@@ -135,30 +133,9 @@ impl Stage {
 
     /// Ends what runs on the stage and removes every trace.
     fn take_down(&self) {
-        let listed = Command::new("ip").args(["netns", "list"]).output();
-        let listed = listed
-            .map(|output| text(&output.stdout))
-            .unwrap_or_default();
-        let prefix = format!("{}-", self.name);
-        let ours: Vec<&str> = listed
-            .lines()
-            .filter_map(|line| line.split_whitespace().next())
-            .filter(|name| name.starts_with(&prefix))
-            .collect();
-        for name in &ours {
-            let pids = Command::new("ip").args(["netns", "pids", name]).output();
-            let pids = pids.map(|output| text(&output.stdout)).unwrap_or_default();
-            let pids: Vec<&str> = pids.split_whitespace().collect();
-            if !pids.is_empty() {
-                // A process may have ended by itself meanwhile.
-                let _ = Command::new("kill").arg("-9").args(&pids).output();
-            }
-        }
-        for name in &ours {
-            if let Err(error) = ip(&["netns", "del", name]) {
-                // Whoever listened may be gone, and the rest is to be removed all the same.
-                let _ = writeln!(std::io::stderr(), "{error}");
-            }
+        if let Err(error) = netns::remove(&netns::list(&self.full(""))) {
+            // Whoever listened may be gone, and the rest is to be removed all the same.
+            let _ = writeln!(std::io::stderr(), "{error}");
         }
         // Nothing to remove is the usual case.
         let _ = fs::remove_dir_all(&self.directory);
@@ -171,17 +148,6 @@ impl Drop for Stage {
             self.take_down();
         }
     }
-}
-
-fn ip(arguments: &[&str]) -> Outcome<()> {
-    let mut command = Command::new("ip");
-    command.env("PATH", setup::search_path()).args(arguments);
-    run(&mut command).map(drop)
-}
-
-/// Runs a command to its end and returns what it printed.
-pub(crate) fn run(command: &mut Command) -> Outcome<String> {
-    finish(command.output(), command)
 }
 
 /// A command that runs on while we do other things.
@@ -204,53 +170,4 @@ pub(crate) fn finish_started(child: Child, what: &str) -> Outcome<String> {
         return Ok(text(&output.stdout));
     }
     Err(format!("{what}: {}", text(&output.stderr).trim()))
-}
-
-/// Tries until it works, for `limit` at most.
-pub(crate) fn wait_for<T>(
-    what: &str,
-    limit: Duration,
-    mut attempt: impl FnMut() -> Outcome<T>,
-) -> Outcome<T> {
-    let watch = Stopwatch::start();
-    loop {
-        match attempt() {
-            Ok(value) => return Ok(value),
-            Err(error) if watch.elapsed() > limit => {
-                return Err(format!("{what} did not come about in {watch}: {error}"));
-            }
-            Err(_) => thread::sleep(Duration::from_millis(100)),
-        }
-    }
-}
-
-fn finish(output: std::io::Result<Output>, command: &Command) -> Outcome<String> {
-    let output = output.map_err(|error| format!("{}: {error}", words(command)))?;
-    if output.status.success() {
-        return Ok(text(&output.stdout));
-    }
-    let said = format!("{}{}", text(&output.stdout), text(&output.stderr));
-    Err(format!(
-        "{} ended with {}: {}",
-        words(command),
-        output.status,
-        said.trim()
-    ))
-}
-
-fn words(command: &Command) -> String {
-    let arguments: Vec<_> = command
-        .get_args()
-        .map(|word| word.to_string_lossy())
-        .collect();
-    format!(
-        "{} {}",
-        command.get_program().to_string_lossy(),
-        arguments.join(" ")
-    )
-}
-
-/// What a program printed, as text.
-pub(crate) fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
+
 use crate::bench::{Bench, summary};
 use crate::docker::{Engine, IMAGE, socket};
 use crate::options::exit_code;
@@ -18,8 +20,7 @@ use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
 use crate::stopwatch::Stopwatch;
 
 const STAGE: &str = "weftstarts";
-/// The original's daemon, and the program it puts into containers.
-const ORIGINAL: &str = "WEFT_PEER_WEAVER";
+/// Names the program that the original puts into containers.
 const ORIGINAL_WAIT: &str = "WEFT_PEER_WAIT";
 /// Where the original's proxy listens: its Unix socket has one place on a machine.
 const ORIGINAL_PROXY: &str = "tcp://127.0.0.1:12375";
@@ -85,7 +86,10 @@ fn measure(plan: &Plan) -> Outcome<bool> {
         Contestant::on(&stage, "the engine alone", ("alone", "172.21.5.1/24"))?,
         behind_weft(&stage, &weft)?,
     ];
-    match [ORIGINAL, ORIGINAL_WAIT].map(|name| std::env::var_os(name).map(PathBuf::from)) {
+    match [
+        weaver::path(),
+        std::env::var_os(ORIGINAL_WAIT).map(PathBuf::from),
+    ] {
         [Some(weaver), Some(wait)] => contestants.push(behind_original(&stage, &weaver, &wait)?),
         _ => println!("NOT TAKING PART: the original; set {ORIGINAL} and {ORIGINAL_WAIT}"),
     }
@@ -139,28 +143,23 @@ fn behind_original(stage: &Stage, weaver: &Path, wait: &Path) -> Outcome<Contest
     let mut words: Vec<&str> = make.iter().map(String::as_str).collect();
     words.extend([IMAGE, "sh"]);
     run(&mut contestant.engine.client(&words))?;
-    let log = std::fs::File::create(directory.join("log")).map_err(error)?;
-    let mut command = stage.command(host, "unshare");
-    // It takes the first process for one of its host, and looks for containers by their numbers.
-    let script = "mount --bind /proc/$$ /proc/1 && exec \"$0\" \"$@\"";
-    command.args(["--mount", "sh", "-c", script]).arg(weaver);
-    command.args(["--no-fastdp", "--proxy", "-H", ORIGINAL_PROXY]);
-    command.args(["--docker-api", &socket(stage, host), "--no-rewrite-hosts"]);
-    command.args(["--dns-listen-address", "172.21.7.1:53"]);
-    command.args(["--port", "6783", "--http-addr", "127.0.0.1:6784"]);
-    command.arg("--db-prefix").arg(directory.join("db"));
-    command.args(["--name", "00:00:00:00:00:01", "--nickname", host]);
-    command.args(["--ipalloc-range", "10.32.0.0/12"]);
-    command.args(["--ipalloc-init", "consensus=1"]);
-    command
-        .env("CHECKPOINT_DISABLE", "1")
-        .current_dir(&directory)
-        .stdout(log.try_clone().map_err(error)?)
-        .stderr(log);
-    // Ended with its namespace, when the stage is taken down.
-    command
-        .spawn()
-        .map_err(|error| format!("{}: {error}", weaver.display()))?;
+    let arguments = [
+        &["--proxy", "-H", ORIGINAL_PROXY, "--no-rewrite-hosts"][..],
+        &[weaver::DNS_LISTEN, "172.21.7.1:53"],
+        &["--ipalloc-range", "10.32.0.0/12"],
+        &["--ipalloc-init", "consensus=1"],
+    ];
+    let launch = Launch {
+        program: weaver,
+        netns: &stage.full(host),
+        directory: &directory,
+        name: "00:00:00:00:00:01",
+        nickname: host,
+        password: None,
+        setting: Setting::Engine(&socket(stage, host)),
+        arguments: &arguments.concat(),
+    };
+    launch.spawn()?;
     contestant.proxy = Some(ORIGINAL_PROXY.to_owned());
     wait_for("the proxy of the original", LIMIT, || contestant.one())?;
     Ok(contestant)

@@ -190,9 +190,7 @@ impl<'s> Pair<'s> {
 
     /// The process that serves an end.
     fn pid(&self, end: usize) -> Outcome<u32> {
-        let name = self.stage.full(HOSTS[end]);
-        let all = run(Command::new("ip").args(["netns", "pids", &name]))?;
-        let mut pids = all.lines().filter_map(|pid| pid.trim().parse().ok());
+        let mut pids = self.stage.pids(HOSTS[end]).into_iter();
         let serves = |pid: &u32| {
             let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             let mut words = words.split(|byte| *byte == 0);

@@ -104,12 +104,11 @@ impl<'a> Host<'a> {
     }
 
     fn daemon(&self) -> Outcome<u32> {
-        let all = run(Command::new("ip").args(["netns", "pids", &self.stage.full(HOST)]))?;
         let is_daemon = |pid: &u32| {
             let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             words.split(|byte| *byte == 0).nth(1) == Some(b"daemon")
         };
-        let mut pids = all.lines().filter_map(|pid| pid.trim().parse().ok());
+        let mut pids = self.stage.pids(HOST).into_iter();
         pids.find(is_daemon).ok_or_else(|| "no daemon".to_owned())
     }
 
@@ -192,7 +191,7 @@ impl<'a> Host<'a> {
     /// Kills the daemon. Returns how long the first who ask the next one wait, and its memory.
     fn restart(&self) -> Outcome<(f64, f64)> {
         let old = self.daemon()?;
-        run(Command::new("kill").args(["-9", &old.to_string()]))?;
+        lab::program::signal(&[old], "KILL");
         wait_for("another daemon", TIME, || {
             let status = self.run(&["status"]);
             status.and_then(|_| self.daemon()).and_then(|pid| {

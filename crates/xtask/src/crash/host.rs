@@ -110,12 +110,8 @@ impl<'a> Host<'a> {
 
     /// The processes in its namespace; those that have ended are not among them.
     pub(crate) fn processes(&self) -> Vec<Process> {
-        let full = self.stage.full(&self.name);
-        let listed = run(Command::new("ip").args(["netns", "pids", &full])).unwrap_or_default();
-        listed
-            .split_whitespace()
-            .filter_map(|pid| Process::read(pid.parse().ok()?))
-            .collect()
+        let pids = self.stage.pids(&self.name);
+        pids.into_iter().filter_map(Process::read).collect()
     }
 
     /// The daemon, if one runs.
@@ -243,14 +239,7 @@ impl Process {
 
 /// Ends a process the hard way; one that has ended is fine.
 pub(crate) fn kill(pid: u32) {
-    signal(pid, "-KILL");
-}
-
-/// Sends a signal; a process that has ended is fine.
-pub(crate) fn signal(pid: u32, signal: &str) {
-    let _ = Command::new("kill")
-        .args([signal, &pid.to_string()])
-        .output();
+    lab::program::signal(&[pid], "KILL");
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use super::host::Host;
 use crate::stage::{Outcome, Stage, run};
@@ -28,12 +27,8 @@ impl Inventory {
         for container in containers {
             look_inside(stage, container, &mut found)?;
         }
-        let named = run(Command::new("ip").args(["netns", "list"]))?;
-        let prefix = stage.full("");
-        for name in named.lines().filter_map(|line| line.split(' ').next()) {
-            if name.starts_with(&prefix) {
-                found.insert(format!("namespace {name}"));
-            }
+        for name in lab::netns::list(&stage.full("")) {
+            found.insert(format!("namespace {name}"));
         }
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
         let directory = stage.directory().display().to_string();

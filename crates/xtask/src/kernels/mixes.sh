@@ -6,13 +6,14 @@
 #
 # with a container each. WEFT, XTASK and ORIGINAL are the programs. Prints a line for each thing that worked, and PASS or
 # `FAIL <what>` last. The original forwards by Open vSwitch, which the kernel has to have.
+# `kernels.rs` puts the function `become_original` in front.
 #
 # SEALED=yes gives all a passphrase: connections with originals then go by IPsec, and no Weft may put VXLAN on a cable.
 set -u
 : "${WEFT:?}" "${XTASK:?}" "${ORIGINAL:?}"
 HERE=$(mktemp -d)
 TRIES=240
-export CHECKPOINT_DISABLE=1 WEAVE_PASSWORD="${SEALED:+a-long-passphrase-for-these-three-hosts}"
+export WEAVE_PASSWORD="${SEALED:+a-long-passphrase-for-these-three-hosts}"
 echo "kernel $(uname -r)"
 for module in openvswitch vport-vxlan dummy; do modprobe $module 2>/dev/null; done
 
@@ -93,11 +94,7 @@ start() { # kind, host, number, peers
 		weft "$host" attach "10.32.0.$number/24" --netns "in-$host" >"$HERE/said" 2>&1 || fail "attach: $(cat "$HERE/said")"
 		return
 	fi
-	# It takes process 1 for the host's first, so it gets to be that itself.
-	(cd "$HERE/$host" && exec ip netns exec "$host" busybox unshare -m -p -f --mount-proc "$ORIGINAL" --datapath datapath \
-		--docker-api "" --port 6783 --no-dns --http-addr 127.0.0.1:6784 --status-addr 127.0.0.1:6782 \
-		--db-prefix "$HERE/$host/db" --ipalloc-range 10.32.0.0/12 --name $name --nickname "$host" "$@") \
-		>"$HERE/$host/log" 2>&1 &
+	(become_original "$@") >"$HERE/$host/log" 2>&1 &
 	try "a bridge of the original" ip -n "$host" link show vethwe-bridge
 	ip -n "$host" link add port mtu 1376 type veth peer name ethwe mtu 1376 netns "in-$host"
 	ip -n "$host" link set port master weave up

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
+
 use super::network::{
     Lane, Network, Shape, Underlay, VXLAN_BYTES, container_address, tunnel_address,
 };
 use super::plan::Contestant;
 use crate::race::meter::Meter;
 use crate::stage::{Outcome, Stage, run, wait_for};
-
-/// Environment variable with the path of the original router's daemon (`weaver`), if it is to take part.
-const ORIGINAL: &str = "WEFT_PEER_WEAVER";
 
 /// Environment variable with the ciphers a Weft offers for the sleeve.
 const SLEEVE_CIPHER: &str = "WEFT_SLEEVE_CIPHER";
@@ -48,7 +47,7 @@ pub(super) fn lanes(
     binaries: &Binaries,
     contestants: &[Contestant],
 ) -> Outcome<Vec<Lane>> {
-    let weaver = std::env::var_os(ORIGINAL).map(PathBuf::from);
+    let weaver = weaver::path();
     if weaver.is_none() && contestants.iter().any(|c| c.is_original()) {
         println!("NOT IN THE RACE: the original router; set {ORIGINAL} to its weaver");
     }
@@ -163,11 +162,13 @@ fn original(network: &Network<'_>, weaver: &Path) -> Outcome<Lane> {
     network.lay()?;
     for host in network.hosts() {
         start_original(network, weaver, host)?;
-        wait_for("the bridge of the original", LIMIT, || {
-            let words = ["link", "show", "dev", "weave"];
-            network.stage.ip(&network.host(host), &words)
-        })?;
-        plug_by_hand(network, host)?;
+        let [netns, container] =
+            [network.host(host), network.container(host)].map(|space| network.stage.full(&space));
+        weaver::plug(
+            &netns,
+            &container,
+            &format!("{}/24", container_address(host)),
+        )?;
     }
     open(network, network.container_lane())
 }
@@ -294,57 +295,21 @@ fn open(network: &Network<'_>, lane: Lane) -> Outcome<Lane> {
     Ok(lane)
 }
 
-/// Starts the daemon in a PID namespace of its own, because it takes `/proc/1` for the host.
 fn start_original(network: &Network<'_>, weaver: &Path, number: usize) -> Outcome<()> {
     let host = network.host(number);
-    let directory = network.stage.directory().join(&host);
-    let error = |error: std::io::Error| format!("{}: {error}", directory.display());
-    std::fs::create_dir_all(directory.join("db")).map_err(error)?;
-    let log = std::fs::File::create(directory.join("log")).map_err(error)?;
-    let mut command = network.stage.command(&host, "unshare");
-    command
-        .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
-        .arg(weaver);
-    command.args(["--no-fastdp", "--docker-api", "", "--no-dns"]);
-    command.args(["--port", "6783", "--http-addr", "127.0.0.1:6784"]);
-    command.args(["--status-addr", "127.0.0.1:6782"]);
-    command.arg("--db-prefix").arg(directory.join("db/w"));
-    command.args(["--name", &peer_name(number), "--nickname", &host]);
-    command.args(network.shape.dials(number));
-    command.env("CHECKPOINT_DISABLE", "1");
-    if network.contestant.is_encrypted() {
-        command.env("WEAVE_PASSWORD", PASSWORD);
-    }
-    let mut pinned = network.pinned(number, &command);
-    pinned.env_remove("DOCKER_HOST").current_dir(&directory);
-    pinned
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().map_err(error)?)
-        .stderr(log);
-    // Ended with its namespace, when the stage is taken down.
-    pinned
-        .spawn()
+    let dials = network.shape.dials(number);
+    let dials: Vec<&str> = dials.iter().map(AsRef::as_ref).collect();
+    let launch = Launch {
+        program: weaver,
+        netns: &network.stage.full(&host),
+        directory: &network.stage.directory().join(&host),
+        name: &peer_name(number),
+        nickname: &host,
+        password: network.contestant.is_encrypted().then_some(PASSWORD),
+        setting: Setting::Alone,
+        arguments: &dials,
+    };
+    launch
+        .spawn_by(|command| network.pinned(number, &command))
         .map(drop)
-        .map_err(|error| format!("{}: {error}", weaver.display()))
-}
-
-/// Plugs a container into a bridge as the original's own tools do.
-fn plug_by_hand(network: &Network<'_>, number: usize) -> Outcome<()> {
-    let (stage, host) = (network.stage, network.host(number));
-    let container = network.container(number);
-    let far = stage.full(&container);
-    let veth = [
-        "link", "add", "ctr", "mtu", "65535", "type", "veth", "peer", "name", "ethwe",
-    ];
-    stage.ip(
-        &host,
-        &[&veth[..], &["mtu", "65535", "netns", &far]].concat(),
-    )?;
-    run(stage
-        .command(&container, "ethtool")
-        .args(["-K", "ethwe", "tx", "off"]))?;
-    stage.ip(&host, &["link", "set", "ctr", "master", "weave", "up"])?;
-    let address = format!("{}/24", container_address(number));
-    stage.ip(&container, &["addr", "add", &address, "dev", "ethwe"])?;
-    stage.ip(&container, &["link", "set", "ethwe", "up"])
 }

@@ -394,14 +394,7 @@ impl Network<'_> {
 
     /// A command on the core of a host, counted for this contestant.
     pub(super) fn pinned(&self, host: usize, command: &Command) -> Command {
-        let mut pinned = Command::new("taskset");
-        pinned.args(["-c", &self.core_list(host)]);
-        pinned.arg(command.get_program()).args(command.get_args());
-        for (name, value) in command.get_envs() {
-            if let Some(value) = value {
-                pinned.env(name, value);
-            }
-        }
+        let pinned = lab::program::in_front_of("taskset", &["-c", &self.core_list(host)], command);
         self.meter
             .inside(self.contestant.name(), &self.host(host), &pinned)
     }

@@ -1,18 +1,19 @@
 //! The peers of a soak: Weft, and the original when its path is given.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::thread;
 use std::time::Duration;
 
+use lab::program::signal;
+use lab::weaver::{self, Launch, Setting};
+
 use super::memory::Vitals;
-use crate::crash::host::{self, Host, PASSWORD, signal, underlay};
+use crate::crash::host::{self, Host, PASSWORD, underlay};
 use crate::stage::{Outcome, Stage, run, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Largest packet of a container on the original's bridge, bytes.
-const ORIGINAL_MTU_BYTES: &str = "65535";
 
 /// A host with a router of one kind and a container.
 pub(super) struct Peer<'a> {
@@ -87,7 +88,7 @@ impl<'a> Peer<'a> {
     pub(super) fn restart(&mut self) -> Outcome<()> {
         match &mut self.kind {
             Kind::Weft => self.host.run(&["stop"]).map(drop)?,
-            Kind::Original { .. } => self.end("-TERM")?,
+            Kind::Original { .. } => self.end("TERM")?,
         }
         self.launch()
     }
@@ -99,12 +100,12 @@ impl<'a> Peer<'a> {
             self.pid = self.host.wait_daemon(Some(self.pid))?.pid;
             return Ok(());
         }
-        self.end("-KILL")?;
+        self.end("KILL")?;
         self.launch()
     }
 
     fn end(&mut self, how: &str) -> Outcome<()> {
-        signal(self.pid, how);
+        signal(&[self.pid], how);
         if let Kind::Original { child, .. } = &mut self.kind
             && let Some(mut outer) = child.take()
         {
@@ -163,25 +164,9 @@ impl<'a> Peer<'a> {
 
     /// Plugs the container into the original's bridge, as its own tools do.
     fn plug(&self) -> Outcome<()> {
-        let (stage, host, container) = (self.host.stage, &self.host.name, self.host.container(1));
-        wait_for("the bridge of the original", LIMIT, || {
-            stage.ip(host, &["link", "show", "dev", "weave"])
-        })?;
-        let far = stage.full(&container);
-        let mtu = ["mtu", ORIGINAL_MTU_BYTES];
-        let veth = ["type", "veth", "peer", "name", "ethwe"];
-        let place = ["netns", far.as_str()];
-        stage.ip(
-            host,
-            &[&["link", "add", "ctr"][..], &mtu, &veth, &mtu, &place].concat(),
-        )?;
-        run(stage
-            .command(&container, "ethtool")
-            .args(["-K", "ethwe", "tx", "off"]))?;
-        stage.ip(host, &["link", "set", "ctr", "master", "weave", "up"])?;
-        let address = format!("{}/12", self.address());
-        stage.ip(&container, &["addr", "add", &address, "dev", "ethwe"])?;
-        stage.ip(&container, &["link", "set", "ethwe", "up"])
+        let [host, container] =
+            [&self.host.name, &self.host.container(1)].map(|space| self.host.stage.full(space));
+        weaver::plug(&host, &container, &format!("{}/12", self.address()))
     }
 }
 
@@ -198,50 +183,19 @@ impl Drop for Peer<'_> {
     }
 }
 
-/// Starts the daemon in a PID namespace of its own, because it takes `/proc/1` for the host.
 fn start_original(host: &Host<'_>, weaver: &Path) -> Outcome<Child> {
-    let directory = host.stage.directory().join(&host.name);
-    let error = |error: std::io::Error| format!("{}: {error}", directory.display());
-    fs::create_dir_all(directory.join("db")).map_err(error)?;
-    // Left by a run before, it makes the router use the peers of that run.
-    let _ = fs::remove_file(directory.join("restart.sentinel"));
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(directory.join("log"))
-        .map_err(error)?;
-    let mut command = host.stage.command(&host.name, "unshare");
-    command
-        .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
-        .arg(weaver)
-        .args([
-            "--no-fastdp",
-            "--docker-api",
-            "",
-            "--no-dns",
-            "--port",
-            "6783",
-        ])
-        .args([
-            "--http-addr",
-            "127.0.0.1:6784",
-            "--status-addr",
-            "127.0.0.1:6782",
-        ])
-        .arg("--db-prefix")
-        .arg(directory.join("db/w"))
-        .args(["--name", &host.peer_name(), "--nickname", &host.name])
-        .args(host.peers())
-        .env("CHECKPOINT_DISABLE", "1")
-        .env("WEAVE_PASSWORD", PASSWORD)
-        .env_remove("DOCKER_HOST")
-        .current_dir(&directory)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().map_err(error)?)
-        .stderr(log);
-    command
-        .spawn()
-        .map_err(|e| format!("{}: {e}", weaver.display()))
+    let peers: Vec<&str> = host.peers().iter().map(String::as_str).collect();
+    let launch = Launch {
+        program: weaver,
+        netns: &host.stage.full(&host.name),
+        directory: &host.stage.directory().join(&host.name),
+        name: &host.peer_name(),
+        nickname: &host.name,
+        password: Some(PASSWORD),
+        setting: Setting::Alone,
+        arguments: &peers,
+    };
+    launch.spawn()
 }
 
 /// Drops what two hosts send each other.

@@ -1,0 +1,190 @@
+//! The process of a Docker engine in a network namespace, and an image that needs no registry.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use crate::netns;
+use crate::patience::{LONG, try_for};
+use crate::program::{command, find, libraries, output, signal, text};
+
+/// What containers can run.
+const PROGRAMS: [&str; 18] = [
+    "cat", "date", "echo", "env", "grep", "head", "hostname", "id", "ip", "nslookup", "ping", "sh",
+    "sleep", "touch", "tr", "wc", "md5sum", "kill",
+];
+
+/// What it says in all its runs, in its directory.
+const LOG: &str = "engine.log";
+
+/// Where the engine with that directory listens, beside it, as Docker's tools write it.
+pub fn url(directory: &Path) -> String {
+    format!("unix://{}", directory.with_extension("sock").display())
+}
+
+/// An engine with everything of its own but the programs. It ends with this value, after its containers.
+pub struct Dockerd {
+    netns: String,
+    directory: PathBuf,
+    flags: Vec<String>,
+    process: Child,
+}
+
+impl Dockerd {
+    /// Starts one and waits until it answers. `flags` say how its bridge is made, and what else is its own.
+    pub fn start(netns: &str, directory: &Path, flags: &[&str]) -> Result<Self, String> {
+        let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        let mut engine = Self {
+            process: spawn(netns, directory, &flags)?,
+            netns: netns.to_owned(),
+            directory: directory.to_owned(),
+            flags,
+        };
+        engine.wait_ready()?;
+        Ok(engine)
+    }
+
+    /// Stops it, and with it its containers.
+    pub fn stop(&mut self) {
+        let mut has_ended = || match self.process.try_wait() {
+            Ok(None) => Err(self.process.id()),
+            Ok(Some(_)) | Err(_) => Ok(()),
+        };
+        if let Err(pid) = has_ended() {
+            signal(&[pid], "TERM");
+            let _ = try_for("its end", LONG / 4, || {
+                has_ended().map_err(|_| String::new())
+            });
+        }
+        // It has ended, or is too stuck to end by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+
+    /// Starts it again after a stop; it starts the containers that are to run always.
+    pub fn start_again(&mut self) -> Result<(), String> {
+        self.process = spawn(&self.netns, &self.directory, &self.flags)?;
+        self.wait_ready()
+    }
+
+    /// Where it listens.
+    pub fn url(&self) -> String {
+        url(&self.directory)
+    }
+
+    /// Docker's client, to this engine.
+    pub fn client(&self) -> Command {
+        let mut client = netns::entered(&self.netns, "docker");
+        client.args(["-H", &self.url()]);
+        client
+    }
+
+    /// Makes an image of busybox and nothing else, and returns the archive it was made of.
+    pub fn import_busybox(&self, name: &str) -> Result<PathBuf, String> {
+        let root = self.directory.join("root");
+        let bin = root.join("bin");
+        let busybox = find("busybox").ok_or("busybox is not installed")?;
+        let link = |name: &&str| std::os::unix::fs::symlink("busybox", bin.join(name));
+        fs::create_dir_all(&bin)
+            .and_then(|()| fs::copy(&busybox, bin.join("busybox")))
+            .and_then(|_| PROGRAMS.iter().try_for_each(link))
+            .map_err(|error| format!("{}: {error}", bin.display()))?;
+        // The busybox that most machines have for their boot is not a static one.
+        for library in libraries(&busybox) {
+            output(command("cp").arg("--parents").args([&library, &root]))?;
+        }
+        let archive = self.directory.join("image.tar");
+        output(
+            command("tar")
+                .arg("-C")
+                .arg(&root)
+                .arg("-cf")
+                .arg(&archive)
+                .arg("."),
+        )?;
+        self.import(&archive, name, &[])?;
+        Ok(archive)
+    }
+
+    /// Makes an image of an archive, with changes in the words of a Dockerfile.
+    pub fn import(&self, archive: &Path, name: &str, changes: &[&str]) -> Result<(), String> {
+        let changes = changes.iter().flat_map(|change| ["-c", change]);
+        output(
+            self.client()
+                .arg("import")
+                .args(changes)
+                .arg(archive)
+                .arg(name),
+        )
+        .map(drop)
+    }
+
+    /// Waits until it answers. The error has the last lines of its log.
+    fn wait_ready(&mut self) -> Result<(), String> {
+        let answer = try_for("an answer of the engine", LONG, || {
+            if let Ok(Some(status)) = self.process.try_wait() {
+                return Ok(Err(format!("it ended with {status}")));
+            }
+            output(self.client().arg("version")).map(|_| Ok(()))
+        });
+        answer.flatten().map_err(|error| {
+            let log = text(&fs::read(self.directory.join(LOG)).unwrap_or_default());
+            let lines: Vec<&str> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(3)..].join(" | ");
+            format!("{}: {tail}", error.replace('\n', " "))
+        })
+    }
+}
+
+impl Drop for Dockerd {
+    fn drop(&mut self) {
+        let ids = output(self.client().args(["ps", "-aq"])).unwrap_or_default();
+        for id in ids.split_whitespace() {
+            // It may have ended by itself.
+            let _ = output(self.client().args(["rm", "-f", id]));
+        }
+        self.stop();
+        // Network namespaces the engine keeps by a mount; gone already if it could tidy up.
+        let kept = fs::read_dir(self.directory.join("exec/netns"));
+        for entry in kept.into_iter().flatten().flatten() {
+            let _ = output(command("umount").arg(entry.path()));
+        }
+    }
+}
+
+fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, String> {
+    let spawned = || {
+        fs::create_dir_all(directory)?;
+        let log = directory.join(LOG);
+        let log = File::options().append(true).create(true).open(log)?;
+        let mut engine = if flags.iter().any(|flag| flag == "--userns-remap") {
+            with_other_users(netns, directory)?
+        } else {
+            netns::entered(netns, "dockerd")
+        };
+        for (flag, part) in [
+            ("--data-root", "data"),
+            ("--exec-root", "exec"),
+            ("-p", "pid"),
+        ] {
+            engine.arg(flag).arg(directory.join(part));
+        }
+        engine.args(["-H", &url(directory), "--storage-driver", "vfs"]);
+        engine
+            .args(flags)
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+    };
+    spawned().map_err(|error| format!("dockerd in {}: {error}", directory.display()))
+}
+
+/// An engine that sees other ranges of users than the machine has.
+fn with_other_users(netns: &str, directory: &Path) -> std::io::Result<Command> {
+    let ranges = directory.join("users");
+    fs::write(&ranges, "nobody:100000:65536\nnogroup:100000:65536\n")?;
+    let script = "for file in /etc/subuid /etc/subgid; do mount --bind \"$0\" $file || exit; done; exec dockerd \"$@\"";
+    let mut command = netns::entered(netns, "unshare");
+    command.args(["--mount", "sh", "-c", script]).arg(ranges);
+    Ok(command)
+}
