@@ -76,6 +76,7 @@ fn run(plan: &Plan) -> Result<(), String> {
     let is_wanted = |target: &&String| plan.targets.is_empty() || plan.targets.contains(target);
     let mut failed = Vec::new();
     for target in known.iter().filter(is_wanted) {
+        println!("building {target}, then fuzzing it for {} s", plan.seconds);
         match fuzz(target, plan.seconds) {
             Ok(summary) => println!("{target}: {summary}"),
             Err(error) => {

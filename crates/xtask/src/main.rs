@@ -6,7 +6,7 @@
 //!
 //! Far past its plan, which was tidy and packaging: the race, the crash and soak ordeals, the fuzz driver
 //! and the test suite are commands of the repository too, and share the stage on which hosts are laid out.
-//! None of it is part of what is shipped. A crate `lab` of hosts and traffic is to take the shared half.
+//! None of it is part of what is shipped. What they share with the kernel tests is in `lab`.
 #![expect(clippy::print_stdout, reason = "a command line tool talks to its user")]
 
 mod allocations;
@@ -50,8 +50,8 @@ usage: cargo xtask <command>
                        --keep leaves them running, --remove removes what was kept; demos with
                        different names can run at the same time
   dist [--weft PATH]   the release binary, stripped, and its symbols, in target/dist; fails above 12 MB
-  test [word]...       every test there is, or the test programs whose name contains a word;
-                       ends with `N passed, N failed, N skipped`
+  test [word]...       every test there is, or the test programs whose name contains a word, and only
+                       those are built; ends with a summary and `N passed, N failed, N skipped`
   test --vm [--kernel VERSION]... [--asleep SECONDS] [--weft PATH]
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
