@@ -652,14 +652,16 @@ int weft_inward(struct __sk_buff *skb)
 	u32 from_id = key.id & 0xfff, to_id = key.id >> 12 & 0xfff;
 	u64 *from = lookup(&short_ids, &from_id);
 	u64 *to = lookup(&short_ids, &to_id);
-	if (!from || !to || !*from || !*to)
-		return drop_from(key.address, UNKNOWN_PEER);
-	u64 origin = *from, destination = *to;
 	u8 header[14];
 	if (load_bytes(skb, 0, header, sizeof(header)))
 		return drop(MALFORMED_FRAME);
+	int is_probe = !number(header) && !number(header + 6);
+	/* A probe may come before the news of its sender; nobody's frame is lost with it. */
+	if (!from || !to || !*from || !*to)
+		return is_probe ? DROP : drop_from(key.address, UNKNOWN_PEER);
+	u64 origin = *from, destination = *to;
 	struct neighbour *neighbour = lookup(&neighbours, key.address);
-	if (!number(header) && !number(header + 6) && (neighbour || admits_stray()))
+	if (is_probe && (neighbour || admits_stray()))
 		return to_tap(skb, our, PROBE, origin, destination);
 	if (!neighbour)
 		return drop(UNKNOWN_SENDER);
@@ -686,9 +688,9 @@ int from_daemon(struct __sk_buff *skb)
 	if (label.what == PROBE) {
 		struct way *from = lookup(&ways, &origin), *to = lookup(&ways, &destination);
 		if (!from || !to || from->short_id == NO_SHORT_ID || to->short_id == NO_SHORT_ID)
-			return drop(UNKNOWN_PEER);
+			return DROP;
 		if (address(skb, tunnel_id(to->short_id, from->short_id), label.how, label.address, label.local))
-			return drop(NO_ROUTE);
+			return DROP;
 		return redirect(our->port, 0);
 	}
 	u32 nowhere[4] = { 0 };

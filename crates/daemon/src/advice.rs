@@ -2,11 +2,14 @@
 //!
 //! The cores say what is so; verbs and flags are named here and in the HTTP routes only.
 
+use std::io;
+
 use ipam::Refusal;
 use ipam::refusal::NoRing;
 use ipam::rows::RestoreError;
 use ipam::status::Phase;
 use mesh::DEATH_KNOWN_MAX;
+use node::NodeStatus;
 use wire::Namesake;
 
 /// Why a request for addresses is not served.
@@ -62,9 +65,53 @@ pub(crate) fn phase(phase: Phase) -> String {
     }
 }
 
+/// Why requests for addresses wait, if they have a reason to.
+pub(crate) fn hindrance(status: &NodeStatus) -> Option<String> {
+    let ipam = status.ipam.as_ref()?;
+    match (&status.namesake, ipam.phase) {
+        (Some(namesake), _) => Some(name_taken(namesake)),
+        (None, Phase::Idle | Phase::Ready) => {
+            let (_, address) = ipam.pending_claims.first()?;
+            Some(format!("the owner of {address} is asked"))
+        }
+        (None, other) => Some(phase(other)),
+    }
+}
+
 /// The stored rows of address allocation cannot be used.
 pub(crate) fn damaged(error: &RestoreError) -> String {
     format!("{error}; 'weft reset' discards it and starts anew")
+}
+
+/// Why a socket was not bound: if somebody else has its port, what to do; else the error as it is.
+pub(crate) fn unbound(error: impl Into<anyhow::Error>, port: u16, remedy: &str) -> anyhow::Error {
+    let error = error.into();
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>());
+    if port == 0 || !causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse) {
+        return error;
+    }
+    anyhow::anyhow!(
+        "port {port} is taken; stop what has it ('ss -tulpn sport = :{port}' shows that), \
+         or launch with {remedy}"
+    )
+}
+
+/// The same for the port of links and of sleeve.
+pub(crate) fn mesh_unbound(error: impl Into<anyhow::Error>, port: u16) -> anyhow::Error {
+    unbound(error, port, "another --port, the same on all hosts")
+}
+
+/// The same for the address of HTTP `control`, `status` or `metrics` requests.
+pub(crate) fn http_unbound(error: io::Error, what: &str, address: &str) -> anyhow::Error {
+    let flag = if what == "control" { "http" } else { what };
+    let port = address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok());
+    unbound(error, port.unwrap_or(0), &format!("another --{flag}-addr")).context(format!(
+        "unable to listen for HTTP {what} requests on {address}"
+    ))
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use linux::datagrams::ServerSocket;
 use names::Hostname;
 use names::upstream::Condition;
 use report::metrics::Questions;
+use report::troubles::Kind;
 use tokio::sync::mpsc;
 
 use crate::config::{DnsOptions, HostOptions};
@@ -32,6 +33,7 @@ use crate::driver::NamesReader;
 use crate::random;
 use crate::snapshot::NameService;
 use crate::task::{Task, Tasks};
+use crate::troubles::Found;
 use feed::Feed;
 
 /// Addresses to listen on that wait for the task that serves streams.
@@ -47,8 +49,10 @@ pub struct Sockets {
 impl Sockets {
     /// Binds those of an address.
     fn bind(address: SocketAddr) -> anyhow::Result<Self> {
-        let datagrams = ServerSocket::bind(address)?;
-        let streams = listener(datagrams.local_address())?;
+        let remedy = "another --dns-listen-address, or --no-dns";
+        let unbound = |error: anyhow::Error| crate::advice::unbound(error, address.port(), remedy);
+        let datagrams = ServerSocket::bind(address).map_err(|error| unbound(error.into()))?;
+        let streams = listener(datagrams.local_address()).map_err(unbound)?;
         Ok(Self { datagrams, streams })
     }
 
@@ -236,8 +240,8 @@ impl Dns {
         used.map(|(address, _)| name_of(address)).collect()
     }
 
-    /// What is wrong, one line each.
-    pub fn troubles(&self) -> Vec<String> {
+    /// What is wrong.
+    pub fn troubles(&self) -> Vec<Found> {
         let shown = self.shown();
         let loops = shown.upstream.iter();
         let loops = loops.filter(|(_, condition)| *condition == Condition::LeadsBack);
@@ -247,8 +251,10 @@ impl Dns {
                 "resolver {server} of {file} asks this one for what it is asked, so it is not used"
             )
         });
-        let trouble = shown.trouble.iter().cloned();
-        trouble.chain(loops).collect()
+        let loops = loops.map(|what| (Kind::ResolverLoop, what));
+        let deaf = shown.trouble.iter().cloned();
+        let deaf = deaf.map(|what| (Kind::NamesNotAnswered, what));
+        deaf.chain(loops).collect()
     }
 
     fn shown(&self) -> Shown {

@@ -218,8 +218,15 @@ impl Driver {
         match request {
             Request::Ask { reply, .. } if reply.is_closed() => {}
             Request::Ask { id, command, reply } => {
+                if matches!(command, node::Command::Forget(_)) {
+                    self.links.forget_silence();
+                }
                 self.replies.insert(id, reply);
                 self.feed(Input::Command { id, command });
+            }
+            Request::Path(link, reply) => {
+                // Who asked may have gone away.
+                let _ = reply.send(self.links.path(link));
             }
             // Otherwise it was answered in the meantime.
             Request::TakeBack(id) => {
@@ -273,7 +280,7 @@ impl Driver {
                 }
             },
             LinkEvent::Dialled(link, Err(error)) => {
-                self.links.close(link);
+                self.links.fail(link, &error);
                 Input::DialFailed { link, error }
             }
             LinkEvent::Bytes(link, bytes) if self.links.contains(link) => {

@@ -9,6 +9,7 @@ mod impatient;
 mod ipam;
 pub mod listen;
 mod origin;
+mod ping;
 mod reading;
 mod unsent;
 mod v1;
@@ -39,8 +40,8 @@ use crate::dns::Dns;
 use crate::driver::Handle;
 use crate::host::HostHandle;
 use crate::resolve;
-pub use reading::Services;
 use reading::{NotRendered, Reading};
+pub use reading::{Services, Station};
 pub(crate) use v1::{Answer, Body, Refusal};
 
 /// Largest request body, bytes: thousands of peers fit.
@@ -73,11 +74,11 @@ impl App {
         plane: Arc<Plane>,
         attachments: Attachments,
         services: Services,
-        (port, password): (u16, Option<Password>),
+        (station, password): (Station, Option<Password>),
     ) -> Self {
         let dns = services.dns.clone();
         Self {
-            reading: Reading::new(driver.clone(), host.clone(), plane, services, port),
+            reading: Reading::new(driver.clone(), host.clone(), plane, services, station),
             attachments,
             driver,
             host,
@@ -91,12 +92,17 @@ impl App {
         self.reading.ready.store(true, Ordering::Release);
     }
 
+    /// Looks for troubles until the node is gone.
+    pub fn watch(&self) -> impl Future<Output = ()> + use<> {
+        Arc::clone(&self.reading).watch()
+    }
+
     /// What is made of the report as of now.
     async fn read<T: Send + 'static>(
         &self,
         make: impl FnOnce(Report) -> T + Send + 'static,
     ) -> Result<T, Response> {
-        let made = self.reading.report(make).await;
+        let made = self.reading.report(|_, report| make(report)).await;
         made.map_err(|error| failure(503, &error))
     }
 
@@ -290,9 +296,11 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
         .get("replace")
         .is_some_and(|values| values.iter().any(|v| v == "true"));
     let mut texts = form.get("peer").cloned().unwrap_or_default();
+    let mut taken = Vec::new();
     if !replace {
         // They need not wait for the names of others.
         let peers = resolve::take_addresses(&mut texts);
+        taken.extend(peers.iter().map(|peer| peer.text.clone()));
         if let Err(error) = app.driver.ask(Connect { peers, replace }).await {
             return failure(503, &error);
         }
@@ -302,8 +310,12 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
         tracing::warn!(error = %passing, "peer without an address, trying again");
         peers.extend(passing.later());
     }
+    taken.extend(peers.iter().map(|peer| peer.text.clone()));
     if let Err(error) = app.driver.ask(Connect { peers, replace }).await {
         return failure(503, &error);
+    }
+    if replace || !taken.is_empty() {
+        tracing::info!(peer = taken.join(","), replace, "asked to connect");
     }
     if errors.is_empty() {
         return text(StatusCode::OK, String::new());
@@ -317,8 +329,10 @@ async fn forget(State(app): Shared, uri: Uri, body: Bytes) -> Response {
         Ok(mut form) => form.remove("peer").unwrap_or_default(),
         Err(error) => return failure(400, &error),
     };
+    let peer = peers.join(",");
     match app.driver.ask(Forget { peers }).await {
         Ok(unknown) => {
+            tracing::info!(peer, "asked to forget");
             let lines = unknown
                 .iter()
                 .map(|peer| format!("no peer was given as {peer}\n"));
@@ -372,12 +386,19 @@ async fn expose(
             }
         };
     }
-    match app
-        .host
-        .call(move |host| host.expose(cidr, !skip_nat))
-        .await
-    {
-        Ok(()) => StatusCode::NO_CONTENT.into_response(),
+    let exposed = app.host.call(move |host| {
+        host.expose(cidr, !skip_nat)?;
+        // It keeps the prefix length it had.
+        let mut all = host.exposed().into_iter();
+        Ok(all
+            .find(|had| had.address() == cidr.address())
+            .unwrap_or(cidr))
+    });
+    match exposed.await {
+        Ok(addresses) => {
+            tracing::info!(%addresses, "exposed");
+            StatusCode::NO_CONTENT.into_response()
+        }
         Err(error) => failure(500, &format!("unable to expose: {error}")),
     }
 }

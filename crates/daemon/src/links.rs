@@ -12,12 +12,14 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use wire::LinkId;
 
+use linux::path::TcpPath;
 use mesh::TokenBucket;
+use mesh::status::no_answer;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -40,6 +42,11 @@ const QUEUE_MESSAGES_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// How long a dial may take; the system's own limit is two minutes.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a dial may take unless the one before it got no answer: the operator hears soon of a port that is blocked, and
+/// a path that is only slow has its time in the next one. An address that nobody on a link has is refused after 3 s.
+const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Most addresses of which it is remembered that they did not answer; dials to others then have all their time.
+const UNANSWERED_MAX: usize = 4096;
 /// Pause after a connection could not be accepted.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// After so long without a word from the other end it is looked whether the address of ours that a link uses is still
@@ -107,11 +114,15 @@ pub struct Links {
     bind: Option<IpAddr>,
     tasks: Tasks,
     accepted: u64,
+    /// Addresses from which nothing came since they were last dialled.
+    unanswered: BTreeSet<SocketAddr>,
 }
 
 /// One link: being dialled while it has no queue.
 #[derive(Debug)]
 struct Entry {
+    /// Where to, while it is being dialled.
+    dialled: Option<SocketAddr>,
     queue: Option<mpsc::Sender<Vec<u8>>>,
     queued_messages: usize,
     queued_bytes: usize,
@@ -119,6 +130,7 @@ struct Entry {
     /// The dial, or who reads.
     _task: Task,
     writer: Option<Task>,
+    stream: Weak<TcpStream>,
 }
 
 /// The link cannot take more.
@@ -137,6 +149,7 @@ impl Links {
                 bind,
                 tasks,
                 accepted: 0,
+                unanswered: BTreeSet::new(),
             },
             receiver,
         )
@@ -151,16 +164,40 @@ impl Links {
     pub fn dial(&mut self, link: LinkId, remote: SocketAddr) {
         let events = self.events.clone();
         let bind = self.bind;
+        let is_first = self.unanswered.len() < UNANSWERED_MAX && self.unanswered.insert(remote);
+        let timeout = if is_first {
+            FIRST_DIAL_TIMEOUT
+        } else {
+            DIAL_TIMEOUT
+        };
         let task = self.tasks.spawn("dial", async move {
-            let result = dial(remote, bind).await;
+            let result = dial(remote, bind, timeout).await;
             let _ = events.send(LinkEvent::Dialled(link, result)).await;
         });
-        self.entries.insert(link, Entry::dialling(task));
+        self.entries.insert(link, Entry::dialling(remote, task));
+    }
+
+    /// Forgets a link whose dial ended with this error.
+    pub fn fail(&mut self, link: LinkId, error: &str) {
+        let dialled = self.entries.remove(&link).and_then(|entry| entry.dialled);
+        if let Some(remote) = dialled.filter(|remote| error != no_answer(*remote)) {
+            self.unanswered.remove(&remote);
+        }
+    }
+
+    /// Has the next dial to any address be a first one.
+    pub fn forget_silence(&mut self) {
+        self.unanswered.clear();
     }
 
     /// Whether a link is still wanted; events of others are to be ignored.
     pub fn contains(&self, link: LinkId) -> bool {
         self.entries.contains_key(&link)
+    }
+
+    /// What the kernel has measured on a link.
+    pub fn path(&self, link: LinkId) -> Option<TcpPath> {
+        TcpPath::of(self.entries.get(&link)?.stream.upgrade()?)
     }
 
     /// Starts reading and writing an accepted connection and numbers it.
@@ -181,17 +218,22 @@ impl Links {
         );
         let writer = self.tasks.spawn(
             "link writer",
-            write(link, stream, receiver, self.events.clone()),
+            write(link, stream.clone(), receiver, self.events.clone()),
         );
         let entry = Entry {
+            dialled: None,
             queue: Some(queue),
             queued_messages: 0,
             queued_bytes: 0,
             sizes: std::collections::VecDeque::new(),
             _task: reader,
             writer: Some(writer),
+            stream: Arc::downgrade(&stream),
         };
-        self.entries.insert(link, entry);
+        let before = self.entries.insert(link, entry);
+        if let Some(remote) = before.and_then(|entry| entry.dialled) {
+            self.unanswered.remove(&remote);
+        }
     }
 
     /// Queues bytes. On an error the caller must treat the link as ended.
@@ -243,19 +285,25 @@ impl Links {
 }
 
 impl Entry {
-    fn dialling(task: Task) -> Self {
+    fn dialling(remote: SocketAddr, task: Task) -> Self {
         Self {
+            dialled: Some(remote),
             queue: None,
             queued_messages: 0,
             queued_bytes: 0,
             sizes: std::collections::VecDeque::new(),
             _task: task,
             writer: None,
+            stream: Weak::new(),
         }
     }
 }
 
-async fn dial(remote: SocketAddr, bind: Option<IpAddr>) -> Result<TcpStream, String> {
+async fn dial(
+    remote: SocketAddr,
+    bind: Option<IpAddr>,
+    timeout: Duration,
+) -> Result<TcpStream, String> {
     let connect = async {
         let socket = if remote.is_ipv4() {
             TcpSocket::new_v4()?
@@ -274,13 +322,13 @@ async fn dial(remote: SocketAddr, bind: Option<IpAddr>) -> Result<TcpStream, Str
         Ok::<_, io::Error>(stream)
     };
     let from = bind.map_or_else(String::new, |ip| ip.to_string());
-    match tokio::time::timeout(DIAL_TIMEOUT, connect).await {
+    match tokio::time::timeout(timeout, connect).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(format!(
             "dial tcp {from}:0->{remote}: connect: {}",
             words(&error)
         )),
-        Err(_) => Err(format!("dial tcp {from}:0->{remote}: i/o timeout")),
+        Err(_) => Err(no_answer(remote)),
     }
 }
 

@@ -1,32 +1,35 @@
 //! What the kernel says about this process, for metrics.
 
 use report::metrics::Process;
+use rustix::process::{Resource, getrlimit};
 
-/// Reads `/proc/self`; what cannot be read is zero.
+/// Reads `/proc`; what cannot be read is zero.
 pub fn read() -> Process {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64);
-    parse(&stat, &statm, open_files)
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
+    Process {
+        open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
+        open_files_max: limit(Resource::Nofile),
+        virtual_bytes_max: limit(Resource::As),
+        ..parse(&read("/proc/self/stat"), &read("/proc/stat"))
+    }
 }
 
-/// proc(5): fields 14 and 15 of stat are clock ticks, field 2 of statm is pages.
-fn parse(stat: &str, statm: &str, open_files: u64) -> Process {
-    let ticks_per_sec = rustix::param::clock_ticks_per_second() as f64;
-    let page_bytes = rustix::param::page_size() as u64;
+/// Of the `stat` of a process, whose fields are numbered as in proc(5), and that of the system.
+fn parse(stat: &str, system: &str) -> Process {
+    let ticks_per_sec = rustix::param::clock_ticks_per_second();
     let after_name = stat.rsplit(") ").next().unwrap_or_default();
     let fields: Vec<&str> = after_name.split(' ').collect();
-    let number = |index: usize| fields.get(index).and_then(|f| f.parse::<u64>().ok());
-    let ticks = number(11).unwrap_or(0) + number(12).unwrap_or(0);
-    let pages = statm
-        .split(' ')
-        .nth(1)
-        .and_then(|f| f.parse::<u64>().ok())
-        .unwrap_or(0);
+    let number = |text: Option<&str>| text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    let field = |place: usize| number(fields.get(place - 3).copied());
+    let boot_secs = number(system.lines().find_map(|line| line.strip_prefix("btime ")));
     Process {
-        cpu_secs: ticks as f64 / ticks_per_sec,
-        resident_bytes: pages * page_bytes,
-        open_files,
+        cpu_secs: (field(14) + field(15)) as f64 / ticks_per_sec as f64,
+        threads: field(20),
+        start_secs: boot_secs + field(22) / ticks_per_sec,
+        virtual_bytes: field(23),
+        resident_bytes: field(24) * rustix::param::page_size() as u64,
+        ..Process::default()
     }
 }
 
@@ -36,8 +39,11 @@ mod tests {
 
     #[test]
     fn process_figures_come_from_proc() {
-        let stat = "7 (a b) c) S 1 7 7 0 -1 0 0 0 0 0 150 50 0 0 20 0 1 0 1 1 1";
-        let process = parse(stat, "900 10 5 1 0 20 0", 3);
+        let stat = "7 (a b) c) S 1 7 7 0 -1 0 0 0 0 0 150 50 0 0 20 0 4 0 500 9000 10 0";
+        let process = parse(stat, "cpu 1 2\nbtime 1000\n");
+        let start_secs = 1000 + 500 / rustix::param::clock_ticks_per_second();
+        assert_eq!(process.start_secs, start_secs);
+        assert_eq!((process.threads, process.virtual_bytes), (4, 9000));
         assert_eq!(
             process.resident_bytes,
             10 * rustix::param::page_size() as u64

@@ -3,9 +3,11 @@
 
 mod allocation;
 mod names;
+mod status;
+pub(crate) mod ways;
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use api::report::{
     Attrs, BroadcastRoute, Connection, Mac, Peer, PeerConnection, Plugin, Proxy, Report, Router,
@@ -19,8 +21,11 @@ use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
 
 use crate::clock::Calendar;
+use crate::troubles::{self, Found};
+use ways::Ways;
 
 pub use names::NameService;
+pub use status::status;
 
 /// What a report needs beyond the node's own status.
 #[derive(Debug, Clone, Default)]
@@ -41,10 +46,14 @@ pub struct Facts {
     pub macs: Vec<LearnedMac>,
     /// Transactions made durable since start.
     pub state_commits: u64,
-    /// What is wrong with this host, one line each.
-    pub troubles: Vec<String>,
+    /// What is wrong outside the node.
+    pub troubles: Vec<Found>,
+    /// The daemon on its host.
+    pub host: Option<api::report::Host>,
     /// Wall-clock time now, since 1970.
     pub unix_time: Duration,
+    /// The time that ages are counted to; without it there are none.
+    pub now: Option<Instant>,
     /// The name service; empty while there is none.
     pub name_service: NameService,
     /// Where Docker clients find the proxy, if there is one.
@@ -96,6 +105,7 @@ pub fn counts(counts: &NodeCounts) -> Counts {
         connections: live.chain(targets).collect(),
         tunnels: counts.tunnels.iter().map(tunnel).collect(),
         terminations: counts.termination_count,
+        wrong_passphrases: counts.wrong_passphrases,
         peers: counts.peers,
         allocation: allocation.unwrap_or_default(),
         dns_entries: counts.names.map_or(0, |names| names.own),
@@ -105,7 +115,7 @@ pub fn counts(counts: &NodeCounts) -> Counts {
 
 /// Builds the report.
 pub fn report(status: &NodeStatus, facts: &Facts) -> Report {
-    let skews = status.names.iter().flat_map(names::troubles);
+    let troubles = troubles::all(status, facts.troubles.clone());
     Report {
         ready: facts.ready,
         version: facts.version.clone(),
@@ -117,25 +127,22 @@ pub fn report(status: &NodeStatus, facts: &Facts) -> Report {
         ipam: status
             .ipam
             .as_ref()
-            .map(|ipam| allocation::report(ipam, status.namesake.as_ref())),
+            .map(|ipam| allocation::report(ipam, status.namesake.as_ref(), &troubles)),
         dns: status
             .names
             .as_ref()
             .map(|names| names::report(names, &facts.name_service)),
         proxy: facts.proxy.clone().map(|addresses| Proxy { addresses }),
         plugin: facts.plugin.clone(),
-        troubles: facts.troubles.iter().cloned().chain(skews).collect(),
+        host: facts.host.clone(),
+        troubles,
     }
 }
 
 fn router(status: &NodeStatus, facts: &Facts) -> Router {
     let mesh = &status.mesh;
-    let nicknames: BTreeMap<PeerName, &str> = mesh
-        .peers
-        .iter()
-        .map(|peer| (peer.name, peer.nickname.as_str()))
-        .collect();
-    let nickname = |name: PeerName| nicknames.get(&name).copied().unwrap_or_default().to_owned();
+    let ways = Ways::new(mesh);
+    let nickname = |name: PeerName| ways.nickname(name).to_owned();
     Router {
         protocol: "weave".to_owned(),
         protocol_min_version: mesh.protocol_versions.0,
@@ -162,7 +169,8 @@ fn router(status: &NodeStatus, facts: &Facts) -> Router {
                 via: via.iter().map(ToString::to_string).collect(),
             })
             .collect(),
-        connections: connections(status, facts),
+        connections: connections(status, facts, &ways),
+        relayed: relayed(mesh, &ways),
         termination_count: mesh.termination_count,
         targets: mesh.direct_peers.clone(),
         overlay_diagnostics: BTreeMap::from([("sleeve".to_owned(), None)]),
@@ -205,32 +213,59 @@ fn peers(mesh: &MeshStatus, nickname: &dyn Fn(PeerName) -> String) -> Vec<Peer> 
         .collect()
 }
 
-fn connections(status: &NodeStatus, facts: &Facts) -> Vec<Connection> {
+fn connections(status: &NodeStatus, facts: &Facts, ways: &Ways<'_>) -> Vec<Connection> {
     let tunnels: BTreeMap<_, _> = status
         .tunnels
         .iter()
         .map(|tunnel| (tunnel.link, tunnel))
         .collect();
+    let relay = |peer| ways.relay(peer).map(|relay| ways.label(relay));
     let live = status.mesh.connections.iter().map(|connection| {
-        live_connection(
-            connection,
-            tunnels.get(&connection.link).copied(),
-            facts.traffic.get(&connection.link),
-            status.mesh.encryption,
-        )
+        let tunnel = tunnels.get(&connection.link).copied();
+        Connection {
+            relay: relay(connection.remote),
+            ..live_connection(connection, tunnel, facts, status.mesh.encryption)
+        }
     });
-    let targets = status
-        .mesh
-        .targets
-        .iter()
-        .map(|target| target_connection(target, facts.unix_time));
+    let targets = status.mesh.targets.iter().map(|target| {
+        let peer = ways.listener(target.address);
+        let labels = peer.and_then(|peer| Some((ways.label(peer), relay(peer)?)));
+        let (peer, relay) = labels.unzip();
+        Connection {
+            peer,
+            relay,
+            ..target_connection(target, facts.unix_time)
+        }
+    });
     live.chain(targets).collect()
+}
+
+/// The peers that are reached through another, but for those of which a connection or a target says so.
+fn relayed(mesh: &MeshStatus, ways: &Ways<'_>) -> Vec<Connection> {
+    let live = mesh.connections.iter().map(|connection| connection.remote);
+    let targets = mesh.targets.iter();
+    let dialled = targets.filter_map(|target| ways.listener(target.address));
+    let told: BTreeSet<PeerName> = live.chain(dialled).collect();
+    let line = |peer| Connection {
+        address: "-".to_owned(),
+        state: "relayed".to_owned(),
+        peer: Some(ways.label(peer)),
+        relay: ways.relay(peer).map(|relay| ways.label(relay)),
+        ..Connection::default()
+    };
+    let others = ways.relayed().filter(|peer| !told.contains(peer));
+    others.map(line).collect()
+}
+
+/// Whole microseconds of a time.
+pub(crate) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn live_connection(
     connection: &ConnectionStatus,
     tunnel: Option<&TunnelStatus>,
-    traffic: Option<&BTreeMap<String, u64>>,
+    facts: &Facts,
     has_password: bool,
 ) -> Connection {
     let overlay = tunnel.map_or("none", |tunnel| tunnel.name);
@@ -243,6 +278,10 @@ fn live_connection(
         "{encryption}{overlay:<6} {}({})",
         connection.remote, connection.remote_nickname
     );
+    let traffic = facts.traffic.get(&connection.link);
+    let pulse = tunnel.map(|tunnel| tunnel.pulse).unwrap_or_default();
+    let round_trip = pulse.round_trip.filter(|_| connection.established);
+    let heard = facts.now.zip(pulse.heard_at);
     let attrs = Attrs {
         encrypted: tunnel
             .is_some_and(|tunnel| tunnel.cipher.is_some())
@@ -259,6 +298,8 @@ fn live_connection(
             .filter(|tunnel| tunnel.refuses_batches)
             .map(|_| "dropped".to_owned()),
         traffic: traffic.cloned().unwrap_or_default(),
+        rtt_us: round_trip.map(|trip| micros(trip.took)),
+        heard_ms: heard.map(|(now, at)| micros(now.saturating_duration_since(at)) / 1000),
     };
     Connection {
         address: connection.remote_address.to_string(),
@@ -266,6 +307,7 @@ fn live_connection(
         state: live_state(connection.established).to_owned(),
         info,
         attrs: Some(attrs),
+        ..Connection::default()
     }
 }
 
@@ -284,6 +326,7 @@ fn target_connection(target: &TargetStatus, unix_time: Duration) -> Connection {
         TargetState::Retrying(error) => ("retrying", error.clone()),
         TargetState::Failed { error, retry_in } => {
             let retry = retry_in.map_or_else(|| "never".to_owned(), at);
+            let error = mesh::status::with_next_try(target.address, error, *retry_in);
             ("failed", format!("{error}, retry: {retry}"))
         }
         TargetState::Waiting { until } => ("waiting", format!("until: {}", at(*until))),
@@ -293,7 +336,7 @@ fn target_connection(target: &TargetStatus, unix_time: Duration) -> Connection {
         outbound: true,
         state: state.to_owned(),
         info,
-        attrs: None,
+        ..Connection::default()
     }
 }
 

@@ -39,7 +39,7 @@ use crate::dns::{self, Dns};
 use crate::docker::{Docker, DockerError};
 use crate::driver::{DIRECT_PEERS, Driver, HostPlane};
 use crate::host::{self as host_side, Host, HostConfig, HostHandle};
-use crate::http::{self, App, Services, listen};
+use crate::http::{self, App, Services, Station, listen};
 use crate::links::{self, Descriptors, Links};
 use crate::name_routes;
 use crate::peer_name::{self, OwnName};
@@ -163,7 +163,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         Arc::clone(&data_plane),
         attachments,
         clients.services(dns),
-        (mesh.port, mesh.password.clone()),
+        (side.station, mesh.password.clone()),
     ));
     app.register_present(&store, host.run_dir.join(LAUNCHED).exists())
         .await;
@@ -203,6 +203,7 @@ impl Drop for EndOfFastdp {
 /// Says that all is there, and goes on until told to stop.
 async fn stay(app: &App, run_dir: &Path, signals: Signals, tasks: &Tasks) -> anyhow::Result<()> {
     std::fs::write(run_dir.join(LAUNCHED), "").context("marking the launch")?;
+    let _troubles = tasks.spawn("troubles", app.watch());
     app.set_ready();
     notify("READY=1");
     signals.until_stopped(tasks).await?;
@@ -339,6 +340,7 @@ struct HostSide {
     node: Node,
     plane: HostPlane,
     host: HostHandle,
+    station: Station,
 }
 
 /// Bridge, data plane, attachments, firewall. A bridge that was made is removed if a later
@@ -389,7 +391,10 @@ fn bring_up(
         no_ipsec,
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
-    let (plane, events) = Plane::start(plane_config).context("starting the data plane")?;
+    let station = Station::new(mesh, host, node_config.mtu_bytes);
+    let (plane, events) = Plane::start(plane_config)
+        .map_err(|error| advice::mesh_unbound(error, mesh.port))
+        .context("starting the data plane (UDP)")?;
     node_config.mesh.short_id = plane.short_id();
     offer_fastdp(&mut node_config, plane.has_fastdp());
     let node = Node::new(node_config, random::bytes()?, clock::now());
@@ -408,6 +413,7 @@ fn bring_up(
         node,
         plane,
         host: host_handle,
+        station,
     })
 }
 
@@ -496,6 +502,7 @@ impl Sockets {
         options: &HttpOptions,
     ) -> anyhow::Result<Self> {
         let listeners = links::listen(mesh.listen, mesh.port)
+            .map_err(|error| advice::mesh_unbound(error, mesh.port))
             .with_context(|| format!("unable to listen for peers on port {}", mesh.port))?;
         let mut http = Vec::new();
         let group = options.control_group.as_ref();
@@ -511,9 +518,8 @@ impl Sockets {
             (options.metrics.as_deref(), Scope::Metrics, "metrics"),
         ] {
             let Some(address) = address else { continue };
-            let listener = listen::bind(address, group).await.with_context(|| {
-                format!("unable to listen for HTTP {what} requests on {address}")
-            })?;
+            let bound = listen::bind(address, group).await;
+            let listener = bound.map_err(|error| advice::http_unbound(error, what, address))?;
             match scope {
                 Scope::Control => tracing::info!(address, "listening for HTTP control messages"),
                 Scope::Status | Scope::Metrics => {

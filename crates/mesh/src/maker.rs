@@ -252,6 +252,12 @@ impl Maker {
         self.direct.keys().cloned().collect()
     }
 
+    /// Those of them that are names without an address.
+    pub(crate) fn unresolved(&self) -> Vec<String> {
+        let without = self.direct.iter().filter(|(_, found)| found.is_empty());
+        without.map(|(text, _)| text.clone()).collect()
+    }
+
     /// Ended connections, self connections excepted.
     pub(crate) fn termination_count(&self) -> u64 {
         self.terminations
@@ -324,6 +330,12 @@ impl Maker {
         target.state = State::Waiting;
         target.error = Some(error.into());
         target.retry_later(now, rng);
+    }
+
+    /// How long it is until an address is due, if it ever is.
+    pub(crate) fn wait_of(&self, address: SocketAddr, now: Instant) -> Option<Duration> {
+        let due = self.targets.get(&address)?.due?;
+        Some(due.saturating_duration_since(now))
     }
 
     /// Looks at everything again and says whom to dial now. The caller reports each attempt's end.

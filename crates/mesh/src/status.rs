@@ -34,6 +34,8 @@ pub struct MeshStatus {
     pub targets: Vec<TargetStatus>,
     /// What the user asked for, as typed.
     pub direct_peers: Vec<String>,
+    /// Those of them that are names without an address.
+    pub unresolved: Vec<String>,
     /// Ended connections, self connections excepted.
     pub termination_count: u64,
     /// Trusted subnets, as text.
@@ -93,6 +95,19 @@ pub enum TargetState {
     },
 }
 
+/// The error of a dial that was given up because nothing at all came back.
+pub fn no_answer(address: SocketAddr) -> String {
+    format!("no answer from {address}")
+}
+
+/// The error of a dial; after [`no_answer`], which has kept somebody waiting, with the time to the next one.
+pub fn with_next_try(address: SocketAddr, error: &str, wait: Option<Duration>) -> String {
+    match wait.filter(|_| error == no_answer(address)) {
+        Some(wait) => format!("{error}, next try in {} s", wait.as_millis().div_ceil(1000)),
+        None => error.to_owned(),
+    }
+}
+
 /// Addresses that are not connected, by the state the status shows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TargetCounts {
@@ -117,6 +132,8 @@ pub struct MeshCounts {
     pub targets: TargetCounts,
     /// Ended connections, self connections excepted.
     pub termination_count: u64,
+    /// Handshakes that ended because the other end has another passphrase.
+    pub wrong_passphrases: u64,
     /// Where peers listen, for the firewall. Of those that dialled us it is not known, and our own port is assumed. Of
     /// those that only others tell of, none with another port is here: who lies would choose what containers lose.
     pub addresses: BTreeSet<SocketAddr>,

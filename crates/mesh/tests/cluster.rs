@@ -81,7 +81,7 @@ fn different_passwords_do_not_connect() {
         assert_eq!(net.seen[0].added + net.seen[1].added, 0);
         assert_eq!(
             target_error(&net, 0),
-            "EOF in answer to what we sealed: the passwords may differ"
+            "EOF in answer to what we sealed: probably another passphrase"
         );
         assert_eq!(
             net.meshes[0].status(net.now).peers[0].version,

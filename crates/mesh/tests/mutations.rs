@@ -441,7 +441,8 @@ fn swapped_public_keys_connect_nobody() {
         // The dialler speaks first, so only who accepts sees what is wrong.
         assert!(ends[0].closed && !ends[1].closed);
         let reason = LAST_END.with_borrow(Clone::clone);
-        assert_eq!(reason.as_deref(), Some("Unable to decrypt TCP msg"));
+        let told = "Unable to decrypt TCP msg: wrong passphrase; both peers need the same one";
+        assert_eq!(reason.as_deref(), Some(told));
     }
 }
 

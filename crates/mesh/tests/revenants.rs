@@ -161,7 +161,7 @@ fn a_dial_the_shell_never_answers_is_given_up_and_tried_again() {
     let TargetState::Failed { error, .. } = &targets[0].state else {
         panic!("it failed: {targets:?}")
     };
-    assert_eq!(error, "dial tcp 10.0.0.2:6783: i/o timeout");
+    assert_eq!(error, "no answer from 10.0.0.2:6783");
     net.run(secs(600));
     assert!(
         (5..16).contains(&net.seen[0].dials),

@@ -233,19 +233,21 @@ impl Registry {
             container,
             address,
         } = which;
-        let shown = |text: Option<String>| text.unwrap_or_else(|| "*".to_owned());
-        self.say(format_args!(
-            "tombstoning hostname={}, container={}, ip={}",
-            shown(hostname.as_ref().map(ToString::to_string)),
-            shown(container.clone()),
-            shown(address.as_ref().map(ToString::to_string)),
-        ));
         let is_meant = |key: &Key| {
             hostname.as_ref().is_none_or(|name| *name == key.hostname)
                 && container.as_deref().is_none_or(|id| *id == *key.container)
                 && address.is_none_or(|address| address == key.address)
         };
         let count = self.delete_own(is_meant, now).len();
+        if count > 0 {
+            let shown = |text: Option<String>| text.unwrap_or_else(|| "*".to_owned());
+            self.say(format_args!(
+                "tombstoning hostname={}, container={}, ip={}",
+                shown(hostname.as_ref().map(ToString::to_string)),
+                shown(container.clone()),
+                shown(address.as_ref().map(ToString::to_string)),
+            ));
+        }
         self.finish(now);
         count
     }

@@ -252,6 +252,7 @@ impl Node {
             tunnels,
             targets: mesh.targets,
             termination_count: mesh.termination_count,
+            wrong_passphrases: mesh.wrong_passphrases,
             ipam: self.ipam().map(Ipam::counts),
             names: self.names().map(Registry::counts),
             has_clone: self.mesh.namesake().is_some(),
@@ -330,6 +331,10 @@ impl Node {
                 if let Some(allocation) = &mut self.allocation {
                     allocation.handle_running(containers, now);
                 }
+                Some(Reply::Done)
+            }
+            Command::TestTunnel(link) => {
+                self.tunnels.test(link, now);
                 Some(Reply::Done)
             }
             Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use ipam::snapshot::{IpamCounts, IpamSnapshot};
 use mesh::MeshSnapshot;
-use mesh::status::TargetCounts;
+use mesh::status::{MeshStatus, TargetCounts};
 use names::{NamesCounts, NamesSnapshot};
 use overlay::TunnelStatus;
 use overlay::table::Routes;
@@ -44,6 +44,8 @@ pub struct NodeCounts {
     pub targets: TargetCounts,
     /// Ended connections, self connections excepted.
     pub termination_count: u64,
+    /// Handshakes that ended because the other end has another passphrase.
+    pub wrong_passphrases: u64,
     /// Address allocation, if this peer takes part in it.
     pub ipam: Option<IpamCounts>,
     /// Names, if this peer takes part in them.
@@ -80,8 +82,17 @@ impl NodeSnapshot {
         let mut unicast = self.routes.unicast.clone();
         unicast.insert(self.us, PeerName::UNKNOWN);
         let copies = |origin| self.routes.copies(origin).to_vec();
+        self.status_with(self.mesh.status(&unicast, copies, now))
+    }
+
+    /// The status without the peers and routes of the mesh, which are large.
+    pub fn own_status(&self, now: Instant) -> NodeStatus {
+        self.status_with(self.mesh.own_status(now))
+    }
+
+    fn status_with(&self, mesh: MeshStatus) -> NodeStatus {
         NodeStatus {
-            mesh: self.mesh.status(&unicast, copies, now),
+            mesh,
             tunnels: self.tunnels.clone(),
             ipam: self.ipam.as_ref().map(IpamSnapshot::status),
             names: self.names.clone(),

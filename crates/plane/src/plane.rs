@@ -120,6 +120,8 @@ pub struct Traffic {
     pub peer: PeerName,
     /// Packets and bytes each way, and drops by cause (docs/fastdp.md, "What is counted").
     pub counters: BTreeMap<String, u64>,
+    /// The part of them that the kernel counted, which begins and ends with another thing than the connection.
+    pub by_kernel: BTreeMap<&'static str, u64>,
 }
 
 /// Why a data plane did not start.
@@ -390,7 +392,7 @@ impl Plane {
         format!("{} (via {via})", self.port_name)
     }
 
-    /// What happened to frames and datagrams so far.
+    /// What happened to frames and datagrams so far. Probes that did not leave are no drops.
     pub fn counters(&self) -> BTreeMap<String, u64> {
         let mut sums = BTreeMap::new();
         for counters in self.thread_counters.iter().chain([&self.probe_counters]) {
@@ -400,6 +402,7 @@ impl Plane {
                 ("datagrams_in", &counters.datagrams_in),
                 ("receive_buffers", &counters.receive_buffers),
                 ("datagrams_unmerged", &counters.datagrams_unmerged),
+                ("stray_heartbeats", &counters.stray_heartbeats),
                 ("datagrams_out", &counters.datagrams_out),
                 ("bytes_in", &counters.bytes_in),
                 ("bytes_out", &counters.bytes_out),
@@ -407,7 +410,13 @@ impl Plane {
                 *sums.entry(name.to_owned()).or_insert(0) += value.load(Ordering::Relaxed);
             }
             for reason in DropReason::ALL {
-                let name = reason.counter_name();
+                let is_probe = Arc::ptr_eq(counters, &self.probe_counters)
+                    && reason != DropReason::EventQueueFull;
+                let name = if is_probe {
+                    "probes_unsent".to_owned()
+                } else {
+                    reason.counter_name()
+                };
                 *sums.entry(name).or_insert(0) += counters.dropped(reason);
             }
         }
@@ -422,16 +431,16 @@ impl Plane {
         let (plan, kernel) = (self.shared.plan.load_full(), self.shared.kernel.as_ref());
         let counted = |hop: &Hop<SleeveFraming>| {
             let mut counters: BTreeMap<String, u64> = hop.tally.counters().collect();
-            for (name, count) in kernel
-                .into_iter()
-                .flat_map(|kernel| kernel.counters_of(hop.remote))
-            {
+            let by_kernel = kernel.map(|kernel| kernel.counters_of(hop.remote));
+            let by_kernel = by_kernel.unwrap_or_default();
+            for (&name, count) in &by_kernel {
                 *counters.entry(name.to_owned()).or_default() += count;
             }
             Traffic {
                 link: hop.link,
                 peer: hop.remote,
                 counters,
+                by_kernel,
             }
         };
         plan.hops().map(counted).collect()

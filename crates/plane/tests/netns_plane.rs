@@ -579,7 +579,7 @@ fn probes_arrive_as_what_they_were_sent_as() {
 }
 
 #[test]
-fn datagrams_are_counted_when_they_are_sent_and_as_drops_when_they_are_not() {
+fn probes_are_counted_when_they_are_sent_and_are_no_drops_when_they_are_not() {
     let Some(lab) = Lab::new(ENCRYPTED) else {
         return;
     };
@@ -587,7 +587,7 @@ fn datagrams_are_counted_when_they_are_sent_and_as_drops_when_they_are_not() {
         let probe = SleeveProbe::Heartbeat { connection_uid: 7 };
         lab.in_host(1, || lab.planes[0].0.probe(probe.on(LinkId::outbound(2))));
         let counters = lab.planes[0].0.counters();
-        ["datagrams_out", "bytes_out", "dropped_send_failed"].map(|name| counters[name])
+        ["datagrams_out", "bytes_out", "probes_unsent"].map(|name| counters[name])
     };
     let [datagrams, bytes, failed] = counts();
     assert!(datagrams >= 1 && bytes >= 66, "{datagrams} {bytes}");

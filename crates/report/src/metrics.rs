@@ -1,9 +1,16 @@
 //! Metrics in Prometheus text form: the original's names and labels, and `weft_*`.
 //!
-//! Every metric of the daemon is in this file (spec/cli-api.md 7).
+//! Every metric of the daemon is in this module (spec/cli-api.md 7), and in `docs/metrics.md`.
+
+mod datapath;
+pub mod ledger;
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
+
+use api::report::Trouble;
+
+use crate::troubles::Kind;
 
 /// What the kernel says about this process.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -14,6 +21,16 @@ pub struct Process {
     pub resident_bytes: u64,
     /// Open files.
     pub open_files: u64,
+    /// Their limit.
+    pub open_files_max: u64,
+    /// Address space in use, bytes.
+    pub virtual_bytes: u64,
+    /// Its limit, bytes.
+    pub virtual_bytes_max: u64,
+    /// Threads.
+    pub threads: u64,
+    /// When it started, seconds since 1970.
+    pub start_secs: u64,
 }
 
 /// What is counted.
@@ -27,13 +44,17 @@ pub struct Counts {
     pub tunnels: Vec<Tunnel>,
     /// Connections that ended since start.
     pub terminations: u64,
+    /// Handshakes that ended because the other end has another passphrase.
+    pub wrong_passphrases: u64,
+    /// What is wrong.
+    pub troubles: Vec<Trouble>,
     /// Peers known, this one included.
     pub peers: usize,
     /// Times the daemon waited for its disk.
     pub state_commits: u64,
     /// Frames, packets and datagrams by what became of them.
     pub datapath: BTreeMap<String, u64>,
-    /// The same by neighbour.
+    /// The same by neighbour: the accounts of a [`ledger::Ledger`].
     pub traffic: BTreeMap<String, BTreeMap<String, u64>>,
     /// Ethernet addresses that the kernel forwards by; none without the fast datapath.
     pub flows: Option<usize>,
@@ -149,18 +170,13 @@ pub fn render(counts: &Counts) -> String {
         "Transactions made durable, each with one wait for the disk.",
     );
     let _ = writeln!(text, "{name} {}", counts.state_commits);
-    let name = "weft_datapath_events_total";
-    head(
-        &mut text,
-        name,
-        "counter",
-        "Frames, packets and datagrams by what became of them.",
-    );
-    for (event, count) in &counts.datapath {
-        let _ = writeln!(text, "{name}{{event=\"{}\"}} {count}", escape(event));
-    }
-    tunnels(&mut text, &counts.tunnels);
-    traffic(&mut text, &counts.traffic);
+    let name = "weft_wrong_passphrases_total";
+    let help = "Handshakes that ended because the other end has another passphrase.";
+    head(&mut text, name, "counter", help);
+    let _ = writeln!(text, "{name} {}", counts.wrong_passphrases);
+    datapath::render(&mut text, &counts.datapath, &counts.traffic);
+    tunnels(&mut text, counts);
+    troubles(&mut text, &counts.troubles);
     questions(&mut text, counts.questions);
     process(&mut text, &counts.process);
     text
@@ -174,7 +190,10 @@ fn flows(text: &mut String, flows: Option<usize>) {
     }
 }
 
-fn tunnels(text: &mut String, tunnels: &[Tunnel]) {
+/// Of the neighbours that have counters of their own, which are of a bounded number.
+fn tunnels(text: &mut String, counts: &Counts) {
+    let has_own = |tunnel: &&Tunnel| counts.traffic.contains_key(&tunnel.peer);
+    let tunnels: Vec<&Tunnel> = counts.tunnels.iter().filter(has_own).collect();
     let name = "weft_connection_mtu_bytes";
     if !tunnels.is_empty() {
         head(
@@ -196,24 +215,6 @@ fn tunnels(text: &mut String, tunnels: &[Tunnel]) {
     }
 }
 
-fn traffic(text: &mut String, peers: &BTreeMap<String, BTreeMap<String, u64>>) {
-    let name = "weft_connection_events_total";
-    if !peers.is_empty() {
-        head(
-            text,
-            name,
-            "counter",
-            "What was carried and dropped, by neighbour.",
-        );
-    }
-    for (peer, counters) in peers {
-        for (event, count) in counters {
-            let (event, peer) = (escape(event), escape(peer));
-            let _ = writeln!(text, "{name}{{event=\"{event}\",peer=\"{peer}\"}} {count}");
-        }
-    }
-}
-
 fn questions(text: &mut String, counts: Questions) {
     let name = "weft_dns_questions_total";
     head(text, name, "counter", "Questions about names by who knew.");
@@ -222,7 +223,7 @@ fn questions(text: &mut String, counts: Questions) {
     }
     gauge(
         text,
-        "weft_dns_waiting",
+        "weft_dns_waiting_questions",
         "Questions that wait for other resolvers.",
         counts.waiting,
     );
@@ -249,18 +250,45 @@ fn process(text: &mut String, process: &Process) {
     let name = "process_cpu_seconds_total";
     head(text, name, "counter", "Total user and system CPU time.");
     let _ = writeln!(text, "{name} {}", process.cpu_secs);
-    gauge(
-        text,
-        "process_resident_memory_bytes",
-        "Resident memory size in bytes.",
-        process.resident_bytes,
-    );
-    gauge(
-        text,
-        "process_open_fds",
-        "Number of open file descriptors.",
-        process.open_files,
-    );
+    for (name, help, value) in [
+        (
+            "process_resident_memory_bytes",
+            "Resident memory size in bytes.",
+            process.resident_bytes,
+        ),
+        (
+            "process_virtual_memory_bytes",
+            "Virtual memory size in bytes.",
+            process.virtual_bytes,
+        ),
+        (
+            "process_virtual_memory_max_bytes",
+            "Maximum amount of virtual memory available in bytes.",
+            process.virtual_bytes_max,
+        ),
+        (
+            "process_open_fds",
+            "Number of open file descriptors.",
+            process.open_files,
+        ),
+        (
+            "process_max_fds",
+            "Maximum number of open file descriptors.",
+            process.open_files_max,
+        ),
+        (
+            "process_threads",
+            "Number of OS threads in the process.",
+            process.threads,
+        ),
+        (
+            "process_start_time_seconds",
+            "Start time of the process since unix epoch in seconds.",
+            process.start_secs,
+        ),
+    ] {
+        gauge(text, name, help, value);
+    }
 }
 
 /// Those of address allocation; zero while it is off, as dashboards expect them to exist.
@@ -339,6 +367,15 @@ fn own_allocation(text: &mut String, counts: &Allocation) {
     );
 }
 
+fn troubles(text: &mut String, troubles: &[Trouble]) {
+    let name = "weft_trouble";
+    head(text, name, "gauge", "Whether this is wrong: 1 or 0.");
+    for kind in Kind::ALL {
+        let is_so = u8::from(kind.is_among(troubles));
+        let _ = writeln!(text, "{name}{{id=\"{}\"}} {is_so}", kind.id());
+    }
+}
+
 fn gauge(text: &mut String, name: &str, help: &str, value: impl Display) {
     head(text, name, "gauge", help);
     let _ = writeln!(text, "{name} {value}");
@@ -405,6 +442,36 @@ mod tests {
         assert!(!render(&counts).contains("weave_flows"));
         counts.flows = Some(0);
         assert!(render(&counts).contains("\nweave_flows 0\n"));
+    }
+
+    #[test]
+    fn the_documented_families_are_those_there_are() {
+        let mut counts = sample();
+        counts.flows = Some(0);
+        counts.datapath = datapath::sample();
+        counts.traffic = BTreeMap::from([("p".to_owned(), datapath::sample())]);
+        counts.tunnels = vec![Tunnel {
+            peer: "p".to_owned(),
+            kind: "sleeve",
+            reason: String::new(),
+            mtu_bytes: 1376,
+        }];
+        let text = render(&counts);
+        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        let mut families: Vec<String> = types.map(str::to_owned).collect();
+        let page = include_str!("../../../docs/metrics.md");
+        let family = |row: &str| {
+            let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
+            let (kind, _) = rest.split_once(" |")?;
+            ["counter", "gauge"]
+                .contains(&kind)
+                .then(|| format!("{name} {kind}"))
+        };
+        let mut documented: Vec<String> = page.lines().filter_map(family).collect();
+        families.sort();
+        documented.sort();
+        assert_eq!(families, documented);
+        assert!(page.contains(&format!("At most {} neighbours", ledger::PEERS_MAX)));
     }
 
     #[test]

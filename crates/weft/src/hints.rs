@@ -97,7 +97,12 @@ pub(crate) fn already_running(program: CalledAs) -> String {
 }
 
 /// Words of the original that the daemon uses, and ours. (`weave` also is the bridge, by either name.)
-const WORDS: [(&str, &str); 2] = [
+const WORDS: [(&str, &str); 4] = [
+    ("specificed", "specified"),
+    (
+        "Link not found",
+        "it is not attached: it has no interface in the network",
+    ),
     ("did you launch weave?", "did you launch weft?"),
     ("connected to weave", "connected to weft"),
 ];
@@ -138,7 +143,7 @@ pub(crate) fn has_died(program: CalledAs, log_path: &Path) -> String {
 pub(crate) fn needs_root(program: CalledAs) -> &'static str {
     match program {
         CalledAs::Weave => "weave must be run as 'root' when run locally",
-        CalledAs::Weft => "weft must be run as root.",
+        CalledAs::Weft => "weft: permission denied: this changes the host\nhint: run it as root",
     }
 }
 
@@ -216,7 +221,7 @@ mod tests {
         assert_eq!(
             told(CalledAs::Weft),
             [
-                "weft must be run as root.",
+                "weft: permission denied: this changes the host\nhint: run it as root",
                 "weft is not running: there is nothing to stop.",
                 "weft is not running: nobody can be given its addresses.",
             ]

@@ -143,7 +143,7 @@ fn different_passwords_keep_peers_apart() {
 
 #[test]
 fn an_original_with_a_password_refuses_a_weft_without() {
-    let ours = "no password specificed, but peer requested an encrypted connection";
+    let ours = "but peer requested an encrypted connection";
     let theirs = "password specified, but peer requested an unencrypted connection";
     stay_apart(true, None, &[ours, theirs, RESET]);
 }

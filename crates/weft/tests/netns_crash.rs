@@ -193,7 +193,7 @@ impl Scene {
         wait_for(&format!("{verb} to work"), || {
             let answer = guest.weft(verb, &[&cidr]);
             // What is detached already is not found.
-            let is_detached = verb == "detach" && answer.err.contains("Link not found");
+            let is_detached = verb == "detach" && answer.err.contains("is not attached");
             if answer.code == 0 || is_detached {
                 Ok(())
             } else {

@@ -234,7 +234,7 @@ fn who_is_detached_does_not_wait_behind_one_who_waits_for_an_address() {
     let pending = || host.weft(&["report", "-f", "{{json .IPAM.PendingAllocates}}"]);
     wait_until("the request to wait", || pending().ok().trim() != "null");
     let answer = late.weft("detach", &[]);
-    assert!(answer.err.contains("Link not found"), "{answer:?}");
+    assert!(answer.err.contains("is not attached"), "{answer:?}");
     let ended = waiting.wait_with_output().expect("it ended");
     assert!(!ended.status.success());
     assert_eq!(pending().ok().trim(), "null");

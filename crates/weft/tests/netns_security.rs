@@ -70,7 +70,7 @@ fn a_peer_without_a_password_is_kept_out() {
     hosts[0].launch(&[]);
     hosts[1].join(&[&hosts[0]]);
     hosts[1].wait_status("connections", |status| {
-        status.contains("no password specificed, but peer requested an encrypted connection")
+        status.contains("no password specified, but peer requested an encrypted connection")
     });
     assert_apart(&lab, &hosts);
 }

@@ -56,6 +56,14 @@ pub enum AddressError {
     /// Somebody waits for an address of the same holder.
     #[error("another request for the same container waits for an address")]
     Busy,
+    /// The holder has the address with another prefix length.
+    #[error("cannot give it {wanted}: it has that address as {had}")]
+    OtherPrefix {
+        /// What it has.
+        had: Ipv4Cidr,
+        /// What was asked for.
+        wanted: Ipv4Cidr,
+    },
     /// Nobody allocates addresses here.
     #[error("IP address allocation must be enabled to use 'net:'")]
     NotEnabled,
@@ -74,7 +82,7 @@ impl AddressError {
             Self::Refused(refusal) => Some(refusal.code()),
             Self::Cancelled => Some(Refusal::Cancelled.code()),
             Self::NotEnabled => Some(Refusal::Disabled.code()),
-            Self::Busy | Self::Host(_) | Self::Stopped(_) => None,
+            Self::Busy | Self::OtherPrefix { .. } | Self::Host(_) | Self::Stopped(_) => None,
         }
     }
 }
@@ -152,6 +160,9 @@ impl Allocator {
         let cidr = cidr?;
         let had = |held: &Ipv4Cidr| held.address() == cidr.address();
         let had = before.unwrap_or_default().into_iter().find(had);
+        if let Wanted::Exactly(wanted) = wanted {
+            refuse_other_prefix(had, wanted)?;
+        }
         // It keeps the prefix length it was given with, whatever subnet is asked for now.
         Ok(Grant {
             cidr: had.unwrap_or(cidr),
@@ -241,6 +252,18 @@ impl Allocator {
                 Err(error) => tracing::warn!(ident, %cidr, %error, "address not given back"),
             }
         }
+    }
+}
+
+/// An address is had with one prefix length.
+pub(super) fn refuse_other_prefix(
+    present: impl IntoIterator<Item = Ipv4Cidr>,
+    wanted: Ipv4Cidr,
+) -> Result<(), AddressError> {
+    let differs = |had: &Ipv4Cidr| had.address() == wanted.address() && *had != wanted;
+    match present.into_iter().find(differs) {
+        Some(had) => Err(AddressError::OtherPrefix { had, wanted }),
+        None => Ok(()),
     }
 }
 

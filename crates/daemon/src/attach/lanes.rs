@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use wire::{Cidr, Ipv4Cidr};
 
-use super::addresses::{AddressError, Allocator, Holder, Wanted};
+use super::addresses::{AddressError, Allocator, Holder, Wanted, refuse_other_prefix};
 use super::life::LifeHandle;
 use super::plug::Ports;
 use super::resolve::Occupant;
@@ -205,6 +205,7 @@ struct Lane {
 
 /// A job and who waits for it.
 struct Wish {
+    job: Job,
     work: Arc<Work>,
     reply: oneshot::Sender<Answer>,
     has_hung_up: bool,
@@ -213,6 +214,25 @@ struct Wish {
     is_under_way: bool,
     warnings: Vec<String>,
     error: Option<AddressError>,
+}
+
+impl Wish {
+    /// The one line it leaves when it is done, whoever wanted it and whether or not they still wait.
+    fn log(&self, cidrs: &[Ipv4Cidr]) {
+        let addresses: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
+        let addresses = addresses.join(",");
+        let (ident, is_leave) = (&self.work.holder.ident, self.job == Job::Leave);
+        match &self.work.place {
+            Place::Sandbox { occupant, .. } => {
+                let what = if is_leave { "detached" } else { "attached" };
+                let container = occupant.label.called();
+                tracing::info!(container, addresses, ident, "{what}");
+            }
+            Place::Bridge { .. } if is_leave => tracing::info!(addresses, "hidden"),
+            Place::Bridge { .. } => tracing::info!(addresses, "exposed"),
+            Place::Reserved(_) | Place::Nowhere | Place::List(_) => {}
+        }
+    }
 }
 
 /// How a step went, with what is to be said about it.
@@ -273,6 +293,7 @@ impl Lane {
                 let id = JobId(self.next);
                 self.next += 1;
                 let wish = Wish {
+                    job,
                     work: Arc::new(work),
                     reply,
                     has_hung_up: false,
@@ -357,6 +378,9 @@ impl Lane {
         let Some(wish) = self.jobs.remove(&id) else {
             return;
         };
+        if let End::Done(cidrs) = &end {
+            wish.log(cidrs);
+        }
         let answer = match end {
             End::Done(cidrs) => Ok(Done {
                 ident: wish.work.holder.ident.clone(),
@@ -376,7 +400,10 @@ impl Shell {
     async fn perform(self, work: Arc<Work>, step: Step, unwanted: Arc<Notify>) -> Performed {
         match step {
             Step::Ask(nth) => self.ask(&work, nth, &unwanted).await,
-            Step::Plug(cidrs) => self.plug(work, cidrs).await,
+            Step::Plug(cidrs) => match self.other_prefix(&work, &cidrs).await {
+                Some(refused) => refused,
+                None => self.plug(work, cidrs).await,
+            },
             Step::Unplug => match self.unplug(work).await {
                 Ok(cidrs) => Outcome::Unplugged(cidrs).into(),
                 Err(error) => Performed::failed(Outcome::NotUnplugged, error),
@@ -448,6 +475,29 @@ impl Shell {
                 tracing::debug!(%error, "interface without address not removed");
             }
         }
+    }
+
+    /// The refusal, if an address that was named is there with another prefix length. The allocator may not know of
+    /// it, or be off.
+    async fn other_prefix(&self, work: &Work, cidrs: &[Ipv4Cidr]) -> Option<Performed> {
+        work.wanted
+            .iter()
+            .find(|wanted| matches!(wanted, Wanted::Exactly(_)))?;
+        let present = match &work.place {
+            Place::Sandbox { occupant, .. } => {
+                let (ports, occupant) = (self.ports.clone(), Arc::clone(occupant));
+                self.in_turn(move || ports.addresses(&occupant)).await
+            }
+            Place::Bridge { .. } => self.host.call(|host| Ok(host.exposed())).await.ok()?,
+            Place::Reserved(_) | Place::Nowhere | Place::List(_) => return None,
+        };
+        let present: Vec<Ipv4Cidr> = present.into_iter().filter_map(Cidr::ipv4).collect();
+        let all = || present.iter().chain(cidrs).copied();
+        let error = cidrs
+            .iter()
+            .find_map(|cidr| refuse_other_prefix(all(), *cidr).err())?;
+        let present = present.iter().map(|cidr| cidr.address()).collect();
+        Some(Performed::failed(Outcome::NotPlugged(present), error))
     }
 
     async fn plug(&self, work: Arc<Work>, cidrs: Vec<Ipv4Cidr>) -> Performed {

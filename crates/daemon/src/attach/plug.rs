@@ -60,7 +60,7 @@ impl Ports {
         };
         let attached = occupant.sandbox().attach(&self.containers, &config)?;
         let (label, mac) = (&occupant.label, attached.mac);
-        tracing::debug!(%label, %mac, created = attached.created, "attached");
+        tracing::debug!(%label, %mac, created = attached.created, "plugged in");
         Ok(warnings)
     }
 

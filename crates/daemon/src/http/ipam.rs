@@ -99,6 +99,7 @@ fn refusal(error: &AddressError, action: &str) -> Response {
         AddressError::Refused(refusal) if !refusal.is_passing() => {
             failure(400, &format!("{action}{error}"))
         }
+        AddressError::OtherPrefix { .. } => failure(400, error),
         AddressError::Cancelled => cancelled(),
         AddressError::NotEnabled => text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
         AddressError::Refused(_)
@@ -329,6 +330,9 @@ async fn take_over(
     };
     let name = peer.clone();
     let taken = app.attachments.ask(TakeOver { peer, is_forced }).await;
+    if let Ok(addresses) = taken {
+        tracing::info!(peer = name, addresses, forced = is_forced, "peer removed");
+    }
     taken_over(&name, taken)
 }
 

@@ -4,24 +4,31 @@
 //! two that drive the node and answer requests go on meanwhile. Templates, which others write, have a line of
 //! their own.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use api::report::Report;
 use axum::body::Bytes;
 use names::NamesSnapshot;
-use plane::Plane;
+use node::NodeStatus;
+use plane::{Plane, Traffic};
 use report::metrics::Counts;
+use report::metrics::ledger::{Carried, Counters, Ledger};
 use report::template::{ExecError, ParseError, Template};
+use report::troubles::Kind;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::unsent::unsent;
+use crate::config::{HostOptions, MeshOptions};
 use crate::dns::Dns;
 use crate::docker::Offer;
 use crate::driver::{Handle, Stopped};
 use crate::host::HostHandle;
 use crate::snapshot::{self, Facts, LearnedMac};
+use crate::troubles::{self, Found, Known};
 use crate::{clock, process, task};
 
 /// Texts made at once. With a single one a long template would hold up the shortest status.
@@ -32,6 +39,8 @@ const TEMPLATES_MAX: usize = 64;
 const UNSENT_MAX: usize = 4;
 /// How long one template may take. Its work is bounded to much less, on a machine that has time.
 const TEMPLATE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Between two looks for troubles.
+const WATCH_PERIOD: Duration = Duration::from_secs(10);
 
 /// What there is for containers beside the network itself, as far as it is on.
 #[derive(Default)]
@@ -44,19 +53,42 @@ pub struct Services {
     pub plugin: Option<Arc<Offer>>,
 }
 
+/// What is so of a daemon from its start to its end.
+pub struct Station {
+    /// TCP port of the mesh.
+    port: u16,
+    state_dir: PathBuf,
+    /// Largest packet of containers, bytes.
+    mtu_bytes: u32,
+}
+
+impl Station {
+    /// Of a daemon with these options, whose bridge takes packets of `mtu_bytes`.
+    pub fn new(mesh: &MeshOptions, host: &HostOptions, mtu_bytes: usize) -> Self {
+        Self {
+            port: mesh.port,
+            state_dir: host.state_dir.clone(),
+            mtu_bytes: mtu_bytes.try_into().unwrap_or(host.mtu_bytes),
+        }
+    }
+}
+
 /// All there is to read.
 pub(super) struct Reading {
     driver: Handle,
     host: HostHandle,
-    plane: Arc<Plane>,
+    /// The data plane.
+    pub(super) plane: Arc<Plane>,
     /// What is for containers.
     pub(super) services: Services,
     /// Set when start-up is complete.
     pub(super) ready: AtomicBool,
     /// Version of this program.
     version: String,
-    /// Mesh port.
-    port: u16,
+    station: Station,
+    started: Instant,
+    /// What was wrong at the last look.
+    troubles: Known,
     /// Whose turn it is to make a text.
     turns: Arc<Semaphore>,
     /// Who else may wait for a template.
@@ -65,6 +97,8 @@ pub(super) struct Reading {
     unsent: Arc<Semaphore>,
     /// Whose turn it is to render a template.
     template_turn: Arc<Semaphore>,
+    /// What metrics have told of each peer.
+    ledger: Mutex<Ledger>,
 }
 
 /// Why there is no text by a template.
@@ -91,7 +125,7 @@ impl Reading {
         host: HostHandle,
         plane: Arc<Plane>,
         services: Services,
-        port: u16,
+        station: Station,
     ) -> Arc<Self> {
         Arc::new(Self {
             driver,
@@ -100,21 +134,38 @@ impl Reading {
             services,
             ready: AtomicBool::new(false),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            port,
+            station,
+            started: clock::now(),
+            troubles: Known::default(),
             turns: Arc::new(Semaphore::new(READERS_MAX)),
             line: Semaphore::new(TEMPLATES_MAX),
             unsent: Arc::new(Semaphore::new(UNSENT_MAX)),
             template_turn: Arc::new(Semaphore::new(1)),
+            ledger: Mutex::default(),
         })
     }
 
     /// What is made of the report as of now.
     pub(super) async fn report<T: Send + 'static>(
         self: &Arc<Self>,
-        make: impl FnOnce(Report) -> T + Send + 'static,
+        make: impl FnOnce(&NodeStatus, Report) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let turn = permit(&self.turns).await;
         self.report_in(turn, make).await
+    }
+
+    /// Looks for troubles now and then, so that log and metrics have them though nobody asks for the status.
+    pub(super) async fn watch(self: Arc<Self>) {
+        while let Ok(snapshot) = self.driver.snapshot().await {
+            let reading = Arc::clone(&self);
+            task::aside(move || {
+                let status = snapshot.own_status(clock::now());
+                let found = troubles::all(&status, reading.troubles_outside());
+                reading.troubles.note(&found);
+            })
+            .await;
+            tokio::time::sleep(WATCH_PERIOD).await;
+        }
     }
 
     /// The text a template makes of the report as of now.
@@ -122,7 +173,7 @@ impl Reading {
         let _place = self.line.try_acquire().map_err(|_| NotRendered::Busy)?;
         let room = permit(&self.unsent).await;
         let turn = permit(&self.template_turn).await;
-        let render = move |report| {
+        let render = move |_: &NodeStatus, report| {
             let end = clock::now() + TEMPLATE_TIME_MAX;
             let template = Template::parse(&template)?;
             Ok::<_, NotRendered>(template.render(report, &|| clock::now() < end)?)
@@ -142,7 +193,7 @@ impl Reading {
     async fn report_in<T: Send + 'static>(
         self: &Arc<Self>,
         turn: OwnedSemaphorePermit,
-        make: impl FnOnce(Report) -> T + Send + 'static,
+        make: impl FnOnce(&NodeStatus, Report) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let snapshot = self.driver.snapshot().await?;
         let reading = Arc::clone(self);
@@ -150,7 +201,9 @@ impl Reading {
             let status = snapshot.status(clock::now());
             // What it shares with the node is not kept while the text is made.
             drop(snapshot);
-            make(snapshot::report(&status, &reading.facts()))
+            let report = snapshot::report(&status, &reading.facts());
+            reading.troubles.note(&report.troubles);
+            make(&status, report)
         });
         Ok(made.await)
     }
@@ -165,16 +218,14 @@ impl Reading {
         let reading = Arc::clone(self);
         let made = aside(turn, move || {
             let dns = reading.services.dns.as_ref();
-            let traffic = reading.plane.traffic().into_iter();
             make(&Counts {
                 version: reading.version.clone(),
                 state_commits: reading.driver.commits(),
                 datapath: reading.plane.counters(),
-                traffic: traffic
-                    .map(|of| (of.peer.to_string(), of.counters))
-                    .collect(),
+                traffic: reading.accounts(),
                 flows: reading.plane.kernel_macs(),
                 process: process::read(),
+                troubles: reading.troubles.get(),
                 questions: dns.map(Dns::questions).unwrap_or_default(),
                 ..snapshot::counts(&counts)
             })
@@ -182,17 +233,45 @@ impl Reading {
         Ok(made.await)
     }
 
+    /// What is wrong that the node does not know of.
+    fn troubles_outside(&self) -> Vec<Found> {
+        let mut found = self.host.troubles();
+        let hindrances = self.plane.troubles().into_iter();
+        found.extend(hindrances.map(|what| (Kind::FastdpHindered, what)));
+        found.extend(self.services.dns.iter().flat_map(Dns::troubles));
+        found.extend(troubles::of_state(&self.station.state_dir));
+        found
+    }
+
+    fn host_facts(&self) -> api::report::Host {
+        let port = self.station.port;
+        let next = self.plane.has_fastdp().then(|| port.saturating_add(1));
+        let log = std::fs::read_link("/proc/self/fd/2").ok();
+        let log = log.filter(|path| path.is_file());
+        api::report::Host {
+            mtu_bytes: self.station.mtu_bytes,
+            udp_ports: [port].into_iter().chain(next).collect(),
+            uptime_secs: (clock::now() - self.started).as_secs(),
+            attachments: self.host.plugged().borrow().len(),
+            log_path: log.map(|path| path.display().to_string()),
+        }
+    }
+
+    /// What went to and came from each peer so far.
+    fn accounts(&self) -> BTreeMap<String, Counters> {
+        // Taken first, so that nobody books older counts after newer ones.
+        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        ledger.book(self.plane.traffic().into_iter().map(carried).collect())
+    }
+
     fn facts(&self) -> Facts {
         let Services { dns, proxy, plugin } = &self.services;
         let macs = self.plane.macs(clock::now()).into_iter();
-        let mut troubles = self.host.troubles();
-        troubles.extend(self.plane.troubles());
-        troubles.extend(dns.iter().flat_map(Dns::troubles));
         let traffic = self.plane.traffic().into_iter();
         Facts {
             version: self.version.clone(),
             ready: self.ready.load(Ordering::Acquire),
-            port: self.port,
+            port: self.station.port,
             interface: self.plane.interface(),
             capture_stats: self.plane.counters(),
             traffic: traffic.map(|of| (of.link, of.counters)).collect(),
@@ -200,13 +279,31 @@ impl Reading {
                 .map(|(mac, owner, age)| LearnedMac { mac, owner, age })
                 .collect(),
             state_commits: self.driver.commits(),
-            troubles,
+            troubles: self.troubles_outside(),
+            host: Some(self.host_facts()),
             name_service: dns.as_ref().map(Dns::shown_to_reports).unwrap_or_default(),
             unix_time: clock::unix_time(),
+            now: Some(clock::now()),
             proxy: proxy.clone(),
             plugin: plugin.as_ref().map(|plugin| plugin.shown()),
         }
     }
+}
+
+fn carried(traffic: Traffic) -> Carried {
+    let mut carried = Carried {
+        peer: traffic.peer.to_string(),
+        link: traffic.link.number(),
+        by_threads: traffic.counters,
+        by_kernel: Counters::new(),
+    };
+    for (name, count) in traffic.by_kernel {
+        carried.by_kernel.insert(name.to_owned(), count);
+        if let Some(sum) = carried.by_threads.get_mut(name) {
+            *sum -= count;
+        }
+    }
+    carried
 }
 
 async fn names_in_turn<T: Send + 'static>(

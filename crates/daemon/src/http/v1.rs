@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use api::ping::{Ping, PingRequest};
 use api::v1::{
     Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, Failure,
-    Guests, HideRequest, PassphraseFound, PassphraseProof, Status, Target,
+    Guests, HideRequest, PassphraseFound, PassphraseProof, Pulse, Status, Target,
 };
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Query, State};
@@ -12,15 +13,17 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use host::{DEFAULT_INTERFACE, Ident};
+use host::{DEFAULT_INTERFACE, Ident, Label};
 use ipam::Patience;
 use wire::Cidr;
 
+use super::ping::{Means, PingError};
 use super::{App, Shared};
 use crate::attach::{AddressError, AttachError, Attachments, Done, Found, ResolveError, Wanted};
 use crate::docker::{DEFAULT_ADDRESS, DockerError};
 use crate::driver::Stopped;
 use crate::host::{Host, HostError};
+use crate::{advice, clock, snapshot, task};
 
 /// Characters of a container id that are shown.
 const SHORT_ID_CHARS: usize = 12;
@@ -91,6 +94,8 @@ impl From<AddressError> for Refusal {
             }
             AddressError::NotEnabled => Self::new(StatusCode::BAD_REQUEST, text)
                 .hint("launch with --ipalloc-range, or give an address such as 10.32.1.5/12"),
+            AddressError::OtherPrefix { had, .. } => Self::new(StatusCode::BAD_REQUEST, text)
+                .hint(&format!("to change the prefix, detach or hide {had} first")),
             // Waiting does not help.
             AddressError::Refused(ipam::Refusal::OtherRange { .. }) => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
@@ -131,6 +136,21 @@ impl From<ResolveError> for Refusal {
     }
 }
 
+impl From<PingError> for Refusal {
+    fn from(error: PingError) -> Self {
+        let refusal = |status| Self::new(status, error.to_string());
+        match error {
+            PingError::Unknown(_) => refusal(StatusCode::BAD_REQUEST).hint(
+                "'weft status peers' lists the peers; a container is asked by its address, as in 10.32.0.5",
+            ),
+            PingError::Ambiguous(..) => refusal(StatusCode::BAD_REQUEST).hint("give its name"),
+            PingError::NotIpv4(_) => refusal(StatusCode::BAD_REQUEST),
+            PingError::Bridge(_) => refusal(StatusCode::INTERNAL_SERVER_ERROR),
+            PingError::Stopped(_) => refusal(StatusCode::SERVICE_UNAVAILABLE),
+        }
+    }
+}
+
 impl From<JsonRejection> for Refusal {
     fn from(error: JsonRejection) -> Self {
         Self::new(error.status(), error.body_text())
@@ -160,7 +180,9 @@ pub(crate) type Answer<T> = Result<Json<T>, Refusal>;
 pub(super) fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/status", get(status))
+        .route("/pulse", get(pulse))
         .route("/ps", get(ps))
+        .route("/ping", post(ping))
         .route("/attach", post(attach))
         .route("/detach", post(detach))
         .route("/claim", post(claim))
@@ -170,29 +192,23 @@ pub(super) fn routes() -> Router<Arc<App>> {
         .route("/passphrase", get(compare_passphrase))
 }
 
-async fn status(State(app): Shared) -> Response {
-    let made = app.read(|report| {
-        let router = report.router;
-        Status {
-            ipam: report.ipam,
-            dns: report.dns,
-            ready: report.ready,
-            version: report.version,
-            pid: std::process::id(),
-            name: router.name,
-            nickname: router.nick_name,
-            encryption: router.encryption,
-            discovery: router.peer_discovery,
-            targets: router.targets,
-            connections: router.connections,
-            peers: router.peers,
-            trusted_subnets: router.trusted_subnets,
-        }
-    });
-    match made.await {
-        Ok(status) => Json(status).into_response(),
-        Err(refusal) => refusal,
-    }
+async fn status(State(app): Shared) -> Answer<Status> {
+    let made = app
+        .reading
+        .report(|node, report| snapshot::status(&node.mesh, report));
+    made.await
+        .map(Json)
+        .map_err(|error| Refusal::stopping(&error))
+}
+
+/// Answers if the node does.
+async fn pulse(State(app): Shared) -> Answer<Pulse> {
+    let snapshot = app.driver.snapshot().await;
+    let snapshot = snapshot.map_err(|error| Refusal::stopping(&error))?;
+    let status = task::aside(move || snapshot.own_status(clock::now())).await;
+    Ok(Json(Pulse {
+        addresses: advice::hindrance(&status),
+    }))
 }
 
 impl App {
@@ -200,6 +216,16 @@ impl App {
     fn on(&self, interface: Option<&str>) -> Attachments {
         self.attachments.on(interface.unwrap_or(DEFAULT_INTERFACE))
     }
+}
+
+async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {
+    let Json(request) = body?;
+    let means = Means {
+        driver: &app.driver,
+        plane: &app.reading.plane,
+        bridge: app.host.bridge(),
+    };
+    Ok(Json(means.ping(&request.target).await?))
 }
 
 async fn compare_passphrase(
@@ -279,11 +305,13 @@ async fn remove_docker_network(State(app): Shared) -> Answer<Guests> {
 }
 
 /// All attachments, or those asked for: `container`, `netns` and `pid` may be repeated; one that is
-/// not attached gives an entry without hardware address.
+/// not attached gives an entry without hardware address, one that nobody knows a refusal. With `names` the engine is
+/// asked for those that only it knows.
 async fn ps(
     State(app): Shared,
-    Query(query): Query<Vec<(String, String)>>,
+    Query(mut query): Query<Vec<(String, String)>>,
 ) -> Answer<Vec<Attachment>> {
+    let wants_names = query.extract_if(.., |(kind, _)| kind == "names").count() > 0;
     let mut wanted = Vec::new();
     let mut list_expose = query.is_empty();
     for (kind, value) in &query {
@@ -305,7 +333,7 @@ async fn ps(
                 return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
             }
         };
-        wanted.push((value.clone(), app.attachments.identity(&target).await));
+        wanted.push((value.clone(), app.attachments.known(&target).await?));
     }
     let mut listed = Vec::new();
     if list_expose {
@@ -333,14 +361,26 @@ async fn ps(
             },
         });
     }
+    if wants_names {
+        let endpoints = found.iter().filter(|found| is_endpoint(&found.label));
+        for found in endpoints {
+            if let Some(entry) = listed.iter_mut().find(|entry| entry.mac == found.mac) {
+                entry.name = app.attachments.name_of(found.label.called()).await;
+            }
+        }
+    }
     Ok(Json(listed))
+}
+
+/// Whether Docker plugged it in: such a one is called by its container's id.
+fn is_endpoint(label: &Label) -> bool {
+    matches!(Ident::parse(label.ident()), Ident::Endpoint(_))
 }
 
 /// An attachment by its own name, or as it was asked for.
 fn entry(found: &Found, asked: Option<&str>) -> Attachment {
     let label = &found.label;
-    // One that Docker plugged in is called by its container's id.
-    let is_endpoint = matches!(Ident::parse(label.ident()), Ident::Endpoint(_));
+    let is_endpoint = is_endpoint(label);
     let is_container = label.is_container();
     let own = if is_container && !is_endpoint {
         label.ident()

@@ -95,6 +95,7 @@ impl Plugin {
                 let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
                 let removed = task::aside(move || endpoint.remove()).await;
                 removed.map_err(Complaint::refused)?;
+                tracing::info!(endpoint = request.endpoint, "detached");
                 Ok(json!({}))
             }
             "EndpointOperInfo" => Ok(json!({ "Err": "", "Value": {} })),
@@ -167,6 +168,11 @@ impl Plugin {
         let bridge = self.app.host.bridge().to_owned();
         let created = task::aside(move || endpoint.create(&bridge, given, &label)).await;
         let mac = created.map_err(Complaint::refused)?;
+        tracing::info!(
+            endpoint = request.endpoint,
+            addresses = interface.address,
+            "attached"
+        );
         // What the engine chose itself it does not want to hear.
         let told = given.map_or_else(|| mac.to_string(), |_| String::new());
         Ok(json!({

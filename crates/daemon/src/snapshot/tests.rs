@@ -70,6 +70,8 @@ fn status(encryption: bool) -> NodeStatus {
             mtu_bytes: if encryption { 1414 } else { 1438 },
             reason: Reason::OnlyCommon,
             refuses_batches: false,
+            pulse: overlay::pulse::Pulse::default(),
+            tested: "sleeve",
         }],
         ipam: None,
         names: None,
@@ -103,6 +105,70 @@ fn report_of_two_peers_is_the_recorded_json() {
     assert_eq!(sample(false).to_json(), plain.trim_end());
 }
 
+/// The same with peers 3 and 4 behind 2, which has these links to them: address, and whether it dialled.
+fn with_relayed(links: [(&str, bool); 2]) -> NodeStatus {
+    let mut status = status(false);
+    let mesh = &mut status.mesh;
+    for (number, (address, outbound)) in (3..).zip(links) {
+        let name = PeerName::from_u64(number);
+        mesh.peers.push(PeerSummary {
+            name,
+            nickname: "far".to_owned(),
+            connections: Vec::new(),
+            ..mesh.peers[0].clone()
+        });
+        mesh.peers[1].connections.push(ConnectionSummary {
+            remote: name,
+            remote_address: address.to_owned(),
+            outbound,
+            established: true,
+        });
+        mesh.unicast_routes.push((name, PeerName::from_u64(2)));
+    }
+    status
+}
+
+#[test]
+fn a_relayed_peer_is_told_at_its_target_or_else_by_itself() {
+    let relay = Some("00:00:00:00:00:02(host2)");
+    let told = |links| {
+        let router = report(&with_relayed(links), &Facts::default()).router;
+        let [live, target] = &router.connections[..] else {
+            panic!("there are as many as before");
+        };
+        assert_eq!(live.relay, None);
+        assert_eq!(target.relay.as_deref(), target.peer.as_ref().and(relay));
+        let mut others = router.relayed.iter();
+        assert!(others.all(|other| other.relay.as_deref() == relay));
+        (target.peer.clone(), router.relayed.len())
+    };
+    let three = Some("00:00:00:00:00:03(far)".to_owned());
+    let (dials, listens) = (("192.168.70.9:40000", false), ("192.168.70.9:6783", true));
+    assert_eq!(told([dials, ("no address", true)]), (three.clone(), 1));
+    assert_eq!(told([listens, dials]), (three, 1));
+    assert_eq!(told([dials, dials]), (None, 2));
+    assert_eq!(told([("192.168.70.9:7000", true); 2]), (None, 2));
+}
+
+#[test]
+fn a_peer_is_meant_by_its_name_its_nickname_or_its_address() {
+    let status = with_relayed([("192.168.70.9:7000", true), ("192.168.70.9:7001", true)]);
+    let ways = Ways::new(&status.mesh);
+    for (word, numbers) in [
+        ("::2", &[2][..]),
+        ("host1", &[1]),
+        ("far", &[3, 4]),
+        ("192.168.70.2", &[2]),
+        ("192.168.70.9", &[3, 4]),
+        ("192.168.70.9:7001", &[4]),
+        ("::7", &[]),
+        ("10.32.0.1", &[]),
+    ] {
+        let expected = numbers.iter().copied().map(PeerName::from_u64).collect();
+        assert_eq!(ways.meant_by(word), expected, "{word}");
+    }
+}
+
 #[test]
 fn targets_show_what_is_happening_to_them() {
     let target = |state| {
@@ -117,6 +183,12 @@ fn targets_show_what_is_happening_to_them() {
         retry_in: None,
     });
     assert_eq!(never.info, "cannot connect to ourself, retry: never");
+    let silent = target(TargetState::Failed {
+        error: "no answer from 192.168.70.9:6783".to_owned(),
+        retry_in: Some(Duration::from_millis(2500)),
+    });
+    let told = "no answer from 192.168.70.9:6783, next try in 3 s, retry: 1970-01-02 00:00:02";
+    assert!(silent.info.starts_with(told), "{}", silent.info);
     let waiting = target(TargetState::Waiting {
         until: Duration::from_secs(1),
     });
@@ -138,9 +210,9 @@ fn metrics_count_what_the_report_lists() {
     };
     let counted = counts(&NodeCounts {
         tunnels: Vec::new(),
-        addresses: std::collections::BTreeSet::new(),
-        sure: std::collections::BTreeSet::new(),
-        told: std::collections::BTreeSet::new(),
+        addresses: BTreeSet::new(),
+        sure: BTreeSet::new(),
+        told: BTreeSet::new(),
         peers: 2,
         connections: BTreeMap::from([(established, 1)]),
         targets: mesh::status::TargetCounts {
@@ -148,6 +220,7 @@ fn metrics_count_what_the_report_lists() {
             ..Default::default()
         },
         termination_count: 0,
+        wrong_passphrases: 0,
         ipam: None,
         names: None,
         has_clone: false,

@@ -35,9 +35,7 @@ impl Ipam {
         if !is_inside {
             let ident = keeper(&claim.ident, cidr.address());
             self.record(&ident, cidr, claim.is_container);
-            self.say(format_args!(
-                "Address {cidr} claimed by {ident} - not in our range"
-            ));
+            tracing::debug!(%cidr, %ident, "address claimed that is not in our range");
             return Some(Ok(Answer::Done));
         }
         if let Some(user) = self.displaced.user(cidr.address())

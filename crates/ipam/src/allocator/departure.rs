@@ -115,7 +115,7 @@ impl Ipam {
         if taken.is_empty() {
             return 0;
         }
-        info!(%victim, ranges = taken.len(), "taking over");
+        tracing::debug!(%victim, ranges = taken.len(), "taking over");
         self.disputes.removed(victim);
         let mut count = 0;
         for &range in &taken {

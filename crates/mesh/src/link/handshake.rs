@@ -58,8 +58,16 @@ pub(crate) enum IntroductionError {
 }
 
 impl IntroductionError {
+    /// Whether the first thing that the other end sealed does not open.
+    pub(crate) const fn is_wrong_passphrase(&self) -> bool {
+        matches!(self, Self::Session(SessionError::Undecryptable))
+    }
+
     /// What the operator can do about it.
     pub(crate) fn remedy(&self) -> Option<&'static str> {
+        if self.is_wrong_passphrase() {
+            return Some("wrong passphrase; both peers need the same one");
+        }
         let Self::Handshake(HandshakeError::Incompatible { ours, theirs }) = self else {
             return None;
         };
@@ -152,7 +160,7 @@ impl Handshake {
     /// The reason to log when the link ended with `error`.
     pub(crate) fn cut_short(&self, error: &str) -> String {
         if self.awaits_answer() {
-            return format!("{error} in answer to what we sealed: the passwords may differ");
+            return format!("{error} in answer to what we sealed: probably another passphrase");
         }
         if !self.awaits_header() {
             return error.to_owned();

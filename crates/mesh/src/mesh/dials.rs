@@ -10,6 +10,7 @@ use wire::LinkId;
 
 use super::outputs::Outputs;
 use crate::maker::{Attempt, Maker};
+use crate::status::{no_answer, with_next_try};
 use crate::{DirectPeer, MeshOutput};
 
 /// How long the shell may take over a dial. Longer than the shell's own patience, whose error says
@@ -19,12 +20,11 @@ const DIAL_DEADLINE: Duration = Duration::from_secs(40);
 /// as one waits; one that lives mostly answers within a round trip, and is tried again if not.
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(2);
 
-/// What is said of a dial that is given up, as the system would.
-const NOT_ANSWERED: &str = "i/o timeout";
-
 /// The connection maker and what it has under way.
 pub(super) struct Dials {
     pub(super) maker: Maker,
+    /// Handshakes that ended because the other end has another passphrase, whoever dialled.
+    pub(super) wrong_passphrases: u64,
     /// Number of the next link we dial.
     next: u64,
     pending: BTreeMap<LinkId, Dial>,
@@ -45,6 +45,7 @@ impl Dials {
     pub(super) fn new(maker: Maker) -> Self {
         Self {
             maker,
+            wrong_passphrases: 0,
             next: 0,
             pending: BTreeMap::new(),
             mute: BTreeMap::new(),
@@ -126,8 +127,9 @@ impl Dials {
         rng: &mut StdRng,
     ) {
         let conn = format!("->[{address}]");
-        info!(%conn, error, "error during connection attempt");
         self.maker.attempt_failed(address, error, now, rng);
+        let error = with_next_try(address, error, self.maker.wait_of(address, now));
+        info!(%conn, error, "error during connection attempt");
     }
 
     /// Gives up dials the shell never answered, and the oldest ones while other targets wait. Returns the mute links among
@@ -150,7 +152,7 @@ impl Dials {
         oldest.retain(|(since, _)| *since + DIAL_DEADLINE <= now || gives_way(*since));
         let overdue = oldest.into_iter().map(|(_, link)| link);
         let (mute, pending) = overdue.partition(|link| self.mute.contains_key(link));
-        self.end(pending, NOT_ANSWERED, now, rng, outputs);
+        self.end(pending, no_answer, now, rng, outputs);
         mute
     }
 
@@ -168,7 +170,7 @@ impl Dials {
         let pending = self.pending.iter();
         let old = pending.filter(|(_, dial)| named.contains(&dial.attempt.address) && is_old(dial));
         let old = old.map(|(id, _)| *id).collect();
-        self.end(old, NOT_ANSWERED, now, rng, outputs);
+        self.end(old, no_answer, now, rng, outputs);
     }
 
     /// Somebody answers at an address: dials to others of the same peer end, or there would be two connections to it.
@@ -184,22 +186,22 @@ impl Dials {
         let pending = self.pending.iter();
         let needless = pending.filter(|(_, dial)| others.contains(&dial.attempt.address));
         let needless = needless.map(|(id, _)| *id).collect();
-        self.end(needless, "another address answers", now, rng, outputs);
+        let error = |address| format!("dial tcp {address}: another address answers");
+        self.end(needless, error, now, rng, outputs);
     }
 
     /// Ends dials that nobody answered yet.
     fn end(
         &mut self,
         links: Vec<LinkId>,
-        reason: &str,
+        error: fn(SocketAddr) -> String,
         now: Instant,
         rng: &mut StdRng,
         outputs: &mut Outputs,
     ) {
         for link in links {
             if let Some(attempt) = self.take(link) {
-                let error = format!("dial tcp {}: {reason}", attempt.address);
-                self.note_failure(attempt.address, &error, now, rng);
+                self.note_failure(attempt.address, &error(attempt.address), now, rng);
                 outputs.push(MeshOutput::Close { link });
             }
         }

@@ -257,6 +257,7 @@ impl Links<'_> {
             Ok(None) => Progress::Awaited,
             Ok(Some(introduction)) => self.introduce(id, introduction, now),
             Err(error) => {
+                self.dials.wrong_passphrases += u64::from(error.is_wrong_passphrase());
                 let remedy = error.remedy().map(|remedy| format!(": {remedy}"));
                 let error = format!("{error}{}", remedy.unwrap_or_default());
                 self.end(id, &error, Ending::Ordinary, now);

@@ -143,6 +143,7 @@ impl Mesh {
                 .collect(),
             targets: self.dials.maker.snapshot(),
             direct_peers: self.dials.maker.direct_peers(),
+            unresolved: self.dials.maker.unresolved(),
             termination_count: self.dials.maker.termination_count(),
             trusted_subnets: config.trusted_subnets.clone(),
         }
@@ -166,6 +167,7 @@ impl Mesh {
                 .collect(),
             targets: self.dials.maker.counts(),
             termination_count: self.dials.maker.termination_count(),
+            wrong_passphrases: self.dials.wrong_passphrases,
             addresses: met.iter().chain(on_our_port).copied().collect(),
             sure: met.iter().map(SocketAddr::ip).collect(),
             told: told.iter().map(SocketAddr::ip).collect(),

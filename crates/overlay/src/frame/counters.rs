@@ -134,6 +134,8 @@ pub struct Counters {
     pub receive_buffers: AtomicU64,
     /// Datagrams that came one by one although they came in trains.
     pub datagrams_unmerged: AtomicU64,
+    /// Heartbeats of a sender without a tunnel: one end of a connection has its own before the other.
+    pub stray_heartbeats: AtomicU64,
     /// Datagrams sent.
     pub datagrams_out: AtomicU64,
     /// UDP payload bytes received.
@@ -161,6 +163,11 @@ impl Counters {
     pub fn sent(&self, datagrams: u64, bytes: usize) {
         self.datagrams_out.fetch_add(datagrams, Relaxed);
         self.bytes_out.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Counts a heartbeat that has no tunnel, which is no drop: nobody's frame is lost with it.
+    pub(crate) fn stray_heartbeat(&self) {
+        self.stray_heartbeats.fetch_add(1, Relaxed);
     }
 
     /// Drops for one reason so far.

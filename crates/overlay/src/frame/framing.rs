@@ -67,6 +67,11 @@ pub trait Framing: Clone {
     /// Who a datagram says it is from. `None`: too short to say.
     fn sender(datagram: &[u8]) -> Option<Self::Sender>;
 
+    /// Whether a datagram that cannot be opened is a heartbeat by all that shows outside.
+    fn looks_like_heartbeat(_datagram: &[u8]) -> bool {
+        false
+    }
+
     /// The neighbour that says it is this sender.
     fn hop(&self, ways: &Ways, sender: Self::Sender) -> Option<NextHop>;
 

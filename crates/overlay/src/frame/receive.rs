@@ -469,7 +469,11 @@ fn find_sender<'a, F: Framing>(
         return Some(via);
     }
     let Some(hop) = scene.plan.sender(sender) else {
-        scene.counters.count(DropReason::UnknownSender);
+        if F::looks_like_heartbeat(datagram) {
+            scene.counters.stray_heartbeat();
+        } else {
+            scene.counters.count(DropReason::UnknownSender);
+        }
         return None;
     };
     Some(Via { sender, hop, from })

@@ -8,9 +8,9 @@ use std::sync::{Mutex, PoisonError};
 use nacl::{DirectionKey, GcmKeys, OpenError, SessionKey};
 use wire::PeerName;
 use wire::sleeve::{
-    COUNTER_DF_BIT, DatagramError, FRAME_HEADER_BYTES, FrameClass, Frames, PLAIN_HEADER_BYTES,
-    SEALED_HEADER_BYTES, classify_frame, is_all_zero, nonce_prefix, parse_datagram,
-    parse_sealed_body, write_frame_header,
+    COUNTER_DF_BIT, DatagramError, FRAME_HEADER_BYTES, FrameClass, Frames, HEARTBEAT_BYTES,
+    PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES, classify_frame, is_all_zero, nonce_prefix,
+    parse_datagram, parse_sealed_body, write_frame_header,
 };
 
 use crate::frame::framing::{Framing, Layout, Part};
@@ -219,6 +219,12 @@ impl Framing for SleeveFraming {
     #[inline]
     fn sender(datagram: &[u8]) -> Option<PeerName> {
         parse_datagram(datagram).ok().map(|(sender, _)| sender)
+    }
+
+    fn looks_like_heartbeat(datagram: &[u8]) -> bool {
+        let heads = [PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES];
+        let sizes = heads.map(|head| head + FRAME_HEADER_BYTES + HEARTBEAT_BYTES);
+        sizes.contains(&datagram.len())
     }
 
     fn hop(&self, ways: &Ways, sender: PeerName) -> Option<NextHop> {

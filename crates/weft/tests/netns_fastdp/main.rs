@@ -166,7 +166,7 @@ fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
         .namespace
         .run("curl", &["-s", "http://127.0.0.1:6782/metrics"]);
     let sent = format!(
-        "weft_connection_events_total{{event=\"bytes_out\",peer=\"{}\"}} 2",
+        "weft_peer_bytes_total{{direction=\"out\",peer=\"{}\"}} 2",
         hosts[1].peer_name()
     );
     assert!(metrics.contains(&sent), "{metrics}");

@@ -161,7 +161,7 @@ impl<'a> Faults<'a> {
         let host = &self.hosts[index];
         let what = format!("weft {arguments:?} on {}", host.name);
         wait_for(&what, LIMIT, || match host.run(&words(&arguments)) {
-            Err(error) if on || !error.contains("Link not found") => Err(error),
+            Err(error) if on || !error.contains("is not attached") => Err(error),
             Ok(_) | Err(_) => Ok(()),
         })?;
         self.expect(index, order, on, "after the command was given again");

@@ -1,0 +1,228 @@
+//! The counters of the data plane, sorted into families of one unit each.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use super::ledger::Counters;
+
+/// Which counters a family has.
+#[derive(Clone, Copy)]
+enum Members {
+    /// The one of this name.
+    One(&'static str),
+    /// Those of these names, as `direction` in and out.
+    Ways(&'static str, &'static str),
+    /// Drops of frames, by `cause`.
+    DroppedFrames,
+    /// Drops of datagrams, by `cause`.
+    DroppedDatagrams,
+}
+
+/// Name, members and help.
+type Family = (&'static str, Members, &'static str);
+
+const OF_HOST: [Family; 15] = [
+    (
+        "weft_fastdp_frames_total",
+        Members::Ways("kernel_frames_in", "kernel_frames_out"),
+        "Frames the kernel took from and sent to other peers.",
+    ),
+    (
+        "weft_fastdp_shortcut_frames_total",
+        Members::Ways("kernel_shortcuts_in", "kernel_shortcuts_out"),
+        "Frames that skipped the bridge.",
+    ),
+    (
+        "weft_fastdp_flooded_frames_total",
+        Members::One("kernel_floods"),
+        "Frames the kernel sent to all peers.",
+    ),
+    (
+        "weft_fastdp_deferred_frames_total",
+        Members::One("kernel_left_to_threads"),
+        "Frames the kernel left to the daemon.",
+    ),
+    (
+        "weft_fastdp_arp_answers_total",
+        Members::One("kernel_arp_answers"),
+        "ARP questions the kernel answered for other hosts.",
+    ),
+    (
+        "weft_tap_frames_total",
+        Members::Ways("frames_in", "frames_injected"),
+        "Frames the daemon read from and wrote to its TAP.",
+    ),
+    (
+        "weft_sleeve_datagrams_total",
+        Members::Ways("datagrams_in", "datagrams_out"),
+        "UDP datagrams the daemon received and sent.",
+    ),
+    (
+        "weft_sleeve_bytes_total",
+        Members::Ways("bytes_in", "bytes_out"),
+        "UDP payload the daemon received and sent.",
+    ),
+    (
+        "weft_sleeve_receive_buffers_total",
+        Members::One("receive_buffers"),
+        "Buffers in which the received datagrams came.",
+    ),
+    (
+        "weft_sleeve_unmerged_datagrams_total",
+        Members::One("datagrams_unmerged"),
+        "Datagrams of a train that came one by one.",
+    ),
+    (
+        "weft_dropped_frames_total",
+        Members::DroppedFrames,
+        "Frames that were not passed on, by cause.",
+    ),
+    (
+        "weft_dropped_datagrams_total",
+        Members::DroppedDatagrams,
+        "Datagrams that were not taken or not sent, by cause.",
+    ),
+    (
+        "weft_dropped_events_total",
+        Members::One(DROPPED_EVENTS),
+        "News of the data plane that the control plane had no room for.",
+    ),
+    (
+        "weft_unsent_probes_total",
+        Members::One("probes_unsent"),
+        "Heartbeats and MTU tests that did not leave this host.",
+    ),
+    (
+        "weft_stray_heartbeats_total",
+        Members::One("stray_heartbeats"),
+        "Heartbeats of peers to which there is no tunnel yet, or no longer.",
+    ),
+];
+
+const OF_PEER: [Family; 5] = [
+    (
+        "weft_peer_packets_total",
+        Members::Ways("packets_in", "packets_out"),
+        "Packets from and to a neighbour.",
+    ),
+    (
+        "weft_peer_bytes_total",
+        Members::Ways("bytes_in", "bytes_out"),
+        "Bytes of frames from and to a neighbour.",
+    ),
+    (
+        "weft_peer_fastdp_buffers_total",
+        Members::Ways("buffers_in", "buffers_out"),
+        "Buffers in which the kernel carried packets from and to a neighbour.",
+    ),
+    (
+        "weft_peer_dropped_frames_total",
+        Members::DroppedFrames,
+        "Frames from or for a neighbour that were not passed on, by cause.",
+    ),
+    (
+        "weft_peer_dropped_datagrams_total",
+        Members::DroppedDatagrams,
+        "Datagrams of a neighbour that were not taken, by cause.",
+    ),
+];
+
+/// The one counter of drops that counts neither frames nor datagrams.
+const DROPPED_EVENTS: &str = "dropped_event_queue_full";
+/// Causes for which whole datagrams are dropped; for all others it is frames.
+const OF_DATAGRAMS: [&str; 8] = [
+    "counter_exhausted",
+    "malformed_datagram",
+    "replayed",
+    "send_failed",
+    "send_too_big",
+    "short_datagram",
+    "undecryptable",
+    "unknown_sender",
+];
+
+/// Writes the families that have a member, of this host and by peer.
+pub(super) fn render(text: &mut String, host: &Counters, peers: &BTreeMap<String, Counters>) {
+    for of_host in OF_HOST {
+        family(text, of_host, [(None, host)].into_iter());
+    }
+    for of_peer in OF_PEER {
+        let peers = peers.iter().map(|(peer, counters)| (Some(peer), counters));
+        family(text, of_peer, peers);
+    }
+}
+
+fn family<'a>(
+    text: &mut String,
+    (name, members, help): Family,
+    sources: impl Iterator<Item = (Option<&'a String>, &'a Counters)>,
+) {
+    let mut head = format!("# HELP {name} {help}\n# TYPE {name} counter\n");
+    for (peer, counters) in sources {
+        for (counter, count) in counters {
+            let Some(mut labels) = members.labels_of(counter) else {
+                continue;
+            };
+            labels.extend(peer.map(|peer| format!("peer=\"{peer}\"")));
+            text.push_str(&std::mem::take(&mut head));
+            let _ = match labels.join(",").as_str() {
+                "" => writeln!(text, "{name} {count}"),
+                labels => writeln!(text, "{name}{{{labels}}} {count}"),
+            };
+        }
+    }
+}
+
+impl Members {
+    /// The labels of a counter; `None` if it is no member.
+    fn labels_of(self, counter: &str) -> Option<Vec<String>> {
+        let label = |name, value| vec![format!("{name}=\"{value}\"")];
+        let dropped = |are_datagrams| {
+            let cause = counter.strip_prefix("dropped_")?;
+            let fits = counter != DROPPED_EVENTS && OF_DATAGRAMS.contains(&cause) == are_datagrams;
+            fits.then(|| label("cause", cause))
+        };
+        match self {
+            Self::One(name) => (counter == name).then(Vec::new),
+            Self::Ways(name, _) if counter == name => Some(label("direction", "in")),
+            Self::Ways(_, name) => (counter == name).then(|| label("direction", "out")),
+            Self::DroppedFrames => dropped(false),
+            Self::DroppedDatagrams => dropped(true),
+        }
+    }
+}
+
+/// Counters that give every family a member.
+#[cfg(test)]
+pub(super) fn sample() -> Counters {
+    let members = OF_HOST.into_iter().chain(OF_PEER);
+    let names = members.map(|(_, members, _)| match members {
+        Members::One(name) | Members::Ways(name, _) => name,
+        Members::DroppedFrames => "dropped_no_route",
+        Members::DroppedDatagrams => "dropped_replayed",
+    });
+    names.map(|name| (name.to_owned(), 1)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_datagrams_and_events_that_are_dropped_are_never_in_one_family() {
+        let mut text = String::new();
+        let peers = BTreeMap::from([("p".to_owned(), sample())]);
+        render(&mut text, &sample(), &peers);
+        let is_drop = |line: &&str| line.contains("_dropped_") && !line.starts_with('#');
+        assert_eq!(
+            text.lines().filter(is_drop).collect::<Vec<_>>(),
+            [
+                "weft_dropped_frames_total{cause=\"no_route\"} 1",
+                "weft_dropped_datagrams_total{cause=\"replayed\"} 1",
+                "weft_dropped_events_total 1",
+                "weft_peer_dropped_frames_total{cause=\"no_route\",peer=\"p\"} 1",
+                "weft_peer_dropped_datagrams_total{cause=\"replayed\",peer=\"p\"} 1",
+            ]
+        );
+    }
+}

@@ -1,0 +1,132 @@
+//! What went to and came from each peer, for a bounded number of them and never counting backwards.
+//!
+//! The data plane counts for connections, which end and begin anew. The ledger books what each has counted since it
+//! was last looked at; what a connection carried between that and its end is not booked.
+
+use std::collections::BTreeMap;
+
+/// So many peers have counters of their own.
+pub const PEERS_MAX: usize = 64;
+/// What all other peers are called together.
+pub const OTHERS: &str = "other";
+
+/// Counts by the names the data plane has for them.
+pub type Counters = BTreeMap<String, u64>;
+
+/// What the data plane says of one connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Carried {
+    /// Name of the other end.
+    pub peer: String,
+    /// Tells this connection from others to the same peer.
+    pub link: u64,
+    /// Since the connection began.
+    pub by_threads: Counters,
+    /// Since the kernel knows the peer, which may be longer or shorter; empty while it does not.
+    pub by_kernel: Counters,
+}
+
+/// The accounts.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    /// By peer, and that of [`OTHERS`].
+    accounts: BTreeMap<String, Counters>,
+    /// What was booked last, of those who are connected or have an account.
+    booked: BTreeMap<String, Carried>,
+}
+
+impl Ledger {
+    /// Books what all connections there are have counted meanwhile, and returns the accounts.
+    pub fn book(&mut self, connections: Vec<Carried>) -> BTreeMap<String, Counters> {
+        let connections: BTreeMap<String, Carried> = connections
+            .into_iter()
+            .map(|now| (now.peer.clone(), now))
+            .collect();
+        for (peer, now) in &connections {
+            let has_own = self.accounts.contains_key(peer) || self.make_room(&connections);
+            let name = if has_own { peer } else { OTHERS };
+            let account = self.accounts.entry(name.to_owned()).or_default();
+            let booked = self.booked.entry(peer.clone()).or_default();
+            if std::mem::replace(&mut booked.link, now.link) != now.link {
+                booked.by_threads.clear();
+            }
+            add_growth(account, &mut booked.by_threads, &now.by_threads);
+            add_growth(account, &mut booked.by_kernel, &now.by_kernel);
+        }
+        self.booked
+            .retain(|peer, _| connections.contains_key(peer) || self.accounts.contains_key(peer));
+        self.accounts.clone()
+    }
+
+    /// Whether another account can be opened; that of a peer that is gone is closed for it.
+    fn make_room(&mut self, connected: &BTreeMap<String, Carried>) -> bool {
+        let mut peers = self.accounts.keys().filter(|peer| *peer != OTHERS);
+        if peers.clone().count() < PEERS_MAX {
+            return true;
+        }
+        let gone = peers.find(|peer| !connected.contains_key(*peer)).cloned();
+        gone.is_some_and(|peer| self.accounts.remove(&peer).is_some())
+    }
+}
+
+fn add_growth(account: &mut Counters, booked: &mut Counters, now: &Counters) {
+    let has_shrunk = |(name, count)| booked.get(name).is_some_and(|before| before > count);
+    if now.iter().any(has_shrunk) {
+        // They began anew.
+        booked.clear();
+    }
+    for (name, count) in now {
+        let before = booked.insert(name.clone(), *count).unwrap_or(0);
+        *account.entry(name.clone()).or_default() += count - before;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_go_on_over_a_new_connection_and_nothing_is_booked_twice() {
+        let mut ledger = Ledger::default();
+        for (connections, expected) in [
+            (vec![carried(0, 1, 10, 100)], 110),
+            (vec![carried(0, 1, 10, 100)], 110),
+            (vec![], 110),
+            // The kernel has gone on counting, the threads began anew.
+            (vec![carried(0, 2, 15, 120)], 145),
+            // Now the kernel did.
+            (vec![carried(0, 2, 15, 5)], 150),
+        ] {
+            assert_eq!(ledger.book(connections)["p000"]["bytes_in"], expected);
+        }
+    }
+
+    #[test]
+    fn peers_beyond_the_limit_are_summed_and_that_sum_never_shrinks() {
+        let mut ledger = Ledger::default();
+        let all = |peers: std::ops::Range<usize>, count| {
+            peers.map(|peer| carried(peer, 1, count, 0)).collect()
+        };
+        let first = ledger.book(all(0..PEERS_MAX + 10, 1));
+        assert_eq!(first.len(), PEERS_MAX + 1);
+        assert_eq!(first[OTHERS]["bytes_in"], 10);
+        // One with an account goes, whose place the next one gets, and so do five of the others.
+        let second = ledger.book(all(1..PEERS_MAX + 5, 3));
+        assert_eq!(second.len(), PEERS_MAX + 1);
+        assert!(!second.contains_key("p000"));
+        assert_eq!(second[&format!("p{PEERS_MAX:03}")]["bytes_in"], 2);
+        assert_eq!(second[OTHERS]["bytes_in"], 10 + 4 * 2);
+        assert_eq!(ledger.book(Vec::new()), second);
+        assert_eq!(ledger.booked.len(), PEERS_MAX);
+    }
+
+    fn carried(peer: usize, link: u64, by_threads: u64, by_kernel: u64) -> Carried {
+        let bytes = |count| Counters::from([("bytes_in".to_owned(), count)]);
+        Carried {
+            peer: format!("p{peer:03}"),
+            link,
+            by_threads: bytes(by_threads),
+            by_kernel: bytes(by_kernel),
+        }
+    }
+}
