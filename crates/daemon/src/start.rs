@@ -392,18 +392,15 @@ fn bring_up(
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
     let station = Station::new(mesh, host, node_config.mtu_bytes);
-    let (plane, events) = Plane::start(plane_config)
-        .map_err(|error| advice::mesh_unbound(error, mesh.port))
-        .context("starting the data plane (UDP)")?;
+    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
+    let (plane, events) = started.context("starting the data plane (UDP)")?;
     node_config.mesh.short_id = plane.short_id();
     offer_fastdp(&mut node_config, plane.has_fastdp());
     let node = Node::new(node_config, random::bytes()?, clock::now());
     let ports = plane.ports().into_iter();
     host_side.keep_ports(ports.map(|port| port.interface.to_owned()).collect())?;
-    let plane = HostPlane {
-        plane: Arc::new(plane),
-        events,
-    };
+    let plane = Arc::new(plane);
+    let plane = HostPlane { plane, events };
     let host_handle = HostHandle::start(host_side, tasks)?;
     plane.plane.reconcile();
     store.put(BRIDGE, &host.bridge)?;

@@ -146,31 +146,15 @@ fn what_an_operator_changes_leaves_one_line_each() {
         ),
         (&["rmpeer", &name], "peer removed", &format!("peer={name}")),
     ];
-    let assert_one_line = |before: usize, what: &str, field: &str| {
-        let log = log(&a);
-        // What others do about it, in their own time: links are dialled, and names are answered at the bridge's address.
-        let is_own = |line: &&str| {
-            !["->[", "DNS", "resolver"]
-                .iter()
-                .any(|part| line.contains(part))
-        };
-        let lines: Vec<&str> = log[before..].lines().filter(is_own).collect();
-        let is_it =
-            |line: &str| line.starts_with("INFO") && line.contains(what) && line.contains(field);
-        assert!(
-            matches!(lines[..], [line] if is_it(line)),
-            "{what}: {lines:#?}"
-        );
-    };
     a.weft(&["prime"]).ok();
     for (words, what, field) in steps {
         let before = log(&a).len();
         a.weft(words).ok();
-        assert_one_line(before, what, field);
+        assert_one_line(&a, before, what, field);
     }
     let before = log(&a).len();
     ask(&a, "POST", "/expose/10.8.0.1/24");
-    assert_one_line(before, "exposed", "addresses=10.8.0.1/24");
+    assert_one_line(&a, before, "exposed", "addresses=10.8.0.1/24");
 }
 
 #[test]
@@ -243,6 +227,24 @@ fn promtool_finds_only_a_name_of_the_original_and_probes_are_no_drops() {
         a.wait_established(0);
         assert!(value(&metrics(&a), &sent) >= before);
     }
+}
+
+/// Asserts that the log has grown by one line with these words since it was so many bytes long.
+fn assert_one_line(host: &Host, before: usize, what: &str, field: &str) {
+    let log = log(host);
+    // What others do about it, in their own time: links are dialled, and names are answered at the bridge's address.
+    let is_own = |line: &&str| {
+        !["->[", "DNS", "resolver"]
+            .iter()
+            .any(|part| line.contains(part))
+    };
+    let lines: Vec<&str> = log[before..].lines().filter(is_own).collect();
+    let is_it =
+        |line: &str| line.starts_with("INFO") && line.contains(what) && line.contains(field);
+    assert!(
+        matches!(lines[..], [line] if is_it(line)),
+        "{what}: {lines:#?}"
+    );
 }
 
 fn assert_linted(lab: &Lab, metrics: &str) {
