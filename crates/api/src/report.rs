@@ -36,9 +36,43 @@ pub struct Report {
     /// Docker's network and address drivers; absent when they are off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plugin: Option<Plugin>,
-    /// What is not as it should be on this host, one line each; absent when all is well.
+    /// The daemon on its host; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Host>,
+    /// What is wrong, the graver first; absent when all is well. Weft only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub troubles: Vec<String>,
+    pub troubles: Vec<Trouble>,
+}
+
+/// Something that is wrong (docs/troubleshooting.md).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Trouble {
+    /// Its kind, in a word that never changes.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// What exactly is so.
+    pub what: String,
+    /// What a person can do.
+    pub remedy: String,
+}
+
+/// The daemon on its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Host {
+    /// Largest packet of containers.
+    #[serde(rename = "MTU")]
+    pub mtu_bytes: u32,
+    /// Ports of tunnels.
+    #[serde(rename = "UDPPorts")]
+    pub udp_ports: Vec<u16>,
+    /// Time since the daemon started.
+    pub uptime_secs: u64,
+    /// Containers and namespaces that are attached.
+    pub attachments: usize,
+    /// The file of the log, if it goes to one.
+    pub log_path: Option<String>,
 }
 
 /// The Docker API proxy.
@@ -132,6 +166,9 @@ pub struct Router {
     /// Our connections and the targets we are not connected to.
     #[serde(serialize_with = "null_if_empty", deserialize_with = "empty_if_null")]
     pub connections: Vec<Connection>,
+    /// Peers that are reached through another and are none of `connections`; Weft only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relayed: Vec<Connection>,
     /// Connections that ended since start.
     pub termination_count: u64,
     /// Peers the user asked for, as typed.
@@ -223,12 +260,18 @@ pub struct Connection {
     pub address: String,
     /// Whether we dialled or would dial.
     pub outbound: bool,
-    /// `established`, `pending`, `retrying`, `failed`, `connecting` or `waiting`.
+    /// `established`, `pending`, `retrying`, `failed`, `connecting` or `waiting`; `relayed` in `Router::relayed`.
     pub state: String,
     /// Words for people; see spec/cli-api.md 5.
     pub info: String,
     /// Properties of the tunnel; absent for targets.
     pub attrs: Option<Attrs>,
+    /// `name(nick)` of a peer that has a relay and no connection; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<String>,
+    /// `name(nick)` of the neighbour that frames for the peer go to instead; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<String>,
 }
 
 /// Properties of the tunnel of a connection.
@@ -254,6 +297,12 @@ pub struct Attrs {
     /// What the connection carried and dropped, by a name for each count; Weft only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub traffic: BTreeMap<String, u64>,
+    /// From the last test of full size to its answer, while the connection works; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rtt_us: Option<u64>,
+    /// Age of the last heartbeat or test that came from the other end; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heard_ms: Option<u64>,
 }
 
 /// Learned owner of a MAC address.
@@ -324,10 +373,7 @@ mod tests {
                         encrypted: Some(true),
                         mtu: Some(1414),
                         name: "sleeve".into(),
-                        cipher: None,
-                        reason: None,
-                        batches: None,
-                        traffic: BTreeMap::new(),
+                        ..Attrs::default()
                     }),
                     ..Connection::default()
                 }],

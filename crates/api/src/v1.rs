@@ -3,12 +3,14 @@
 //! | request | body | answer |
 //! |---|---|---|
 //! | `GET /v1/status` | | `Status` |
+//! | `GET /v1/pulse` | | `Pulse` |
 //! | `GET /v1/ps` | | list of `Attachment` |
 //! | `POST /v1/attach` | `AttachRequest` | `Addresses` |
 //! | `POST /v1/detach` | `DetachRequest` | `Addresses` |
 //! | `POST /v1/claim` | `ClaimRequest` | `Addresses` |
 //! | `POST /v1/expose` | `ExposeRequest` | `Addresses` |
 //! | `POST /v1/hide` | `HideRequest` | `Addresses` |
+//! | `POST /v1/ping` | `ping::PingRequest` | `ping::Ping` |
 //! | `POST /v1/names/add` | `NameRequest` | `Names` |
 //! | `POST /v1/names/remove` | `NameRequest` | `Names` |
 //! | `GET /v1/names/server` | | `NameServer` |
@@ -19,7 +21,10 @@
 //!
 //! A refusal is `Failure` with a 4xx or 5xx status.
 
+pub mod status;
+
 use serde::{Deserialize, Serialize};
+pub use status::Status;
 
 /// What to attach: one of three ways to name a network namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +162,7 @@ pub struct Attachment {
     /// `weave:expose`, a container id, a namespace path or `pid:N`.
     pub id: String,
     /// Container name, if it has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub name: Option<String>,
     /// MAC address of the interface; empty when the interface is gone.
     pub mac: String,
@@ -172,37 +177,11 @@ pub struct Guests {
     pub containers: Vec<String>,
 }
 
-/// Short summary for scripts.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Status {
-    /// Whether the daemon has finished starting.
-    pub ready: bool,
-    /// Version of the daemon.
-    pub version: String,
-    /// Process id of the daemon.
-    pub pid: u32,
-    /// Our name.
-    pub name: String,
-    /// Our nickname.
-    pub nickname: String,
-    /// Whether a password is set.
-    pub encryption: bool,
-    /// Whether peers are discovered through other peers.
-    pub discovery: bool,
-    /// Peers the user asked for, as typed.
-    pub targets: Vec<String>,
-    /// Our connections and the targets we are not connected to.
-    pub connections: Vec<crate::report::Connection>,
-    /// All peers known.
-    pub peers: Vec<crate::report::Peer>,
-    /// Trusted subnets.
-    pub trusted_subnets: Vec<String>,
-    /// Address allocation, where there is any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ipam: Option<crate::report::Ipam>,
-    /// Names, where there are any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dns: Option<crate::report::Dns>,
+/// That a daemon lives, for who waits for another answer of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pulse {
+    /// Why requests for addresses wait, if they have a reason to.
+    pub addresses: Option<String>,
 }
 
 /// Asks whether a passphrase is that of the daemon, without saying it.

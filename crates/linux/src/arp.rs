@@ -29,7 +29,7 @@ pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = Ipv4Addr
 
 fn send(index: u32, frames: &[[u8; FRAME_LEN]]) -> io::Result<()> {
     let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
-    let to = link_address(index)?;
+    let to = link_address(index, libc::ETH_P_ARP)?;
     for frame in frames {
         socket.send_to(frame, &to)?;
     }
@@ -40,7 +40,8 @@ fn send(index: u32, frames: &[[u8; FRAME_LEN]]) -> io::Result<()> {
     Ok(())
 }
 
-fn link_address(index: u32) -> io::Result<socket2::SockAddr> {
+/// Frames of one protocol on an interface, to all.
+pub(crate) fn link_address(index: u32, protocol: libc::c_int) -> io::Result<socket2::SockAddr> {
     let index = i32::try_from(index).map_err(|_| io::ErrorKind::InvalidInput)?;
     // SAFETY: the storage is large enough and aligned for every socket address, all-zero bytes are a
     // valid `sockaddr_ll`, and the length written is the size of that struct.
@@ -48,7 +49,7 @@ fn link_address(index: u32) -> io::Result<socket2::SockAddr> {
         socket2::SockAddr::try_init(|storage, length| {
             let link = &mut *storage.cast::<libc::sockaddr_ll>();
             link.sll_family = libc::AF_PACKET as u16;
-            link.sll_protocol = (libc::ETH_P_ARP as u16).to_be();
+            link.sll_protocol = (protocol as u16).to_be();
             link.sll_ifindex = index;
             link.sll_halen = 6;
             link.sll_addr[..6].copy_from_slice(&[0xff; 6]);

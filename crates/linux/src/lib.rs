@@ -31,6 +31,7 @@ pub mod netlink;
 pub mod netns;
 pub mod nft;
 pub mod overlap;
+pub mod path;
 pub mod peer_name;
 pub mod port;
 pub mod proc;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use ipam::{ContainerEvent, Outcome, Refusal};
 use mesh::DirectPeer;
+use wire::LinkId;
 
 /// Correlates a command with its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,6 +67,10 @@ pub struct Running(pub BTreeSet<String>);
 #[derive(Debug)]
 pub struct Register(pub names::Add);
 
+/// Sends a test through the tunnel of a connection. The reply comes at once; what becomes of it, the tunnel's status says.
+#[derive(Debug)]
+pub struct TestTunnel(pub LinkId);
+
 /// Any command.
 #[derive(Debug)]
 pub enum Command {
@@ -87,6 +92,8 @@ pub enum Command {
     Register(names::Add),
     /// See [`names::Remove`].
     RemoveNames(names::Remove),
+    /// See [`TestTunnel`].
+    TestTunnel(LinkId),
 }
 
 /// Any reply.
@@ -182,6 +189,18 @@ impl Ask for Running {
 
     fn command(self) -> Command {
         Command::Running(self.0)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        reply.done()
+    }
+}
+
+impl Ask for TestTunnel {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::TestTunnel(self.0)
     }
 
     fn read(reply: Reply) -> Option<()> {

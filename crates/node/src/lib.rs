@@ -22,7 +22,7 @@ mod turn;
 
 pub use command::{
     Addresses, Ask, Command, Connect, Container, Forget, Readdress, Register, Reply, RequestId,
-    Running,
+    Running, TestTunnel,
 };
 pub use input::Input;
 pub use node::{Config, Node};

@@ -95,6 +95,11 @@ impl Tunnels {
         self.touch().handle_tunnel_event(event, now);
     }
 
+    /// Somebody wants to know whether one works now.
+    pub(crate) fn test(&mut self, link: LinkId, now: Instant) {
+        self.touch().test(link, now);
+    }
+
     /// The other end says something about a tunnel.
     pub(crate) fn handle_control(&mut self, link: LinkId, control: &OverlayControl, now: Instant) {
         self.touch().handle_control(link, control, now);

@@ -27,6 +27,7 @@ use wire::fastdp::{Announcement, esp_overhead_bytes, overhead_bytes};
 
 use crate::capabilities::Capability;
 use crate::protection::{Cipher, Protection};
+use crate::pulse::{Pulse, Stopwatch};
 use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
 
 /// Wait after the first heartbeat, which may be there before the far end knows of the connection.
@@ -161,6 +162,7 @@ pub struct Fastdp {
     is_busy: bool,
     /// Heartbeats since the last answer.
     unanswered: u32,
+    stopwatch: Stopwatch,
     outputs: VecDeque<TunnelOutput<FastdpProbe>>,
 }
 
@@ -194,6 +196,7 @@ impl Fastdp {
             established: false,
             is_busy: false,
             unanswered: 0,
+            stopwatch: Stopwatch::default(),
             outputs: VecDeque::new(),
             config,
         })
@@ -216,6 +219,7 @@ impl Fastdp {
         let peer = &self.config.remote_label;
         match tag {
             TAG_HEARD if self.heartbeat_at.is_some() => {
+                self.stopwatch.handle_answer(self.packet_bytes(), now);
                 self.was_acknowledged = true;
                 self.unanswered = 0;
                 let wait = if std::mem::take(&mut self.is_busy) {
@@ -260,6 +264,18 @@ impl Fastdp {
             let soon = now + BUSY_HEARTBEAT;
             self.heartbeat_at = self.heartbeat_at.map(|at| at.min(soon));
         }
+    }
+
+    /// Somebody wants to know whether it works now: a heartbeat leaves out of turn.
+    pub fn test(&mut self, now: Instant) {
+        if self.heartbeat_at.is_some() {
+            self.probe(now);
+        }
+    }
+
+    /// What is known of the far end's life.
+    pub fn pulse(&self) -> Pulse {
+        self.stopwatch.pulse
     }
 
     /// Length of an IP packet with a frame of full size, bytes.
@@ -346,6 +362,7 @@ impl Fastdp {
             self.remote = from;
             self.outputs.push_back(TunnelOutput::Changed);
         }
+        self.stopwatch.pulse.heard_at = Some(now);
         if !self.heard || !self.is_blind() {
             self.heard = true;
             let body = Vec::new();
@@ -387,6 +404,13 @@ impl Fastdp {
         };
         self.unanswered = self.unanswered.saturating_add(1);
         self.heartbeat_at = Some(now + wait);
+        self.probe(now);
+    }
+
+    fn probe(&mut self, now: Instant) {
+        if !self.is_blind() {
+            self.stopwatch.handle_test(self.packet_bytes(), now);
+        }
         self.outputs.push_back(TunnelOutput::Probe(FastdpProbe {
             connection_uid: self.config.uid,
             mtu_bytes: self.config.local.mtu_bytes,

@@ -24,8 +24,10 @@ pub mod mac;
 pub mod machine;
 pub mod overlay;
 pub mod protection;
+pub mod pulse;
 pub mod routes;
 pub mod sleeve;
+pub mod survey;
 pub mod switch;
 pub mod table;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::fastdp::Fastdp;
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe};
+use crate::pulse::Pulse;
 use crate::sleeve::Sleeve;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
 
@@ -60,6 +61,22 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_busy(now),
             Self::Fastdp(fastdp) => fastdp.handle_busy(now),
+        }
+    }
+
+    /// Somebody wants to know whether it works now.
+    pub fn test(&mut self, now: Instant) {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.test(now),
+            Self::Fastdp(fastdp) => fastdp.test(now),
+        }
+    }
+
+    /// What it knows of the far end's life.
+    pub fn pulse(&self) -> Pulse {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.pulse(),
+            Self::Fastdp(fastdp) => fastdp.pulse(),
         }
     }
 

@@ -14,6 +14,7 @@ use wire::{LinkId, PeerName};
 use crate::capabilities::Capabilities;
 use crate::kind::{Kind, Lane, Probe, TunnelEvent};
 use crate::protection::Cipher;
+use crate::pulse::Pulse;
 use crate::switch::{Reason, Switch, SwitchError, SwitchOutput};
 use crate::table::Neighbour;
 use crate::tunnel::{Local, TunnelConfig};
@@ -95,6 +96,10 @@ pub struct TunnelStatus {
     pub reason: Reason,
     /// Whether datagrams get through one by one, but not in batches.
     pub refuses_batches: bool,
+    /// When the other end was heard, and how long its answers take.
+    pub pulse: Pulse,
+    /// Name of the overlay that those answers are for: the one in use, unless that gets none.
+    pub tested: &'static str,
 }
 
 struct Connection {
@@ -230,6 +235,14 @@ impl Overlay {
         self.drain(link);
     }
 
+    /// Somebody wants to know whether frames get through a connection now; its status will tell.
+    pub fn test(&mut self, link: LinkId, now: Instant) {
+        if let Some(connection) = self.connections.get_mut(&link) {
+            connection.switch.test(now);
+            self.drain(link);
+        }
+    }
+
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         let due = self.timetable.iter().take_while(|(at, ..)| *at <= now);
@@ -343,6 +356,8 @@ impl Connection {
             mtu_bytes: carrier.as_ref().map_or(0, Lane::mtu_bytes),
             reason: self.switch.reason(),
             refuses_batches: self.switch.refuses_batches(),
+            pulse: self.switch.pulse(),
+            tested: self.switch.tested().map_or("none", Kind::name),
         }
     }
 }

@@ -29,6 +29,7 @@ use tracing::{debug, info, warn};
 use wire::canonical;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 
+use crate::pulse::{Pulse, Stopwatch};
 use crate::sleeve::batches::{BatchTest, Batches};
 use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe, SpecialKind};
 use crate::sleeve::pmtu::{PathMtu, PmtuOutput};
@@ -122,6 +123,7 @@ pub struct Sleeve {
     silent_at: Option<Instant>,
     dead_at: Option<Instant>,
     fragmentation_test_at: Option<Instant>,
+    stopwatch: Stopwatch,
     outputs: VecDeque<SleeveOutput>,
 }
 
@@ -146,6 +148,7 @@ impl Sleeve {
             silent_at: None,
             dead_at: None,
             fragmentation_test_at: None,
+            stopwatch: Stopwatch::default(),
             outputs: VecDeque::new(),
             config,
         }
@@ -243,6 +246,8 @@ impl Sleeve {
                 [high, low, ..] => {
                     self.handle_answer(now);
                     let mtu = usize::from(u16::from_be_bytes([*high, *low]));
+                    let packet_bytes = self.pmtu.packet_bytes(mtu);
+                    self.stopwatch.handle_answer(packet_bytes, now);
                     if self.batches.handle_answer(mtu, now) {
                         self.outputs.push_back(SleeveOutput::Changed);
                     }
@@ -259,6 +264,26 @@ impl Sleeve {
                 tag, "ignoring unknown control message tag"
             ),
         }
+    }
+
+    /// Somebody wants to know whether it works now: a small test leaves, and one of full size.
+    pub fn test(&mut self, now: Instant) {
+        if !self.is_live() {
+            return;
+        }
+        let frame_bytes = pmtu::LIFE_TEST_BYTES;
+        self.send_probe(SleeveProbe::MtuTest { frame_bytes });
+        if let Some(size) = self.pmtu.full_size() {
+            self.stopwatch
+                .handle_test(self.pmtu.packet_bytes(size), now);
+            let frame_bytes = size + ETHERNET_BYTES;
+            self.send_probe(SleeveProbe::MtuTest { frame_bytes });
+        }
+    }
+
+    /// What is known of the far end's life.
+    pub fn pulse(&self) -> Pulse {
+        self.stopwatch.pulse
     }
 
     /// Does what is due.
@@ -407,6 +432,7 @@ impl Sleeve {
 
     /// Something of the far end arrived. Before its first heartbeat that means nothing.
     fn hear(&mut self, now: Instant) {
+        self.stopwatch.pulse.heard_at = Some(now);
         if self.ask_at.is_none() {
             return;
         }
@@ -562,6 +588,11 @@ impl Sleeve {
                     self.outputs.push_back(SleeveOutput::Changed);
                 }
                 PmtuOutput::Test { frame_bytes } => {
+                    let size = frame_bytes - ETHERNET_BYTES;
+                    if self.pmtu.confirms(size) {
+                        self.stopwatch
+                            .handle_test(self.pmtu.packet_bytes(size), now);
+                    }
                     self.send_probe(SleeveProbe::MtuTest { frame_bytes });
                 }
                 PmtuOutput::Silent => self.handle_silence(now),

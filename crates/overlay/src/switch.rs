@@ -13,6 +13,7 @@ use wire::message::OverlayControl;
 
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe, Lanes};
 use crate::machine::{Machine, MachineOutput};
+use crate::pulse::Pulse;
 use crate::tunnel::{Direction, TunnelConfig};
 
 /// Entries of a common list that an index byte can name.
@@ -264,6 +265,35 @@ impl Switch {
         }
     }
 
+    /// Somebody wants to know whether frames get through now; [`Self::pulse`] will tell.
+    pub fn test(&mut self, now: Instant) {
+        let entry = self.witness().map(|index| &mut self.entries[index]);
+        if let Some(machine) = entry.and_then(|entry| entry.machine.as_mut()) {
+            machine.test(now);
+        }
+        self.drain_machines();
+    }
+
+    /// When the far end was heard by any tunnel, and how it answers by the one that carries traffic. Until that has timed
+    /// a round trip, another's stands in.
+    pub fn pulse(&self) -> Pulse {
+        let pulses = || self.machines().map(Machine::pulse);
+        let witness = self.witness().map(|index| &self.entries[index]);
+        let own = witness.and_then(|entry| entry.machine.as_ref());
+        let own = own.map(Machine::pulse).unwrap_or_default();
+        let others = || pulses().find_map(|pulse| pulse.round_trip);
+        Pulse {
+            heard_at: pulses().filter_map(|pulse| pulse.heard_at).max(),
+            answered_at: own.answered_at,
+            round_trip: own.round_trip.or_else(others),
+        }
+    }
+
+    /// The kind whose answers [`Self::pulse`] tells of.
+    pub fn tested(&self) -> Option<Kind> {
+        self.witness().map(|index| self.entries[index].kind)
+    }
+
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.each_machine(|machine| machine.handle_timeout(now));
@@ -314,6 +344,15 @@ impl Switch {
         } else {
             reason
         }
+    }
+
+    /// The tunnel that carries traffic or, if that gets no answers, the first that does.
+    fn witness(&self) -> Option<usize> {
+        let mut indices = self.best.into_iter().chain(0..self.entries.len());
+        indices.find(|index| {
+            let machine = self.entries[*index].machine.as_ref();
+            machine.is_some_and(|machine| !machine.is_blind())
+        })
     }
 
     fn kinds(&self) -> Vec<Kind> {

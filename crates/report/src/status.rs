@@ -9,7 +9,7 @@ mod names;
 use std::fmt::Write;
 
 pub use allocation::ipam;
-use api::report::{Attrs, Connection, Report, Router};
+use api::report::{Attrs, Connection, Report, Router, Trouble};
 pub use names::dns;
 
 /// States in the order the summary counts them.
@@ -22,17 +22,50 @@ const STATES: [&str; 6] = [
     "waiting",
 ];
 
-/// The summary: labels right-aligned to column 15. What is wrong comes first.
+/// The summary: labels right-aligned to column 15. What is wrong comes first, what the original does not tell last.
 pub fn summary(report: &Report) -> String {
-    let router = &report.router;
+    let mut text = troubles(&report.troubles);
+    text.push_str(&services(report));
+    if let Some(host) = &report.host {
+        let udp: Vec<String> = host.udp_ports.iter().map(u16::to_string).collect();
+        let ports = format!("tcp={} udp={}", report.router.port, udp.join(","));
+        text.push('\n');
+        line(&mut text, "MTU", &host.mtu_bytes.to_string());
+        line(&mut text, "Ports", &ports);
+        line(&mut text, "Uptime", &duration(host.uptime_secs));
+        line(&mut text, "Attachments", &host.attachments.to_string());
+        let log = host.log_path.as_deref();
+        line(&mut text, "Log", log.unwrap_or("standard error"));
+    }
+    text
+}
+
+/// The lines that a summary begins with; none if nothing is wrong.
+pub fn troubles(troubles: &[Trouble]) -> String {
     let mut text = String::new();
-    let refused = report.ipam.iter().flat_map(|ipam| &ipam.refused);
-    for trouble in report.troubles.iter().chain(refused) {
-        line(&mut text, "Trouble", trouble);
+    for trouble in troubles {
+        line(&mut text, "Trouble", &crate::troubles::line(trouble));
     }
     if !text.is_empty() {
         text.push('\n');
     }
+    text
+}
+
+/// The two largest units of a time.
+fn duration(secs: u64) -> String {
+    match (secs / 86_400, secs / 3600 % 24, secs / 60 % 60, secs % 60) {
+        (0, 0, 0, secs) => format!("{secs}s"),
+        (0, 0, minutes, secs) => format!("{minutes}m{secs}s"),
+        (0, hours, minutes, _) => format!("{hours}h{minutes}m"),
+        (days, hours, ..) => format!("{days}d{hours}h"),
+    }
+}
+
+/// The summary of the original.
+fn services(report: &Report) -> String {
+    let router = &report.router;
+    let mut text = String::new();
     line(
         &mut text,
         "Version",
@@ -100,12 +133,13 @@ pub fn targets(report: &Report) -> String {
         .collect()
 }
 
-/// `status connections`: one per line.
+/// `status connections`: one per line, and then the peers that have none and are reached through another.
 pub fn connections(report: &Report) -> String {
     report
         .router
         .connections
         .iter()
+        .chain(&report.router.relayed)
         .map(connection_line)
         .collect()
 }
@@ -136,7 +170,11 @@ pub fn peers(report: &Report) -> String {
 fn connection_line(connection: &Connection) -> String {
     let mut text = format!(
         "{} {:<21} {:<11} {}",
-        arrow(connection.outbound),
+        if connection.state == "relayed" {
+            "~>"
+        } else {
+            arrow(connection.outbound)
+        },
         connection.address,
         connection.state,
         connection.info
@@ -146,6 +184,12 @@ fn connection_line(connection: &Connection) -> String {
     }
     if let Some(attrs) = &connection.attrs {
         text.push_str(&attributes(attrs));
+    }
+    for (key, value) in [("peer", &connection.peer), ("relay", &connection.relay)] {
+        if let Some(value) = value {
+            let blank = if text.ends_with(' ') { "" } else { " " };
+            let _ = write!(text, "{blank}{key}={value}");
+        }
     }
     text.push('\n');
     text
@@ -170,8 +214,16 @@ fn attributes(attrs: &Attrs) -> String {
         words.push(format!("batches={batches}"));
     }
     let traffic = attrs.traffic.iter();
-    let shown = traffic.filter(|(name, count)| **count > 0 && !name.starts_with("buffers"));
+    let shown = traffic.filter(|(name, count)| {
+        name.starts_with("bytes") || (**count > 0 && !name.starts_with("buffers"))
+    });
     words.extend(shown.map(|(name, count)| format!("{name}={count}")));
+    if let Some(micros) = attrs.rtt_us {
+        words.push(format!("rtt={}", crate::ping::millis(micros)));
+    }
+    if let Some(millis) = attrs.heard_ms {
+        words.push(format!("heard={}.{}s", millis / 1000, millis % 1000 / 100));
+    }
     words.join(" ")
 }
 
@@ -253,18 +305,33 @@ mod tests {
     fn summary_begins_with_what_is_wrong() {
         let mut report = sample(false);
         let well = summary(&report);
-        report.troubles = vec!["bridge weave was down: no such device".to_owned()];
+        let kind = crate::troubles::Kind::BridgeNotOurs;
+        report.troubles = vec![kind.trouble("it is down".to_owned())];
         let text = summary(&report);
-        let trouble = "        Trouble: bridge weave was down: no such device\n\n";
-        assert_eq!(text.strip_prefix(trouble), Some(well.as_str()));
-        report.troubles.clear();
-        report.ipam = Some(api::report::Ipam {
-            refused: vec!["other ranges".to_owned()],
-            ..Default::default()
+        let remedy = kind.remedy();
+        let trouble = format!("        Trouble: [bridge-not-ours] it is down; {remedy}\n\n");
+        assert_eq!(text.strip_prefix(&trouble), Some(well.as_str()));
+    }
+
+    #[test]
+    fn new_facts_follow_the_text_of_the_original() {
+        let mut report = sample(false);
+        report.host = Some(api::report::Host {
+            mtu_bytes: 1376,
+            udp_ports: vec![6783, 6784],
+            uptime_secs: 3725,
+            attachments: 2,
+            log_path: None,
         });
-        let trouble = "        Trouble: other ranges\n\n";
-        assert!(summary(&report).starts_with(trouble));
-        assert_eq!(ipam(&report), "refused: other ranges\n");
+        let more = "
+            MTU: 1376
+          Ports: tcp=6783 udp=6783,6784
+         Uptime: 1h2m
+    Attachments: 2
+            Log: standard error
+";
+        let original = include_str!("../testdata/status.txt");
+        assert_eq!(summary(&report), [original, more].concat());
     }
 
     #[test]
@@ -282,6 +349,33 @@ mod tests {
             encrypted,
             include_str!("../testdata/status-connections-encrypted.txt")
         );
+    }
+
+    #[test]
+    fn what_is_measured_and_who_relays_ends_the_lines_and_changes_no_count() {
+        let mut report = sample(false);
+        let (before, counted) = (connections(&report), summary(&report));
+        let [live, failed] = &mut report.router.connections[..] else {
+            panic!("the sample has two");
+        };
+        let attrs = live.attrs.as_mut().unwrap();
+        attrs.traffic.insert("bytes_in".to_owned(), 0);
+        (attrs.rtt_us, attrs.heard_ms) = (Some(210), Some(1_490));
+        (failed.peer, failed.relay) = (Some("C(c)".to_owned()), Some("B(b)".to_owned()));
+        report.router.relayed.push(Connection {
+            address: "-".to_owned(),
+            state: "relayed".to_owned(),
+            peer: Some("D(d)".to_owned()),
+            relay: Some("B(b)".to_owned()),
+            ..Connection::default()
+        });
+        let (live, failed) = before.trim_end().split_once('\n').unwrap();
+        let expected = format!(
+            "{live} bytes_in=0 rtt=0.21ms heard=1.4s\n{failed} peer=C(c) relay=B(b)\n\
+             ~> -                     relayed     peer=D(d) relay=B(b)\n"
+        );
+        assert_eq!(connections(&report), expected);
+        assert_eq!(summary(&report), counted);
     }
 
     #[test]

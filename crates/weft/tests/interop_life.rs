@@ -67,7 +67,11 @@ fn connections_outlive_quiet_minutes() {
             .map(|(a, b)| mix.connection(*a, *b))
             .collect();
         let words = lines.iter().flat_map(|line| line.split_whitespace());
-        let words = words.filter(|word| !word.contains("_in=") && !word.contains("_out="));
+        let words = words.filter(|word| {
+            !["_in=", "_out=", "rtt=", "heard="]
+                .iter()
+                .any(|key| word.contains(key))
+        });
         words.collect::<Vec<_>>().join(" ")
     };
     let before = without_counts();

@@ -497,9 +497,11 @@ fn an_idle_connection_stays_established() {
     hosts.iter().for_each(|host| host.wait_established(1));
     let without_counts = || {
         let status = hosts[1].status("connections");
-        let words = status
-            .split_whitespace()
-            .filter(|word| !word.contains("_in=") && !word.contains("_out="));
+        let words = status.split_whitespace().filter(|word| {
+            !["_in=", "_out=", "rtt=", "heard="]
+                .iter()
+                .any(|key| word.contains(key))
+        });
         words.collect::<Vec<_>>().join(" ")
     };
     let before = without_counts();

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use ipam::Refusal;
+use linux::path::TcpPath;
 use node::{Addresses, Ask, Command, NodeCounts, NodeSnapshot, Reply, RequestId};
 use tokio::sync::{Notify, mpsc, oneshot};
+use wire::LinkId;
 
 use super::published::Reader;
 
@@ -22,6 +24,8 @@ pub(super) enum Request {
     },
     /// To take one back that may wait; it is answered nevertheless.
     TakeBack(RequestId),
+    /// To ask the kernel about a link.
+    Path(LinkId, oneshot::Sender<Option<TcpPath>>),
 }
 
 /// Asks the driver; cheap to clone.
@@ -200,6 +204,13 @@ impl Handle {
         };
         waiting.answered = true;
         answer.map_err(|_| self.shared.stopped())
+    }
+
+    /// What the kernel has measured on a link, if that and the driver are still there.
+    pub async fn path(&self, link: LinkId) -> Option<TcpPath> {
+        let (reply, answer) = oneshot::channel();
+        self.requests.send(Request::Path(link, reply)).await.ok()?;
+        answer.await.ok()?
     }
 
     /// Transactions made durable since the daemon started.

@@ -75,7 +75,7 @@ const REFINE_SIZES: usize = 7;
 /// A round that is looked at so long after its wait says nothing: nobody listened meanwhile.
 pub(super) const LATE: Duration = Duration::from_millis(250);
 /// Frame of a test that says nothing about sizes: whoever receives anything answers it.
-const LIFE_TEST_BYTES: usize = HEARTBEAT_BYTES + 1;
+pub(super) const LIFE_TEST_BYTES: usize = HEARTBEAT_BYTES + 1;
 
 const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > LIFE_TEST_BYTES);
 
@@ -224,6 +224,23 @@ impl PathMtu {
     /// Whether the MTU in use was answered, and no other is looked for.
     pub fn is_settled(&self) -> bool {
         self.is_settled && self.round.is_none()
+    }
+
+    /// The size that a test of the MTU in use has, once there is one.
+    pub fn full_size(&self) -> Option<usize> {
+        (self.mtu < INITIAL_MTU_BYTES).then(|| testable(self.mtu))
+    }
+
+    /// Whether it is asked if the path carries this size, and no other is looked for.
+    pub fn confirms(&self, size: usize) -> bool {
+        self.round.as_ref().is_some_and(|round| {
+            round.top == size && matches!(round.purpose, Purpose::Claim | Purpose::Confirm)
+        })
+    }
+
+    /// The IP packet between the hosts that carries this size, bytes.
+    pub fn packet_bytes(&self, size: usize) -> usize {
+        size + self.overhead
     }
 
     /// When [`Self::handle_timeout`] wants to be called.

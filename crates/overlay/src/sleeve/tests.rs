@@ -98,6 +98,30 @@ fn next_heartbeat(sleeve: &mut Sleeve) -> Instant {
 }
 
 #[test]
+fn tests_of_the_mtu_are_timed_whether_they_are_due_or_asked_for() {
+    let (start, delay) = (base(), Duration::from_millis(4));
+    let mut sleeve = sleeve(true, false);
+    sleeve.confirm(start);
+    hear(&mut sleeve, "192.0.2.2:6783", start);
+    sleeve.handle_control(TAG_ESTABLISHED, &[], start);
+    sleeve.handle_too_big(1500, start);
+    let answer = |sleeve: &mut Sleeve, now| {
+        sleeve.handle_control(TAG_PMTU_VERIFIED, &1438u16.to_be_bytes(), now);
+        drain(sleeve);
+        let trip = sleeve.pulse().round_trip.unwrap();
+        (trip.asked_at, trip.took, trip.packet_bytes)
+    };
+    assert_eq!(answer(&mut sleeve, start + delay), (start, delay, 1500));
+    let (later, due) = (start + 5 * delay, sleeve.poll_timeout());
+    sleeve.test(later);
+    assert_eq!(drain(&mut sleeve), [mtu_test(23), mtu_test(1452)]);
+    let timed = answer(&mut sleeve, later + 2 * delay);
+    assert_eq!(timed, (later, 2 * delay, 1500));
+    assert_eq!(sleeve.poll_timeout(), due);
+    assert_eq!(sleeve.pulse().heard_at, Some(start));
+}
+
+#[test]
 fn nothing_happens_before_confirmation() {
     let now = base();
     let mut sleeve = sleeve(true, false);

@@ -1,0 +1,104 @@
+//! Measuring paths: what the kernel knows of a TCP connection (`tcp(7)`), and frames that the host itself exchanges with
+//! those on its bridge (`packet(7)`).
+
+use std::io::{self, Read};
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
+
+use socket2::{SockFilter, Socket};
+
+use crate::arp::link_address;
+
+/// Of a frame no more is read, bytes: headers, and what ICMP quotes of others.
+const HEAD_BYTES: usize = 128;
+/// Places in `struct tcp_info`, in words of 32 bits: `tcpi_pmtu`, `tcpi_rtt`, `tcpi_min_rtt`.
+const PATH_MTU: usize = 15;
+const SMOOTHED: usize = 17;
+const LEAST: usize = 37;
+
+/// What the kernel has measured on a TCP connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TcpPath {
+    /// The least round trip of the last five minutes.
+    pub least: Duration,
+    /// The average of the last few, with the time that acknowledgements were held back.
+    pub smoothed: Duration,
+    /// The path MTU it believes in, bytes.
+    pub mtu_bytes: usize,
+}
+
+impl TcpPath {
+    /// That of a socket, if it has timed anything.
+    pub fn of(socket: impl AsFd) -> Option<Self> {
+        let mut words = [0_u32; LEAST + 1];
+        let mut bytes = libc::socklen_t::try_from(size_of_val(&words)).ok()?;
+        // SAFETY: the kernel writes at most `bytes` bytes, which is the size of `words`, and any bits are a `u32`.
+        let result = unsafe {
+            libc::getsockopt(
+                socket.as_fd().as_raw_fd(),
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                words.as_mut_ptr().cast(),
+                &raw mut bytes,
+            )
+        };
+        (result == 0 && words[LEAST] != u32::MAX).then(|| Self {
+            least: Duration::from_micros(words[LEAST].into()),
+            smoothed: Duration::from_micros(words[SMOOTHED].into()),
+            mtu_bytes: words[PATH_MTU] as usize,
+        })
+    }
+}
+
+/// Sends frames from an interface, and hears ARP replies and what is sent to one IPv4 address.
+#[derive(Debug)]
+pub struct Frames([Socket; 2]);
+
+impl Frames {
+    /// On the interface with this index. Sockets for one protocol each are no capture: the interface does not become
+    /// promiscuous, and nobody copies frames for them that are not the host's.
+    pub fn open(index: u32, address: Ipv4Addr) -> io::Result<Self> {
+        let open = |protocol: libc::c_int, (offset, word): (u32, u32)| {
+            let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
+            socket.attach_filter(&[
+                SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, offset),
+                SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, word),
+                SockFilter::new(libc::BPF_RET as u16, 0, 0, HEAD_BYTES as u32),
+                SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
+            ])?;
+            socket.set_nonblocking(true)?;
+            socket.bind(&link_address(index, protocol)?)?;
+            Ok::<_, io::Error>(socket)
+        };
+        // The destination of a packet; lengths of addresses and operation of ARP.
+        let packets = open(libc::ETH_P_IP, (30, address.into()))?;
+        Ok(Self([packets, open(libc::ETH_P_ARP, (18, 0x0604_0002))?]))
+    }
+
+    /// Sends a whole frame of IPv4 or ARP.
+    pub fn send(&self, frame: &[u8]) -> io::Result<()> {
+        let is_arp = frame.get(12..14) == Some(&[8, 6]);
+        self.0[usize::from(is_arp)].send(frame).map(drop)
+    }
+
+    /// The beginning of the next frame, packets before ARP; `None` if there was none, which it waits so long at most to say.
+    pub fn receive(&self, patience: Duration) -> io::Result<Option<Vec<u8>>> {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+        let patience = Timespec::try_from(patience).map_err(io::Error::other)?;
+        let mut wanted = self.0.each_ref().map(|of| PollFd::new(of, PollFlags::IN));
+        match poll(&mut wanted, Some(&patience)) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let mut head = [0; HEAD_BYTES];
+        for mut socket in &self.0 {
+            match socket.read(&mut head) {
+                Ok(bytes) => return Ok(Some(head[..bytes].to_vec())),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,86 @@
+//! The text of `weft ping`, and how a round trip is written.
+
+use std::fmt::Write;
+
+use api::ping::{Container, Peer, Ping, Tunnel};
+
+/// One line for each thing that is known, from here outwards.
+pub fn text(ping: &Ping) -> String {
+    let mut text = String::new();
+    let mut line = |label: &str, words: String| {
+        let _ = writeln!(text, "{label:<10} {words}");
+    };
+    if let Some(peer) = &ping.peer {
+        let here = if ping.local { ", this host" } else { "" };
+        line("peer", format!("{}{here}", label(peer)));
+    }
+    if let Some(relay) = &ping.relay {
+        let relay = label(relay);
+        line("relay", format!("{relay}; link and tunnel end there"));
+    }
+    if let Some(link) = &ping.link {
+        let [least, smoothed] = [link.rtt_min_us, link.rtt_smoothed_us].map(millis);
+        let (address, mtu) = (&link.address, link.mtu_bytes);
+        let words = format!("{address} rtt={least} mtu={mtu} smoothed={smoothed}");
+        line("link", words);
+    }
+    if let Some(tunnel) = &ping.tunnel {
+        line("tunnel", tunnel_words(tunnel));
+    }
+    if let Some(container) = &ping.container {
+        line("container", container_words(container));
+    }
+    text
+}
+
+/// Microseconds as `0.21ms`.
+pub(crate) fn millis(micros: u64) -> String {
+    let hundredths = micros.div_ceil(10);
+    format!("{}.{:02}ms", hundredths / 100, hundredths % 100)
+}
+
+fn label(peer: &Peer) -> String {
+    format!("{}({})", peer.name, peer.nickname)
+}
+
+fn tunnel_words(tunnel: &Tunnel) -> String {
+    let sealed = if tunnel.encrypted { " encrypted" } else { "" };
+    let (kind, mtu) = (&tunnel.kind, tunnel.mtu_bytes);
+    let Some(test) = &tunnel.test else {
+        return if tunnel.answered {
+            format!(
+                "{kind}{sealed} mtu={mtu}; small packets are answered, one of that size was not"
+            )
+        } else {
+            format!("{kind}{sealed}; no answer")
+        };
+    };
+    let (rtt, packet) = (millis(test.rtt_us), test.packet_bytes);
+    let mut words = format!("{kind}{sealed} rtt={rtt} mtu={mtu} packet={packet}");
+    if test.tested_by != *kind {
+        let _ = write!(words, " tested_by={}", test.tested_by);
+    }
+    words
+}
+
+fn container_words(container: &Container) -> String {
+    let Container { address, mac, .. } = container;
+    let (rtt, mtu) = (millis(container.rtt_us), container.mtu_bytes);
+    let doubt = if container.mtu_confirmed {
+        ""
+    } else {
+        "; a frame of that size was not answered"
+    };
+    format!("{address} {mac} rtt={rtt} mtu={mtu}{doubt}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_trip_is_rounded_up_so_that_none_is_zero() {
+        let shown = [1, 210, 45_001].map(millis);
+        assert_eq!(shown, ["0.01ms", "0.21ms", "45.01ms"]);
+    }
+}

@@ -1,0 +1,21 @@
+//! `ping`: the daemon measures, this tells.
+
+use api::ping::{Ping, PingRequest};
+
+use crate::args::PingArgs;
+use crate::client::Client;
+use crate::failure::{Failure, Outcome};
+
+/// Prints what was measured, also of a way that ends too soon.
+pub(crate) fn ping(client: &Client, args: PingArgs) -> Outcome {
+    let request = PingRequest {
+        target: args.target,
+    };
+    let ping: Ping = client.post_json("/v1/ping", &request)?;
+    client.say(&ping, &report::ping::text(&ping))?;
+    match ping.error {
+        None => Ok(()),
+        Some(_) if client.json => Err(Failure::Printed),
+        Some(error) => Err(Failure::exit(1, format!("{}: {error}", client.program))),
+    }
+}
