@@ -331,7 +331,22 @@ impl Attachments {
     /// Which namespace a target is, if it still is one.
     pub async fn identity(&self, target: &Target) -> Option<Identity> {
         let place = resolve::place(self.docker.as_ref(), target).await.ok()?;
-        task::aside(move || place.identity()).await
+        task::aside(move || place.identity().ok()).await
+    }
+
+    /// Which namespace a target is; `None` for a container that does not run, an error for what nobody knows.
+    pub async fn known(&self, target: &Target) -> Result<Option<Identity>, ResolveError> {
+        match resolve::place(self.docker.as_ref(), target).await {
+            Ok(place) => Ok(Some(task::aside(move || place.identity()).await?)),
+            Err(ResolveError::NotRunning(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// What the engine calls a container, if it says.
+    pub async fn name_of(&self, container: &str) -> Option<String> {
+        let found = self.docker.as_ref()?.inspect(container).await;
+        found.ok().map(|container| container.name)
     }
 
     /// Whether the engine says that a container does not run.

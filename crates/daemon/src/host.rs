@@ -18,6 +18,7 @@ use linux::bridge::BridgeError;
 use linux::inside::Containers;
 use linux::kernel::{ChangeError, Kernel, Ports, Surroundings};
 use linux::netlink::LinkError;
+use report::troubles::Kind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
 use wire::Cidr;
@@ -25,6 +26,7 @@ use wire::Cidr;
 use crate::clock;
 use crate::store::{Store, StoreError};
 use crate::task::Tasks;
+use crate::troubles::{self, Found};
 
 pub use surroundings::follow;
 use watch::Heard;
@@ -138,17 +140,16 @@ type Mended = (Thing, Result<(), ChangeError>);
 
 /// What is wrong at the moment, for those who read the status.
 #[derive(Debug, Clone, Default)]
-pub struct Troubles(Arc<Mutex<Vec<String>>>);
+pub struct Troubles(Arc<Mutex<Vec<Found>>>);
 
 impl Troubles {
-    /// One line each.
-    pub fn lines(&self) -> Vec<String> {
-        let lines = self.0.lock();
-        lines.unwrap_or_else(PoisonError::into_inner).clone()
+    fn get(&self) -> Vec<Found> {
+        let found = self.0.lock();
+        found.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, lines: Vec<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = lines;
+    fn set(&self, found: Vec<Found>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = found;
     }
 }
 
@@ -352,17 +353,15 @@ impl Host {
                 Notice::Recovered { thing } => tracing::info!("{thing} is well again"),
             }
         }
-        let blind = self
-            .is_blind
-            .then(|| "this host cannot be looked at".to_owned());
-        let lines = self.keeper.troubles().map(|trouble| {
-            let host::Trouble { thing, why, error } = trouble;
-            match error {
-                Some(error) => format!("{thing} {why}: {error}"),
-                None => format!("{thing} {why}"),
-            }
-        });
-        self.troubles.set(blind.into_iter().chain(lines).collect());
+        let blind = || {
+            (
+                Kind::BridgeNotOurs,
+                "this host cannot be looked at".to_owned(),
+            )
+        };
+        let blind = self.is_blind.then(blind).into_iter();
+        let wrong = self.keeper.troubles().map(troubles::of_host);
+        self.troubles.set(blind.chain(wrong).collect());
     }
 
     /// What is wrong, now and later.
@@ -502,9 +501,9 @@ impl HostHandle {
         self.plugged.clone()
     }
 
-    /// What is wrong with this host at the moment, one line each.
-    pub fn troubles(&self) -> Vec<String> {
-        self.troubles.lines()
+    /// What is wrong with this host at the moment.
+    pub fn troubles(&self) -> Vec<Found> {
+        self.troubles.get()
     }
 
     /// Does a job as [`call`](Self::call) does, for threads of no runtime.

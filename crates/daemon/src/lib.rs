@@ -39,3 +39,4 @@ pub mod start;
 pub mod store;
 pub mod supervise;
 pub mod task;
+pub mod troubles;

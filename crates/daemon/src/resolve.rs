@@ -202,7 +202,7 @@ async fn look_after_names(handle: Handle) {
         let Ok(snapshot) = handle.snapshot().await else {
             return;
         };
-        let status = snapshot.status(clock::now()).mesh;
+        let status = snapshot.own_status(clock::now()).mesh;
         let connections = status.connections.iter();
         let connected: Vec<SocketAddr> = connections.map(|c| c.remote_address).collect();
         let is_connected =

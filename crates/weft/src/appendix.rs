@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use clap::Command;
 
-use crate::variables::{self, VARIABLES};
+use crate::variables;
 
 /// A list of the overview and of the manual page.
 pub(crate) struct List {
@@ -19,7 +19,7 @@ impl List {
     pub(crate) fn text(&self) -> String {
         let mut text = format!("{}:\n", self.title);
         for (word, meaning) in &self.entries {
-            let _ = writeln!(text, "  {word:<20} {meaning}");
+            let _ = writeln!(text, "  {word:<25} {meaning}");
         }
         text
     }
@@ -44,10 +44,7 @@ fn environment(command: &Command) -> List {
             Some((name, format!("{meaning}as --{} of launch", arg.get_long()?)))
         })
         .collect();
-    let further = VARIABLES
-        .iter()
-        .filter(|variable| !variable.help.is_empty());
-    entries.extend(further.map(|variable| (variable.name.to_owned(), variable.help.to_owned())));
+    entries.extend(variables::all().map(|(name, help)| (name.to_owned(), help.to_owned())));
     entries.sort();
     List {
         title: "Environment",
@@ -64,7 +61,7 @@ fn exit_statuses() -> List {
         ("7", "the daemon cannot be reached"),
         ("125", "launch, daemon: a flag is wrong"),
         (
-            "claim completion man",
+            "claim log ping man ...",
             "1 refused or not found, 2 the words are wrong, 3 the daemon cannot be reached",
         ),
     ];

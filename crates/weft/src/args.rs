@@ -86,6 +86,14 @@ const REPORT_EXAMPLES: &str = "\
 Examples:
   weft report -f '{{.Router.Name}}'
   weft report -f '{{range .Router.Peers}}{{.NickName}}{{\"\\n\"}}{{end}}'";
+const LOG_EXAMPLES: &str = "\
+Examples:
+  weft log --follow
+  weft log --peer second.example.com   why its link ended";
+const PING_EXAMPLES: &str = "\
+Examples:
+  weft ping host2                  link and tunnel to a peer, or to who relays for it
+  weft ping 10.32.0.5              those, and the whole way to a container";
 const WG_EXAMPLES: &str = "\
 Examples:
   weft wg wg0                      then: wg set wg0 ..., ip address add ... dev wg0
@@ -186,12 +194,18 @@ pub(crate) enum Verb {
     /// Show everything, as JSON or by a template.
     #[command(after_help = REPORT_EXAMPLES)]
     Report(ReportArgs),
+    /// Measure round trip and path MTU to a peer or a container.
+    #[command(after_help = PING_EXAMPLES)]
+    Ping(PingArgs),
+    /// Print the log of the daemon.
+    #[command(after_help = LOG_EXAMPLES)]
+    Log(LogArgs),
     /// Make a passphrase nobody guesses, for all hosts of a network.
     #[command(after_help = PASSPHRASE_EXAMPLES)]
     Passphrase,
     /// Show the version.
-    #[command(long_flag = "version")]
-    Version(VersionArgs),
+    #[command(long_flag = "version", short_flag = 'v')]
+    Version,
     /// Print a script that completes commands and flags in a shell.
     #[command(after_help = COMPLETION_EXAMPLES)]
     Completion(CompletionArgs),
@@ -273,14 +287,6 @@ pub(crate) struct WaitFlag {
     pub(crate) wait: bool,
 }
 
-/// The form of what is printed.
-#[derive(Args)]
-pub(crate) struct JsonFlag {
-    /// Print JSON.
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
 /// Words of `attach`.
 #[derive(Args)]
 pub(crate) struct AttachArgs {
@@ -294,8 +300,6 @@ pub(crate) struct AttachArgs {
     /// Do not route multicast into the network.
     #[arg(long)]
     pub(crate) no_multicast_route: bool,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
     #[command(flatten)]
     pub(crate) names: AttachNameFlags,
 }
@@ -322,8 +326,6 @@ pub(crate) struct DetachArgs {
     pub(crate) words: Vec<String>,
     #[command(flatten)]
     pub(crate) target: TargetFlags,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
 }
 
 /// Words of `claim`.
@@ -336,8 +338,6 @@ pub(crate) struct ClaimArgs {
     pub(crate) target: TargetFlags,
     #[command(flatten)]
     pub(crate) wait: WaitFlag,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
 }
 
 /// Words of `expose`.
@@ -351,8 +351,6 @@ pub(crate) struct ExposeArgs {
     /// Keep addresses of containers that talk to the outside.
     #[arg(long)]
     pub(crate) without_masquerade: bool,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
     /// A name of this host in the network.
     #[arg(short = 'h', value_name = "NAME")]
     pub(crate) hostname: Option<String>,
@@ -364,8 +362,6 @@ pub(crate) struct HideArgs {
     /// Addresses of this host.
     #[arg(value_name = "ADDRESS")]
     pub(crate) addresses: Vec<String>,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
 }
 
 /// Words of `dns-add` and `dns-remove`.
@@ -379,6 +375,14 @@ pub(crate) struct NamesArgs {
     /// The name, with the domain.
     #[arg(short = 'h', value_name = "NAME")]
     pub(crate) hostname: Option<String>,
+}
+
+/// Words of `ping`.
+#[derive(Args)]
+pub(crate) struct PingArgs {
+    /// A peer by name, nickname or address, or a container by its IPv4 address.
+    #[arg(value_name = "PEER|ADDRESS")]
+    pub(crate) target: String,
 }
 
 /// Words of `dns-lookup`.
@@ -409,8 +413,6 @@ pub(crate) struct PsArgs {
     /// Only the namespaces of these processes; may be given again.
     #[arg(long, value_name = "N")]
     pub(crate) pid: Vec<u32>,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
 }
 
 /// A part of the status.
@@ -434,8 +436,6 @@ pub(crate) struct StatusArgs {
     /// One part of it instead of the summary.
     #[arg(value_enum)]
     pub(crate) section: Option<Section>,
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
 }
 
 /// Words of `report`.
@@ -444,16 +444,17 @@ pub(crate) struct ReportArgs {
     /// Print by a template.
     #[arg(short = 'f', value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Print JSON; the default.
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
-/// Words of `version`.
+/// Words of `log`.
 #[derive(Args)]
-pub(crate) struct VersionArgs {
-    #[command(flatten)]
-    pub(crate) json: JsonFlag,
+pub(crate) struct LogArgs {
+    /// Go on with what is written from now on.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Only lines about this peer.
+    #[arg(long, value_name = "NAME|NICKNAME|ADDRESS")]
+    pub(crate) peer: Option<String>,
 }
 
 /// A shell we write completions for.
@@ -497,7 +498,7 @@ pub(crate) fn declaration(program: CalledAs) -> Command {
     command.after_help(lists.join("\n"))
 }
 
-/// What holds for every verb: no value of the environment is ever shown; `-h` asks for help only where
+/// What holds for every verb: it takes `--json`; no value of the environment is ever shown; `-h` asks for help only where
 /// the original gives it no meaning; usage comes first where the original's words call for usage.
 fn in_form(program: CalledAs, verb: Command) -> Command {
     let help = Arg::new("help")
@@ -505,11 +506,17 @@ fn in_form(program: CalledAs, verb: Command) -> Command {
         .action(ArgAction::Help)
         .help_heading(None::<&'static str>)
         .help("Print help");
+    let json = Arg::new("json")
+        .long("json")
+        .action(ArgAction::SetTrue)
+        .help_heading(None::<&'static str>)
+        .help("Print JSON, errors too");
     let is_free = verb.get_arguments().all(|arg| arg.get_short() != Some('h'));
     let help = if is_free { help.short('h') } else { help };
     let verb = verb
         .mut_args(|arg| arg.hide_env_values(true))
         .disable_help_flag(true)
+        .arg(json)
         .arg(help);
     match program {
         CalledAs::Weft => verb,

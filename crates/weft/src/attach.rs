@@ -1,17 +1,19 @@
 //! Verbs about this host's containers and addresses: attach, detach, claim, expose, hide, ps.
 
+use std::net::IpAddr;
+
 use api::v1::{
     Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, HideRequest,
     Target,
 };
+use wire::Cidr;
 
-use crate::args::{
-    AttachArgs, ClaimArgs, DetachArgs, ExposeArgs, HideArgs, JsonFlag, PsArgs, TargetFlags,
-};
-use crate::client::Client;
+use crate::args::{AttachArgs, ClaimArgs, DetachArgs, ExposeArgs, HideArgs, PsArgs, TargetFlags};
+use crate::client::{ADDRESSES, Client};
 use crate::failure::{Failure, Outcome};
+use crate::hints;
 use crate::mistake::Mistake;
-use crate::output::{print, print_json};
+use crate::output::is_terminal;
 
 pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
     if args.names.rewrite_hosts || !args.names.add_host.is_empty() {
@@ -27,7 +29,7 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
         wait: args.wait.wait,
         interface: None,
     };
-    finish(&args.json, &client.post_json("/v1/attach", &request)?)
+    change(client, "/v1/attach", &request, &request.addresses)
 }
 
 pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
@@ -37,7 +39,7 @@ pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
         addresses,
         interface: None,
     };
-    finish(&args.json, &client.post_json("/v1/detach", &request)?)
+    change(client, "/v1/detach", &request, &request.addresses)
 }
 
 pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
@@ -50,7 +52,7 @@ pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
         addresses,
         wait: args.wait.wait,
     };
-    finish(&args.json, &client.post_json("/v1/claim", &request)?)
+    change(client, "/v1/claim", &request, &request.addresses)
 }
 
 pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
@@ -60,14 +62,14 @@ pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
         masquerade: !args.without_masquerade,
         wait: args.wait.wait,
     };
-    finish(&args.json, &client.post_json("/v1/expose", &request)?)
+    change(client, "/v1/expose", &request, &request.addresses)
 }
 
 pub(crate) fn hide(client: &Client, args: HideArgs) -> Outcome {
     let request = HideRequest {
         addresses: args.addresses,
     };
-    finish(&args.json, &client.post_json("/v1/hide", &request)?)
+    change(client, "/v1/hide", &request, &request.addresses)
 }
 
 pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
@@ -78,12 +80,32 @@ pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
     let namespaces = args.netns.iter().map(|text| ("netns", absolute(text)));
     let processes = args.pid.iter().map(|pid| ("pid", pid.to_string()));
     let wanted: Vec<(&str, String)> = containers.chain(namespaces).chain(processes).collect();
-    let query = api::client::encode_form(wanted.iter().map(|(kind, text)| (*kind, text.as_str())));
+    let wanted = wanted.iter().map(|(kind, text)| (*kind, text.as_str()));
+    let names = (client.json || is_terminal()).then_some(("names", "true"));
+    let query = api::client::encode_form(wanted.chain(names));
     let listed: Vec<Attachment> = client.get_json(&format!("/v1/ps?{query}"))?;
-    if args.json.json {
-        return print_json(&listed);
+    if is_terminal() {
+        client.say(&listed, &table(&listed))
+    } else {
+        client.say(&listed, &listed.iter().map(line).collect::<String>())
     }
-    print(&listed.iter().map(line).collect::<String>())
+}
+
+/// For people: a header, and columns.
+fn table(listed: &[Attachment]) -> String {
+    let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
+    let row = |of: &Attachment| {
+        let name = of.name.as_deref().unwrap_or_default();
+        [&of.id, name, &of.mac, &of.addresses.join(" ")].map(or_dash)
+    };
+    let header = ["ID", "NAME", "MAC", "ADDRESSES"].map(str::to_owned);
+    let rows: Vec<[String; 4]> = [header].into_iter().chain(listed.iter().map(row)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let [ids, names, macs] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
+    let line = |[id, name, mac, addresses]: &[String; 4]| {
+        format!("{id:ids$}  {name:names$}  {mac:macs$}  {addresses}\n")
+    };
+    rows.iter().map(line).collect()
 }
 
 /// `id mac address…`; an empty line for what is not attached.
@@ -119,7 +141,8 @@ pub(crate) fn target(flags: &TargetFlags) -> Option<Target> {
 }
 
 fn is_address(text: &str) -> bool {
-    text.contains('/') || text.starts_with("net:") || text.starts_with("ip:")
+    let has_mark = text.contains('/') || text.starts_with("net:") || text.starts_with("ip:");
+    has_mark || text.parse::<IpAddr>().is_ok()
 }
 
 /// Names stay names; paths become absolute, since the daemon has its own working directory.
@@ -133,20 +156,49 @@ fn absolute(text: &str) -> String {
     }
 }
 
-/// Prints the addresses without their prefix lengths, as the original does.
-fn finish(form: &JsonFlag, answer: &Addresses) -> Outcome {
+/// Refuses an address without a prefix length, with the one to add: that of the default subnet if it is in there.
+fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
+    let bare = addresses.iter().find_map(|text| {
+        let address = text.trim_start_matches("ip:").trim_start_matches("net:");
+        Some((text, address.parse::<IpAddr>().ok()?))
+    });
+    let Some((text, address)) = bare else {
+        return Ok(());
+    };
+    let default = Failure::unless_hanging(client.get("/ipinfo/defaultsubnet"))?;
+    let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
+    let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
+    let usual = if address.is_ipv4() { 24 } else { 64 };
+    let hint = match default {
+        Some(subnet) => format!(
+            "add that of the default subnet: {text}/{}",
+            subnet.prefix_len()
+        ),
+        None => format!("add that of its subnet, as in {text}/{usual}"),
+    };
+    let (program, hint) = (client.program, hints::line(&hint));
+    let message = format!("{program}: address {text} has no prefix length\n{hint}");
+    Err(Failure::exit(1, message))
+}
+
+/// Has addresses given or taken, and prints them without their prefix lengths, as the original does.
+fn change(
+    client: &Client,
+    path: &str,
+    request: &impl serde::Serialize,
+    asked: &[String],
+) -> Outcome {
+    refuse_bare(client, asked)?;
+    let answer: Addresses = client.waiting(ADDRESSES).post_json(path, request)?;
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");
-    }
-    if form.json {
-        return print_json(answer);
     }
     let bare: Vec<&str> = answer
         .addresses
         .iter()
         .map(|text| text.split('/').next().unwrap_or(text))
         .collect();
-    print(&format!("{}\n", bare.join(" ")))
+    client.say(&answer, &format!("{}\n", bare.join(" ")))
 }
 
 #[cfg(test)]

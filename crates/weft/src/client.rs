@@ -1,62 +1,113 @@
 //! Talking to the daemon.
 
+use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
 use std::path::PathBuf;
 
 use anyhow::Context;
 use api::client::{Endpoint, RequestError, Response};
-use daemon::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
+use api::v1::Pulse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::called::{CalledAs, Codes};
-use crate::failure::Failure;
-use crate::hints;
-use crate::variables::{self, HTTP_ADDR, RUN_DIR, STATE_DIR, Variable};
+use crate::failure::{Failure, Outcome};
+use crate::output::{print, print_json};
+use crate::variables::{self, HTTP_ADDR, run_dir};
+use crate::{absence, hints, patience};
 
+/// What the allocator is waited for: the daemon says why.
+pub(crate) const ADDRESSES: &str = "addresses";
 /// Content type of forms.
 const FORM: &str = "application/x-www-form-urlencoded";
 
-/// Where durable state is.
-pub(crate) fn state_dir() -> PathBuf {
-    directory(&STATE_DIR, DEFAULT_STATE_DIR)
-}
-
-/// Where sockets and run files are.
-pub(crate) fn run_dir() -> PathBuf {
-    directory(&RUN_DIR, DEFAULT_RUN_DIR)
-}
-
-fn directory(variable: &Variable, default: &str) -> PathBuf {
-    let path = PathBuf::from(variable.read().unwrap_or_else(|| default.to_owned()));
-    std::path::absolute(&path).unwrap_or(path)
-}
-
-/// A way to the daemon: an address the user names, else its socket, else its usual TCP address.
-fn endpoint() -> Endpoint {
+/// Sends a request to an address the user names; else to the daemon's socket and, if that is not to be had, to its usual
+/// TCP address.
+fn send(
+    request: impl Fn(Endpoint) -> Result<Response, RequestError>,
+) -> Result<Response, RequestError> {
     if let Some(address) = variables::read(HTTP_ADDR) {
-        return if address.starts_with('/') {
+        return request(if address.starts_with('/') {
             Endpoint::Unix(PathBuf::from(address))
         } else {
             Endpoint::Tcp(address)
-        };
+        });
     }
-    let socket = run_dir().join(api::SOCKET_NAME);
-    if socket.exists() {
-        Endpoint::Unix(socket)
-    } else {
-        Endpoint::Tcp(api::DEFAULT_HTTP_ADDR.to_owned())
+    let by_tcp = || request(Endpoint::Tcp(api::DEFAULT_HTTP_ADDR.to_owned()));
+    match request(Endpoint::Unix(run_dir().join(api::SOCKET_NAME))) {
+        // A socket that refuses is that of our daemon, which has died.
+        Err(error) if refusal(&error) == Some(ConnectionRefused) => Err(error),
+        Err(error) if refusal(&error) == Some(PermissionDenied) => by_tcp().map_err(|other| {
+            if refusal(&other).is_some() {
+                error
+            } else {
+                other
+            }
+        }),
+        Err(error) if refusal(&error).is_some() => by_tcp(),
+        answer => answer,
     }
 }
 
-/// Who asks the daemon: under which name, with which exit statuses.
+/// Why there was no connection, if there was none.
+fn refusal(error: &RequestError) -> Option<std::io::ErrorKind> {
+    match error {
+        RequestError::Connect { source, .. } => Some(source.kind()),
+        RequestError::Io(_) | RequestError::Malformed(_) => None,
+    }
+}
+
+/// Asks whether the daemon lives. Any answer says so: an original knows no such request.
+fn pulse() -> Option<Pulse> {
+    let answer = send(|daemon| daemon.probe("/v1/pulse", patience::PATIENCE)).ok()?;
+    Some(serde_json::from_str(&answer.body).unwrap_or_default())
+}
+
+/// Who asks the daemon: under which name, with which exit statuses, and how patiently.
+#[derive(Clone, Copy)]
 pub(crate) struct Client {
     /// The name we go by.
     pub(crate) program: CalledAs,
     /// The exit statuses of the verb.
     pub(crate) codes: Codes,
+    /// Whether JSON is to be printed.
+    pub(crate) json: bool,
+    /// What is waited for as long as the daemon lives; without it a request gets five seconds.
+    waits_for: Option<&'static str>,
 }
 
 impl Client {
+    /// One for requests that are answered at once.
+    pub(crate) const fn new(program: CalledAs, codes: Codes, json: bool) -> Self {
+        Self {
+            program,
+            codes,
+            json,
+            waits_for: None,
+        }
+    }
+
+    /// The same for requests that take their time by nature; the user is told that `what` is waited for.
+    pub(crate) const fn waiting(&self, what: &'static str) -> Self {
+        Self {
+            waits_for: Some(what),
+            ..*self
+        }
+    }
+
+    /// Prints what came of a verb, in the form that was asked for.
+    pub(crate) fn say(&self, value: &impl Serialize, text: &str) -> Outcome {
+        if self.json {
+            print_json(value)
+        } else {
+            print(text)
+        }
+    }
+
+    /// Prints a text that has no parts.
+    pub(crate) fn say_text(&self, text: &str) -> Outcome {
+        self.say(&serde_json::json!({ "text": text }), text)
+    }
+
     /// Sends a request and returns the body of a successful answer.
     pub(crate) fn call(
         &self,
@@ -77,7 +128,7 @@ impl Client {
                 ..
             } => Ok(body),
             Response { status: 404, .. } => Err(self.not_found()),
-            Response { body, .. } => Err(Failure::exit(1, self.refusal(&body))),
+            Response { body, .. } => Err(self.refused(body)),
         }
     }
 
@@ -89,9 +140,34 @@ impl Client {
         accept: Option<&str>,
         body: Option<(&str, &str)>,
     ) -> Result<Response, Failure> {
-        endpoint()
-            .request(method, path, accept, body)
-            .map_err(|error| self.unreachable(&error))
+        let shown = format!("{method} {}", path.split('?').next().unwrap_or(path));
+        let (method, path) = (method.to_owned(), path.to_owned());
+        let accept = accept.map(str::to_owned);
+        let body = body.map(|(kind, text)| (kind.to_owned(), text.to_owned()));
+        let request = move || {
+            let body = body
+                .as_ref()
+                .map(|(kind, text)| (kind.as_str(), text.as_str()));
+            send(|daemon| daemon.request(&method, &path, accept.as_deref(), body))
+        };
+        let mut told = String::new();
+        let tell = self.waits_for.map(|what| {
+            move |pulse: Pulse| {
+                let why = pulse.addresses.filter(|_| what == ADDRESSES);
+                let words = why.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}"));
+                if words != told {
+                    eprintln!("waiting for {words}");
+                    told = words;
+                }
+            }
+        });
+        match patience::wait(request, pulse, tell) {
+            Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
+            Err(silence) => Err(Failure::Hangs {
+                message: absence::hanging(self.program, &shown, silence),
+                code: self.codes.unreachable,
+            }),
+        }
     }
 
     /// What the daemon does not have; the original says nothing.
@@ -100,36 +176,26 @@ impl Client {
     }
 
     fn unreachable(&self, error: &RequestError) -> Failure {
-        use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
         let program = self.program;
-        let message = match error {
-            RequestError::Connect { source, .. }
-                if matches!(source.kind(), ConnectionRefused | NotFound) =>
-            {
-                hints::not_running(program).to_owned()
-            }
-            RequestError::Connect { source, .. } if source.kind() == PermissionDenied => {
-                format!("{program}: {error}\n{}", hints::line(hints::RUN_AS_ROOT))
-            }
-            RequestError::Connect { .. } | RequestError::Io(_) | RequestError::Malformed(_) => {
-                format!("{program}: {error}")
-            }
+        let message = match refusal(error) {
+            Some(ConnectionRefused | NotFound) => absence::not_listening(program),
+            Some(PermissionDenied) => format!(
+                "{program}: permission denied: the daemon's socket is root's\n{}",
+                hints::line(hints::RUN_AS_ROOT)
+            ),
+            _ => format!("{program}: {error}"),
         };
         Failure::exit(self.codes.unreachable, message)
     }
 
-    /// A refusal as the user should read it: our JSON taken apart, other text as it is.
-    fn refusal(&self, body: &str) -> String {
-        let program = self.program;
-        match serde_json::from_str::<api::v1::Failure>(body) {
-            Ok(api::v1::Failure { error, hint, .. }) => {
-                let error = hints::in_words_of(program, &error);
-                match hint {
-                    Some(hint) => format!("{program}: {error}\n{}", hints::line(&hint)),
-                    None => format!("{program}: {error}"),
-                }
+    /// A refusal: our JSON taken apart, other text as it is.
+    fn refused(&self, body: String) -> Failure {
+        match serde_json::from_str::<api::v1::Failure>(&body) {
+            Ok(mut refusal) => {
+                refusal.error = hints::in_words_of(self.program, &refusal.error);
+                Failure::Refused(refusal)
             }
-            Err(_) => body.to_owned(),
+            Err(_) => Failure::exit(1, hints::in_words_of(self.program, &body)),
         }
     }
 

@@ -23,9 +23,9 @@ use wire::Cidr;
 use crate::args::DaemonArgs;
 use crate::args::daemon::{EncryptionFlags, HostFlags, MeshFlags};
 use crate::args::parse::Given;
-use crate::client::{run_dir, state_dir};
 use crate::failure::Failure;
 use crate::variables;
+use crate::variables::{run_dir, state_dir};
 
 /// Smallest MTU of a bridge; IPv4 hosts must take packets this large (RFC 791).
 const MTU_BYTES_MIN: u32 = 576;

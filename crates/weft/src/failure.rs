@@ -16,6 +16,20 @@ pub(crate) enum Failure {
         /// Exit status.
         code: u8,
     },
+    /// The daemon says nothing. Verbs that do without one that is away do not pass over this.
+    #[error("{message}")]
+    Hangs {
+        /// What hangs, and what to do.
+        message: String,
+        /// Exit status.
+        code: u8,
+    },
+    /// The daemon refuses: exit status 1.
+    #[error("{}", .0.error)]
+    Refused(api::v1::Failure),
+    /// What was printed says why: exit status 1.
+    #[error("it failed")]
+    Printed,
     /// Anything else: exit status 1.
     #[error(transparent)]
     Other(#[from] anyhow::Error),
@@ -27,6 +41,14 @@ impl Failure {
         Self::Exit {
             message: message.into(),
             code,
+        }
+    }
+
+    /// Passes over every failure but that the daemon hangs.
+    pub(crate) fn unless_hanging<T>(result: Result<T, Self>) -> Result<Option<T>, Self> {
+        match result {
+            Err(hangs @ Self::Hangs { .. }) => Err(hangs),
+            other => Ok(other.ok()),
         }
     }
 }

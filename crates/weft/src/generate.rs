@@ -8,12 +8,13 @@ use clap_mangen::{Man, roff};
 use crate::appendix::{List, lists};
 use crate::args::{PageArgs, Shell, declaration};
 use crate::called::CalledAs;
+use crate::client::Client;
 use crate::failure::Outcome;
 use crate::help;
-use crate::output::print;
 
 /// Prints a script that completes our commands.
-pub(crate) fn completion(program: CalledAs, shell: Shell) -> Outcome {
+pub(crate) fn completion(client: &Client, shell: Shell) -> Outcome {
+    let program = client.program;
     let mut command = visible(&declaration(program));
     let name = program.name();
     let mut script = Vec::new();
@@ -22,7 +23,7 @@ pub(crate) fn completion(program: CalledAs, shell: Shell) -> Outcome {
         Shell::Zsh => aot::generate(aot::Zsh, &mut command, name, &mut script),
         Shell::Fish => aot::generate(aot::Fish, &mut command, name, &mut script),
     }
-    print(&String::from_utf8(script).context("the completion is no text")?)
+    client.say_text(&String::from_utf8(script).context("the completion is no text")?)
 }
 
 /// A command without what is hidden: completions would offer it.
@@ -47,7 +48,8 @@ fn visible(command: &Command) -> Command {
 }
 
 /// Prints a manual page in roff.
-pub(crate) fn man(program: CalledAs, args: &PageArgs) -> Outcome {
+pub(crate) fn man(client: &Client, args: &PageArgs) -> Outcome {
+    let program = client.program;
     let mut command = declaration(program);
     let lists = lists(&command);
     let page = match help::known(program, args)? {
@@ -62,7 +64,7 @@ pub(crate) fn man(program: CalledAs, args: &PageArgs) -> Outcome {
         }
     };
     let page = page.context("writing a manual page")?;
-    print(&String::from_utf8(page).context("a manual page is text")?)
+    client.say_text(&String::from_utf8(page).context("a manual page is text")?)
 }
 
 fn page(program: CalledAs, command: Command, lists: &[List]) -> std::io::Result<Vec<u8>> {

@@ -3,15 +3,17 @@
 //! `launch` starts `supervise` in a session of its own and waits for its word; `supervise` starts
 //! `daemon` and starts it again when it dies. The passphrase travels through pipes only.
 
+mod started;
+
 use std::fs::OpenOptions;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use api::client::{Endpoint, encode_form};
 use api::v1::PassphraseFound;
 use daemon::store::{self, Lock};
@@ -22,14 +24,14 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::args::parse::Given;
 use crate::args::{DaemonArgs, LaunchArgs};
 use crate::called::CalledAs;
-use crate::client::{run_dir, state_dir};
+use crate::client::Client;
 use crate::config::{Options, addresses, names, proxy, read_input};
 use crate::failure::{Failure, Outcome};
-use crate::hints;
 use crate::output::print;
 use crate::passphrase;
 use crate::privilege::need_root;
-use crate::variables::{RUN_DIR, STATE_DIR};
+use crate::variables::{RUN_DIR, STATE_DIR, run_dir, state_dir};
+use crate::{absence, hints};
 
 /// Exit status when a daemon runs already.
 const EXIT_RUNNING: u8 = 3;
@@ -39,7 +41,13 @@ const PROBE_PATIENCE: Duration = Duration::from_secs(2);
 const ENDING_LOOKS: u32 = 25;
 const ENDING_PAUSE: Duration = Duration::from_millis(20);
 /// Flags of `launch` that are not for the supervisor, or reach it by another way.
-const NOT_PASSED_ON: &[&str] = &["no-restart", "foreground", "password", "password-file"];
+const NOT_PASSED_ON: &[&str] = &[
+    "no-restart",
+    "foreground",
+    "json",
+    "password",
+    "password-file",
+];
 /// What a daemon is started with that reads its passphrase from its supervisor.
 const PASSWORD_BY_PIPE: &str = "--password-file=-";
 /// Those that say what the passphrase is.
@@ -47,7 +55,8 @@ const PASSWORD_FLAGS: &[&str] = &["password", "password-file"];
 /// Log files larger than this are put aside at launch, bytes.
 const LOG_BYTES_KEPT: u64 = 1 << 20;
 
-pub(crate) fn launch(program: CalledAs, mut args: Box<LaunchArgs>, given: &Given) -> Outcome {
+pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) -> Outcome {
+    let program = client.program;
     // Found once, at launch: a daemon that is started again must not be without TLS because no engine runs.
     let found = proxy::detect_tls(&mut args.daemon.proxy);
     let args = &*args;
@@ -61,6 +70,7 @@ pub(crate) fn launch(program: CalledAs, mut args: Box<LaunchArgs>, given: &Given
     }
     proxy::refuse_tls_engine(&args.daemon.host.docker_api)?;
     warn(&args.daemon);
+    refuse_wrong_words(&args.daemon, &options)?;
     if let Some(orphan) = orphan().filter(|_| !args.launch.foreground) {
         let is_watched = take_password(program, &options)
             .and_then(|password| watch_again(program, args, (given, &found), password));
@@ -77,7 +87,6 @@ pub(crate) fn launch(program: CalledAs, mut args: Box<LaunchArgs>, given: &Given
             eprintln!("{warning}");
         }
     }
-    daemon::log::check(&options.log_filter()).map_err(anyhow::Error::from)?;
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
     daemon::start::forget_launch(&run_dir);
@@ -88,7 +97,31 @@ pub(crate) fn launch(program: CalledAs, mut args: Box<LaunchArgs>, given: &Given
     if let Some(notice) = daemon::start::notice() {
         eprintln!("WARNING: {notice}");
     }
-    start_supervisor(program, args, (given, &found), password.as_ref(), &run_dir)
+    start_supervisor(program, args, (given, &found), password.as_ref(), &run_dir)?;
+    started::say(client, &run_dir)
+}
+
+/// What is wrong with the command line alone is said before anybody is asked anything, or started.
+fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Outcome {
+    options.config(None)?;
+    daemon::log::check(&options.log_filter()).map_err(anyhow::Error::from)?;
+    for peer in &args.peers {
+        daemon::resolve::split(peer).map_err(anyhow::Error::from)?;
+    }
+    let api = &args.api;
+    for (flag, address) in [
+        ("http-addr", &api.http_addr),
+        ("status-addr", &api.status_addr),
+        ("metrics-addr", &api.metrics_addr),
+    ] {
+        let port = address
+            .rsplit_once(':')
+            .map(|(_, port)| port.parse::<u16>());
+        if !address.is_empty() && !address.starts_with('/') && !matches!(port, Some(Ok(_))) {
+            return Err(anyhow!("invalid --{flag} {address:?}: use HOST:PORT, or a path").into());
+        }
+    }
+    Ok(())
 }
 
 fn warn(args: &DaemonArgs) {
@@ -152,10 +185,7 @@ fn start_supervisor(
         .stdout
         .take()
         .context("the supervisor has no output")?;
-    let mut word = String::new();
-    BufReader::new(output)
-        .read_line(&mut word)
-        .context("waiting for the daemon")?;
+    let word = started::wait(program, output, &log_path).context("waiting for the daemon")?;
     if word.trim() == supervise::READY_WORD {
         return Ok(());
     }
@@ -181,7 +211,7 @@ fn last_words(program: CalledAs, log_path: &Path, log_start: u64) -> String {
         return format!("{died}\n{tail}");
     }
     // `FATA: date time message`
-    fatal[0] = fatal[0].splitn(4, ' ').nth(3).unwrap_or(fatal[0]);
+    fatal[0] = absence::message(fatal[0]).unwrap_or(fatal[0]);
     format!("{program}: {}\n{died}", fatal.join("\n"))
 }
 
@@ -262,7 +292,11 @@ fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
         let endpoint = Endpoint::Tcp(control_address.to_owned());
         let status = endpoint.probe("/status", PROBE_PATIENCE);
         if status.is_ok_and(|answer| answer.body.contains("Service: router")) {
+            let ours = absence::elsewhere(program).filter(|_| program == CalledAs::Weft);
             let taken = hints::address_is_taken(program, control_address);
+            let taken = ours.map_or(taken, |ours| {
+                format!("{ours}, or give this one another --http-addr")
+            });
             return Err(Failure::exit(1, taken));
         }
     }
@@ -332,6 +366,9 @@ fn run_daemon(options: &Options<'_>, config: daemon::config::Config) -> Outcome 
     match daemon::start::run(config) {
         Ok(()) => Ok(()),
         Err(error) => {
+            if let Some((kind, what)) = daemon::troubles::of_state(&state_dir()) {
+                daemon::troubles::log(&kind.trouble(what));
+            }
             daemon::log::fatal(&format!("{error:#}"));
             Err(Failure::exit(1, ""))
         }

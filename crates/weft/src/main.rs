@@ -9,21 +9,26 @@
 //! Past twice its plan, which counted verbs and not flags: each flag of the original is declared, explained and brought
 //! into the daemon's configuration here, and its wording is kept beside our own.
 
+mod absence;
 mod appendix;
 mod args;
 mod attach;
 mod called;
 mod client;
 mod config;
+mod ending;
 mod failure;
 mod generate;
 mod help;
 mod hints;
 mod launch;
+mod log;
 mod mistake;
 mod names;
 mod output;
 mod passphrase;
+mod patience;
+mod ping;
 mod privilege;
 mod proxy;
 mod stop;
@@ -35,11 +40,11 @@ mod wireguard;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use args::parse::{Invocation, WrongUse};
+use args::parse::{Given, Invocation, WrongUse};
 use args::{PageArgs, Verb};
 use called::CalledAs;
 use client::Client;
-use failure::{Failure, Outcome};
+use failure::Outcome;
 use mistake::Mistake;
 
 fn main() -> ExitCode {
@@ -47,33 +52,49 @@ fn main() -> ExitCode {
     let name = words.next().and_then(|word| word.into_string().ok());
     let program = CalledAs::called(name.as_deref());
     let verb = called::verb(name.as_deref()).map(OsString::from);
-    match run(program, verb.into_iter().chain(words)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err((verb, failure)) => report(program, verb.as_deref(), &failure),
+    let words: Result<Vec<String>, usize> = (1..)
+        .zip(verb.into_iter().chain(words))
+        .map(|(at, word)| word.into_string().map_err(|_| at))
+        .collect();
+    let parsed = words
+        .map_err(|at| WrongUse {
+            verb: None,
+            json: false,
+            mistake: Mistake::NotText(at),
+        })
+        .and_then(|words| args::parse::parse(program, &words, &|name| std::env::var_os(name)));
+    let client = |verb: Option<&str>, json| Client::new(program, called::codes(verb), json);
+    match parsed {
+        Ok(Invocation {
+            name,
+            verb,
+            given,
+            json,
+        }) => {
+            let client = client(Some(&name), json);
+            match run(client, verb, &given) {
+                Ok(()) => ExitCode::SUCCESS,
+                Err(failure) => ending::report(&client, Some(&name), failure),
+            }
+        }
+        Err(WrongUse {
+            verb,
+            json,
+            mistake,
+        }) => {
+            let verb = verb.as_deref();
+            ending::report(&client(verb, json), verb, mistake.into())
+        }
     }
 }
 
-/// Does what is asked; a failure comes with its verb, as far as there is one.
-fn run(
-    program: CalledAs,
-    words: impl Iterator<Item = OsString>,
-) -> Result<(), (Option<String>, Failure)> {
-    let words: Result<Vec<String>, usize> = (1..)
-        .zip(words)
-        .map(|(at, word)| word.into_string().map_err(|_| at))
-        .collect();
-    let words = words.map_err(|at| (None, Mistake::NotText(at).into()))?;
-    let Invocation { name, verb, given } =
-        args::parse::parse(program, &words, &|name| std::env::var_os(name))
-            .map_err(|WrongUse { verb, mistake }| (verb, mistake.into()))?;
-    let client = Client {
-        program,
-        codes: called::codes(Some(&name)),
-    };
-    let outcome = match verb {
-        Verb::Launch(args) => launch::launch(program, args, &given),
-        Verb::Daemon(args) => launch::daemon(program, &args, &given),
-        Verb::Supervise(args) => launch::supervise(&args, &given),
+/// Does what is asked.
+fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
+    let program = client.program;
+    match verb {
+        Verb::Launch(args) => launch::launch(&client, args, given),
+        Verb::Daemon(args) => launch::daemon(program, &args, given),
+        Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),
         Verb::Reset(args) => stop::reset(&client, &args),
         Verb::Connect(args) => verbs::connect(&client, &args),
@@ -92,55 +113,26 @@ fn run(
         Verb::Config => proxy::config(&client),
         Verb::Prime => verbs::prime(&client),
         Verb::Rmpeer(args) => verbs::rmpeer(&client, &args),
-        Verb::Wg(args) => wireguard::wg(program, &args),
+        Verb::Wg(args) => wireguard::wg(&client, &args),
         Verb::Status(args) => verbs::status(&client, &args),
         Verb::Report(args) => verbs::report(&client, &args),
-        Verb::Passphrase => passphrase::passphrase(),
-        Verb::Version(args) => verbs::version(&client, &args),
-        Verb::Completion(args) => generate::completion(program, args.shell),
-        Verb::Man(args) => generate::man(program, &args),
-        Verb::Help(args) => show_help(program, &args),
-    };
-    outcome.map_err(|failure| (Some(name), failure))
+        Verb::Ping(args) => ping::ping(&client, args),
+        Verb::Log(args) => log::log(&client, &args),
+        Verb::Passphrase => passphrase::passphrase(&client),
+        Verb::Version => verbs::version(&client),
+        Verb::Completion(args) => generate::completion(&client, args.shell),
+        Verb::Man(args) => generate::man(&client, &args),
+        Verb::Help(args) => show_help(&client, &args),
+    }
 }
 
 /// The original's help goes to standard error; ours was asked for, so it is data.
-fn show_help(program: CalledAs, args: &PageArgs) -> Outcome {
-    let verb = help::known(program, args)?;
-    let text = help::text(program, verb);
-    match program {
-        CalledAs::Weft => output::print(&text),
-        CalledAs::Weave => {
-            eprint!("{text}");
-            Ok(())
-        }
+fn show_help(client: &Client, args: &PageArgs) -> Outcome {
+    let verb = help::known(client.program, args)?;
+    let text = help::text(client.program, verb);
+    if client.program == CalledAs::Weave && !client.json {
+        eprint!("{text}");
+        return Ok(());
     }
-}
-
-fn report(program: CalledAs, verb: Option<&str>, failure: &Failure) -> ExitCode {
-    match failure {
-        Failure::Wrong(mistake) => {
-            let (text, code) = usage::report(program, verb, mistake);
-            eprint!("{text}");
-            ExitCode::from(code)
-        }
-        Failure::Exit { message, code } => {
-            if !message.is_empty() {
-                eprintln!("{}", message.trim_end());
-            }
-            ExitCode::from(*code)
-        }
-        Failure::Other(error) if is_broken_pipe(error) => ExitCode::SUCCESS,
-        Failure::Other(error) => {
-            eprintln!("{program}: {error:#}");
-            ExitCode::from(1)
-        }
-    }
-}
-
-/// Whether our reader went away, as `head` does.
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error
-        .downcast_ref::<std::io::Error>()
-        .is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+    client.say_text(&text)
 }

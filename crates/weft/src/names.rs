@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::Context;
 use api::v1::{NameRequest, NameServer, Names, Target};
 use names::{Hostname, Lookup, LookupError};
+use serde_json::json;
 
 use crate::args::{LookupArgs, NamesArgs};
 use crate::attach::target;
 use crate::client::Client;
 use crate::failure::{Failure, Outcome};
 use crate::mistake::Mistake;
-use crate::output::print;
 use crate::{hints, variables};
 
 /// Domain of containers where the daemon does not say.
@@ -36,7 +36,7 @@ fn change(client: &Client, path: &str, args: NamesArgs) -> Outcome {
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");
     }
-    Ok(())
+    client.say(&answer, "")
 }
 
 /// Addresses, and perhaps a container; without one there must be both addresses and a name.
@@ -69,33 +69,37 @@ fn request(args: NamesArgs) -> Result<NameRequest, Mistake> {
 
 /// What makes a container ask us. Nothing where that would not help it.
 pub(crate) fn args(client: &Client) -> Outcome {
-    let domain = match variables::read("DNS_DOMAIN") {
+    let (address, domain) = server_for_containers(client)?.unzip();
+    let flags = address.as_ref().zip(domain.as_ref());
+    let flags = flags.map(|(address, domain)| format!("--dns={address} --dns-search={domain}"));
+    let value = json!({ "address": address, "domain": domain });
+    client.say(&value, &flags.unwrap_or_default())
+}
+
+/// The address that containers are to ask, and their domain.
+fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Failure> {
+    let domain = match variables::DNS_DOMAIN.read() {
         Some(domain) => domain,
         None => match client.get("/domain") {
-            Ok(domain) => domain,
-            Err(Failure::Exit { code, .. }) if code == client.codes.not_found => return Ok(()),
-            Err(_) => DOMAIN.to_owned(),
+            Err(Failure::Exit { code, .. }) if code == client.codes.not_found => return Ok(None),
+            domain => Failure::unless_hanging(domain)?.unwrap_or_else(|| DOMAIN.to_owned()),
         },
     };
-    let address = match variables::read("DNS_ADDRESS") {
+    let address = match variables::DNS_ADDRESS.read() {
         Some(address) => address,
-        None => match client.get("/dns-address") {
+        None => {
+            let address = Failure::unless_hanging(client.get("/dns-address"))?;
             // An empty one would keep Docker from running anything.
-            Ok(address) if address.is_empty() => {
+            if address.as_deref() == Some("") {
                 let program = client.program;
                 eprintln!("{program}: names are not answered: '{program} status' says why");
-                return Ok(());
+                return Ok(None);
             }
-            address => address.unwrap_or_default(),
-        },
+            say_who_asks_where(client);
+            address.unwrap_or_default()
+        }
     };
-    if variables::read("DNS_ADDRESS").is_none() {
-        say_who_asks_where(client);
-    }
-    if is_unreachable(&address) {
-        return Ok(());
-    }
-    print(&format!("--dns={address} --dns-search={domain}"))
+    Ok((!is_unreachable(&address)).then_some((address, domain)))
 }
 
 /// Says on the standard error who cannot ask for names, or has to ask elsewhere.
@@ -126,7 +130,7 @@ fn is_unreachable(address: &str) -> bool {
 pub(crate) fn lookup(client: &Client, args: &LookupArgs) -> Outcome {
     let name = Hostname::parse(&args.name);
     let name = name.map_err(|error| Failure::exit(1, error.to_string()))?;
-    let server = match variables::read("DNS_ADDRESS") {
+    let server = match variables::DNS_ADDRESS.read() {
         Some(address) => address,
         None => client.get("/dns-address-port")?,
     };
@@ -136,18 +140,13 @@ pub(crate) fn lookup(client: &Client, args: &LookupArgs) -> Outcome {
         .ok()
         .or_else(|| with_port(&server))
         .with_context(|| format!("names are not answered anywhere, but at {server:?}"))?;
-    match ask(server, &name) {
-        Ok(addresses) => print(
-            &addresses
-                .iter()
-                .map(|a| format!("{a}\n"))
-                .collect::<String>(),
-        ),
-        Err(error) => match error.downcast_ref() {
-            Some(LookupError::NoSuchName) => Ok(()),
-            _ => Err(error.context(format!("asking {server} for {name}")).into()),
-        },
-    }
+    let addresses = match ask(server, &name) {
+        Ok(addresses) => addresses,
+        Err(error) if matches!(error.downcast_ref(), Some(LookupError::NoSuchName)) => Vec::new(),
+        Err(error) => return Err(error.context(format!("asking {server} for {name}")).into()),
+    };
+    let lines: String = addresses.iter().map(|a| format!("{a}\n")).collect();
+    client.say(&json!({ "addresses": addresses }), &lines)
 }
 
 fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {

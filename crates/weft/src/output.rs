@@ -1,6 +1,6 @@
 //! Data on standard output.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 use crate::failure::Outcome;
 
@@ -11,6 +11,11 @@ pub(crate) fn print(text: &str) -> Outcome {
         .and_then(|()| out.flush())
         .map_err(anyhow::Error::from)?;
     Ok(())
+}
+
+/// Whether a person reads it.
+pub(crate) fn is_terminal() -> bool {
+    std::io::stdout().is_terminal()
 }
 
 /// Prints a value as JSON.

@@ -4,6 +4,7 @@ use anyhow::Context;
 use rustix::rand::{GetRandomFlags, getrandom};
 use zeroize::Zeroizing;
 
+use crate::client::Client;
 use crate::failure::Outcome;
 use crate::output::print;
 
@@ -40,8 +41,15 @@ const KEYBOARD: [&str; 13] = [
 ];
 
 /// Prints a new one.
-pub(crate) fn passphrase() -> Outcome {
-    print(&make()?)
+pub(crate) fn passphrase(client: &Client) -> Outcome {
+    let made = make()?;
+    if !client.json {
+        return print(&made);
+    }
+    // In pieces, so that there is no copy to be wiped.
+    ["{\n    \"passphrase\": \"", made.trim_end(), "\"\n}\n"]
+        .into_iter()
+        .try_for_each(print)
 }
 
 /// One that `launch` does not warn about, with the end of its line.

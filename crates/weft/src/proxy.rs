@@ -1,9 +1,10 @@
 //! Verbs that make Docker clients talk to the proxy: env, config (spec/cli-api.md 2).
 
+use serde_json::json;
+
 use crate::args::EnvArgs;
 use crate::client::Client;
 use crate::failure::{Failure, Outcome};
-use crate::output::print;
 use crate::variables;
 
 /// Where Docker clients look for the engine.
@@ -16,37 +17,45 @@ pub(crate) fn env(client: &Client, args: &EnvArgs) -> Outcome {
     let host = variables::read(HOST).unwrap_or_default();
     if args.restore {
         return match std::env::var(HOST_BEFORE) {
-            Ok(before) => print(&format!("{HOST}={before}\n")),
+            Ok(before) => client.say(
+                &json!({ "docker_host": before }),
+                &format!("{HOST}={before}\n"),
+            ),
             Err(_) => Err(Failure::exit(
                 1,
                 format!("Nothing to restore: {HOST_BEFORE} is not set in this shell"),
             )),
         };
     }
-    let Some(address) = address(client, &host) else {
-        return Ok(());
+    let Some(address) = address(client, &host)? else {
+        return client.say(&json!({ "docker_host": null }), "");
     };
     let before = if host == address {
         String::new()
     } else {
         format!(" {HOST_BEFORE}={host}")
     };
-    print(&format!("export {HOST}={address}{before}\n"))
+    let text = format!("export {HOST}={address}{before}\n");
+    client.say(&json!({ "docker_host": address }), &text)
 }
 
 /// Prints a flag of Docker clients.
 pub(crate) fn config(client: &Client) -> Outcome {
     let host = variables::read(HOST).unwrap_or_default();
-    match address(client, &host) {
-        Some(address) => print(&format!("-H={address}\n")),
+    match address(client, &host)? {
+        Some(address) => client.say(
+            &json!({ "docker_host": address }),
+            &format!("-H={address}\n"),
+        ),
+        None if client.json => Err(Failure::exit(1, "there is no proxy")),
         None => Err(Failure::exit(1, "")),
     }
 }
 
 /// Where this client finds the proxy; `None` if there is none.
-fn address(client: &Client, host: &str) -> Option<String> {
-    let addresses = client.get("/proxyaddrs").ok()?;
-    Some(reachable(addresses.lines().next()?, host))
+fn address(client: &Client, host: &str) -> Result<Option<String>, Failure> {
+    let addresses = Failure::unless_hanging(client.get("/proxyaddrs"))?.unwrap_or_default();
+    Ok(addresses.lines().next().map(|first| reachable(first, host)))
 }
 
 /// All addresses of a host are reached by the one that it is called by.

@@ -6,13 +6,15 @@ use api::report::Report;
 use api::v1::Guests;
 use daemon::store::Lock;
 use daemon::supervise::{SUPERVISOR_LOCK, end_process};
+use serde_json::json;
 
 use crate::args::ResetArgs;
-use crate::client::{Client, run_dir, state_dir};
+use crate::client::Client;
 use crate::config::{plugin, proxy};
 use crate::failure::{Failure, Outcome};
-use crate::hints;
 use crate::privilege::need_root;
+use crate::variables::{run_dir, state_dir};
+use crate::{absence, hints};
 
 /// How long a daemon that hands its addresses over goes on running (spec/ipam.md 7).
 const FAREWELL: Duration = Duration::from_millis(500);
@@ -20,11 +22,19 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub(crate) fn stop(client: &Client) -> Outcome {
     need_root(client.program)?;
     leave_docker(client);
-    if !end_daemon()? {
+    let stopped = end_daemon()?;
+    if !stopped {
+        refuse_beside_another(client)?;
         eprintln!("{}", hints::nothing_to_stop(client.program));
     }
     // A daemon that was killed could not.
-    Ok(daemon::start::end_forwarding()?)
+    daemon::start::end_forwarding()?;
+    client.say(&json!({ "stopped": stopped }), "")
+}
+
+/// What is cleared away behind a daemon would be taken from under one that has other directories.
+fn refuse_beside_another(client: &Client) -> Outcome {
+    absence::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
 }
 
 /// Takes the network back that Docker has of us, or says who is still on it (spec/docker.md D4).
@@ -33,7 +43,8 @@ fn leave_docker(client: &Client) {
         return;
     }
     // Without an engine there is nothing to take back.
-    let Ok(Guests { containers }) = client.delete_json("/v1/docker-network") else {
+    let Ok(Guests { containers }) = client.waiting("Docker").delete_json("/v1/docker-network")
+    else {
         return;
     };
     if !containers.is_empty() {
@@ -44,6 +55,9 @@ fn leave_docker(client: &Client) {
 pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     need_root(client.program)?;
     let running = Lock::holder(&state_dir()).is_some();
+    if !running {
+        refuse_beside_another(client)?;
+    }
     if !running && daemon::reset::has_state(&state_dir()) && !args.force {
         let message = hints::reset_needs_force(client.program);
         return Err(Failure::exit(1, message));
@@ -55,7 +69,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     end_daemon()?;
     let failures = daemon::reset::reset(&state_dir(), &run_dir());
     if failures.is_empty() {
-        return Ok(());
+        return client.say(&json!({ "stopped": running }), "");
     }
     Err(Failure::exit(1, failures.join("\n")))
 }
@@ -63,7 +77,10 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
 /// Gives our addresses to another peer, and the word of it the time to leave this host. A reset goes
 /// on without: whoever is left can take them with `rmpeer`.
 fn hand_over(client: &Client) {
-    match client.call("DELETE", "/peer", None, None) {
+    match client
+        .waiting("a peer to take our addresses")
+        .call("DELETE", "/peer", None, None)
+    {
         Ok(_) => std::thread::sleep(FAREWELL),
         Err(failure) => eprintln!("WARNING: addresses not handed over: {failure}"),
     }

@@ -1,11 +1,15 @@
 //! Variables of the environment that no flag stands for. Those that stand for a flag are declared with it
 //! (`env` in `args`).
 
+use std::path::PathBuf;
+
+use daemon::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
+
 /// A variable and what it means.
 pub(crate) struct Variable {
     /// Its name.
     pub(crate) name: &'static str,
-    /// One line of help; empty hides it.
+    /// One line of help.
     pub(crate) help: &'static str,
 }
 
@@ -32,17 +36,17 @@ pub(crate) const DEBUG: Variable = Variable {
 /// Holds the protocol version down, so that what peers of old get can be tried.
 pub(crate) const MAX_PROTOCOL_VERSION: Variable = Variable {
     name: "WEFT_MAX_PROTOCOL_VERSION",
-    help: "",
+    help: "for trials: 1 speaks the protocol of peers of old (2)",
 };
 /// To rehearse, between Wefts, what they do with originals. Nothing a user has to choose.
 pub(crate) const SLEEVE_CIPHER: Variable = Variable {
     name: "WEFT_SLEEVE_CIPHER",
-    help: "",
+    help: "for trials: secretbox seals as towards originals (auto)",
 };
 /// Queues of the interfaces our threads serve, for who knows better than the number of cores.
 pub(crate) const QUEUES: Variable = Variable {
     name: "WEFT_QUEUES",
-    help: "",
+    help: "queues of the data plane (one a core, four at most)",
 };
 
 /// Whether the kernel forwards what it can (docs/fastdp.md).
@@ -51,8 +55,61 @@ pub(crate) const FASTDP: Variable = Variable {
     help: "off: all goes by sleeve, at the usual MTU (on)",
 };
 
-/// All of them.
-pub(crate) const VARIABLES: &[Variable] = &[
+/// Where `dns-args` and `dns-lookup` take the name server to be.
+pub(crate) const DNS_ADDRESS: Variable = Variable {
+    name: "DNS_ADDRESS",
+    help: "dns-args, dns-lookup: the name server, instead of the daemon's",
+};
+/// What `dns-args` takes the domain to be.
+pub(crate) const DNS_DOMAIN: Variable = Variable {
+    name: "DNS_DOMAIN",
+    help: "dns-args: the domain, instead of the daemon's",
+};
+
+/// Those that are read where others' conventions are followed, in this crate or another.
+const FOLLOWED: [(&str, &str); 10] = [
+    (
+        "DOCKER_CERT_PATH",
+        "certificates of the proxy with --tls (~/.docker)",
+    ),
+    (
+        "DOCKER_TLS_VERIFY",
+        "launch refuses a tcp:// engine then: it speaks no TLS to it",
+    ),
+    ("HOME", "where .docker is"),
+    (
+        "NOTIFY_SOCKET",
+        "daemon: the service manager that is told when it is ready",
+    ),
+    ("ORIG_DOCKER_HOST", "set by env, read by env --restore"),
+    (
+        "PATH",
+        "where nft and iptables are, before the usual places",
+    ),
+    ("WEAVE_CIDR", "of a container: its addresses, or none"),
+    (
+        "WEAVE_WAIT_SECS",
+        "of a container: how long it waits for its network (20)",
+    ),
+    (
+        "WEFT_NO_RESTART",
+        "set by launch --no-restart for its daemon",
+    ),
+    (
+        "WG_TUN_NAME_FILE",
+        "wg: a file that gets the name of the interface",
+    ),
+];
+
+/// Names and lines of help of all that no flag stands for.
+pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let own = VARIABLES
+        .iter()
+        .map(|variable| (variable.name, variable.help));
+    own.chain(FOLLOWED)
+}
+
+const VARIABLES: &[Variable] = &[
     STATE_DIR,
     RUN_DIR,
     DEBUG,
@@ -60,6 +117,8 @@ pub(crate) const VARIABLES: &[Variable] = &[
     SLEEVE_CIPHER,
     QUEUES,
     FASTDP,
+    DNS_ADDRESS,
+    DNS_DOMAIN,
 ];
 
 impl Variable {
@@ -67,6 +126,21 @@ impl Variable {
     pub(crate) fn read(&self) -> Option<String> {
         read(self.name)
     }
+}
+
+/// Where durable state is.
+pub(crate) fn state_dir() -> PathBuf {
+    directory(&STATE_DIR, DEFAULT_STATE_DIR)
+}
+
+/// Where sockets and run files are.
+pub(crate) fn run_dir() -> PathBuf {
+    directory(&RUN_DIR, DEFAULT_RUN_DIR)
+}
+
+fn directory(variable: &Variable, default: &str) -> PathBuf {
+    let path = PathBuf::from(variable.read().unwrap_or_else(|| default.to_owned()));
+    std::path::absolute(&path).unwrap_or(path)
 }
 
 /// The value of a variable, unless empty.

@@ -1,13 +1,15 @@
 //! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
 
-use crate::args::{
-    ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs, VersionArgs,
-};
-use crate::client::Client;
+use api::v1::Status;
+use serde_json::json;
+
+use crate::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
+use crate::client::{ADDRESSES, Client};
 use crate::failure::{Failure, Outcome};
 use crate::mistake::Mistake;
-use crate::names;
-use crate::output::{print, print_json};
+use crate::output::{is_terminal, print, print_json};
+use crate::variables::state_dir;
+use crate::{hints, names};
 
 /// What a daemon answers that is about to end; nothing is worth waiting for then.
 const STOPPING: &str = "the daemon is stopping";
@@ -22,11 +24,25 @@ pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
     if args.replace {
         fields.push(("replace", "true"));
     }
-    print(&client.post_form("/connect", &fields)?)
+    let said = client
+        .waiting("the resolver")
+        .post_form("/connect", &fields)?;
+    say_targets(client, &said)
 }
 
 pub(crate) fn forget(client: &Client, args: &PeersArgs) -> Outcome {
-    print(&client.post_form("/forget", &peer_fields(&args.peers))?)
+    let said = client.post_form("/forget", &peer_fields(&args.peers))?;
+    say_targets(client, &said)
+}
+
+/// Prints what the daemon `said` to a change of the peers; in JSON with the peers as they are now.
+fn say_targets(client: &Client, said: &str) -> Outcome {
+    if !client.json {
+        return print(said);
+    }
+    let targets = client.get("/status/targets")?;
+    let [targets, warnings] = [&targets, said].map(|text| text.lines().collect::<Vec<_>>());
+    print_json(&json!({ "targets": targets, "warnings": warnings }))
 }
 
 fn peer_fields(peers: &[String]) -> Vec<(&str, &str)> {
@@ -38,9 +54,11 @@ pub(crate) fn prime(client: &Client) -> Outcome {
     let mut told = String::new();
     loop {
         // The daemon answers within five seconds.
-        let answer = client.exchange("GET", "/ring", None, None)?;
+        let answer = client
+            .waiting(ADDRESSES)
+            .exchange("GET", "/ring", None, None)?;
         match answer.status {
-            200..=299 => return Ok(()),
+            200..=299 => return client.say(&json!({ "primed": true }), ""),
             404 => return Err(client.not_found()),
             503 if answer.body.contains(STOPPING) => return Err(Failure::exit(1, answer.body)),
             503 => {
@@ -57,35 +75,38 @@ pub(crate) fn prime(client: &Client) -> Outcome {
 
 /// Takes over the ranges of peers that are gone, one after the other; fails if one failed.
 pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
-    let mut outcome = Ok(());
+    let (mut taken, mut errors) = (Vec::new(), Vec::new());
     for peer in &args.peers {
-        let force = if args.force { "?force=true" } else { "" };
-        let path = format!("/peer/{}{force}", api::client::encode_segment(peer));
-        let answer = client.exchange("DELETE", &path, None, None);
-        let taken = answer.and_then(|answer| {
-            // Its text is the original's, which takes that for a success.
-            if answer.refusal.as_deref() == Some(UNKNOWN_PEER) {
-                let message = format!("no peer is known as {peer} that has addresses");
-                return Err(Failure::exit(1, message));
+        match take_over(client, peer, args.force) {
+            Ok(said) if client.json => {
+                let addresses = said.split(' ').next().and_then(|n| n.parse::<u64>().ok());
+                taken.push(json!({ "peer": peer, "addresses": addresses }));
             }
-            client.served(answer)
-        });
-        match taken {
-            Ok(taken) => print(&taken)?,
+            Ok(said) => print(&said)?,
+            Err(Failure::Exit { code, message }) if code != client.codes.unreachable => {
+                errors.push(message.trim_end().to_owned());
+            }
             // Nobody else will answer either.
-            Err(Failure::Exit { code, message }) if code == client.codes.unreachable => {
-                return Err(Failure::exit(code, message));
-            }
-            Err(failure) => {
-                let message = failure.to_string();
-                if !message.is_empty() {
-                    eprintln!("{}", message.trim_end());
-                }
-                outcome = Err(Failure::exit(1, ""));
-            }
+            Err(failure) => return Err(failure),
         }
     }
-    outcome
+    if errors.is_empty() {
+        return client.say(&taken, "");
+    }
+    Err(Failure::exit(1, errors.join("\n").trim()))
+}
+
+fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure> {
+    let force = if force { "?force=true" } else { "" };
+    let path = format!("/peer/{}{force}", api::client::encode_segment(peer));
+    let client = client.waiting("the other peers to agree");
+    let answer = client.exchange("DELETE", &path, None, None)?;
+    // Its text is the original's, which takes that for a success.
+    if answer.refusal.as_deref() == Some(UNKNOWN_PEER) {
+        let message = format!("no peer is known as {peer} that has addresses");
+        return Err(Failure::exit(1, message));
+    }
+    client.served(answer)
 }
 
 pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
@@ -97,10 +118,16 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
         Some(Section::Ipam) => "/status/ipam",
         Some(Section::Dns) => "/status/dns",
     };
-    if args.json.json {
+    if client.json {
         return status_json(client, args.section);
     }
-    let text = client.get(path)?;
+    let text = client.get(path).inspect_err(|_| {
+        // A daemon does not live on that cannot write its state.
+        if let Some((kind, what)) = daemon::troubles::of_state(&state_dir()) {
+            eprint!("{}", report::status::troubles(&[kind.trouble(what)]));
+        }
+    })?;
+    let text = hints::in_words_of(client.program, &text);
     if args.section == Some(Section::Dns) {
         names::say_who_asks_where(client);
     }
@@ -111,7 +138,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
 }
 
 fn status_json(client: &Client, section: Option<Section>) -> Outcome {
-    let status: api::v1::Status = client.get_json("/v1/status")?;
+    let status: Status = client.get_json("/v1/status")?;
     let found = match section {
         None => return print_json(&status),
         Some(Section::Targets) => return print_json(&status.targets),
@@ -124,23 +151,32 @@ fn status_json(client: &Client, section: Option<Section>) -> Outcome {
 }
 
 pub(crate) fn report(client: &Client, args: &ReportArgs) -> Outcome {
-    let text = match &args.format {
-        Some(template) => {
-            let query = api::client::encode_form([("format", template.as_str())]);
-            client.get(&format!("/report?{query}"))?
-        }
-        None => client.call("GET", "/report", Some("application/json"), None)?,
+    let Some(template) = &args.format else {
+        let json = client.call("GET", "/report", Some("application/json"), None)?;
+        return print(&format!("{json}\n"));
     };
-    print(&text)
+    let query = api::client::encode_form([("format", template.as_str())]);
+    let mut text = client
+        .waiting("the template")
+        .get(&format!("/report?{query}"))?;
+    // Programs get what the template says, byte for byte; a prompt begins a line.
+    if is_terminal() && !client.json && !text.ends_with('\n') {
+        text.push('\n');
+    }
+    client.say_text(&text)
 }
 
 /// The version of the daemon, or of this program when none runs.
-pub(crate) fn version(client: &Client, args: &VersionArgs) -> Outcome {
+pub(crate) fn version(client: &Client) -> Outcome {
     let program = client.program;
     let own = env!("CARGO_PKG_VERSION");
-    let running = client.get("/report?format=%7B%7B.Version%7D%7D").ok();
-    if args.json.json {
-        let value = serde_json::json!({ "program": own, "daemon": running });
+    let running = Failure::unless_hanging(client.get("/report?format=%7B%7B.Version%7D%7D"));
+    let running = running.unwrap_or_else(|hangs| {
+        eprintln!("{hangs}");
+        None
+    });
+    if client.json {
+        let value = json!({ "program": own, "daemon": running });
         return print_json(&value);
     }
     match running {

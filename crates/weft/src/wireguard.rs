@@ -8,6 +8,7 @@ use anyhow::Context;
 
 use crate::args::WgArgs;
 use crate::called::CalledAs;
+use crate::client::Client;
 use crate::config::queues;
 use crate::failure::{Failure, Outcome};
 use crate::privilege::need_root;
@@ -16,10 +17,12 @@ use crate::variables;
 /// What the process that serves the interface says when it can be configured.
 const READY: &str = "ready";
 
-pub(crate) fn wg(program: CalledAs, args: &WgArgs) -> Outcome {
+pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
+    let program = client.program;
     need_root(program)?;
     if !args.foreground && !args.announce {
-        return start(&args.interface);
+        start(&args.interface)?;
+        return client.say(&serde_json::json!({ "interface": args.interface }), "");
     }
     let is_talkative = variables::DEBUG.read().is_some();
     let filter = if is_talkative { "debug" } else { "info" };

@@ -48,18 +48,18 @@ fn answer(command: &mut Command) -> (i32, String, String) {
 fn no_words_and_unknown_verbs_give_usage() {
     let (code, out, err) = weft(&[]);
     assert_eq!((code, out.as_str()), (1, ""));
-    assert!(err.contains("Usage: weft <COMMAND>"), "{err}");
+    assert!(err.contains("Usage: weft [OPTIONS] <COMMAND>"), "{err}");
     let (code, out, err) = weft(&["bogus"]);
     assert_eq!((code, out.as_str()), (1, ""));
     assert!(
         err.starts_with("weft: unknown command \"bogus\"\n"),
         "{err}"
     );
-    assert!(err.contains("Usage: weft <COMMAND>"), "{err}");
+    assert!(err.contains("Usage: weft [OPTIONS] <COMMAND>"), "{err}");
     for (words, word) in [(&[][..], ""), (&["bogus"], "bogus")] {
         let (code, out, err) = weave(words);
         assert_eq!((code, out.as_str()), (1, ""));
-        let start = format!("Unknown weave command '{word}'\nUsage: weave <COMMAND>");
+        let start = format!("Unknown weave command '{word}'\nUsage: weave [OPTIONS] <COMMAND>");
         assert!(err.starts_with(&start), "{err}");
     }
 }
@@ -241,7 +241,6 @@ fn verbs_of_our_own_have_exit_statuses_of_their_own() {
 fn a_daemon_that_is_away_is_exit_status_7() {
     for words in [
         &["status"][..],
-        &["status", "--json"],
         &["report"],
         &["connect", "10.0.0.1"],
         &["forget", "10.0.0.1"],
@@ -302,4 +301,75 @@ fn weave_is_a_name_of_the_binary() {
     let (_, _, err) = run(&weave, &["bogus"]);
     assert!(err.starts_with("Unknown weave command 'bogus'\n"), "{err}");
     std::fs::remove_dir_all(&directory).expect("ours");
+}
+
+#[test]
+fn the_letter_v_asks_for_the_version() {
+    let version = format!("weft {}\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(weft(&["-v"]), (0, version, String::new()));
+}
+
+#[test]
+fn called_weft_it_never_speaks_of_itself_by_the_old_name() {
+    for line in include_str!("../testdata/cli/weft.txt").lines() {
+        let old = [
+            "'weave ",
+            "weave must",
+            "Usage: weave",
+            "| weave",
+            "Weave is",
+            "launch weave",
+        ];
+        assert!(!old.iter().any(|words| line.contains(words)), "{line}");
+    }
+}
+
+/// The texts in quotes that look like names of variables, in what is no test of these files.
+fn variables_in(directory: &Path, found: &mut Vec<String>) {
+    for path in std::fs::read_dir(directory)
+        .expect("a directory")
+        .flatten()
+        .map(|entry| entry.path())
+    {
+        if path.is_dir() {
+            variables_in(&path, found);
+        } else if path.extension().is_some_and(|end| end == "rs") && !path.ends_with("tests.rs") {
+            let text = std::fs::read_to_string(&path).expect("text");
+            let code = text
+                .split("#[cfg(test)]\nmod tests {")
+                .next()
+                .unwrap_or_default();
+            let quoted = code.split('"').map(|word| word.trim_end_matches('='));
+            let families = [
+                "WEFT_", "WEAVE_", "DOCKER_", "DNS_", "WG_", "ORIG_", "NOTIFY_",
+            ];
+            let is_name = |word: &&str| {
+                families.iter().any(|family| word.starts_with(family))
+                    && word
+                        .chars()
+                        .all(|letter| letter.is_ascii_uppercase() || letter == '_')
+            };
+            found.extend(quoted.filter(is_name).map(str::to_owned));
+        }
+    }
+}
+
+#[test]
+fn help_readme_and_the_security_page_name_every_variable_that_is_read() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut read = vec!["HOME".to_owned(), "PATH".to_owned()];
+    for part in ["weft", "daemon", "docker", "linux", "plane", "wait", "wg"] {
+        variables_in(&root.join("crates").join(part).join("src"), &mut read);
+    }
+    assert!(read.len() > 25, "{read:?}");
+    let pages = ["README.md", "SECURITY.md"]
+        .map(|name| std::fs::read_to_string(root.join(name)).expect("a page"));
+    let help = weft(&["--help"]).1;
+    for name in read {
+        assert!(help.contains(&format!("\n  {name} ")), "--help: {name}");
+        assert!(
+            pages.iter().all(|page| page.contains(&format!("`{name}`"))),
+            "{name}"
+        );
+    }
 }

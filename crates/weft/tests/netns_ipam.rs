@@ -15,6 +15,7 @@ use lab::control::request;
 use lab::host::{Container, Host};
 use lab::patience::{Stopwatch, holds_for, wait_for, wait_until};
 use lab::traffic::wait_ping;
+use lab::troubles::wait_trouble;
 
 const RANGE: [&str; 2] = ["--ipalloc-range", "10.2.0.0/16"];
 /// Longest wait that users of the original were promised (spec/users.md 330).
@@ -386,11 +387,12 @@ fn hosts_with_different_ranges_both_say_so() {
         (&hosts[0], "(received: 10.3.0.0/16, ours: 10.2.0.0/16)"),
         (&hosts[1], "(received: 10.2.0.0/16, ours: 10.3.0.0/16)"),
     ] {
-        let summary = host.weft(&["status"]).ok();
-        assert!(summary.contains("Trouble: Incompatible"), "{summary}");
+        let summary = wait_trouble(host, "ranges-differ");
+        assert!(!summary.contains("Status: ready"), "{summary}");
         assert!(summary.contains(told), "{summary}");
         assert!(host.status("ipam").contains(told), "{}", host.name());
-        assert_eq!(log(host).matches(told).count(), 1, "{}", host.story());
+        // By the allocator, and as a trouble.
+        assert_eq!(log(host).matches(told).count(), 2, "{}", host.story());
     }
 }
 

@@ -17,6 +17,7 @@ use lab::host::Host;
 use lab::namespace::{Namespace, run, signal, text};
 use lab::patience::wait_for;
 use lab::ring::{Member, Ring};
+use lab::troubles::wait_trouble;
 use rustix::process::Signal;
 
 const RANGE: &str = "10.40.0.0/16";
@@ -237,6 +238,7 @@ fn a_full_disk_refuses_requests_and_loses_nothing() {
     let fill = fill.to_str().expect("UTF-8");
     // Ends when there is no room left.
     cramped.beside("dd", &["if=/dev/zero", &format!("of={fill}"), "bs=4096"]);
+    wait_trouble(&cramped.host, "state-not-writable");
     let (given, refusal) = cramped.until_refused();
     assert!(!refusal.contains("panic"), "{refusal}");
     let log = wait_for("the reason in the log", || {
@@ -287,6 +289,10 @@ fn a_disk_that_became_read_only_refuses_requests_and_loses_nothing() {
         }
     });
     assert!(!log.contains("panicked"), "{log}");
+    assert!(log.contains("Trouble: [state-not-writable]"), "{log}");
+    let status = cramped.host.weft(&["status"]);
+    let is_told = status.err.contains("has died") && status.err.contains("Read-only file system");
+    assert!(status.code == 7 && is_told, "{status:?}");
     remount("remount,bind,rw");
     cramped.assert_recovered(&given);
 }

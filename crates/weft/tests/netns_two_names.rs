@@ -122,11 +122,7 @@ fn what_is_not_there_is_4_for_the_originals_verbs_and_1_for_our_own() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     host.launch(&["--ipalloc-range="]);
-    for words in [
-        &["prime"][..],
-        &["status", "ipam"],
-        &["status", "ipam", "--json"],
-    ] {
+    for words in [&["prime"][..], &["status", "ipam"]] {
         assert_eq!(weft(&host, words), silent(4, ""), "{words:?}");
         assert_eq!(weave(&host, words), silent(4, ""), "{words:?}");
     }

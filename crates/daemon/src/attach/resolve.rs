@@ -57,8 +57,8 @@ pub(super) async fn place(docker: Option<&Docker>, target: &Target) -> Result<Pl
 
 impl Place {
     /// Which namespace it is. Blocks, for two seconds at most.
-    pub(super) fn identity(&self) -> Option<Identity> {
-        self.open().ok().map(|netns| netns.identity())
+    pub(super) fn identity(&self) -> Result<Identity, HostError> {
+        self.open().map(|netns| netns.identity())
     }
 
     fn open(&self) -> Result<Netns, HostError> {
@@ -167,10 +167,10 @@ mod tests {
         let by_process = place(None, &own).await.expect("no engine is needed");
         let path = Target::Netns("/proc/self/ns/net".to_owned());
         let by_path = place(None, &path).await.expect("no engine is needed");
-        assert!(by_process.identity().is_some());
-        assert_eq!(by_process.identity(), by_path.identity());
+        let identity = by_process.identity().expect("it is ours");
+        assert_eq!(by_path.identity().ok(), Some(identity));
         let nowhere = Place::Netns("/nonexistent".to_owned());
-        assert_eq!(nowhere.identity(), None);
+        assert!(nowhere.identity().is_err());
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
     if is_open(&request) {
         return counted(next.run(request).await).await;
     }
-    let error = "only root of this host may do this";
+    let error = "permission denied: only root of this host may do this";
     let hint = "run it as root, or launch with --control-group";
     if request.uri().path().starts_with("/v1/") {
         let refusal = api::v1::Failure {

@@ -1,23 +1,27 @@
 //! The `IPAM` section of the report and of metrics, from the allocator's own status (spec/ipam.md 12).
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use api::report::{ClaimedCidr, Contest, Displaced, Ipam, Paxos, PendingClaim, RingEntry};
-use ipam::refusal::Peer;
+use api::report::{ClaimedCidr, Contest, Displaced, Ipam, Paxos, PendingClaim, RingEntry, Trouble};
 use ipam::snapshot::IpamCounts;
-use ipam::status::IpamStatus;
+use ipam::status::{IpamStatus, Phase};
 use report::metrics::Allocation;
+use report::troubles::instead_of_ready;
+use wire::Namesake;
 use wire::quote::printable;
-use wire::{Namesake, Range};
 
 use crate::advice;
+use crate::troubles::{range_in_words, refused_rings};
 
 /// Most reasons shown why rings are none of ours.
 const REASONS_MAX: usize = 8;
 
 /// Builds the section. `namesake` is another machine with our name.
-pub(super) fn report(status: &IpamStatus, namesake: Option<&Namesake>) -> Ipam {
+pub(super) fn report(
+    status: &IpamStatus,
+    namesake: Option<&Namesake>,
+    troubles: &[Trouble],
+) -> Ipam {
     let claims = status
         .pending_claims
         .iter()
@@ -33,7 +37,7 @@ pub(super) fn report(status: &IpamStatus, namesake: Option<&Namesake>) -> Ipam {
         .iter()
         .map(|(ident, subnet)| format!("{ident} {subnet}"));
     let contests = status.contested.iter().map(|contest| Contest {
-        range: shown(contest.range),
+        range: range_in_words(contest.range),
         ours: contest.ours.to_string(),
         theirs: contest.theirs.to_string(),
         teller: contest.teller.to_string(),
@@ -59,28 +63,20 @@ pub(super) fn report(status: &IpamStatus, namesake: Option<&Namesake>) -> Ipam {
         entries: entries(status),
         pending_claims: none_if_empty(claims.collect()),
         pending_allocates: none_if_empty(allocates.collect()),
-        status: advice::phase(status.phase),
+        status: instead_of_ready(troubles)
+            .filter(|_| status.phase == Phase::Ready)
+            .unwrap_or_else(|| advice::phase(status.phase)),
         contested: contests.collect(),
-        unconfirmed: status.unconfirmed.iter().copied().map(shown).collect(),
+        unconfirmed: status
+            .unconfirmed
+            .iter()
+            .copied()
+            .map(range_in_words)
+            .collect(),
         displaced: displaced.collect(),
-        refused: refused(status),
+        refused: refused_rings(status).take(REASONS_MAX).collect(),
         clone: namesake.map(advice::name_taken),
     }
-}
-
-/// Why rings are none of ours, each reason once, and who told them.
-fn refused(status: &IpamStatus) -> Vec<String> {
-    let mut tellers: BTreeMap<&str, Vec<&Peer>> = BTreeMap::new();
-    for (peer, text) in &status.refused {
-        tellers.entry(text).or_default().push(peer);
-    }
-    let lines = tellers.into_iter().take(REASONS_MAX);
-    let lines = lines.map(|(text, peers)| match peers[..] {
-        [peer] => format!("{text}, told by {peer}"),
-        [peer, ..] => format!("{text}, told by {peer} and {} more", peers.len() - 1),
-        [] => text.to_owned(),
-    });
-    lines.map(|line| printable(&line)).collect()
 }
 
 /// What metrics count of the allocator.
@@ -111,17 +107,6 @@ fn entries(status: &IpamStatus) -> Option<Vec<RingEntry>> {
         version: entry.version,
     });
     none_if_empty(entries.collect())
-}
-
-/// A range as people read it: one prefix where it is one, else first and last address.
-fn shown(range: Range) -> String {
-    match range.as_cidr() {
-        Some(cidr) => cidr.to_string(),
-        None => {
-            let last = Ipv4Addr::from_bits(range.end.wrapping_sub(1));
-            format!("{}-{last}", Ipv4Addr::from_bits(range.start))
-        }
-    }
 }
 
 fn none_if_empty<T>(list: Vec<T>) -> Option<Vec<T>> {

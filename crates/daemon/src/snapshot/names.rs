@@ -1,9 +1,7 @@
 //! Names in the words of the report.
 
 use api::report::{Dns, DnsEntry};
-use names::{Entry, NamesSnapshot, Skew};
-
-use crate::clock::Calendar;
+use names::{Entry, NamesSnapshot};
 
 /// What a report needs beyond the table itself.
 #[derive(Debug, Clone, Default)]
@@ -32,19 +30,4 @@ pub(super) fn report(names: &NamesSnapshot, service: &NameService) -> Dns {
         ttl: service.ttl_secs,
         entries: names.entries().into_iter().map(entry).collect(),
     }
-}
-
-/// Clocks that are far from ours: originals end links for less.
-pub(super) fn troubles(names: &NamesSnapshot) -> impl Iterator<Item = String> {
-    let time = |secs: i64| {
-        let secs = u64::try_from(secs).unwrap_or_default();
-        Calendar::from_unix(std::time::Duration::from_secs(secs)).rfc3339()
-    };
-    names
-        .skews()
-        .iter()
-        .map(move |Skew { peer, theirs, ours }| {
-            let (theirs, ours) = (time(*theirs), time(*ours));
-            format!("the clock of {peer} says {theirs} when ours says {ours}; set one of them")
-        })
 }

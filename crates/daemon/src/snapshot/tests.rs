@@ -59,6 +59,7 @@ fn status(encryption: bool) -> NodeStatus {
                 },
             }],
             direct_peers: Vec::new(),
+            unresolved: Vec::new(),
             termination_count: 0,
             trusted_subnets: Vec::new(),
         },

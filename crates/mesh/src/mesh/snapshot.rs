@@ -29,6 +29,7 @@ pub struct MeshSnapshot {
     /// In all states.
     pub(crate) targets: Vec<(SocketAddr, Target)>,
     pub(crate) direct_peers: Vec<String>,
+    pub(crate) unresolved: Vec<String>,
     pub(crate) termination_count: u64,
     pub(crate) trusted_subnets: Vec<Cidr>,
 }
@@ -54,8 +55,18 @@ impl MeshSnapshot {
         copies: impl Fn(PeerName) -> Vec<PeerName>,
         now: Instant,
     ) -> MeshStatus {
-        let own = self.own();
         let names = self.peers.iter().map(|(name, _)| *name);
+        MeshStatus {
+            peers: self.peers.iter().map(shown_peer).collect(),
+            unicast_routes: unicast.iter().map(|(to, hop)| (*to, *hop)).collect(),
+            broadcast_routes: names.map(|name| (name, copies(name))).collect(),
+            ..self.own_status(now)
+        }
+    }
+
+    /// The status without peers and routes, which are large: what this peer is, and whom it talks to.
+    pub fn own_status(&self, now: Instant) -> MeshStatus {
+        let own = self.own();
         let connections = self.connections.iter();
         MeshStatus {
             name: self.name,
@@ -64,9 +75,9 @@ impl MeshSnapshot {
             protocol_versions: self.protocol_versions,
             encryption: self.encryption,
             discovery: self.discovery,
-            peers: self.peers.iter().map(shown_peer).collect(),
-            unicast_routes: unicast.iter().map(|(to, hop)| (*to, *hop)).collect(),
-            broadcast_routes: names.map(|name| (name, copies(name))).collect(),
+            peers: Vec::new(),
+            unicast_routes: Vec::new(),
+            broadcast_routes: Vec::new(),
             connections: connections
                 .map(|connection| connection.status(own))
                 .collect(),
@@ -80,6 +91,7 @@ impl MeshSnapshot {
                 })
                 .collect(),
             direct_peers: self.direct_peers.clone(),
+            unresolved: self.unresolved.clone(),
             termination_count: self.termination_count,
             trusted_subnets: self
                 .trusted_subnets

@@ -24,6 +24,8 @@ pub(crate) struct Invocation {
     pub(crate) verb: Verb,
     /// The flags that were typed.
     pub(crate) given: Given,
+    /// Whether JSON is to be printed.
+    pub(crate) json: bool,
 }
 
 /// The flags on the command line by name, with the values that count: what was typed, not what it means.
@@ -82,6 +84,8 @@ impl Given {
 pub(crate) struct WrongUse {
     /// The verb, as far as there is one.
     pub(crate) verb: Option<String>,
+    /// Whether it is to be told in JSON.
+    pub(crate) json: bool,
     /// What is wrong.
     pub(crate) mistake: Mistake,
 }
@@ -103,6 +107,7 @@ pub(crate) fn parse(
     });
     grammar.build();
     let line = Line::read(&grammar, words);
+    let json = line.wants_json();
     let declared = declaration(program);
     let verb = line
         .verb
@@ -112,6 +117,7 @@ pub(crate) fn parse(
         return Err(WrongUse {
             mistake: Mistake::VariableNotText(name),
             verb: line.verb,
+            json,
         });
     }
     let matches = match grammar.try_get_matches_from_mut(&line.words) {
@@ -121,12 +127,14 @@ pub(crate) fn parse(
                 name: "help".to_owned(),
                 verb: Verb::Help(PageArgs { command: line.verb }),
                 given: Given::default(),
+                json,
             });
         }
         Err(error) => {
             let mistake = line.mistake(&error, verb);
             return Err(WrongUse {
                 verb: line.verb,
+                json,
                 mistake,
             });
         }
@@ -140,10 +148,16 @@ pub(crate) fn parse(
         None => (String::new(), Given::default()),
     };
     match CommandLine::from_arg_matches(&matches) {
-        Ok(CommandLine { verb, .. }) => Ok(Invocation { name, verb, given }),
+        Ok(CommandLine { verb, .. }) => Ok(Invocation {
+            name,
+            verb,
+            given,
+            json,
+        }),
         Err(error) => Err(WrongUse {
             mistake: line.mistake(&error, verb),
             verb: line.verb,
+            json,
         }),
     }
 }
@@ -267,6 +281,16 @@ impl Line {
         line
     }
 
+    /// Whether `--json` is among the flags, before the verb or behind it: that is known of a wrong use too.
+    fn wants_json(&self) -> bool {
+        let flags = self.words.iter().take_while(|word| *word != "--");
+        let value = |word: &String| match word.strip_prefix("--json")? {
+            "" => Some(true),
+            rest => boolean(rest.strip_prefix('=')?).ok(),
+        };
+        flags.filter_map(value).last().unwrap_or(false)
+    }
+
     fn push_flag(&mut self, typed: &str, flag: &str, value: Option<&str>) {
         match value {
             Some(value) => self.push(typed, format!("{flag}={value}")),
@@ -367,7 +391,10 @@ impl<'a> Spelling<'a> {
                 };
             }
         }
-        let is_verb = |verb: &&Command| verb.get_long_flag() == Some(body);
+        let is_verb = |verb: &&Command| {
+            let letter = verb.get_short_flag().map(String::from);
+            verb.get_long_flag() == Some(body) || letter.as_deref() == Some(body)
+        };
         match command.get_subcommands().find(is_verb) {
             Some(verb) => Self::Verb(verb),
             None => Self::Unknown(dashed(body)),

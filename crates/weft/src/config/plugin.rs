@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use daemon::config::{DEFAULT_RUN_DIR, PluginOptions};
 
 use crate::args::daemon::PluginFlags;
-use crate::client::run_dir;
 use crate::failure::Failure;
+use crate::variables::run_dir;
 
 /// Where engines look for plugins.
 const DIRECTORY: &str = "/run/docker/plugins";

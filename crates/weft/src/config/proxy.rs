@@ -7,9 +7,9 @@ use daemon::config::{DEFAULT_RUN_DIR, ProxyOptions, TlsOptions};
 use docker::naming::Naming;
 
 use crate::args::daemon::{ProxyFlags, TlsFlags};
-use crate::client::run_dir;
 use crate::failure::{Failure, Outcome};
 use crate::variables;
+use crate::variables::run_dir;
 
 /// Clients of Docker talk TLS if it is set.
 const TLS_VERIFY: &str = "DOCKER_TLS_VERIFY";

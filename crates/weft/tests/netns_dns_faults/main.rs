@@ -16,6 +16,7 @@ use lab::host::{Container, Host};
 use lab::names::{Resolver, can_ask, dig, expose, name, resolving, short, status, write_list};
 use lab::namespace::{Namespace, is_installed, run, text};
 use lab::patience::{LONG, wait_for, wait_until};
+use lab::troubles::wait_trouble;
 
 /// Lookups of each C library.
 const LOOKUPS: usize = 10_000;
@@ -291,12 +292,13 @@ fn a_list_that_leads_back_is_noticed_and_named() {
         // Somebody has to ask before it is looked at again.
         scene.short("www.example.com");
         let shown = scene.host.weft(&["status"]).ok();
-        if shown.contains("Trouble: resolver 127.0.0.53") {
+        if shown.contains("resolver 127.0.0.53 of") {
             Ok(shown)
         } else {
             Err(shown)
         }
     });
+    wait_trouble(&scene.host, "resolver-loop");
     assert!(shown.contains("Upstream: none\n"), "{shown}");
     let before = stub.log().lines().count();
     let answer = dig(
@@ -405,7 +407,7 @@ fn a_port_that_is_taken_is_named_and_used_when_it_is_free() {
         "{answer:?}"
     );
     host.launch(&[]);
-    let shown = host.weft(&["status"]).ok();
+    let shown = wait_trouble(&host, "names-not-answered");
     assert!(
         shown.contains("names are not answered at 127.0.0.1:53"),
         "{shown}"

@@ -5,6 +5,7 @@ use lab::Lab;
 use lab::host::Host;
 use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, wait_ping};
+use lab::troubles::wait_trouble;
 
 pub(crate) fn shell(host: &Host, line: &str) -> String {
     host.namespace.run("sh", &["-c", line])
@@ -86,6 +87,7 @@ fn a_queue_on_the_port_is_named() {
     shell(&hosts[0], "tc qdisc replace dev vethwe-bridge clsact");
     shell(&hosts[0], "tc qdisc add dev vethwe-bridge root pfifo");
     wait_until("it is named", is_named);
+    wait_trouble(&hosts[0], "fastdp-hindered");
     shell(&hosts[0], remedy);
     wait_until("it is not", || !is_named());
 }

@@ -1,0 +1,188 @@
+//! What is wrong with this daemon at the moment, by the kinds of the catalogue (`report::troubles`), and telling the log
+//! when that changes.
+
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::report::Trouble;
+use host::Thing;
+use ipam::refusal::Peer;
+use ipam::status::IpamStatus;
+use names::Skew;
+use node::NodeStatus;
+use overlay::switch::Reason;
+use report::troubles::{Kind, line, listed};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use wire::quote::printable;
+
+use crate::clock::Calendar;
+
+/// A trouble as it is found: its kind, and what exactly is so.
+pub type Found = (Kind, String);
+
+/// All there are, as they are shown: those of the node, and what was found `outside` of it.
+pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Found>) -> Vec<Trouble> {
+    outside.extend(of_node(status));
+    listed(outside)
+}
+
+fn of_node(status: &NodeStatus) -> Vec<Found> {
+    let clash = status.namesake.iter();
+    let clash = clash.map(|namesake| (Kind::NameClash, namesake.to_string()));
+    let unresolved = status.mesh.unresolved.iter().map(|text| {
+        let what = format!("peer {} has no address", printable(text));
+        (Kind::PeersUnresolved, what)
+    });
+    let skews = status.names.iter().flat_map(|names| names.skews());
+    clash
+        .chain(status.ipam.iter().flat_map(of_addresses))
+        .chain(of_tunnels(status))
+        .chain(unresolved)
+        .chain(skews.map(of_clock))
+        .collect()
+}
+
+fn of_addresses(status: &IpamStatus) -> Vec<Found> {
+    let contested = status.contested.iter().map(|contest| {
+        let (ours, theirs) = (contest.ours, contest.theirs);
+        let range = range_in_words(contest.range);
+        format!("both {ours} and {theirs} are said to own {range}")
+    });
+    let clashes = status.displaced.iter().filter_map(|displaced| {
+        let (address, ident) = (displaced.cidr, &displaced.ident);
+        let clash = displaced.clash.as_ref()?;
+        Some(printable(&format!("{address} of {ident}: {clash}")))
+    });
+    let contested = contested.chain(clashes);
+    let contested = contested.map(|what| (Kind::AddressesContested, what));
+    let refused = refused_rings(status).map(|what| (Kind::RangesDiffer, what));
+    contested.chain(refused).collect()
+}
+
+/// Why rings are none of ours, each reason once, and who told them.
+pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String> {
+    let mut tellers = std::collections::BTreeMap::<&str, Vec<&Peer>>::new();
+    for (peer, text) in &status.refused {
+        tellers.entry(text).or_default().push(peer);
+    }
+    let lines = tellers.into_iter().map(|(text, peers)| match peers[..] {
+        [peer] => format!("{text}, told by {peer}"),
+        [peer, ..] => format!("{text}, told by {peer} and {} more", peers.len() - 1),
+        [] => text.to_owned(),
+    });
+    lines.map(|line| printable(&line))
+}
+
+/// A range as people read it: one prefix where it is one, else first and last address.
+pub(crate) fn range_in_words(range: wire::Range) -> String {
+    let address = std::net::Ipv4Addr::from_bits;
+    match range.as_cidr() {
+        Some(cidr) => cidr.to_string(),
+        None => format!(
+            "{}-{}",
+            address(range.start),
+            address(range.end.wrapping_sub(1))
+        ),
+    }
+}
+
+fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Found> {
+    status.tunnels.iter().filter_map(|tunnel| {
+        let way = match tunnel.reason {
+            Reason::BlockedOut => "to",
+            Reason::BlockedIn => "from",
+            Reason::Blocked => "to and from",
+            Reason::NoWorkingTunnel
+            | Reason::NotEstablished
+            | Reason::Compatibility
+            | Reason::OnlyCommon
+            | Reason::Preferred
+            | Reason::Unusable(_)
+            | Reason::OnHold(_)
+            | Reason::Unestablished(_)
+            | Reason::Lost(_) => return None,
+        };
+        let mut connections = status.mesh.connections.iter();
+        let connection = connections.find(|connection| connection.link == tunnel.link)?;
+        let (name, nickname) = (connection.remote, &connection.remote_nickname);
+        let address = connection.remote_address.ip();
+        let what = format!("datagrams {way} {name}({nickname}) at {address} do not get through");
+        Some((Kind::UdpBlocked, what))
+    })
+}
+
+/// Originals end links for less.
+fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Found {
+    let [theirs, ours] = [*theirs, *ours].map(|secs| {
+        let secs = u64::try_from(secs).unwrap_or_default();
+        Calendar::from_unix(Duration::from_secs(secs)).rfc3339()
+    });
+    let what = format!("the clock of {peer} says {theirs} when ours says {ours}");
+    (Kind::ClockSkew, what)
+}
+
+/// Something on this host that is not as it should be.
+pub(crate) fn of_host(host::Trouble { thing, why, error }: host::Trouble) -> Found {
+    let kind = match thing {
+        Thing::Table | Thing::Forwarding => Kind::FirewallNotOurs,
+        Thing::Bridge(_)
+        | Thing::Port(_)
+        | Thing::Container(_)
+        | Thing::Inside(_)
+        | Thing::Exposed(_) => Kind::BridgeNotOurs,
+    };
+    match error {
+        Some(error) => (kind, format!("{thing} {why}: {error}")),
+        None => (kind, format!("{thing} {why}")),
+    }
+}
+
+/// Why the directory of state cannot be written, if its file system says so.
+pub fn of_state(directory: &Path) -> Option<Found> {
+    let system = statvfs(directory).ok()?;
+    let why = if system.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        "read-only"
+    } else if system.f_bfree == 0 && system.f_blocks > 0 {
+        "full"
+    } else {
+        return None;
+    };
+    let what = format!("the file system of {} is {why}", directory.display());
+    Some((Kind::StateNotWritable, what))
+}
+
+/// Writes a trouble to the log, as `status` has it.
+pub fn log(trouble: &Trouble) {
+    tracing::warn!("Trouble: {}", line(trouble));
+}
+
+/// The troubles of the last look. The log hears of a kind when it comes and when it goes, so that nobody fills it by
+/// changing the particulars.
+#[derive(Debug, Default)]
+pub(crate) struct Known(Mutex<Vec<Trouble>>);
+
+impl Known {
+    /// These are the troubles now.
+    pub(crate) fn note(&self, now: &[Trouble]) {
+        let mut known = self.lock();
+        for kind in Kind::ALL {
+            let first = now.iter().find(|trouble| trouble.id == kind.id());
+            match (kind.is_among(&known), first) {
+                (false, Some(trouble)) => log(trouble),
+                (true, None) => tracing::info!("Trouble is over: [{}]", kind.id()),
+                (true, Some(_)) | (false, None) => {}
+            }
+        }
+        *known = now.to_vec();
+    }
+
+    /// As of the last look.
+    pub(crate) fn get(&self) -> Vec<Trouble> {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Trouble>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,42 @@
+//! Waiting for a daemon to tell of a trouble (docs/troubleshooting.md), in all the places where it has to.
+
+use crate::control::request;
+use crate::host::Host;
+use crate::patience::{wait_for, wait_until};
+
+/// Waits until the status begins with troubles of which one has this id, and sees that log and metrics have it too.
+/// Returns the status.
+pub fn wait_trouble(host: &Host, id: &str) -> String {
+    let mark = format!("Trouble: [{id}] ");
+    let status = wait_for(&mark, || {
+        let status = host.weft(&["status"]).out;
+        let lines = status.trim_start().lines().map(str::trim_start);
+        let mut troubles = lines.take_while(|line| line.starts_with("Trouble: "));
+        if troubles.any(|line| line.starts_with(&mark)) {
+            Ok(status)
+        } else {
+            Err(format!("{status}{}", host.story()))
+        }
+    });
+    let log = host.weft(&["log"]).ok();
+    assert!(log.contains(&mark), "{log}");
+    assert_eq!(gauge(host, id).as_deref(), Some("1"));
+    status
+}
+
+/// Waits until status, log and metrics say that the trouble with this id is over.
+pub fn wait_over(host: &Host, id: &str) {
+    wait_until("the trouble to be over", || {
+        let status = host.weft(&["status"]);
+        status.code == 0 && !status.out.contains(id) && gauge(host, id).as_deref() == Some("0")
+    });
+    let log = host.weft(&["log"]).ok();
+    assert!(log.contains(&format!("Trouble is over: [{id}]")), "{log}");
+}
+
+fn gauge(host: &Host, id: &str) -> Option<String> {
+    let metrics = host.namespace.within(|| request("GET", "/metrics")).ok()?;
+    let name = format!("weft_trouble{{id=\"{id}\"}} ");
+    let mut lines = metrics.body.lines();
+    lines.find_map(|line| Some(line.strip_prefix(&name)?.to_owned()))
+}

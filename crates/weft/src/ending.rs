@@ -1,0 +1,79 @@
+//! How the program ends when a verb did not do what was asked: with words on standard error, or with `--json` one object
+//! on standard output.
+
+use std::process::ExitCode;
+
+use serde_json::json;
+
+use crate::called::CalledAs;
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::output::print_json;
+use crate::{hints, usage};
+
+/// Tells of a failure, and gives the exit status.
+pub(crate) fn report(client: &Client, verb: Option<&str>, failure: Failure) -> ExitCode {
+    let program = client.program;
+    let mut code = None;
+    let (text, status) = match failure {
+        Failure::Wrong(mistake) if client.json => {
+            let (_, status) = usage::report(program, verb, &mistake);
+            let hint = mistake.hint().unwrap_or_else(|| hints::more(program, verb));
+            (
+                in_words(program, &mistake.message(program), Some(&hint)),
+                status,
+            )
+        }
+        Failure::Wrong(mistake) => usage::report(program, verb, &mistake),
+        Failure::Exit { message, code } | Failure::Hangs { message, code } => (message, code),
+        Failure::Refused(refusal) => {
+            code = refusal.code;
+            (
+                in_words(program, &refusal.error, refusal.hint.as_deref()),
+                1,
+            )
+        }
+        Failure::Printed => return ExitCode::FAILURE,
+        Failure::Other(error) if is_broken_pipe(&error) => return ExitCode::SUCCESS,
+        Failure::Other(error) => (in_words(program, &format!("{error:#}"), None), 1),
+    };
+    if client.json {
+        let (error, hint) = in_parts(program, &text);
+        let error = match error {
+            error if !error.is_empty() => error,
+            _ if status == client.codes.not_found => "the daemon has no such thing".to_owned(),
+            _ => "it failed; standard error says why".to_owned(),
+        };
+        let object = json!({ "error": error, "hint": hint, "code": code, "exit_status": status });
+        // Nobody is left to tell.
+        let _ = print_json(&object);
+    } else if !text.is_empty() {
+        eprintln!("{}", text.trim_end());
+    }
+    ExitCode::from(status)
+}
+
+/// The form of all our errors: `weft: cause`, and perhaps a line with a hint.
+fn in_words(program: CalledAs, cause: &str, hint: Option<&str>) -> String {
+    match hint {
+        Some(hint) => format!("{program}: {cause}\n{}", hints::line(hint)),
+        None => format!("{program}: {cause}"),
+    }
+}
+
+/// Cause and hint of a text in that form; the original's texts are all cause.
+fn in_parts(program: CalledAs, text: &str) -> (String, Option<String>) {
+    let text = text.trim_end();
+    let text = text.strip_prefix(&format!("{program}: ")).unwrap_or(text);
+    match text.split_once(&format!("\n{}", hints::line(""))) {
+        Some((cause, hint)) => (cause.to_owned(), Some(hint.to_owned())),
+        None => (text.to_owned(), None),
+    }
+}
+
+/// Whether our reader went away, as `head` does.
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<std::io::Error>()
+        .is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+}

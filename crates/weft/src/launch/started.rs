@@ -1,0 +1,82 @@
+//! Waiting for a daemon that was started, and saying what it is.
+
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::process::ChildStdout;
+use std::sync::mpsc::channel;
+
+use api::client::Endpoint;
+use api::v1::Status;
+use daemon::store::Lock;
+
+use crate::absence;
+use crate::called::CalledAs;
+use crate::client::Client;
+use crate::failure::Outcome;
+use crate::patience::PATIENCE;
+use crate::variables::state_dir;
+
+/// The word of the supervisor; empty if it ended without one, as it does when the daemon dies. Meanwhile the user is told
+/// how far the daemon is: it answers no request before it is ready, so kernel and log are asked.
+pub(super) fn wait(program: CalledAs, supervisor: ChildStdout, log: &Path) -> io::Result<String> {
+    let (sender, said) = channel();
+    std::thread::spawn(move || {
+        let mut word = String::new();
+        let read = BufReader::new(supervisor).read_line(&mut word);
+        // It is waited for until it comes.
+        let _ = sender.send(read.map(|_| word));
+    });
+    let mut told = String::new();
+    loop {
+        if let Ok(word) = said.recv_timeout(PATIENCE) {
+            return word;
+        }
+        let log = std::fs::read(log).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let last = log.lines().next_back().and_then(absence::message);
+        let how = Lock::holder(&state_dir()).map(|pid| absence::held_up(program, pid).0);
+        let how = how.unwrap_or_else(|| "it has not begun".to_owned());
+        let words = format!("{how}, and last said: {}", last.unwrap_or("nothing"));
+        if words != told {
+            eprintln!("waiting for the daemon: {words}");
+            told = words;
+        }
+    }
+}
+
+/// Says in one line what runs now; in JSON its whole status.
+pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
+    let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
+    let answer = daemon.probe("/v1/status", PATIENCE).ok();
+    let status = answer.and_then(|answer| serde_json::from_str::<Status>(&answer.body).ok());
+    if !client.json {
+        let what = status.as_ref().map(in_words).unwrap_or_default();
+        eprintln!("{} started{what}", client.program);
+    }
+    client.say(&status, "")
+}
+
+fn in_words(status: &Status) -> String {
+    let Status {
+        name,
+        nickname,
+        port,
+        ..
+    } = status;
+    let secrecy = if status.encryption {
+        "encrypted"
+    } else {
+        "not encrypted"
+    };
+    let range = status
+        .ipam
+        .as_ref()
+        .map(|ipam| format!(", range {}", ipam.range));
+    let range = range.unwrap_or_default();
+    let peers = match status.targets.len() {
+        0 => String::new(),
+        1 => ", 1 peer".to_owned(),
+        count => format!(", {count} peers"),
+    };
+    format!(" as {name}({nickname}): port {port}, {secrecy}{range}{peers}")
+}

@@ -1,0 +1,403 @@
+//! Kernel tests of what the command line says to a person: errors, waiting, the log, and JSON for every verb.
+
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+use lab::Lab;
+use lab::host::{Answer, Container, Host};
+use lab::namespace::{is_installed, run, signal};
+use lab::patience::wait_until;
+use rustix::process::Signal;
+use serde_json::Value;
+
+const WEFT: &str = env!("CARGO_BIN_EXE_weft");
+
+fn behind(host: &Host, words: &[&str]) -> Child {
+    let mut command = host.command();
+    command.args(words).stdin(Stdio::null());
+    let child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    child.expect("it starts")
+}
+
+fn answer(child: Child) -> Answer {
+    Answer::new(&child.wait_with_output().expect("it ends"))
+}
+
+/// Has another program run on a host, with the host's directories in its environment.
+fn by(host: &Host, program: &str, words: &[&str]) -> Command {
+    let (ours, mut command) = (host.command(), host.namespace.command(program));
+    command.envs(
+        ours.get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    command.args(words);
+    command
+}
+
+#[test]
+fn launch_says_in_one_line_what_it_started() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let said = lab.host("a").try_launch(&["192.168.77.9"]);
+    let line =
+        "weft started as 00:00:00:00:00:01(a): port 6783, encrypted, range 10.32.0.0/12, 1 peer\n";
+    assert_eq!(
+        (said.code, said.out.as_str(), said.err.as_str()),
+        (0, "", line)
+    );
+}
+
+#[test]
+fn a_wrong_flag_is_refused_before_anybody_is_asked_or_started() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let silent = host
+        .namespace
+        .within(|| TcpListener::bind("127.0.0.1:6784"));
+    let silent = silent.expect("it is free");
+    silent.set_nonblocking(true).expect("a socket");
+    for word in [
+        "--mtu=5",
+        "--ipalloc-range=x",
+        "--log-level=x",
+        "--status-addr=x",
+        "a b:c",
+    ] {
+        assert_eq!(host.try_launch(&[word]).code, 1, "{word}");
+    }
+    let nobody = silent.accept().expect_err("nobody came");
+    assert_eq!(nobody.kind(), ErrorKind::WouldBlock);
+    assert!(!host.path("run/weft.log").exists());
+}
+
+#[test]
+fn no_verb_waits_for_a_daemon_that_is_stopped_and_each_says_what_hangs() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    let (container, daemon) = (
+        lab.container(&host, "c"),
+        host.daemon_pid().expect("it runs"),
+    );
+    signal(daemon, Signal::STOP);
+    let attach = ["attach", "--netns", container.namespace.name()];
+    let verbs = [
+        &["status"][..],
+        &["ps"],
+        &["env"],
+        &["dns-args"],
+        &["prime"],
+        &["rmpeer", "b"],
+        &attach,
+    ];
+    for said in verbs.map(|words| behind(&host, words)).map(answer) {
+        let why = format!(
+            "for 5 s: process {daemon} is stopped\nhint: 'kill -CONT {daemon}' lets it go on\n"
+        );
+        assert!(said.code == 7 && said.err.ends_with(&why), "{said:?}");
+    }
+    assert!(host.weft(&["log"]).ok().contains("Our name is"));
+}
+
+#[test]
+fn a_verb_that_waits_says_what_for_and_ends_when_the_daemon_no_longer_lives() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&["--ipalloc-init=consensus=3"]);
+    let container = lab.container(&host, "c");
+    let mut attach = behind(
+        &host,
+        &["attach", "--wait", "--netns", container.namespace.name()],
+    );
+    let mut said = BufReader::new(attach.stderr.take().expect("a pipe")).lines();
+    let mut next = || said.next().expect("a line").expect("text");
+    assert_eq!(
+        next(),
+        "waiting for addresses: awaiting consensus (quorum: 2, known: 1)"
+    );
+    signal(host.daemon_pid().expect("it runs"), Signal::STOP);
+    assert!(next().starts_with("weft: the daemon has not answered POST /v1/attach for 5 s"));
+    assert_eq!(answer(attach).code, 7);
+}
+
+#[test]
+fn a_launch_that_takes_long_says_how_far_the_daemon_is() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    // It waits for the resolvers of its host as long as nobody writes them.
+    let resolvers = lab.directory().join("resolv.conf");
+    Answer::new(&run(Command::new("mkfifo").arg(&resolvers))).ok();
+    let mut launch = behind(
+        &host,
+        &[
+            "launch",
+            "--name=::1",
+            &format!("--resolv-conf={}", resolvers.display()),
+        ],
+    );
+    let mut said = BufReader::new(launch.stderr.take().expect("a pipe")).lines();
+    let line = said.next().expect("a line").expect("text");
+    assert!(
+        line.starts_with("waiting for the daemon: ") && line.contains("last said: "),
+        "{line}"
+    );
+    host.kill_everything();
+    answer(launch);
+}
+
+#[test]
+fn who_is_not_root_is_told_that_permission_is_denied() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    // The built one may be in root's home.
+    let copy = lab.directory().join("weft").display().to_string();
+    Answer::new(&run(Command::new("cp").args([WEFT, &copy]))).ok();
+    let as_nobody = |words: &[&str]| {
+        let words = [
+            &["--reuid=65534", "--regid=65534", "--clear-groups", &copy],
+            words,
+        ]
+        .concat();
+        let said = Answer::new(&run(&mut by(&host, "setpriv", &words)));
+        assert_ne!(said.code, 0, "{said:?}");
+        assert!(
+            said.err.contains("permission denied") && said.err.contains("run it as root"),
+            "{said:?}"
+        );
+    };
+    host.launch(&[]);
+    for words in [
+        &["launch"][..],
+        &["stop"],
+        &["expose"],
+        &["ps"],
+        &["connect", "192.168.77.9"],
+        &["log"],
+    ] {
+        as_nobody(words);
+    }
+    host.weft(&["stop"]).ok();
+    host.launch(&["--http-addr="]);
+    as_nobody(&["status"]);
+}
+
+#[test]
+fn a_daemon_with_other_directories_is_pointed_to_and_left_alone() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&["--http-addr="]);
+    let (run_dir, state_dir) = (host.path("run"), host.path("state"));
+    let hint = format!(
+        "hint: set WEFT_RUN_DIR={} WEFT_STATE_DIR={} to",
+        run_dir.display(),
+        state_dir.display()
+    );
+    for verb in ["status", "log", "stop", "reset"] {
+        let (mut command, other) = (host.command(), lab.directory().join("other"));
+        command
+            .env("WEFT_RUN_DIR", &other)
+            .env("WEFT_STATE_DIR", &other);
+        let said = Answer::new(&run(command.arg(verb)));
+        assert!(
+            said.code != 0 && said.err.contains(&hint),
+            "{verb}: {said:?}"
+        );
+    }
+    assert_eq!(host.namespace.interfaces("weave"), ["weave"]);
+}
+
+#[test]
+fn an_address_without_a_prefix_length_is_refused_with_the_one_to_add() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&["--ipalloc-range=10.32.0.0/14"]);
+    let container = lab.container(&host, "c");
+    for (said, advice) in [
+        (container.weft("attach", &["10.33.0.9"]), " 10.33.0.9/14\n"),
+        (
+            container.weft("detach", &["ip:10.33.0.9"]),
+            " ip:10.33.0.9/14\n",
+        ),
+        (host.weft(&["expose", "192.168.5.1"]), " 192.168.5.1/24\n"),
+    ] {
+        assert!(said.code == 1 && said.err.ends_with(advice), "{said:?}");
+    }
+}
+
+#[test]
+fn ps_has_a_header_on_a_terminal_only_and_refuses_what_nobody_knows() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    let (_attached, other) = (lab.attached(&host, "c", &[]), lab.container(&host, "d"));
+    assert!(host.weft(&["ps"]).ok().starts_with("weave:expose "));
+    assert_eq!(other.weft("ps", &[]).ok(), "\n");
+    let unknown = host.weft(&["ps", "--netns", "nobody-knows-it"]);
+    assert!(
+        unknown.code == 1 && unknown.err.contains("nobody-knows-it"),
+        "{unknown:?}"
+    );
+    if !is_installed("script") {
+        return lab::skip("needs the program script");
+    }
+    let line = format!("{WEFT} ps");
+    let shown = Answer::new(&run(&mut by(
+        &host,
+        "script",
+        &["-qec", &line, "/dev/null"],
+    )))
+    .ok();
+    let rows: Vec<Vec<&str>> = shown
+        .lines()
+        .map(|row| row.split_whitespace().collect())
+        .collect();
+    assert_eq!(rows[0], ["ID", "NAME", "MAC", "ADDRESSES"]);
+    assert_eq!((rows.len(), rows[2][3]), (3, "10.32.0.1/12"));
+}
+
+#[test]
+fn the_log_is_followed_and_narrowed_to_a_peer_by_any_of_its_names() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, b, c] = lab.hosts(["a", "b", "c"]);
+    a.launch(&[]);
+    b.join(&[&a]);
+    a.wait_established(1);
+    let mut follower = behind(&a, &["log", "--follow", "--peer", &c.peer_name()]);
+    c.join(&[&a]);
+    let mut lines = BufReader::new(follower.stdout.take().expect("a pipe")).lines();
+    let first = lines.next().expect("a line").expect("text");
+    assert!(first.contains(&c.peer_name()), "{first}");
+    follower.kill().expect("it is ours");
+    answer(follower);
+    for called in ["b", &b.peer_name(), &b.address(0)] {
+        let about = a.weft(&["log", "--peer", called]).ok();
+        assert!(
+            about.contains("connection accepted") && about.contains("(b)"),
+            "{called}: {about}"
+        );
+        assert!(
+            !about.contains("(c)") && !about.contains("Our name"),
+            "{called}: {about}"
+        );
+    }
+}
+
+/// Sees that keys are in snake case, and that no text has blanks to fill a column.
+fn assert_plain(value: &Value) {
+    match value {
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                let is_snake = |letter| matches!(letter, 'a'..='z' | '0'..='9' | '_');
+                assert!(key.chars().all(is_snake), "{key}");
+                if key != "text" {
+                    assert_plain(value);
+                }
+            }
+        }
+        Value::Array(values) => values.iter().for_each(assert_plain),
+        Value::String(text) => assert!(!text.contains("  ") && text.trim() == text, "{text:?}"),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Commands in their order: the words, with `@` for the container; the exit status; a pointer into the answer, and what is
+/// there if that is known.
+const ALONE: &str = r#"
+status | 7 | /exit_status | 7
+stats | 1 | /hint | "did you mean status?"
+daemon --mtu=5 | 1 | /error
+launch --name=::1 --nickname=a | 0 | /nickname | "a"
+prime | 0 | /primed | true
+attach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
+claim 10.32.0.6/12 @ | 0 | /addresses | ["10.32.0.6/12"]
+expose 10.32.0.5/12 | 1 | /code
+expose 10.32.0.7/12 | 0 | /addresses | ["10.32.0.7/12"]
+dns-add @ -h c.weave.local | 0 | /count | 1
+dns-lookup c | 0 | /addresses | ["10.32.0.5"]
+dns-args | 0 | /domain
+ps @ | 0 | /0/addresses | ["10.32.0.5/12"]
+connect 192.168.77.2 192.168.77.9 | 0 | /targets/0 | "192.168.77.2""#;
+const CONNECTED: &str = r#"
+status | 0 | /connections/0/nickname | "b"
+status connections | 0 | /0/tunnel/kind | "sleeve"
+status ipam | 0 | /ring/0/nickname | "a"
+ping b | 0 | /peer/nickname | "b"
+ping nobody | 1 | /error
+forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
+const LEFT: &str = r#"
+rmpeer b | 0 | /0/peer | "b"
+rmpeer nobody | 1 | /error
+dns-remove @ | 0 | /count | 1
+detach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
+hide 10.32.0.7/12 | 0 | /addresses | ["10.32.0.7/12"]
+report -f {{.Router.Port}} | 0 | /text | "6783"
+env | 0 | /docker_host
+config | 0 | /docker_host
+passphrase | 0 | /passphrase
+version | 0 | /daemon
+help | 0 | /text
+man | 0 | /text
+completion bash | 0 | /text
+wg far-too-long-for-an-interface | 1 | /error
+stop | 0 | /stopped | true
+reset --force | 0 | /stopped | false"#;
+
+fn assert_answers_in_json(container: &Container, commands: &str) {
+    for row in commands.trim().lines() {
+        let cells: Vec<&str> = row.split(" | ").collect();
+        let line = cells[0].replace('@', &format!("--netns {}", container.namespace.name()));
+        let mut command = container.host().command();
+        command.env("WEAVE_PASSWORD", lab::PASSWORD);
+        let said = Answer::new(&run(command.args(line.split(' ')).arg("--json")));
+        assert_eq!(said.code.to_string(), cells[1], "{row}: {said:?}");
+        let value: Value = serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{said:?}"));
+        assert_plain(&value);
+        let found = value.pointer(cells[2]).map(Value::to_string);
+        let is_right =
+            found.is_some_and(|found| cells.get(3).is_none_or(|wanted| *wanted == found));
+        assert!(is_right, "{row}: {value}");
+    }
+}
+
+#[test]
+fn every_verb_answers_in_json_of_one_way_of_naming_also_when_it_fails() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    let container = lab.container(&a, "c");
+    b.launch(&["--ipalloc-init=observer"]);
+    assert_answers_in_json(&container, ALONE);
+    a.wait_established(1);
+    assert_answers_in_json(&container, CONNECTED);
+    let _there = lab.attached(&b, "c", &[]);
+    b.weft(&["stop"]).ok();
+    a.wait_peers(1);
+    assert_answers_in_json(&container, LEFT);
+    let help = a.weft(&["help"]).ok();
+    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    let listed = listed.map_while(|line| line.strip_prefix("  ")?.split([' ', ',']).next());
+    let asked = [ALONE, CONNECTED, LEFT].concat();
+    let missing: Vec<&str> = listed
+        .filter(|verb| !asked.contains(&format!("\n{verb} ")))
+        .collect();
+    // Its lines are an object each.
+    assert_eq!(missing, ["log"]);
+}
+
+#[test]
+fn the_log_in_json_is_an_object_a_line_and_the_report_ends_with_a_line_end() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    let log = host.weft(&["log", "--json"]).ok();
+    let parse = |line| serde_json::from_str::<Value>(line).expect("JSON");
+    assert!(
+        log.lines().map(parse).any(|line| line["level"] == "info"),
+        "{log}"
+    );
+    assert!(host.weft(&["report"]).ok().ends_with("}\n"));
+    host.kill_everything();
+    wait_until("the log of a dead daemon", || host.weft(&["log"]).code == 0);
+}

@@ -1,0 +1,13 @@
+/* Preloaded, it makes the time of day of one process that of tomorrow. */
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t clock, struct timespec *time)
+{
+	int result = syscall(SYS_clock_gettime, clock, time);
+
+	if (result == 0 && clock == CLOCK_REALTIME)
+		time->tv_sec += 86400;
+	return result;
+}
