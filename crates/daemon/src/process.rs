@@ -48,7 +48,8 @@ mod tests {
             process.resident_bytes,
             10 * rustix::param::page_size() as u64
         );
-        assert!((process.cpu_secs - 2.0).abs() < 1.9, "{}", process.cpu_secs);
+        let cpu_secs = 200.0 / rustix::param::clock_ticks_per_second() as f64;
+        assert_eq!(process.cpu_secs.to_bits(), cpu_secs.to_bits());
         assert!(read().resident_bytes > 0);
     }
 }

@@ -132,7 +132,7 @@ fn start_original(stage: &Stage, weaver: &Path) -> Outcome<Contestant> {
     launch.spawn()?;
     wait_for("the daemon of the original", LIMIT, || {
         let arguments = ["allocations", SERVER, "1", "1"];
-        run(&mut stage.traffic(space, &arguments)?)
+        run(&mut stage.traffic(space, &arguments))
     })?;
     Ok(Contestant {
         name: "original",
@@ -145,7 +145,7 @@ fn sample(stage: &Stage, space: &str, count: u64) -> Outcome<Sample> {
     let ask = |clients: u64, count: u64| -> Outcome<[f64; 3]> {
         let (clients, count) = (clients.to_string(), count.to_string());
         let arguments = ["allocations", SERVER, &clients, &count];
-        let said = run(&mut stage.traffic(space, &arguments)?)?;
+        let said = run(&mut stage.traffic(space, &arguments))?;
         let numbers: Vec<f64> = said
             .split_whitespace()
             .filter_map(|word| word.parse().ok())

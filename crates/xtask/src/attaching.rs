@@ -146,7 +146,7 @@ impl Contestant {
                 &containers.prefix,
                 &count.to_string(),
             ];
-            let said = run(&mut stage.traffic(self.space, &arguments)?)?;
+            let said = run(&mut stage.traffic(self.space, &arguments))?;
             let seconds = said.trim().parse();
             return seconds.map_err(|_| format!("odd answer: {said}"));
         }

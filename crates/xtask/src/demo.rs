@@ -27,7 +27,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use self::text::{complain, say};
 use crate::options::Options;
 use crate::setup;
-use crate::stage::Outcome;
+use crate::stage::{Outcome, claim, own_program};
 use crate::stopwatch::Stopwatch;
 
 const STAGE: &str = "weftdemo";
@@ -113,6 +113,7 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
     let is_interrupted = || interrupted.load(Ordering::Relaxed);
     let stage = wish.stage();
     let _lock = lock(&stage)?;
+    claim(&directory(&stage))?;
     if !wish.remove && directory(&stage).join(KEPT).exists() {
         return Err(format!(
             "another demo was kept here; remove it, or run one beside it with --name WORD:\n    {}",
@@ -125,7 +126,7 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     install(is_interrupted)?;
-    let mut player = apart(&[&["play"], arguments].concat())?;
+    let mut player = apart(&[&["play"], arguments].concat());
     let mut player = (player.stdin(Stdio::piped()).spawn()).map_err(|error| error.to_string())?;
     let has_worked = loop {
         match player.try_wait() {
@@ -199,19 +200,18 @@ fn directory(stage: &str) -> PathBuf {
 }
 
 /// A part of the demo, out of reach of the terminal's signals.
-fn apart(arguments: &[&str]) -> Outcome<Command> {
-    let own = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
-    let mut command = Command::new(own);
+fn apart(arguments: &[&str]) -> Command {
+    let mut command = Command::new(own_program());
     command.arg("demo").args(arguments).process_group(0);
     command
         .env("PATH", setup::search_path())
         .stdin(Stdio::null());
-    Ok(command)
+    command
 }
 
 /// Has the stage removed, with what is left of the process group that played on it.
 fn remove(stage: &str, group: Option<u32>) -> Outcome<()> {
-    let mut sweeper = apart(&["sweep", stage])?;
+    let mut sweeper = apart(&["sweep", stage]);
     sweeper.args(group.map(|group| group.to_string()));
     // A signal can hit it in the moment before it has left our group.
     if (0..3).any(|_| sweeper.status().is_ok_and(|status| status.success())) {

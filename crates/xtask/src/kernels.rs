@@ -20,7 +20,7 @@ use lab::weaver::{self, Launch, Setting, VARIABLE as PEER};
 use crate::cargo::build_release;
 use crate::options::{Options, exit_code};
 use crate::setup;
-use crate::stage::Outcome;
+use crate::stage::{Outcome, own_program};
 use crate::stopwatch::Stopwatch;
 use guest::{Guest, Load};
 
@@ -113,7 +113,7 @@ impl Plan {
         let weft = self.weft.clone().map_or_else(build_release, Ok)?;
         let weft = weft.canonicalize();
         let weft = weft.map_err(|error| format!("the binary of weft: {error}"))?;
-        let xtask = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
+        let xtask = PathBuf::from(own_program());
 
         let mut reports = Vec::new();
         if self.wants(own) {

@@ -399,7 +399,7 @@ impl Ground<'_> {
         let list = self.file(file).display().to_string();
         let rate = format!("{per_second:.0}");
         let asks = ["asks", SERVER, &list, &rate, STRETCH_MILLIS];
-        let asks = on_core(0, &self.stage.traffic(&asker, &asks)?);
+        let asks = on_core(0, &self.stage.traffic(&asker, &asks));
         let mut asks = self.meter.inside(&lane(name, &asker), &asker, &asks);
         let (mut asked, mut stood) = (Vec::new(), Vec::new());
         for _ in 0..self.plan.seconds * 2 {
@@ -422,7 +422,7 @@ impl Ground<'_> {
 
     /// Notes when a core stands still. It belongs to no group: those have no time for who comes before everything.
     fn witness(&self, core: usize) -> Outcome<Child> {
-        let stalls = self.stage.traffic("weft", &["stalls", WITNESS_MILLIS])?;
+        let stalls = self.stage.traffic("weft", &["stalls", WITNESS_MILLIS]);
         in_front_of("chrt", &["--fifo", "50"], &on_core(core, &stalls))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -38,7 +38,12 @@ fn fetch(root: &std::path::Path) -> Outcome<()> {
         run(program("apt-get").args(["-o", "APT::Sandbox::User=root", "-qq", "download", package]))
     };
     // Newer releases have a package for it alone.
-    download("promtool").or_else(|_| download("prometheus"))?;
+    let either = || download("promtool").or_else(|_| download("prometheus"));
+    either().or_else(|_| {
+        // The lists may be missing or old. One source that fails does not spoil the others.
+        let _ = run(program("apt-get").args(["-qq", "update"]));
+        either()
+    })?;
     let mut files = fs::read_dir(&part)
         .map_err(|error| error.to_string())?
         .flatten();

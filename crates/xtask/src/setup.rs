@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -160,6 +161,8 @@ fn install(packages: &[&str]) {
             .output();
         match output {
             Ok(output) if output.status.success() => {}
+            // Ctrl-C was meant for the next step too.
+            Ok(output) if output.status.signal().is_some() => return,
             Ok(output) => {
                 let words = String::from_utf8_lossy(&output.stderr);
                 println!("apt-get {} ended with {}:\n{words}", step[0], output.status);

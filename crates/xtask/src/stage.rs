@@ -4,7 +4,8 @@
 //! down is deleting them.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -38,8 +39,7 @@ impl Stage {
             keep: false,
         };
         stage.take_down();
-        fs::create_dir_all(&stage.directory)
-            .map_err(|error| format!("{}: {error}", stage.directory.display()))?;
+        claim(&stage.directory)?;
         Ok(stage)
     }
 
@@ -108,11 +108,10 @@ impl Stage {
     }
 
     /// A command of this tool itself that will run inside a namespace.
-    pub(crate) fn traffic(&self, space: &str, arguments: &[&str]) -> Outcome<Command> {
-        let own = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
-        let mut command = self.command(space, own);
+    pub(crate) fn traffic(&self, space: &str, arguments: &[&str]) -> Command {
+        let mut command = self.command(space, own_program());
         command.arg("traffic").args(arguments);
-        Ok(command)
+        command
     }
 
     /// Directories of the daemon of a host, as environment.
@@ -148,6 +147,29 @@ impl Drop for Stage {
             self.take_down();
         }
     }
+}
+
+/// Makes a directory where anybody can make one. What is there already is refused, unless it is a directory that only
+/// root can write: root runs, unmounts and kills by what it finds in there.
+pub(crate) fn claim(directory: &Path) -> Outcome<()> {
+    let explain = |error| format!("{}: {error}", directory.display());
+    match fs::DirBuilder::new().mode(0o755).create(directory) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        made => return made.map_err(explain),
+    }
+    let found = directory.symlink_metadata().map_err(explain)?;
+    if found.is_dir() && found.uid() == 0 && found.mode() & 0o022 == 0 {
+        return Ok(());
+    }
+    Err(format!(
+        "{} is not a directory that only root can write; please remove it",
+        directory.display()
+    ))
+}
+
+/// This program, to be started or copied while this process lives. Cargo may replace its file at any time.
+pub(crate) fn own_program() -> String {
+    format!("/proc/{}/exe", std::process::id())
 }
 
 /// A command that runs on while we do other things.

@@ -115,18 +115,20 @@ pub(crate) fn run(only: &[&str]) -> ExitCode {
 fn build(only: &[&str]) -> Outcome<Vec<(Target, PathBuf)>> {
     let all = programs::all(&workspace_root());
     let wanted = programs::choose(&all, only)?;
-    prepare();
+    prepare(&wanted);
     programs::build(&all, &wanted)
 }
 
-fn prepare() {
+fn prepare(wanted: &[Target]) {
     if !setup::is_root() {
         println!("NOT ROOT: kernel and Docker tests need root and will be skipped");
     }
     let mut missing = setup::ensure(setup::FOR_TEST);
     missing.extend(setup::ensure(setup::DOCKER));
     missing.extend(setup::ensure(setup::DOCKER_CLIENTS));
-    crate::promtool::ensure();
+    if wanted.iter().any(|target| target.rung() == Rung::Kernel) {
+        crate::promtool::ensure();
+    }
     if !missing.is_empty() {
         println!(
             "MISSING {}: tests that need them will be skipped",

@@ -218,9 +218,9 @@ impl<'s> Pair<'s> {
     /// Datagrams at a steady rate.
     fn lose(&self) -> Outcome<Finding> {
         let address = self.address(1);
-        let count = start(&mut self.stage.traffic("two", &["count", &address])?)?;
+        let count = start(&mut self.stage.traffic("two", &["count", &address]))?;
         let load = ["datagrams", &address, "1", DATAGRAM_BYTES, RATE, "10000"];
-        let sent = run(&mut self.stage.traffic("one", &load)?)?;
+        let sent = run(&mut self.stage.traffic("one", &load))?;
         let heard = finish_started(count, "the receiver of datagrams")?;
         let first = |said: &str| {
             said.split(' ')
@@ -329,7 +329,7 @@ impl<'s> Pair<'s> {
         for (kind, who, seconds) in STRANGERS {
             let (time, spent) = (Stopwatch::start(), cpu_seconds(pid)?);
             let flood = ["strangers", &to, kind, seconds];
-            let flood = start(&mut stage.traffic("stranger", &flood)?)?;
+            let flood = start(&mut stage.traffic("stranger", &flood))?;
             thread::sleep(Duration::from_secs(7));
             for end in [0, 1] {
                 self.forget(end)?;

@@ -125,6 +125,9 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     let of_b = cut.find(|step| step.0.ends_with("on b weft status connections"));
     assert!(!of_b.unwrap().1.contains("(c)"), "healed before it broke");
     for (command, shown) in [stop].into_iter().chain(story) {
+        if command.contains("config)") {
+            wait_for_proxy(&exports, command.split_whitespace().nth(1).unwrap());
+        }
         paste_until_it_prints(&exports, command, shown);
         if command.ends_with("eth1 down") {
             hurry();
@@ -235,6 +238,20 @@ fn paste(exports: &str, command: &str) -> (bool, String) {
     let output = output.expect("bash runs");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     (output.status.success(), printed)
+}
+
+/// As the demo does unseen: a daemon that was just launched may not have reached its engine yet.
+fn wait_for_proxy(exports: &str, host: &str) {
+    let ask = format!("proxy=$(on {host} weft config) && on {host} docker $proxy version");
+    let answer = lab::patience::try_for("the proxy", Duration::from_secs(180), || {
+        let (has_worked, printed) = paste(exports, &ask);
+        if has_worked {
+            return Ok(());
+        }
+        thread::sleep(Duration::from_millis(200));
+        Err(printed)
+    });
+    answer.expect("the proxy answers");
 }
 
 /// Commands that only look are repeated, as the demo does it; the others have to work at once.

@@ -6,6 +6,7 @@ mod rig;
 #[path = "../support/mod.rs"]
 mod support;
 
+use std::io::Write as _;
 use std::net::Ipv4Addr;
 
 use aya::programs::{SchedClassifier, TcAttachType};
@@ -267,7 +268,9 @@ fn outward_programs() -> Option<Vec<String>> {
 fn a_detached_program_is_put_back_in_front_of_another_products() {
     with_rig(|rig| {
         if outward_programs().is_none() {
-            return eprintln!("skipped: programs by TCX: they need Linux 6.6");
+            // Not by the macro, whose words the harness would swallow.
+            let words = b"skipped: programs by TCX: they need Linux 6.6\n";
+            return std::io::stderr().write_all(words).unwrap();
         }
         let mut theirs =
             aya::Ebpf::load(aya::include_bytes_aligned!("../../../../bpf/fastdp.o")).unwrap();

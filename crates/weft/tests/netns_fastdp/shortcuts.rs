@@ -17,7 +17,7 @@ fn has_shortcuts() -> bool {
         .map_while(|part| part.parse::<u32>().ok())
         .ge([6, 6]);
     if !is_new {
-        eprintln!("skipped: shortcuts: they need Linux 6.6");
+        lab::skip("shortcuts need Linux 6.6");
     }
     is_new
 }

@@ -176,7 +176,7 @@ impl<'a> Host<'a> {
 /// `status connections` of a router, Weft or not.
 pub(crate) fn connections(stage: &Stage, host: &str) -> Outcome<String> {
     let request = ["get", "127.0.0.1:6784", "/status/connections"];
-    run(&mut inside(stage, host, &request)?)
+    run(&mut inside(stage, host, &request))
 }
 
 /// How many of the lines are of connections that work.

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::stage::{Outcome, Stage};
+use crate::stage::{Outcome, Stage, own_program};
 
 const PORT: u16 = 7790;
 /// What a datagram carries behind its number.
@@ -217,7 +217,7 @@ impl Probe {
         every: Duration,
     ) -> Outcome<Self> {
         let every = every.as_millis().to_string();
-        let mut command = inside(stage, from, &["ping", address, &every])?;
+        let mut command = inside(stage, from, &["ping", address, &every]);
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -279,22 +279,17 @@ impl Drop for Ended {
 
 /// Starts answering in a container.
 pub(crate) fn start_echo(stage: &Stage, container: &str) -> Outcome<Ended> {
-    inside(stage, container, &["echo"])?
+    inside(stage, container, &["echo"])
         .spawn()
         .map(Ended)
         .map_err(|error| format!("an echo in {container}: {error}"))
 }
 
 /// One of the programs of this file, to be run in a namespace.
-pub(crate) fn inside(
-    stage: &Stage,
-    space: &str,
-    arguments: &[&str],
-) -> Outcome<std::process::Command> {
-    let own = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
-    let mut command = stage.command(space, own);
+pub(crate) fn inside(stage: &Stage, space: &str, arguments: &[&str]) -> std::process::Command {
+    let mut command = stage.command(space, own_program());
     command.arg("probe").args(arguments);
-    Ok(command)
+    command
 }
 
 #[cfg(test)]

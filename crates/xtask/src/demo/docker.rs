@@ -33,8 +33,10 @@ pub(super) fn show(stage: &Stage, shell: &Shell) -> Outcome<()> {
     );
     let docker = |host: &str| format!("on {host} docker $(on {host} weft config)");
     let (on_a, on_c) = (docker("a"), docker("c"));
-    for client in [&on_a, &on_c] {
-        shell.until(&format!("{client} version"), |_| true)?;
+    for (host, _) in ENGINES {
+        // If `weft config` fails, the client would ask the engine itself.
+        let ask = format!("proxy=$(on {host} weft config) && on {host} docker $proxy version");
+        shell.until(&ask, |_| true)?;
     }
     shell.show(&format!("{on_a} run -d --name kitchen {IMAGE} sleep 1000"))?;
     shell.show_when(

@@ -3,7 +3,7 @@
 //! They reach hosts and containers by a script `on`, which lies in the stage's directory beside `weft`.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -26,10 +26,6 @@ impl Shell {
     pub(super) fn open(stage: &Stage, weft: &Path) -> Outcome<Self> {
         let bin = stage.directory().join("bin");
         let made = || -> std::io::Result<()> {
-            // Root is going to run what is in there, and anybody can make a directory of that name.
-            if stage.directory().symlink_metadata()?.uid() != 0 {
-                return Err(std::io::Error::other("it belongs to somebody else"));
-            }
             fs::create_dir(&bin)?;
             symlink(weft, bin.join("weft"))?;
             fs::write(bin.join("on"), script(stage))?;

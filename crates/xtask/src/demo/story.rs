@@ -10,7 +10,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Child;
 
 use super::shell::{LIMIT, Shell};
 use super::text::{confirm, say, show_command, show_output};
@@ -141,9 +141,9 @@ fn move_data(stage: &Stage, shell: &Shell) -> Outcome<()> {
     say(&format!(
         "web sends db {MEGABYTES} megabytes by TCP; both ends count the bytes and compute a checksum."
     ));
-    let receiver = start(&mut stage.traffic("db", &["receive", "10.32.0.3"])?)?;
+    let receiver = start(&mut stage.traffic("db", &["receive", "10.32.0.3"]))?;
     let sent = wait_for("the transfer", LIMIT, || {
-        run(&mut stage.traffic("web", &["send", "10.32.0.3", MEGABYTES])?)
+        run(&mut stage.traffic("web", &["send", "10.32.0.3", MEGABYTES]))
     })?;
     let received = finish_started(receiver, "the receiving end")?;
     if sent != received {
@@ -264,8 +264,7 @@ impl Record {
                 .then_some(())
                 .ok_or_else(|| format!("{bytes} bytes"))
         })?;
-        let end = format!("kill -TERM {}", self.tcpdump.id());
-        run(Command::new("sh").args(["-c", &end]))?;
+        lab::program::signal(&[self.tcpdump.id()], "TERM");
         // It ends by the signal; its verdict on itself is of no interest.
         let _ = self.tcpdump.wait();
         let bytes = fs::read(&self.file).map_err(|e| format!("{}: {e}", self.file.display()))?;

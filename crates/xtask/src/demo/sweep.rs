@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::stage::{Outcome, run, wait_for};
+use crate::stage::{Outcome, claim, run, wait_for};
 
 const NAMESPACES: &str = "/run/netns";
 const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
@@ -22,6 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Removes the stage, and what is left of the process `group` that played on it.
 pub(super) fn sweep(stage: &str, group: Option<u32>) -> Outcome<()> {
     let directory = super::directory(stage);
+    // Made if it is not there, or somebody could put a link in its place while we are at work.
+    claim(&directory)?;
     let is_engine = |process: &Process| process.is_engine_in(&directory);
     // First those who make things, so that nothing comes after it was looked for.
     kill_all(|process| Some(process.group) == group && !is_engine(process))?;
@@ -151,12 +153,8 @@ fn processes(is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
 /// Sends a signal, and returns to whom.
 fn signal(signal: &str, is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
     let found = processes(is_wanted);
-    if !found.is_empty() {
-        let mut kill = Command::new("sh");
-        kill.args(["-c", &format!("kill -{signal} \"$@\""), "sh"]);
-        // One may have ended by itself meanwhile.
-        let _ = run(kill.args(found.iter().map(|process| process.id.to_string())));
-    }
+    let ids: Vec<u32> = found.iter().map(|process| process.id).collect();
+    lab::program::signal(&ids, signal);
     found
 }
 
@@ -198,4 +196,38 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
 fn name(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+
+    use super::*;
+
+    #[test]
+    fn what_another_user_could_have_put_there_is_not_swept() {
+        let stage = format!("weftdemo_planted{}", std::process::id());
+        let path = super::super::directory(&stage);
+        let assert_refused = || {
+            let error = sweep(&stage, None).unwrap_err();
+            assert!(error.contains("only root can write"), "{error}");
+        };
+        let target = path.with_extension("target");
+        claim(&target).unwrap();
+        symlink(&target, &path).unwrap();
+        assert_refused();
+        fs::remove_file(&path).unwrap();
+
+        fs::rename(&target, &path).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).unwrap();
+        assert_refused();
+
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        if crate::setup::is_root() {
+            assert_eq!(claim(&path), Ok(()));
+            chown(&path, Some(1), None).unwrap();
+        }
+        assert_refused();
+        fs::remove_dir(&path).unwrap();
+    }
 }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use super::meter::Meter;
-use crate::stage::{Outcome, Stage, wait_for};
+use crate::stage::{Outcome, Stage, own_program, wait_for};
 
 /// An earlier guard needs this long at most to clean up.
 const LIMIT: Duration = Duration::from_secs(20);
@@ -22,8 +22,7 @@ pub(super) struct Guard(Child);
 
 /// Posts a guard.
 pub(super) fn post() -> Outcome<Guard> {
-    let own = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
-    let mut command = Command::new(own);
+    let mut command = Command::new(own_program());
     command.args(["race", "--guard"]);
     // An interrupt from the terminal goes to a whole process group; the guard must outlive it.
     command.process_group(0);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::meter::{CpuTime, Meter};
 use super::network::{Lane, Place};
-use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
+use crate::stage::{Outcome, Stage, finish_started, own_program, run, start, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -147,7 +147,7 @@ impl Bench<'_> {
     /// Datagrams from the first sender.
     pub(super) fn datagrams(&self, lane: &Lane, flood: Flood) -> Outcome<Delivery> {
         let from = &lane.from[0];
-        let own = own_path()?;
+        let own = own_program();
         let numbers = [
             flood.flows.to_string(),
             flood.bytes.to_string(),
@@ -180,7 +180,7 @@ impl Bench<'_> {
 
     /// Round trips one after the other.
     pub(super) fn round_trips(&self, lane: &Lane) -> Outcome<RoundTrips> {
-        let own = own_path()?;
+        let own = own_program();
         let address = lane.to.address.as_str();
         let echo = [own.as_str(), "traffic", "echo", address];
         let echo = start(&mut self.counted(lane, &lane.to, &echo))?;
@@ -239,11 +239,6 @@ fn delivery(sent: [f64; 2], said: [f64; 4], used: CpuTime) -> Delivery {
 
 fn share(used: CpuTime) -> f64 {
     used.group / used.machine
-}
-
-fn own_path() -> Outcome<String> {
-    let own = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
-    Ok(own.to_string_lossy().into_owned())
 }
 
 /// The numbers one of our traffic programs printed.

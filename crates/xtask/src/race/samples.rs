@@ -155,7 +155,8 @@ fn kernel_work(symbol: &str, endpoint: bool) -> Work {
 }
 
 /// The traffic programs: those of TCP, and this tool.
-const ENDPOINTS: &[&str] = &["iperf3", "xtask"];
+/// The kernel calls ours `exe`, after the path of `stage::own_program`.
+const ENDPOINTS: &[&str] = &["iperf3", "exe"];
 
 const CIPHER: &[&str] = &[
     "salsa",

@@ -403,7 +403,7 @@ impl Agent {
         others: &[String],
     ) -> Outcome<Self> {
         let (number, seed) = (number.to_string(), seed.to_string());
-        let mut command = inside(stage, container, &["agent", &number, &seed])?;
+        let mut command = inside(stage, container, &["agent", &number, &seed]);
         let mut child = command
             .args(others)
             .stdin(Stdio::piped())

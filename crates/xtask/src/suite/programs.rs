@@ -8,6 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+/// The test program that runs `weft` though it is of another crate, so that Cargo does not build that for it.
+const DEMO: &str = "xtask netns_demo";
+/// Builds it all the same. With a test among them, foreign crates get the features they have for tests.
+const WEFT_FOR_DEMO: &str = "build --workspace --bin weft --test netns_demo";
+
 /// When a test program runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rung {
@@ -164,6 +169,15 @@ pub(super) fn build(all: &[Target], wanted: &[Target]) -> Result<Vec<(Target, Pa
         }
         let messages = String::from_utf8_lossy(&output.stdout);
         built.extend(messages.lines().filter_map(read_artifact));
+    }
+    if wanted.iter().any(|target| target.name() == DEMO) {
+        println!("building: cargo {WEFT_FOR_DEMO}");
+        let status = crate::cargo::cargo(&[])
+            .args(WEFT_FOR_DEMO.split(' '))
+            .status();
+        if !status.map_err(|error| format!("cargo: {error}"))?.success() {
+            return Err("weft does not build".to_owned());
+        }
     }
     // What Cargo built is what runs, so that no test is left out for standing in an unusual place.
     built.sort_by_key(|(target, _)| (target.rung(), target.name()));

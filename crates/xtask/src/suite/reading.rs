@@ -110,6 +110,11 @@ impl Reading {
         count
     }
 
+    /// Whether the harness got to its closing line.
+    pub(super) fn has_result(&self) -> bool {
+        self.results.is_some()
+    }
+
     fn read_report(&mut self, line: &str) -> bool {
         let head = line.strip_prefix("---- ");
         if let Some(test) = head.and_then(|rest| rest.strip_suffix(" stdout ----")) {

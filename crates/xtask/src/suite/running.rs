@@ -106,8 +106,12 @@ fn follow(mut child: Child, reading: &mut Reading, limit: Duration) -> Option<St
     let Some(status) = status else {
         return Some(format!("was ended after {} s, too long", limit.as_secs()));
     };
-    let is_explained = reading.count().failed > 0 && status.code().is_some();
-    (!status.success() && !is_explained).then(|| format!("ended without a verdict ({status})"))
+    let is_explained = if status.success() {
+        reading.has_result()
+    } else {
+        reading.count().failed > 0 && status.code().is_some()
+    };
+    (!is_explained).then(|| format!("ended without a verdict ({status})"))
 }
 
 fn pass_on(pipe: Option<impl Read + Send + 'static>, kind: fn(String) -> Line, to: Sender<Line>) {

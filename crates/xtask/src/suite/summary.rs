@@ -180,6 +180,14 @@ mod tests {
         assert_eq!(total(&runs).failed, 1);
     }
 
+    #[test]
+    fn a_program_that_ends_well_before_its_result_has_failed() {
+        let early = run("echo 'test a ... ok'", Duration::MAX);
+        assert_eq!(early.count().to_string(), "1 passed, 1 failed, 0 skipped");
+        let script = "echo 'test result: ok. 3 passed; 0 failed; 0 ignored'";
+        assert_eq!(run(script, Duration::MAX).mishap, None);
+    }
+
     fn run(script: &str, limit: Duration) -> Run {
         let mut shell = Command::new("sh");
         shell.args(["-c", script]);
