@@ -218,7 +218,10 @@ impl Driver {
         match request {
             Request::Ask { reply, .. } if reply.is_closed() => {}
             Request::Ask { id, command, reply } => {
-                if matches!(command, node::Command::Forget(_)) {
+                if matches!(
+                    command,
+                    node::Command::Connect(_) | node::Command::Forget(_)
+                ) {
                     self.links.forget_silence();
                 }
                 self.replies.insert(id, reply);

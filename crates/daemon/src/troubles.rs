@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::report::Trouble;
 use host::Thing;
@@ -17,6 +17,9 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use wire::quote::printable;
 
 use crate::clock::Calendar;
+
+/// Free blocks that a full file system may still tell of: ext4 keeps so many even from root.
+const BLOCKS_KEPT_MAX: u64 = 4096;
 
 /// A trouble as it is found: its kind, and what exactly is so.
 pub type Found = (Kind, String);
@@ -143,7 +146,7 @@ pub fn of_state(directory: &Path) -> Option<Found> {
     let system = statvfs(directory).ok()?;
     let why = if system.f_flag.contains(StatVfsMountFlags::RDONLY) {
         "read-only"
-    } else if system.f_bfree == 0 && system.f_blocks > 0 {
+    } else if system.f_blocks > 0 && system.f_bavail == 0 && system.f_bfree <= BLOCKS_KEPT_MAX {
         "full"
     } else {
         return None;
@@ -160,15 +163,19 @@ pub fn log(trouble: &Trouble) {
 /// The troubles of the last look. The log hears of a kind when it comes and when it goes, so that nobody fills it by
 /// changing the particulars.
 #[derive(Debug, Default)]
-pub(crate) struct Known(Mutex<Vec<Trouble>>);
+pub(crate) struct Known(Mutex<(Option<Instant>, Vec<Trouble>)>);
 
 impl Known {
-    /// These are the troubles now.
-    pub(crate) fn note(&self, now: &[Trouble]) {
-        let mut known = self.lock();
+    /// These are the troubles by a look that began `at`. Looks overtake each other; the older is passed over.
+    pub(crate) fn note(&self, now: &[Trouble], at: Instant) {
+        let (looked_at, known) = &mut *self.lock();
+        if Some(at) < *looked_at {
+            return;
+        }
+        *looked_at = Some(at);
         for kind in Kind::ALL {
             let first = now.iter().find(|trouble| trouble.id == kind.id());
-            match (kind.is_among(&known), first) {
+            match (kind.is_among(known), first) {
                 (false, Some(trouble)) => log(trouble),
                 (true, None) => tracing::info!("Trouble is over: [{}]", kind.id()),
                 (true, Some(_)) | (false, None) => {}
@@ -179,10 +186,24 @@ impl Known {
 
     /// As of the last look.
     pub(crate) fn get(&self) -> Vec<Trouble> {
-        self.lock().clone()
+        self.lock().1.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Trouble>> {
+    fn lock(&self) -> MutexGuard<'_, (Option<Instant>, Vec<Trouble>)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_look_that_was_overtaken_changes_nothing() {
+        let (known, earlier) = (Known::default(), crate::clock::now());
+        let troubles = [Kind::ClockSkew.trouble("a day".to_owned())];
+        known.note(&troubles, earlier + Duration::from_secs(1));
+        known.note(&[], earlier);
+        assert_eq!(known.get(), troubles);
     }
 }

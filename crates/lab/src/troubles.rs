@@ -18,9 +18,9 @@ pub fn wait_trouble(host: &Host, id: &str) -> String {
             Err(format!("{status}{}", host.story()))
         }
     });
-    let log = host.weft(&["log"]).ok();
-    assert!(log.contains(&mark), "{log}");
-    assert_eq!(gauge(host, id).as_deref(), Some("1"));
+    wait_until("log and metrics to have it", || {
+        host.weft(&["log"]).ok().contains(&mark) && gauge(host, id).as_deref() == Some("1")
+    });
     status
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use daemon::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use daemon::store::Lock;
 use daemon::supervise::{LOG_NAME, SUPERVISOR_LOCK};
+use wire::quote::printable;
 
 use crate::called::CalledAs;
 use crate::hints;
@@ -96,7 +97,8 @@ pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     let mut others = pids.filter(is_here).filter_map(directories);
     let (pid, run, state) =
         others.find(|(_, run, state)| (run, state) != (&run_dir(), &state_dir()))?;
-    let (ours, run, state) = (run_dir(), run.display(), state.display());
+    let [run, state] = [run, state].map(|path| printable(&path.to_string_lossy()));
+    let ours = run_dir();
     let hint = format!(
         "set {}={run} {}={state} to talk to it",
         RUN_DIR.name, STATE_DIR.name
@@ -108,11 +110,15 @@ pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     ))
 }
 
-/// The directories for run files and state of a process, if it is a daemon.
+/// The directories for run files and state of a process, if it is a daemon. Only root's are believed: anybody can look like one.
 fn directories(pid: u32) -> Option<(u32, PathBuf, PathBuf)> {
     let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let verb = words.split(|byte| *byte == 0).nth(1)?;
     if !matches!(verb, b"daemon" | b"launch") {
+        return None;
+    }
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    if !status.lines().any(|line| line == "Uid:\t0\t0\t0\t0") {
         return None;
     }
     let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;

@@ -83,7 +83,13 @@ pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
     let wanted = wanted.iter().map(|(kind, text)| (*kind, text.as_str()));
     let names = (client.json || is_terminal()).then_some(("names", "true"));
     let query = api::client::encode_form(wanted.chain(names));
-    let listed: Vec<Attachment> = client.get_json(&format!("/v1/ps?{query}"))?;
+    let asks_docker = !args.containers.is_empty();
+    let asker = if asks_docker {
+        client.waiting("Docker")
+    } else {
+        *client
+    };
+    let listed: Vec<Attachment> = asker.get_json(&format!("/v1/ps?{query}"))?;
     if is_terminal() {
         client.say(&listed, &table(&listed))
     } else {
@@ -165,7 +171,7 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     let Some((text, address)) = bare else {
         return Ok(());
     };
-    let default = Failure::unless_hanging(client.get("/ipinfo/defaultsubnet"))?;
+    let default = client.get_if_there("/ipinfo/defaultsubnet")?;
     let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
     let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
     let usual = if address.is_ipv4() { 24 } else { 64 };

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
 use std::path::PathBuf;
+use std::sync::Once;
 
 use anyhow::Context;
 use api::client::{Endpoint, RequestError, Response};
@@ -46,6 +47,11 @@ fn send(
         Err(error) if refusal(&error).is_some() => by_tcp(),
         answer => answer,
     }
+}
+
+/// Whether a daemon has, or had, its socket in our run directory.
+pub(crate) fn has_socket() -> bool {
+    run_dir().join(api::SOCKET_NAME).exists()
 }
 
 /// Why there was no connection, if there was none.
@@ -153,8 +159,11 @@ impl Client {
         let mut told = String::new();
         let tell = self.waits_for.map(|what| {
             move |pulse: Pulse| {
-                let why = pulse.addresses.filter(|_| what == ADDRESSES);
-                let words = why.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}"));
+                let words = match (what, pulse.addresses) {
+                    (ADDRESSES, Some(why)) => format!("{what}: {why}"),
+                    (ADDRESSES, None) => "Docker or the kernel".to_owned(),
+                    _ => what.to_owned(),
+                };
                 if words != told {
                     eprintln!("waiting for {words}");
                     told = words;
@@ -162,12 +171,30 @@ impl Client {
             }
         });
         match patience::wait(request, pulse, tell) {
-            Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
-            Err(silence) => Err(Failure::Hangs {
-                message: absence::hanging(self.program, &shown, silence),
-                code: self.codes.unreachable,
-            }),
+            Ok(Ok(answer)) => {
+                self.say_who_answers();
+                Ok(answer)
+            }
+            Ok(Err(error)) => Err(self.unreachable(&error)),
+            Err(silence) => Err(Failure::exit(
+                self.codes.unreachable,
+                absence::hanging(self.program, &shown, silence),
+            )),
         }
+    }
+
+    /// Says once that the answer is that of a daemon with other directories, if it is.
+    fn say_who_answers(&self) {
+        static SAID: Once = Once::new();
+        SAID.call_once(|| {
+            let is_fallback = variables::read(HTTP_ADDR).is_none() && !has_socket();
+            if let Some(found) = is_fallback
+                .then(|| absence::elsewhere(self.program))
+                .flatten()
+            {
+                eprintln!("{found}; it answers by TCP meanwhile");
+            }
+        });
     }
 
     /// What the daemon does not have; the original says nothing.
@@ -178,7 +205,10 @@ impl Client {
     fn unreachable(&self, error: &RequestError) -> Failure {
         let program = self.program;
         let message = match refusal(error) {
-            Some(ConnectionRefused | NotFound) => absence::not_listening(program),
+            Some(ConnectionRefused | NotFound) => {
+                let (message, code) = (absence::not_listening(program), self.codes.unreachable);
+                return Failure::Absent { message, code };
+            }
             Some(PermissionDenied) => format!(
                 "{program}: permission denied: the daemon's socket is root's\n{}",
                 hints::line(hints::RUN_AS_ROOT)
@@ -196,6 +226,15 @@ impl Client {
                 Failure::Refused(refusal)
             }
             Err(_) => Failure::exit(1, hints::in_words_of(self.program, &body)),
+        }
+    }
+
+    /// `GET`s a text; `None` where no daemon runs, or it has no such thing.
+    pub(crate) fn get_if_there(&self, path: &str) -> Result<Option<String>, Failure> {
+        match self.get(path) {
+            Err(Failure::Exit { code, .. }) if code == self.codes.not_found => Ok(None),
+            Err(Failure::Absent { .. }) => Ok(None),
+            answer => answer.map(Some),
         }
     }
 

@@ -13,6 +13,16 @@ use crate::{hints, usage};
 
 /// Tells of a failure, and gives the exit status.
 pub(crate) fn report(client: &Client, verb: Option<&str>, failure: Failure) -> ExitCode {
+    report_with(client, verb, failure, json!({}))
+}
+
+/// The same, with fields that an answer in JSON has besides.
+fn report_with(
+    client: &Client,
+    verb: Option<&str>,
+    failure: Failure,
+    mut object: serde_json::Value,
+) -> ExitCode {
     let program = client.program;
     let mut code = None;
     let (text, status) = match failure {
@@ -25,7 +35,7 @@ pub(crate) fn report(client: &Client, verb: Option<&str>, failure: Failure) -> E
             )
         }
         Failure::Wrong(mistake) => usage::report(program, verb, &mistake),
-        Failure::Exit { message, code } | Failure::Hangs { message, code } => (message, code),
+        Failure::Exit { message, code } | Failure::Absent { message, code } => (message, code),
         Failure::Refused(refusal) => {
             code = refusal.code;
             (
@@ -33,6 +43,7 @@ pub(crate) fn report(client: &Client, verb: Option<&str>, failure: Failure) -> E
                 1,
             )
         }
+        Failure::Partly { done, rest } => return report_with(client, verb, *rest, done),
         Failure::Printed => return ExitCode::FAILURE,
         Failure::Other(error) if is_broken_pipe(&error) => return ExitCode::SUCCESS,
         Failure::Other(error) => (in_words(program, &format!("{error:#}"), None), 1),
@@ -44,7 +55,10 @@ pub(crate) fn report(client: &Client, verb: Option<&str>, failure: Failure) -> E
             _ if status == client.codes.not_found => "the daemon has no such thing".to_owned(),
             _ => "it failed; standard error says why".to_owned(),
         };
-        let object = json!({ "error": error, "hint": hint, "code": code, "exit_status": status });
+        object["error"] = error.into();
+        object["hint"] = hint.into();
+        object["code"] = code.into();
+        object["exit_status"] = status.into();
         // Nobody is left to tell.
         let _ = print_json(&object);
     } else if !text.is_empty() {

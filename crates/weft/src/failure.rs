@@ -16,13 +16,21 @@ pub(crate) enum Failure {
         /// Exit status.
         code: u8,
     },
-    /// The daemon says nothing. Verbs that do without one that is away do not pass over this.
+    /// Nobody listens. Some verbs do without a daemon.
     #[error("{message}")]
-    Hangs {
-        /// What hangs, and what to do.
+    Absent {
+        /// Why not, as far as that is known.
         message: String,
         /// Exit status.
         code: u8,
+    },
+    /// A part was done that cannot be undone.
+    #[error("{rest}")]
+    Partly {
+        /// Fields of JSON that tell of it; in words it was told as it happened.
+        done: serde_json::Value,
+        /// What became of the rest.
+        rest: Box<Self>,
     },
     /// The daemon refuses: exit status 1.
     #[error("{}", .0.error)]
@@ -41,14 +49,6 @@ impl Failure {
         Self::Exit {
             message: message.into(),
             code,
-        }
-    }
-
-    /// Passes over every failure but that the daemon hangs.
-    pub(crate) fn unless_hanging<T>(result: Result<T, Self>) -> Result<Option<T>, Self> {
-        match result {
-            Err(hangs @ Self::Hangs { .. }) => Err(hangs),
-            other => Ok(other.ok()),
         }
     }
 }

@@ -97,8 +97,7 @@ pub(crate) fn already_running(program: CalledAs) -> String {
 }
 
 /// Words of the original that the daemon uses, and ours. (`weave` also is the bridge, by either name.)
-const WORDS: [(&str, &str); 4] = [
-    ("specificed", "specified"),
+const WORDS: [(&str, &str); 3] = [
     (
         "Link not found",
         "it is not attached: it has no interface in the network",
@@ -106,6 +105,14 @@ const WORDS: [(&str, &str); 4] = [
     ("did you launch weave?", "did you launch weft?"),
     ("connected to weave", "connected to weft"),
 ];
+
+/// A text of the daemon without the typing error that is the original's, unless we go by its name.
+pub(crate) fn spelled_by(program: CalledAs, said: &str) -> String {
+    match program {
+        CalledAs::Weave => said.to_owned(),
+        CalledAs::Weft => said.replace("specificed", "specified"),
+    }
+}
 
 /// What the daemon said, in the words of the name we go by.
 pub(crate) fn in_words_of(program: CalledAs, said: &str) -> String {

@@ -1,5 +1,6 @@
 //! `log`: what the daemon has written, all of it or what is about one peer.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Seek};
 use std::os::unix::fs::MetadataExt;
@@ -12,10 +13,10 @@ use daemon::supervise::LOG_NAME;
 use serde_json::json;
 
 use crate::args::LogArgs;
-use crate::client::Client;
+use crate::client::{Client, has_socket};
 use crate::failure::{Failure, Outcome};
 use crate::output::print;
-use crate::variables::run_dir;
+use crate::variables::{self, HTTP_ADDR, run_dir};
 use crate::{absence, hints};
 
 /// Between two looks at a log that is followed.
@@ -24,21 +25,31 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 /// Prints the log. It is read from its file, so a daemon that has died or hangs has one too.
 pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
     let own = run_dir().join(LOG_NAME);
-    let wants_status = args.peer.is_some() || !own.exists();
+    let wants_status = has_socket() && (args.peer.is_some() || !own.exists());
     let status = wants_status.then(|| client.get_json::<Status>("/v1/status").ok());
     let status = status.flatten();
-    let path = status.as_ref().and_then(|status| status.log_path.clone());
+    // Who listens at an address of TCP may be anybody, and name any file.
+    let ours = status
+        .as_ref()
+        .filter(|_| variables::read(HTTP_ADDR).is_none());
+    let path = ours.and_then(|status| status.log_path.as_ref());
     let path = path.map_or(own, PathBuf::from);
     let words = args
         .peer
         .as_ref()
         .map(|peer| words_for(peer, status.as_ref()));
+    let has_shown = Cell::new(false);
     let show = |line: &str| {
+        let line = &hints::spelled_by(client.program, line);
         let is_about = |words: &Vec<String>| words.iter().any(|word| mentions(line, word));
-        match (words.as_ref().is_none_or(is_about), client.json) {
-            (false, _) => Ok(()),
-            (true, false) => print(line),
-            (true, true) => print(&format!("{}\n", in_fields(line))),
+        if !words.as_ref().is_none_or(is_about) {
+            return Ok(());
+        }
+        has_shown.set(true);
+        if client.json {
+            print(&format!("{}\n", in_fields(line)))
+        } else {
+            print(line)
         }
     };
     let mut log =
@@ -47,28 +58,32 @@ pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
         older.read(show)?;
     }
     log.read(show)?;
-    while args.follow {
+    if let Some(peer) = args.peer.as_ref().filter(|_| !has_shown.get()) {
+        eprintln!("{}: no line is about {peer} so far", client.program);
+    }
+    if !args.follow {
+        return Ok(());
+    }
+    loop {
         std::thread::sleep(FOLLOW_PAUSE);
         log.read(show)?;
         if log.is_put_aside(&path) {
             log = Log::open(&path).unwrap_or(log);
         }
     }
-    Ok(())
 }
 
 fn no_log(client: &Client, path: &Path, error: &io::Error, is_running: bool) -> Failure {
     let (program, path) = (client.program, path.display());
-    let (cause, hint) = match error.kind() {
-        ErrorKind::PermissionDenied => (format!("{path}: permission denied"), hints::RUN_AS_ROOT),
-        ErrorKind::NotFound if is_running => (
-            "the daemon logs to its standard error".to_owned(),
-            "whoever started it has the lines: its terminal, or 'journalctl'",
-        ),
-        _ => match absence::elsewhere(program) {
-            Some(message) => return Failure::exit(1, message),
-            None => (format!("{path}: {error}"), "a launch makes it"),
-        },
+    let (cause, hint) = if error.kind() == ErrorKind::PermissionDenied {
+        (format!("{path}: permission denied"), hints::RUN_AS_ROOT)
+    } else if is_running {
+        let hint = "whoever started it has the lines: its terminal, or 'journalctl'";
+        ("the daemon logs to its standard error".to_owned(), hint)
+    } else if let Some(message) = absence::elsewhere(program) {
+        return Failure::exit(1, message);
+    } else {
+        (format!("{path}: {error}"), "a launch makes it")
     };
     Failure::exit(1, format!("{program}: {cause}\n{}", hints::line(hint)))
 }

@@ -57,10 +57,12 @@ fn main() -> ExitCode {
         .map(|(at, word)| word.into_string().map_err(|_| at))
         .collect();
     let parsed = words
-        .map_err(|at| WrongUse {
-            verb: None,
-            json: false,
-            mistake: Mistake::NotText(at),
+        .map_err(|at| {
+            Box::new(WrongUse {
+                verb: None,
+                json: false,
+                mistake: Mistake::NotText(at),
+            })
         })
         .and_then(|words| args::parse::parse(program, &words, &|name| std::env::var_os(name)));
     let client = |verb: Option<&str>, json| Client::new(program, called::codes(verb), json);
@@ -77,11 +79,12 @@ fn main() -> ExitCode {
                 Err(failure) => ending::report(&client, Some(&name), failure),
             }
         }
-        Err(WrongUse {
-            verb,
-            json,
-            mistake,
-        }) => {
+        Err(wrong) => {
+            let WrongUse {
+                verb,
+                json,
+                mistake,
+            } = *wrong;
             let verb = verb.as_deref();
             ending::report(&client(verb, json), verb, mistake.into())
         }

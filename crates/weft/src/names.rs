@@ -32,7 +32,7 @@ pub(crate) fn remove(client: &Client, args: NamesArgs) -> Outcome {
 }
 
 fn change(client: &Client, path: &str, args: NamesArgs) -> Outcome {
-    let answer: Names = client.post_json(path, &request(args)?)?;
+    let answer: Names = client.waiting("Docker").post_json(path, &request(args)?)?;
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");
     }
@@ -82,13 +82,14 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
         Some(domain) => domain,
         None => match client.get("/domain") {
             Err(Failure::Exit { code, .. }) if code == client.codes.not_found => return Ok(None),
-            domain => Failure::unless_hanging(domain)?.unwrap_or_else(|| DOMAIN.to_owned()),
+            Err(Failure::Absent { .. }) => DOMAIN.to_owned(),
+            domain => domain?,
         },
     };
     let address = match variables::DNS_ADDRESS.read() {
         Some(address) => address,
         None => {
-            let address = Failure::unless_hanging(client.get("/dns-address"))?;
+            let address = client.get_if_there("/dns-address")?;
             // An empty one would keep Docker from running anything.
             if address.as_deref() == Some("") {
                 let program = client.program;

@@ -9,7 +9,11 @@ use crate::failure::{Failure, Outcome};
 /// Prints what was measured, also of a way that ends too soon.
 pub(crate) fn ping(client: &Client, args: PingArgs) -> Outcome {
     let request = PingRequest {
-        target: args.target,
+        // As `ps` prints it, an address has a prefix length.
+        target: args
+            .target
+            .parse::<wire::Cidr>()
+            .map_or(args.target, |cidr| cidr.address().to_string()),
     };
     let ping: Ping = client.post_json("/v1/ping", &request)?;
     client.say(&ping, &report::ping::text(&ping))?;

@@ -54,7 +54,7 @@ pub(crate) fn config(client: &Client) -> Outcome {
 
 /// Where this client finds the proxy; `None` if there is none.
 fn address(client: &Client, host: &str) -> Result<Option<String>, Failure> {
-    let addresses = Failure::unless_hanging(client.get("/proxyaddrs"))?.unwrap_or_default();
+    let addresses = client.get_if_there("/proxyaddrs")?.unwrap_or_default();
     Ok(addresses.lines().next().map(|first| reachable(first, host)))
 }
 

@@ -42,10 +42,14 @@ fn leave_docker(client: &Client) {
     if Lock::holder(&state_dir()).is_none() {
         return;
     }
-    // Without an engine there is nothing to take back.
-    let Ok(Guests { containers }) = client.waiting("Docker").delete_json("/v1/docker-network")
-    else {
-        return;
+    let containers = match client.waiting("Docker").delete_json("/v1/docker-network") {
+        Ok(Guests { containers }) => containers,
+        Err(Failure::Exit { message, code }) if code == client.codes.unreachable => {
+            let cause = message.lines().next().unwrap_or_default();
+            return eprintln!("{cause}; it is ended without its help");
+        }
+        // Without an engine there is nothing to take back.
+        Err(_) => return,
     };
     if !containers.is_empty() {
         eprintln!("{}", hints::still_on_network(client.program, &containers));

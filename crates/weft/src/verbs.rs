@@ -75,7 +75,7 @@ pub(crate) fn prime(client: &Client) -> Outcome {
 
 /// Takes over the ranges of peers that are gone, one after the other; fails if one failed.
 pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
-    let (mut taken, mut errors) = (Vec::new(), Vec::new());
+    let (mut taken, mut errors, mut code) = (Vec::new(), Vec::new(), 1);
     for peer in &args.peers {
         match take_over(client, peer, args.force) {
             Ok(said) if client.json => {
@@ -83,17 +83,24 @@ pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
                 taken.push(json!({ "peer": peer, "addresses": addresses }));
             }
             Ok(said) => print(&said)?,
-            Err(Failure::Exit { code, message }) if code != client.codes.unreachable => {
-                errors.push(message.trim_end().to_owned());
+            Err(failure) => {
+                errors.push(failure.to_string().trim_end().to_owned());
+                // Nobody else will answer either.
+                if let Failure::Exit { code: its, .. } | Failure::Absent { code: its, .. } = failure
+                    && its == client.codes.unreachable
+                {
+                    code = its;
+                    break;
+                }
             }
-            // Nobody else will answer either.
-            Err(failure) => return Err(failure),
         }
     }
+    let done = json!({ "taken": taken });
     if errors.is_empty() {
-        return client.say(&taken, "");
+        return client.say(&done, "");
     }
-    Err(Failure::exit(1, errors.join("\n").trim()))
+    let rest = Box::new(Failure::exit(code, errors.join("\n").trim()));
+    Err(Failure::Partly { done, rest })
 }
 
 fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure> {
@@ -127,7 +134,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
             eprint!("{}", report::status::troubles(&[kind.trouble(what)]));
         }
     })?;
-    let text = hints::in_words_of(client.program, &text);
+    let text = hints::spelled_by(client.program, &text);
     if args.section == Some(Section::Dns) {
         names::say_who_asks_where(client);
     }
@@ -138,7 +145,14 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
 }
 
 fn status_json(client: &Client, section: Option<Section>) -> Outcome {
-    let status: Status = client.get_json("/v1/status")?;
+    let mut status: Status = client.get_json("/v1/status")?;
+    for error in status
+        .connections
+        .iter_mut()
+        .flat_map(|connection| &mut connection.error)
+    {
+        *error = hints::spelled_by(client.program, error);
+    }
     let found = match section {
         None => return print_json(&status),
         Some(Section::Targets) => return print_json(&status.targets),
@@ -170,9 +184,9 @@ pub(crate) fn report(client: &Client, args: &ReportArgs) -> Outcome {
 pub(crate) fn version(client: &Client) -> Outcome {
     let program = client.program;
     let own = env!("CARGO_PKG_VERSION");
-    let running = Failure::unless_hanging(client.get("/report?format=%7B%7B.Version%7D%7D"));
-    let running = running.unwrap_or_else(|hangs| {
-        eprintln!("{hangs}");
+    let running = client.get_if_there("/report?format=%7B%7B.Version%7D%7D");
+    let running = running.unwrap_or_else(|failure| {
+        eprintln!("{}", failure.to_string().trim_end());
         None
     });
     if client.json {

@@ -44,10 +44,8 @@ fn launch_says_in_one_line_what_it_started() {
     let said = lab.host("a").try_launch(&["192.168.77.9"]);
     let line =
         "weft started as 00:00:00:00:00:01(a): port 6783, encrypted, range 10.32.0.0/12, 1 peer\n";
-    assert_eq!(
-        (said.code, said.out.as_str(), said.err.as_str()),
-        (0, "", line)
-    );
+    assert!(said.err.ends_with(line), "{said:?}");
+    assert_eq!(said.ok(), "");
 }
 
 #[test]
@@ -174,6 +172,7 @@ fn who_is_not_root_is_told_that_permission_is_denied() {
         &["stop"],
         &["expose"],
         &["ps"],
+        &["env"],
         &["connect", "192.168.77.9"],
         &["log"],
     ] {
@@ -207,6 +206,31 @@ fn a_daemon_with_other_directories_is_pointed_to_and_left_alone() {
         );
     }
     assert_eq!(host.namespace.interfaces("weave"), ["weave"]);
+    host.weft(&["stop"]).ok();
+    host.launch(&[]);
+    let mut command = host.command();
+    let said = Answer::new(&run(command
+        .env("WEFT_RUN_DIR", lab.directory())
+        .arg("status")));
+    assert!(said.code == 0 && said.err.contains(&hint), "{said:?}");
+}
+
+#[test]
+fn nobody_but_root_can_pose_as_a_daemon_with_other_directories() {
+    let Some(lab) = Lab::plain() else { return };
+    let (host, lair) = (lab.host("a"), lab.directory().join("lair"));
+    std::fs::create_dir(&lair).expect("ours");
+    std::os::unix::fs::chown(&lair, Some(65534), None).expect("ours");
+    let script = "exec 9>weft.lock; flock 9; echo $$ >&9; echo there; read nothing";
+    std::fs::write(lair.join("daemon"), script).expect("ours");
+    let mut poser = by(&host, "setpriv", &["--reuid=65534", "sh", "daemon"]);
+    poser.current_dir(&lair).env("WEFT_STATE_DIR", &lair);
+    let poser = poser.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut poser = poser.expect("it starts");
+    let mut said = BufReader::new(poser.stdout.take().expect("a pipe")).lines();
+    said.next().expect("a line").expect("text");
+    host.weft(&["stop"]).ok();
+    answer(poser);
 }
 
 #[test]
@@ -328,8 +352,8 @@ ping b | 0 | /peer/nickname | "b"
 ping nobody | 1 | /error
 forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
 const LEFT: &str = r#"
-rmpeer b | 0 | /0/peer | "b"
-rmpeer nobody | 1 | /error
+rmpeer b | 0 | /taken/0/peer | "b"
+rmpeer nobody | 1 | /taken | []
 dns-remove @ | 0 | /count | 1
 detach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
 hide 10.32.0.7/12 | 0 | /addresses | ["10.32.0.7/12"]

@@ -156,12 +156,16 @@ impl Reading {
 
     /// Looks for troubles now and then, so that log and metrics have them though nobody asks for the status.
     pub(super) async fn watch(self: Arc<Self>) {
-        while let Ok(snapshot) = self.driver.snapshot().await {
+        loop {
+            let at = clock::now();
+            let Ok(snapshot) = self.driver.snapshot().await else {
+                return;
+            };
             let reading = Arc::clone(&self);
             task::aside(move || {
                 let status = snapshot.own_status(clock::now());
                 let found = troubles::all(&status, reading.troubles_outside());
-                reading.troubles.note(&found);
+                reading.troubles.note(&found, at);
             })
             .await;
             tokio::time::sleep(WATCH_PERIOD).await;
@@ -195,6 +199,7 @@ impl Reading {
         turn: OwnedSemaphorePermit,
         make: impl FnOnce(&NodeStatus, Report) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
+        let at = clock::now();
         let snapshot = self.driver.snapshot().await?;
         let reading = Arc::clone(self);
         let made = aside(turn, move || {
@@ -202,7 +207,7 @@ impl Reading {
             // What it shares with the node is not kept while the text is made.
             drop(snapshot);
             let report = snapshot::report(&status, &reading.facts());
-            reading.troubles.note(&report.troubles);
+            reading.troubles.note(&report.troubles, at);
             make(&status, report)
         });
         Ok(made.await)

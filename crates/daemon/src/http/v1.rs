@@ -1,6 +1,7 @@
 //! Weft's own JSON API (types and table of requests: `api::v1`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::ping::{Ping, PingRequest};
 use api::v1::{
@@ -27,6 +28,8 @@ use crate::{advice, clock, snapshot, task};
 
 /// Characters of a container id that are shown.
 const SHORT_ID_CHARS: usize = 12;
+/// How long an engine may take to say what its containers are called.
+const NAMES_TIME_MAX: Duration = Duration::from_secs(2);
 /// Most addresses in one request.
 const ADDRESSES_MAX: usize = 256;
 
@@ -362,14 +365,18 @@ async fn ps(
         });
     }
     if wants_names {
-        let endpoints = found.iter().filter(|found| is_endpoint(&found.label));
-        for found in endpoints {
-            if let Some(entry) = listed.iter_mut().find(|entry| entry.mac == found.mac) {
-                entry.name = app.attachments.name_of(found.label.called()).await;
-            }
-        }
+        // The list is worth more than the names.
+        let _ = tokio::time::timeout(NAMES_TIME_MAX, add_names(&app, &found, &mut listed)).await;
     }
     Ok(Json(listed))
+}
+
+async fn add_names(app: &App, found: &[Found], listed: &mut [Attachment]) {
+    for found in found.iter().filter(|found| is_endpoint(&found.label)) {
+        if let Some(entry) = listed.iter_mut().find(|entry| entry.mac == found.mac) {
+            entry.name = app.attachments.name_of(found.label.called()).await;
+        }
+    }
 }
 
 /// Whether Docker plugged it in: such a one is called by its container's id.

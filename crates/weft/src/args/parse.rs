@@ -98,8 +98,9 @@ pub(crate) fn parse(
     program: CalledAs,
     words: &[String],
     environment: Environment<'_>,
-) -> Result<Invocation, WrongUse> {
-    let mut grammar = declaration(program).mut_subcommands(|verb| {
+) -> Result<Invocation, Box<WrongUse>> {
+    let grammar = declaration(program).mut_arg("json", |arg| convention(arg, None));
+    let mut grammar = grammar.mut_subcommands(|verb| {
         verb.mut_args(|arg| {
             let value = variable(&arg, environment);
             convention(arg, value)
@@ -114,11 +115,11 @@ pub(crate) fn parse(
         .as_deref()
         .and_then(|name| declared.find_subcommand(name));
     if let Some(name) = verb.and_then(|verb| unreadable(verb, environment)) {
-        return Err(WrongUse {
+        return Err(Box::new(WrongUse {
             mistake: Mistake::VariableNotText(name),
             verb: line.verb,
             json,
-        });
+        }));
     }
     let matches = match grammar.try_get_matches_from_mut(&line.words) {
         Ok(matches) => matches,
@@ -132,11 +133,11 @@ pub(crate) fn parse(
         }
         Err(error) => {
             let mistake = line.mistake(&error, verb);
-            return Err(WrongUse {
+            return Err(Box::new(WrongUse {
                 verb: line.verb,
                 json,
                 mistake,
-            });
+            }));
         }
     };
     let (name, given) = match matches.subcommand() {
@@ -154,11 +155,11 @@ pub(crate) fn parse(
             given,
             json,
         }),
-        Err(error) => Err(WrongUse {
+        Err(error) => Err(Box::new(WrongUse {
             mistake: line.mistake(&error, verb),
             verb: line.verb,
             json,
-        }),
+        })),
     }
 }
 
