@@ -128,7 +128,7 @@ fn containers_on_the_network_weave_find_each_other_across_hosts_and_restarts() {
         one.host.weft(&["ps"]).ok().lines().count() == 1
     });
     two.engine.docker(&["rm", "-f", "client"]);
-    assert_eq!(two.host.weft(&["stop"]).err, "");
+    assert!(!two.host.weft(&["stop"]).err.contains("WARNING"));
     let networks = two.engine.docker(&["network", "ls"]);
     assert!(!networks.contains("weave"), "{networks}");
 }

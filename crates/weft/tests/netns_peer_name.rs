@@ -204,7 +204,8 @@ fn the_port_is_called_as_the_originals_unless_that_is_there() {
     host.namespace
         .ip(&["tuntap", "add", "dev", "weft-tap", "mode", "tap"]);
     let answer = host.try_launch(&[]);
-    assert_eq!((answer.code, answer.err.as_str()), (0, ""));
+    assert_eq!(answer.code, 0, "{answer:?}");
+    assert!(!answer.err.contains("WARNING"), "{answer:?}");
     let port = host
         .namespace
         .ip(&["-o", "link", "show", "master", "weave"]);

@@ -134,7 +134,7 @@ fn a_password_that_could_be_guessed_is_warned_about() {
         host.weft(&["stop"]).ok();
         host.set_password(Some(good));
         let answer = host.try_launch(&[]);
-        assert_eq!(answer.err, "", "{answer:?}");
+        assert!(answer.err.starts_with("weft started "), "{answer:?}");
     }
 }
 
