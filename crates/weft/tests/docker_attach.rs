@@ -97,6 +97,12 @@ fn what_is_not_a_running_container_is_named_and_refused() {
         assert_eq!(answer.code, 1, "{answer:?}");
         assert!(answer.err.contains(words), "{answer:?}");
     }
+    assert_eq!(hosts[0].weft(&["ps", "stopped", "hostly"]).ok(), "\n\n");
+    let unknown = hosts[0].weft(&["ps", "nobody"]);
+    assert!(
+        unknown.code == 1 && unknown.err.contains("nobody"),
+        "{unknown:?}"
+    );
 }
 
 /// T100.

@@ -106,6 +106,10 @@ fn containers_on_the_network_weave_find_each_other_across_hosts_and_restarts() {
     two.engine.wait_ping("client", "web.weave.local");
     let listed = one.host.weft(&["ps"]).ok();
     assert!(listed.contains(&web), "{listed}");
+    wait_until("the engine to say its name", || {
+        let listed = one.host.weft(&["ps", "--json"]).ok();
+        listed.contains(r#""name": "web""#)
+    });
 
     // Another daemon keeps address and name, and gives the address to nobody else.
     one.host.kill_daemon();
