@@ -177,6 +177,11 @@ pub fn instead_of_ready(troubles: &[Trouble]) -> Option<String> {
     })
 }
 
+/// Whether a container can count on being attached in spite of these.
+pub fn can_attach(troubles: &[Trouble]) -> bool {
+    instead_of_ready(troubles).is_none() && !Kind::BridgeNotOurs.is_among(troubles)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -35,30 +35,33 @@ pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> Str
 
 /// What the kernel says that a silent process does, and what to do about it.
 pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
+    if is_stopped(pid) {
+        let hint = format!("'kill -CONT {pid}' lets it go on");
+        return (format!("process {pid} is stopped"), hint);
+    }
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
-    for thread in threads.flatten().flatten() {
-        let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-        match read("stat")
-            .rsplit(") ")
-            .next()
-            .and_then(|rest| rest.get(..1))
-        {
-            Some("T" | "t") => {
-                let hint = format!("'kill -CONT {pid}' lets it go on");
-                return (format!("process {pid} is stopped"), hint);
-            }
-            Some("D") => {
-                let (name, place) = (read("comm"), read("wchan"));
-                let name = name.trim();
-                let why = format!("thread {name} of process {pid} waits in the kernel, in {place}");
-                return (why, "see to its disk; 'dmesg' may say more".to_owned());
-            }
-            _ => {}
-        }
+    let mut threads = threads.flatten().flatten().map(|thread| thread.path());
+    if let Some(thread) = threads.find(|thread| state(thread) == Some('D')) {
+        let read = |name| fs::read_to_string(thread.join(name)).unwrap_or_default();
+        let (name, place) = (read("comm"), read("wchan"));
+        let name = name.trim();
+        let why = format!("thread {name} of process {pid} waits in the kernel, in {place}");
+        return (why, "see to its disk; 'dmesg' may say more".to_owned());
     }
     let hint =
         format!("'kill -QUIT {pid}' has it log what its threads do, '{program} stop' ends it");
     (format!("process {pid} runs"), hint)
+}
+
+/// Whether a signal keeps a process from going on.
+pub(crate) fn is_stopped(pid: u32) -> bool {
+    state(Path::new(&format!("/proc/{pid}"))) == Some('T')
+}
+
+/// The letter for the state of a process or thread, by its directory (proc(5)).
+fn state(directory: &Path) -> Option<char> {
+    let stat = fs::read_to_string(directory.join("stat")).ok()?;
+    stat.rsplit(") ").next()?.chars().next()
 }
 
 /// What is said when nobody listens.
@@ -100,11 +103,11 @@ pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     let [run, state] = [run, state].map(|path| printable(&path.to_string_lossy()));
     let ours = run_dir();
     let hint = format!(
-        "set {}={run} {}={state} to talk to it",
+        "set {}={run} {}={state} to mean that one",
         RUN_DIR.name, STATE_DIR.name
     );
     Some(format!(
-        "{program}: none runs with the run directory {}, but process {pid} does with {run}\n{}",
+        "{program}: no daemon has the run directory {}; process {pid} has {run}\n{}",
         ours.display(),
         hints::line(&hint)
     ))

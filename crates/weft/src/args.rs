@@ -452,7 +452,7 @@ pub(crate) struct LogArgs {
     /// Go on with what is written from now on.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only lines about this peer.
+    /// Only lines about this peer, by what it is called at the start.
     #[arg(long, value_name = "NAME|NICKNAME|ADDRESS")]
     pub(crate) peer: Option<String>,
 }

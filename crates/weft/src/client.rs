@@ -1,8 +1,10 @@
 //! Talking to the daemon.
 
 use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Once;
+use std::time::Duration;
 
 use anyhow::Context;
 use api::client::{Endpoint, RequestError, Response};
@@ -134,6 +136,17 @@ impl Client {
                 ..
             } => Ok(body),
             Response { status: 404, .. } => Err(self.not_found()),
+            Response {
+                status: 403, body, ..
+            } if !body.starts_with('{') => {
+                let (error, hint) = body.trim_end().rsplit_once(": ").unzip();
+                let (error, hint) = (error.unwrap_or(&body).to_owned(), hint.map(str::to_owned));
+                Err(Failure::Refused(api::v1::Failure {
+                    error,
+                    code: None,
+                    hint,
+                }))
+            }
             Response { body, .. } => Err(self.refused(body)),
         }
     }
@@ -156,12 +169,13 @@ impl Client {
                 .map(|(kind, text)| (kind.as_str(), text.as_str()));
             send(|daemon| daemon.request(&method, &path, accept.as_deref(), body))
         };
+        self.say_who_is_asked();
         let mut told = String::new();
         let tell = self.waits_for.map(|what| {
             move |pulse: Pulse| {
                 let words = match (what, pulse.addresses) {
                     (ADDRESSES, Some(why)) => format!("{what}: {why}"),
-                    (ADDRESSES, None) => "Docker or the kernel".to_owned(),
+                    (ADDRESSES, None) => "the daemon".to_owned(),
                     _ => what.to_owned(),
                 };
                 if words != told {
@@ -171,11 +185,7 @@ impl Client {
             }
         });
         match patience::wait(request, pulse, tell) {
-            Ok(Ok(answer)) => {
-                self.say_who_answers();
-                Ok(answer)
-            }
-            Ok(Err(error)) => Err(self.unreachable(&error)),
+            Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
             Err(silence) => Err(Failure::exit(
                 self.codes.unreachable,
                 absence::hanging(self.program, &shown, silence),
@@ -183,16 +193,17 @@ impl Client {
         }
     }
 
-    /// Says once that the answer is that of a daemon with other directories, if it is.
-    fn say_who_answers(&self) {
+    /// Says once that a daemon with other directories is asked, if it is.
+    fn say_who_is_asked(&self) {
         static SAID: Once = Once::new();
         SAID.call_once(|| {
-            let is_fallback = variables::read(HTTP_ADDR).is_none() && !has_socket();
-            if let Some(found) = is_fallback
-                .then(|| absence::elsewhere(self.program))
-                .flatten()
+            if variables::read(HTTP_ADDR).is_none()
+                && !has_socket()
+                && let Some(found) = absence::elsewhere(self.program)
+                && let Ok(address) = api::DEFAULT_HTTP_ADDR.parse()
+                && TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_ok()
             {
-                eprintln!("{found}; it answers by TCP meanwhile");
+                eprintln!("{found}; for now whoever listens at {address} is asked");
             }
         });
     }

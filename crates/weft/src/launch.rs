@@ -185,7 +185,7 @@ fn start_supervisor(
         .stdout
         .take()
         .context("the supervisor has no output")?;
-    let word = started::wait(program, output, &log_path).context("waiting for the daemon")?;
+    let word = started::wait(program, output, &log_path)?;
     if word.trim() == supervise::READY_WORD {
         return Ok(());
     }

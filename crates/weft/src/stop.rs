@@ -37,23 +37,26 @@ fn refuse_beside_another(client: &Client) -> Outcome {
     absence::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
 }
 
-/// Takes the network back that Docker has of us, or says who is still on it (spec/docker.md D4).
-fn leave_docker(client: &Client) {
+/// Takes the network back that Docker has of us, or says who is still on it (spec/docker.md D4). Whether the daemon
+/// answers.
+fn leave_docker(client: &Client) -> bool {
     if Lock::holder(&state_dir()).is_none() {
-        return;
+        return false;
     }
     let containers = match client.waiting("Docker").delete_json("/v1/docker-network") {
         Ok(Guests { containers }) => containers,
         Err(Failure::Exit { message, code }) if code == client.codes.unreachable => {
             let cause = message.lines().next().unwrap_or_default();
-            return eprintln!("{cause}; it is ended without its help");
+            eprintln!("{cause}; it is ended without its help");
+            return false;
         }
         // Without an engine there is nothing to take back.
-        Err(_) => return,
+        Err(_) => return true,
     };
     if !containers.is_empty() {
         eprintln!("{}", hints::still_on_network(client.program, &containers));
     }
+    true
 }
 
 pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
@@ -66,9 +69,10 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         let message = hints::reset_needs_force(client.program);
         return Err(Failure::exit(1, message));
     }
-    if running {
-        leave_docker(client);
+    if leave_docker(client) {
         hand_over(client);
+    } else if running {
+        eprintln!("WARNING: addresses not handed over: use 'rmpeer' on a host that stays");
     }
     end_daemon()?;
     let failures = daemon::reset::reset(&state_dir(), &run_dir());

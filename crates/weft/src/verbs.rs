@@ -185,10 +185,12 @@ pub(crate) fn version(client: &Client) -> Outcome {
     let program = client.program;
     let own = env!("CARGO_PKG_VERSION");
     let running = client.get_if_there("/report?format=%7B%7B.Version%7D%7D");
-    let running = running.unwrap_or_else(|failure| {
-        eprintln!("{}", failure.to_string().trim_end());
-        None
-    });
+    if let Err(Failure::Exit { message, code }) = &running
+        && *code == client.codes.unreachable
+    {
+        eprintln!("{message}");
+    }
+    let running = running.ok().flatten();
     if client.json {
         let value = json!({ "program": own, "daemon": running });
         return print_json(&value);

@@ -1,13 +1,14 @@
 //! Kernel tests of what the command line says to a person: errors, waiting, the log, and JSON for every verb.
 
-use std::io::{BufRead, BufReader, ErrorKind};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::channel;
 
 use lab::Lab;
 use lab::host::{Answer, Container, Host};
 use lab::namespace::{is_installed, run, signal};
-use lab::patience::wait_until;
+use lab::patience::{LONG, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -27,6 +28,18 @@ fn answer(child: Child) -> Answer {
     Answer::new(&child.wait_with_output().expect("it ends"))
 }
 
+/// Gives the lines of a pipe one by one, and fails the test when one does not come.
+fn lines_of(pipe: Option<impl Read + Send + 'static>) -> impl Fn() -> String {
+    let (pipe, (sender, lines)) = (BufReader::new(pipe.expect("a pipe")), channel());
+    let pass_on = move || {
+        pipe.lines()
+            .map_while(Result::ok)
+            .try_for_each(|line| sender.send(line))
+    };
+    std::thread::spawn(pass_on);
+    move || lines.recv_timeout(LONG).expect("another line")
+}
+
 /// Has another program run on a host, with the host's directories in its environment.
 fn by(host: &Host, program: &str, words: &[&str]) -> Command {
     let (ours, mut command) = (host.command(), host.namespace.command(program));
@@ -43,8 +56,10 @@ fn launch_says_in_one_line_what_it_started() {
     let Some(lab) = Lab::encrypted() else { return };
     let said = lab.host("a").try_launch(&["192.168.77.9"]);
     let line =
-        "weft started as 00:00:00:00:00:01(a): port 6783, encrypted, range 10.32.0.0/12, 1 peer\n";
-    assert!(said.err.ends_with(line), "{said:?}");
+        "weft started as 00:00:00:00:00:01(a): port 6783, encrypted, range 10.32.0.0/12, 1 peer";
+    let is_aside = |line: &&str| line.starts_with("WARNING") || line.starts_with("waiting");
+    let lines: Vec<&str> = said.err.lines().filter(|line| !is_aside(line)).collect();
+    assert_eq!(lines, [line]);
     assert_eq!(said.ok(), "");
 }
 
@@ -110,19 +125,15 @@ fn a_verb_that_waits_says_what_for_and_ends_when_the_daemon_no_longer_lives() {
         &host,
         &["attach", "--wait", "--netns", container.namespace.name()],
     );
-    let mut said = BufReader::new(attach.stderr.take().expect("a pipe")).lines();
-    let mut next = || said.next().expect("a line").expect("text");
-    assert_eq!(
-        next(),
-        "waiting for addresses: awaiting consensus (quorum: 2, known: 1)"
-    );
+    let next = lines_of(attach.stderr.take());
+    while next() != "waiting for addresses: awaiting consensus (quorum: 2, known: 1)" {}
     signal(host.daemon_pid().expect("it runs"), Signal::STOP);
     assert!(next().starts_with("weft: the daemon has not answered POST /v1/attach for 5 s"));
     assert_eq!(answer(attach).code, 7);
 }
 
 #[test]
-fn a_launch_that_takes_long_says_how_far_the_daemon_is() {
+fn a_launch_that_takes_long_says_how_far_the_daemon_is_and_ends_when_that_is_stopped() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     // It waits for the resolvers of its host as long as nobody writes them.
@@ -136,14 +147,11 @@ fn a_launch_that_takes_long_says_how_far_the_daemon_is() {
             &format!("--resolv-conf={}", resolvers.display()),
         ],
     );
-    let mut said = BufReader::new(launch.stderr.take().expect("a pipe")).lines();
-    let line = said.next().expect("a line").expect("text");
-    assert!(
-        line.starts_with("waiting for the daemon: ") && line.contains("last said: "),
-        "{line}"
-    );
-    host.kill_everything();
-    answer(launch);
+    let next = lines_of(launch.stderr.take());
+    while !next().starts_with("waiting for the daemon: process ") {}
+    signal(host.daemon_pid().expect("it runs"), Signal::STOP);
+    while !next().starts_with("hint: 'kill -CONT ") {}
+    assert_eq!(answer(launch).code, 7);
 }
 
 #[test]
@@ -227,8 +235,7 @@ fn nobody_but_root_can_pose_as_a_daemon_with_other_directories() {
     poser.current_dir(&lair).env("WEFT_STATE_DIR", &lair);
     let poser = poser.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut poser = poser.expect("it starts");
-    let mut said = BufReader::new(poser.stdout.take().expect("a pipe")).lines();
-    said.next().expect("a line").expect("text");
+    lines_of(poser.stdout.take())();
     host.weft(&["stop"]).ok();
     answer(poser);
 }
@@ -290,9 +297,9 @@ fn the_log_is_followed_and_narrowed_to_a_peer_by_any_of_its_names() {
     b.join(&[&a]);
     a.wait_established(1);
     let mut follower = behind(&a, &["log", "--follow", "--peer", &c.peer_name()]);
+    assert!(lines_of(follower.stderr.take())().contains("no line is about"));
     c.join(&[&a]);
-    let mut lines = BufReader::new(follower.stdout.take().expect("a pipe")).lines();
-    let first = lines.next().expect("a line").expect("text");
+    let first = lines_of(follower.stdout.take())();
     assert!(first.contains(&c.peer_name()), "{first}");
     follower.kill().expect("it is ours");
     answer(follower);
@@ -348,7 +355,6 @@ const CONNECTED: &str = r#"
 status | 0 | /connections/0/nickname | "b"
 status connections | 0 | /0/tunnel/kind | "sleeve"
 status ipam | 0 | /ring/0/nickname | "a"
-ping b | 0 | /peer/nickname | "b"
 ping nobody | 1 | /error
 forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
 const LEFT: &str = r#"
@@ -394,6 +400,11 @@ fn every_verb_answers_in_json_of_one_way_of_naming_also_when_it_fails() {
     b.launch(&["--ipalloc-init=observer"]);
     assert_answers_in_json(&container, ALONE);
     a.wait_established(1);
+    wait_until("an answer in time", || {
+        let said = a.weft(&["ping", "b", "--json"]);
+        assert_plain(&serde_json::from_str(&said.out).expect("JSON"));
+        said.code == 0
+    });
     assert_answers_in_json(&container, CONNECTED);
     let _there = lab.attached(&b, "c", &[]);
     b.weft(&["stop"]).ok();

@@ -248,7 +248,6 @@ fn wait_for_proxy(exports: &str, host: &str) {
         if has_worked {
             return Ok(());
         }
-        thread::sleep(Duration::from_millis(200));
         Err(printed)
     });
     answer.expect("the proxy answers");
@@ -258,16 +257,15 @@ fn wait_for_proxy(exports: &str, host: &str) {
 fn paste_until_it_prints(exports: &str, command: &str, shown: &str) {
     let only_looks = [" status ", " report ", " dns-lookup ", " ping "];
     let only_looks = only_looks.iter().any(|verb| command.contains(verb));
-    let mut printed = String::new();
-    for _ in 0..if only_looks { 600 } else { 1 } {
-        let has_worked;
-        (has_worked, printed) = paste(exports, command);
+    let limit = Duration::from_secs(if only_looks { 150 } else { 0 });
+    let pasted = lab::patience::try_for(command, limit, || {
+        let (has_worked, printed) = paste(exports, command);
         if (has_worked || shown.contains("unreachable")) && facts(&printed) == facts(shown) {
-            return;
+            return Ok(());
         }
-        thread::sleep(Duration::from_millis(200));
-    }
-    panic!("{command}\nwas shown with\n{shown}\nbut printed\n{printed}");
+        Err(format!("was shown with\n{shown}\nbut printed\n{printed}"))
+    });
+    pasted.unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// The words of an output that are not left to chance, as ports and times are.

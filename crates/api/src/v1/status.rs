@@ -12,7 +12,7 @@ use crate::report::{self, Attrs};
 pub struct Status {
     /// What is wrong, the graver first.
     pub troubles: Vec<Trouble>,
-    /// Whether the daemon has finished starting, and no trouble stands in the way of addresses.
+    /// Whether the daemon has finished starting, and no trouble stands in the way of attaching.
     pub ready: bool,
     /// Version of the daemon.
     pub version: String,

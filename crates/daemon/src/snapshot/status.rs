@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use api::report::{self as original, Report};
 use api::v1::status::{Connection, Status};
 use mesh::status::{MeshStatus, TargetState};
-use report::troubles::instead_of_ready;
+use report::troubles::can_attach;
 
 /// The status; `report` was made of `mesh`.
 pub fn status(mesh: &MeshStatus, report: Report) -> Status {
     let (router, host) = (report.router, report.host.unwrap_or_default());
     Status {
-        ready: report.ready && instead_of_ready(&report.troubles).is_none(),
+        ready: report.ready && can_attach(&report.troubles),
         troubles: report.troubles.into_iter().map(Into::into).collect(),
         version: report.version,
         pid: std::process::id(),

@@ -1,24 +1,29 @@
 //! Waiting for a daemon that was started, and saying what it is.
 
-use std::io::{self, BufRead, BufReader};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::ChildStdout;
 use std::sync::mpsc::channel;
 
+use anyhow::Context;
 use api::client::Endpoint;
 use api::v1::Status;
 use daemon::store::Lock;
 
-use crate::absence;
-use crate::called::CalledAs;
+use crate::called::{self, CalledAs};
 use crate::client::Client;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::patience::PATIENCE;
 use crate::variables::state_dir;
+use crate::{absence, hints};
 
 /// The word of the supervisor; empty if it ended without one, as it does when the daemon dies. Meanwhile the user is told
 /// how far the daemon is: it answers no request before it is ready, so kernel and log are asked.
-pub(super) fn wait(program: CalledAs, supervisor: ChildStdout, log: &Path) -> io::Result<String> {
+pub(super) fn wait(
+    program: CalledAs,
+    supervisor: ChildStdout,
+    log: &Path,
+) -> Result<String, Failure> {
     let (sender, said) = channel();
     std::thread::spawn(move || {
         let mut word = String::new();
@@ -29,12 +34,21 @@ pub(super) fn wait(program: CalledAs, supervisor: ChildStdout, log: &Path) -> io
     let mut told = String::new();
     loop {
         if let Ok(word) = said.recv_timeout(PATIENCE) {
-            return word;
+            return Ok(word.context("waiting for the daemon")?);
         }
         let log = std::fs::read(log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let last = log.lines().next_back().and_then(absence::message);
-        let how = Lock::holder(&state_dir()).map(|pid| absence::held_up(program, pid).0);
+        let daemon = Lock::holder(&state_dir());
+        if let Some(pid) = daemon.filter(|pid| absence::is_stopped(*pid)) {
+            let (why, hint) = absence::held_up(program, pid);
+            let message = format!(
+                "{program}: the daemon does not start: {why}\n{}",
+                hints::line(&hint)
+            );
+            return Err(Failure::exit(called::DAEMON.unreachable, message));
+        }
+        let how = daemon.map(|pid| absence::held_up(program, pid).0);
         let how = how.unwrap_or_else(|| "it has not begun".to_owned());
         let words = format!("{how}, and last said: {}", last.unwrap_or("nothing"));
         if words != told {

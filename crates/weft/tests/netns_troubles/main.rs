@@ -146,6 +146,8 @@ fn a_stranger_that_has_the_name_of_the_bridge_is_named_until_it_is_gone() {
     host.namespace.ip(&["link", "add", "weave", "type", "veth"]);
     signal(daemon, Signal::CONT);
     wait_trouble(&host, "bridge-not-ours");
+    let json = host.weft(&["status", "--json"]).ok();
+    assert!(json.contains(r#""ready": false"#), "{json}");
     host.namespace.ip(&["link", "del", "weave"]);
     wait_over(&host, "bridge-not-ours");
 }
