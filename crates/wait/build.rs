@@ -1,11 +1,11 @@
 //! Compiles `program/` into a static binary without the standard library, which alone would be more than
 //! 1 MB. It runs in containers, so it needs nothing of them: no loader, no C library, no file.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 /// Larger than the program may become, bytes: every daemon carries it.
-const BYTES_MAX: u64 = 1 << 20;
+const BYTES_MAX: usize = 1 << 20;
 
 fn main() {
     for path in ["build.rs", "program", "src"] {
@@ -35,10 +35,8 @@ fn main() {
         status.success(),
         "the wait program does not build; it needs the static C library (package libc6-dev, or glibc-static)"
     );
-    assert!(size(&program) < BYTES_MAX, "the wait program is too large");
-}
-
-fn size(program: &Path) -> u64 {
-    let metadata = std::fs::metadata(program).expect("it was just written");
-    metadata.len()
+    let bytes = std::fs::read(&program).expect("it was just written");
+    assert!(bytes.len() < BYTES_MAX, "the wait program is too large");
+    let deflated = miniz_oxide::deflate::compress_to_vec(&bytes, 6);
+    std::fs::write(program.with_extension("deflated"), deflated).expect("it is cargo's directory");
 }

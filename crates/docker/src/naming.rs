@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use regex::Regex;
+use regex_lite::Regex;
 
 /// Longest host name the kernel keeps, characters.
 const NAME_CHARS_MAX: usize = 64;
@@ -21,11 +21,11 @@ pub struct Naming {
 #[error("Incorrect hostname match '{pattern}': {cause}")]
 pub struct WrongPattern {
     pattern: String,
-    cause: regex::Error,
+    cause: regex_lite::Error,
 }
 
 impl Naming {
-    /// With the original's words. The syntax of patterns is the original's as well.
+    /// With the original's words. The syntax of patterns is the original's as well, without `\p{…}`.
     pub fn new(
         from_label: Option<String>,
         pattern: &str,

@@ -13,8 +13,8 @@ pub mod patience;
 pub mod routes;
 pub mod search;
 
-/// The program as it was compiled: it waits for the route.
-const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/w"));
+/// The program as it was compiled, deflated: it waits for the route.
+const DEFLATED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/w.deflated"));
 /// What stands before the letter that says what is waited for.
 const MARK: &[u8] = b"weft waits for: ";
 
@@ -41,7 +41,8 @@ impl Variant {
 
 /// The program that waits for this.
 pub fn program(variant: Variant) -> Vec<u8> {
-    let mut program = PROGRAM.to_vec();
+    let program = miniz_oxide::inflate::decompress_to_vec(DEFLATED);
+    let mut program = program.expect("the build has deflated it");
     let mark = program.windows(MARK.len()).position(|text| text == MARK);
     let mark = mark.expect("the program has its mark, as the tests show");
     program[mark + MARK.len()] = variant.letter();
@@ -51,6 +52,8 @@ pub fn program(variant: Variant) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/w"));
 
     #[test]
     fn programs_differ_by_the_letter_behind_their_only_mark() {

@@ -46,7 +46,7 @@ const PURE_MAY_USE: [&str; 15] = [
     "httparse",
     "ipnet",
     "rand",
-    "regex",
+    "regex-lite",
     "ring",
     "serde",
     "serde_json",
