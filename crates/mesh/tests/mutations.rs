@@ -325,12 +325,17 @@ fn frames_left_out_repeated_or_swapped_end_an_encrypted_link() {
         }
         assert!(frames.len() >= 5);
         let hear = |order: Vec<usize>| {
+            // A first frame that does not open cannot be told from one under another passphrase.
+            let why = match order[0] {
+                0 => "",
+                _ => ": wrong passphrase; both peers need the same one",
+            };
             let frames = order.into_iter().flat_map(|n| frames[n].iter().copied());
             let bytes: Vec<u8> = intro.iter().copied().chain(frames).collect();
             let end = recording.repeat(&bytes);
             assert!(end.closed);
             let reason = LAST_END.with_borrow(Clone::clone);
-            assert_eq!(reason.as_deref(), Some("Unable to decrypt TCP msg"));
+            assert_eq!(reason, Some(format!("Unable to decrypt TCP msg{why}")));
         };
         for n in 0..frames.len() - 1 {
             let all = || 0..frames.len();
