@@ -74,6 +74,8 @@ fn connections_outlive_quiet_minutes() {
         });
         words.collect::<Vec<_>>().join(" ")
     };
+    // Until both ends have told of a connection, frames go round it.
+    wait_until("no relays", || !without_counts().contains("relay="));
     let before = without_counts();
     holds_for(QUIET, "the connections", || without_counts() == before);
     mix.assert_all_ping();
