@@ -54,10 +54,8 @@ mod site;
 pub mod traffic;
 #[cfg(feature = "harness")]
 pub mod troubles;
-#[cfg(feature = "harness")]
 mod voice;
 
 #[cfg(feature = "harness")]
 pub use site::{Cable, Lab, PASSWORD};
-#[cfg(feature = "harness")]
 pub use voice::{say, skip};

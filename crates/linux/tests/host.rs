@@ -152,7 +152,7 @@ fn a_closed_forward_chain_is_opened_for_the_bridge_and_closed_again() {
     }
     let host = host();
     if !host.succeeds("iptables -S FORWARD") {
-        eprintln!("SKIPPED: iptables does not work here");
+        lab::skip("iptables does not work here");
         return;
     }
     let open = |exposed: &[&str]| {
@@ -193,7 +193,7 @@ fn bridged_frames_pass_where_docker_closed_forwarding() {
     let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
     let close = "echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables && iptables -P FORWARD DROP";
     if !host.succeeds(close) {
-        eprintln!("SKIPPED: no br_netfilter or iptables here");
+        lab::skip("no br_netfilter or iptables here");
         return;
     }
     host.run(|| attach(&one.netns, &attachment("1", &["10.2.1.1/24"])))

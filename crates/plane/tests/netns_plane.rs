@@ -4,13 +4,11 @@
 //!  cont-a ── weave ── TAP │ host-a ──── underlay bridge ──── host-b │ TAP ── weave ── cont-b
 //!  10.32.0.1              │ 192.168.99.1      192.168.99.2          │            10.32.0.2
 //! ```
-//! Needs root; says so and passes otherwise. `WEFT_BENCH_SECS=5` makes `throughput` measure;
-//! `WEFT_BENCH_NIC=1` lets it do so over real 1500-byte packets.
+//! Needs root, and is skipped without.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -36,15 +34,6 @@ fn sh(script: &str) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{script}\n{text}{errors}");
     text
-}
-
-/// Says that a test could not run, where the test harness does not swallow it.
-fn skip(why: &str) {
-    let line = format!(
-        "skipped: {}: {why}\n",
-        std::thread::current().name().unwrap_or("?")
-    );
-    std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
 
 /// How a lab differs from the usual.
@@ -92,7 +81,7 @@ impl Lab {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         static ONE_CORE: Mutex<()> = Mutex::new(());
         if !rustix::process::geteuid().is_root() {
-            skip("needs root to make network namespaces");
+            lab::skip("needs root to make network namespaces");
             return None;
         }
         let id = format!(
@@ -692,64 +681,4 @@ fn second_data_plane_on_the_same_port_is_refused() {
     };
     let error = lab.in_host(1, || Plane::start(config).err().unwrap().to_string());
     assert!(error.contains(TAP_NAME), "{error}");
-}
-
-/// Prints throughput between the containers; one core per host, as `datapath.md` measures.
-#[test]
-fn throughput() {
-    let Ok(secs) = std::env::var("WEFT_BENCH_SECS") else {
-        eprintln!("SKIPPED: set WEFT_BENCH_SECS to measure");
-        return;
-    };
-    for plan in [PLAIN, ENCRYPTED] {
-        let Some(lab) = Lab::new(plan) else { return };
-        let id = &lab.id;
-        sh(&format!(
-            "
-            ip netns exec {id}h1 sh -c 'echo 1 > /sys/class/net/under1/queues/rx-0/rps_cpus'
-            ip netns exec {id}h2 sh -c 'echo 2 > /sys/class/net/under1/queues/rx-0/rps_cpus'
-            "
-        ));
-        if std::env::var_os("WEFT_BENCH_NIC").is_some() {
-            lab.make_cable_nic_like();
-        }
-        pin(&lab.tids(0), 0);
-        pin(&lab.tids(1), 1);
-        lab.container(1, "ping -c 1 -W 2 10.32.0.2");
-        for load in ["-P 1", "-P 4", "-u -b 400M -l 1300"] {
-            let said = sh(&format!(
-                "
-                ip netns exec {id}c2 taskset -c 1 iperf3 -s -1 -p 5201 > /dev/null &
-                sleep 0.5
-                ip netns exec {id}c1 taskset -c 0 iperf3 -c 10.32.0.2 -O 1 -t {secs} {load} \
-                    | grep -E '(SUM|\\[ +[0-9]+\\]).*(sender|receiver)' | tail -2
-                wait
-                "
-            ));
-            eprintln!("encrypted {}, {load}:\n{said}", plan.encrypted);
-        }
-    }
-}
-
-impl Lab {
-    /// Thread ids of the data plane of the `index`-th host: they started in that order.
-    fn tids(&self, index: usize) -> Vec<u32> {
-        let mut tids: Vec<u32> = std::fs::read_dir("/proc/self/task")
-            .unwrap()
-            .filter_map(|entry| {
-                let entry = entry.unwrap();
-                let comm = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-                let tid = entry.file_name().to_str().unwrap().parse().unwrap();
-                comm.starts_with("weft-").then_some(tid)
-            })
-            .collect();
-        tids.sort_unstable();
-        tids[2 * index..2 * index + 2].to_vec()
-    }
-}
-
-fn pin(tids: &[u32], cpu: usize) {
-    for tid in tids {
-        sh(&format!("taskset -pc {cpu} {tid} > /dev/null"));
-    }
 }

@@ -20,7 +20,7 @@ use wire::ethernet::MacAddr;
 pub fn can_run() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        eprintln!("SKIPPED: kernel tests need root");
+        lab::skip("kernel tests need root");
     }
     root
 }
