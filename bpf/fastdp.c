@@ -105,6 +105,7 @@ struct neighbour {
 	struct volume out;
 	struct volume in;
 	u64 dropped[NO_ROUTE - UNKNOWN_PEER + 1];
+	u64 heard; /* when a frame came last */
 	u64 told; /* when the daemon was last, that frames go there */
 };
 
@@ -592,13 +593,14 @@ int weft_outward(struct __sk_buff *skb)
 }
 
 /* A frame from a peer: on to others, and to the bridge. */
-INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via, u32 hook)
+INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via, u32 hook,
+		  u64 time)
 {
 	struct ethernet ethernet;
 
 	if (load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
 		return drop(MALFORMED_FRAME);
-	u64 us = our->us, time = now();
+	u64 us = our->us;
 	if (origin == us)
 		return drop_from(via, OWN_ORIGIN);
 	if (destination != us) {
@@ -666,7 +668,8 @@ int weft_inward(struct __sk_buff *skb)
 	if (!neighbour)
 		return drop(UNKNOWN_SENDER);
 	add(&neighbour->in, skb);
-	return arrive(skb, our, origin, destination, key.address, AT_INWARD);
+	neighbour->heard = now();
+	return arrive(skb, our, origin, destination, key.address, AT_INWARD, neighbour->heard);
 }
 
 /* A frame from the daemon: out of a datagram of sleeve, a probe to be sent, or one of its inquiries. */
@@ -694,7 +697,7 @@ int from_daemon(struct __sk_buff *skb)
 		return redirect(our->port, 0);
 	}
 	u32 nowhere[4] = { 0 };
-	return arrive(skb, our, origin, destination, nowhere, AT_FROM_DAEMON);
+	return arrive(skb, our, origin, destination, nowhere, AT_FROM_DAEMON, now());
 }
 
 /* A frame for the daemon gets its label. */

@@ -300,7 +300,7 @@ pub struct Attrs {
     /// From the last test of full size to its answer, while the connection works; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtt_us: Option<u64>,
-    /// Age of the last heartbeat or test that came from the other end; Weft only.
+    /// Age of the last datagram (frame, heartbeat or test) that came from the other end; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard_ms: Option<u64>,
 }

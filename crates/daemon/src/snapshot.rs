@@ -42,6 +42,8 @@ pub struct Facts {
     pub capture_stats: BTreeMap<String, u64>,
     /// Counters of each connection.
     pub traffic: BTreeMap<LinkId, BTreeMap<String, u64>>,
+    /// How long ago the last frame of a container came by each.
+    pub silences: BTreeMap<LinkId, Duration>,
     /// Learned owners of MAC addresses.
     pub macs: Vec<LearnedMac>,
     /// Transactions made durable since start.
@@ -281,7 +283,10 @@ fn live_connection(
     let traffic = facts.traffic.get(&connection.link);
     let pulse = tunnel.map(|tunnel| tunnel.pulse).unwrap_or_default();
     let round_trip = pulse.round_trip.filter(|_| connection.established);
-    let heard = facts.now.zip(pulse.heard_at);
+    let probed = facts.now.zip(pulse.heard_at);
+    let probed = probed.map(|(now, at)| now.saturating_duration_since(at));
+    let framed = facts.silences.get(&connection.link).copied();
+    let silence = probed.into_iter().chain(framed).min();
     let attrs = Attrs {
         encrypted: tunnel
             .is_some_and(|tunnel| tunnel.cipher.is_some())
@@ -299,7 +304,7 @@ fn live_connection(
             .map(|_| "dropped".to_owned()),
         traffic: traffic.cloned().unwrap_or_default(),
         rtt_us: round_trip.map(|trip| micros(trip.took)),
-        heard_ms: heard.map(|(now, at)| micros(now.saturating_duration_since(at)) / 1000),
+        heard_ms: silence.map(|silence| micros(silence) / 1000),
     };
     Connection {
         address: connection.remote_address.to_string(),

@@ -25,6 +25,7 @@ use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use floods::Floods;
 use hook::Hook;
 use leftover::Leftover;
+pub use neighbours::Account;
 use neighbours::Neighbours;
 use object::{Table, failed, take, with_program};
 use shortcuts::Shortcuts;
@@ -312,9 +313,9 @@ impl Fastdp {
         Netlink::open()?.delete_link(&self.port).map(drop)
     }
 
-    /// What went to this neighbour and came from it, heartbeats aside, and what of that was dropped: by a name for each.
-    pub fn counters_of(&self, ip: IpAddr) -> BTreeMap<&'static str, u64> {
-        self.neighbours.counters(&key_of(ip).1)
+    /// What went to this neighbour and came from it.
+    pub fn account_of(&self, ip: IpAddr) -> Account {
+        self.neighbours.account(&key_of(ip).1)
     }
 
     /// Where they have learned Ethernet addresses to be.

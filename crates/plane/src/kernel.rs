@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{Fastdp, FastdpError, News, Places, Rest, Setup, Tables, Way};
+use linux::fastdp::{Account, Fastdp, FastdpError, News, Places, Rest, Setup, Tables, Way};
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::Envelope;
@@ -256,7 +256,7 @@ impl Kernel {
     }
 
     /// What the programs counted for the connection to a peer, if they serve it.
-    pub(crate) fn counters_of(&self, peer: PeerName) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn account_of(&self, peer: PeerName) -> Account {
         let table = self.table.load();
         let lane = table
             .neighbours
@@ -265,7 +265,7 @@ impl Kernel {
         let counted = lane.map(|lane| {
             lock(&self.state)
                 .fastdp
-                .counters_of(lane.remote_address.ip())
+                .account_of(lane.remote_address.ip())
         });
         counted.unwrap_or_default()
     }

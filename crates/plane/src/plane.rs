@@ -122,6 +122,8 @@ pub struct Traffic {
     pub counters: BTreeMap<String, u64>,
     /// The part of them that the kernel counted, which begins and ends with another thing than the connection.
     pub by_kernel: BTreeMap<&'static str, u64>,
+    /// How long ago the last frame came.
+    pub silence: Option<Duration>,
 }
 
 /// Why a data plane did not start.
@@ -427,20 +429,24 @@ impl Plane {
     }
 
     /// The same of each connection, whoever forwarded.
-    pub fn traffic(&self) -> Vec<Traffic> {
+    pub fn traffic(&self, now: Instant) -> Vec<Traffic> {
+        let now_millis = self.shared.millis(now);
         let (plan, kernel) = (self.shared.plan.load_full(), self.shared.kernel.as_ref());
         let counted = |hop: &Hop<SleeveFraming>| {
             let mut counters: BTreeMap<String, u64> = hop.tally.counters().collect();
-            let by_kernel = kernel.map(|kernel| kernel.counters_of(hop.remote));
+            let by_kernel = kernel.map(|kernel| kernel.account_of(hop.remote));
             let by_kernel = by_kernel.unwrap_or_default();
-            for (&name, count) in &by_kernel {
+            for (&name, count) in &by_kernel.counters {
                 *counters.entry(name.to_owned()).or_default() += count;
             }
+            let heard = hop.tally.heard_millis();
+            let silence = heard.map(|then| Duration::from_millis(now_millis.saturating_sub(then)));
             Traffic {
                 link: hop.link,
                 peer: hop.remote,
                 counters,
-                by_kernel,
+                by_kernel: by_kernel.counters,
+                silence: silence.into_iter().chain(by_kernel.silence).min(),
             }
         };
         plan.hops().map(counted).collect()

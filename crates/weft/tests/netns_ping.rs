@@ -7,11 +7,12 @@
 //! A ping gives up after seconds, which a busy machine may take: what has to be answered is asked until it is.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use lab::Lab;
 use lab::host::Host;
 use lab::mix::{self, Mix, Recipe, Shape};
-use lab::patience::wait_for;
+use lab::patience::{Stopwatch, wait_for};
 use lab::traffic::wait_ping;
 use serde_json::Value;
 
@@ -194,4 +195,15 @@ fn assert_measured_and_counted(lab: &Lab, [near, far]: [&Rc<Host>; 2], tunnel: &
         let are_counted = counted.map(|(key, unit)| number(key, unit) > Some(0.0));
         line.contains(tunnel) && are_counted == [true; 3] && number("heard=", "s").is_some()
     });
+    // Heartbeats and tests are too rare to be younger than each of these answers.
+    for _ in 0..4 {
+        std::thread::sleep(Duration::from_millis(700));
+        let asked = Stopwatch::start();
+        wait_ping(&one.namespace, "10.41.0.2");
+        let shown = near.weft(&["status", "connections", "--json"]).ok();
+        let since = asked.elapsed() + Duration::from_millis(2);
+        let connections: Value = serde_json::from_str(&shown).expect("JSON");
+        let heard = connections[0]["tunnel"]["heard_ms"].as_u64().expect(&shown);
+        assert!(Duration::from_millis(heard) <= since, "{since:?}: {shown}");
+    }
 }

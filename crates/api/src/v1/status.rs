@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ping;
 use crate::report::{self, Attrs};
 
 /// How a daemon and its network are.
@@ -83,10 +84,8 @@ pub struct Connection {
     pub error: Option<String>,
     /// Time to the next attempt, if there will be one.
     pub retry_in_secs: Option<u64>,
-    /// Name of the neighbour that frames for this peer go to instead.
-    pub relay: Option<String>,
-    /// Its nickname.
-    pub relay_nickname: Option<String>,
+    /// The neighbour that frames for this peer go to instead.
+    pub relay: Option<ping::Peer>,
 }
 
 /// What carries the frames of a connection.
@@ -96,7 +95,9 @@ pub struct Tunnel {
     pub kind: String,
     /// Why this kind.
     pub reason: Option<String>,
-    /// What seals datagrams; in clear without.
+    /// Whether it seals datagrams.
+    pub encrypted: bool,
+    /// By what.
     pub cipher: Option<String>,
     /// Largest packet, once known.
     pub mtu_bytes: Option<usize>,
@@ -104,7 +105,7 @@ pub struct Tunnel {
     pub batches_dropped: bool,
     /// From the last test of full size to its answer, while the connection works.
     pub rtt_us: Option<u64>,
-    /// Age of the last heartbeat or test that came from the other end.
+    /// Age of the last datagram (frame, heartbeat or test) that came from the other end.
     pub heard_ms: Option<u64>,
     /// What it carried and dropped, by a name for each count.
     pub traffic: std::collections::BTreeMap<String, u64>,
@@ -167,11 +168,9 @@ pub struct Share {
     /// The first.
     pub first: String,
     /// How many.
-    pub addresses: u32,
-    /// Name of the owner.
-    pub name: String,
-    /// Its nickname; empty if it was never heard.
-    pub nickname: String,
+    pub address_count: u32,
+    /// The owner; its nickname is empty if it was never heard.
+    pub peer: ping::Peer,
     /// Whether it is in reach.
     pub reachable: bool,
 }
@@ -201,7 +200,7 @@ pub struct DnsEntry {
     /// Its container.
     pub container: String,
     /// Name of the peer that registered it.
-    pub peer: String,
+    pub peer_name: String,
 }
 
 impl From<report::Trouble> for Trouble {
@@ -215,6 +214,7 @@ impl From<Attrs> for Tunnel {
         Self {
             kind: attrs.name,
             reason: attrs.reason,
+            encrypted: attrs.cipher.is_some(),
             cipher: attrs.cipher,
             mtu_bytes: attrs.mtu,
             batches_dropped: attrs.batches.is_some(),
@@ -246,9 +246,11 @@ impl From<report::Ipam> for Ipam {
     fn from(ipam: report::Ipam) -> Self {
         let share = |entry: report::RingEntry| Share {
             first: entry.token,
-            addresses: entry.size,
-            name: entry.peer,
-            nickname: entry.nickname,
+            address_count: entry.size,
+            peer: ping::Peer {
+                name: entry.peer,
+                nickname: entry.nickname,
+            },
             reachable: entry.is_known_peer,
         };
         let claims = ipam.pending_claims.map_or(0, |claims| claims.len());
@@ -275,7 +277,7 @@ impl From<report::Dns> for Dns {
             hostname: entry.hostname,
             address: entry.address,
             container: entry.container_id,
-            peer: entry.origin,
+            peer_name: entry.origin,
         };
         Self {
             domain: dns.domain,

@@ -266,20 +266,26 @@ impl Reading {
     fn accounts(&self) -> BTreeMap<String, Counters> {
         // Taken first, so that nobody books older counts after newer ones.
         let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
-        ledger.book(self.plane.traffic().into_iter().map(carried).collect())
+        let traffic = self.plane.traffic(clock::now());
+        ledger.book(traffic.into_iter().map(carried).collect())
     }
 
     fn facts(&self) -> Facts {
         let Services { dns, proxy, plugin } = &self.services;
         let macs = self.plane.macs(clock::now()).into_iter();
-        let traffic = self.plane.traffic().into_iter();
+        let traffic = self.plane.traffic(clock::now());
+        let silences = traffic.iter().filter_map(|of| Some((of.link, of.silence?)));
         Facts {
             version: self.version.clone(),
             ready: self.ready.load(Ordering::Acquire),
             port: self.station.port,
             interface: self.plane.interface(),
             capture_stats: self.plane.counters(),
-            traffic: traffic.map(|of| (of.link, of.counters)).collect(),
+            silences: silences.collect(),
+            traffic: traffic
+                .into_iter()
+                .map(|of| (of.link, of.counters))
+                .collect(),
             macs: macs
                 .map(|(mac, owner, age)| LearnedMac { mac, owner, age })
                 .collect(),

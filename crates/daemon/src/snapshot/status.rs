@@ -52,15 +52,14 @@ fn connections(mesh: &MeshStatus, shown: Vec<original::Connection>) -> Vec<Conne
             Some(TargetState::Connecting) | None => (None, None),
         };
         let (name, nickname) = shown.peer.as_deref().and_then(name_and_nickname).unzip();
-        let (relay, relay_nickname) = shown.relay.as_deref().and_then(name_and_nickname).unzip();
+        let relay = shown.relay.as_deref().and_then(name_and_nickname);
         Connection {
             address: Some(shown.address).filter(|address| address != "-"),
             outbound: shown.outbound,
             state: shown.state,
             name: live.map(|live| live.remote.to_string()).or(name),
             nickname: live.map(|live| live.remote_nickname.clone()).or(nickname),
-            relay,
-            relay_nickname,
+            relay: relay.map(|(name, nickname)| api::ping::Peer { name, nickname }),
             tunnel: shown.attrs.map(Into::into),
             error,
             retry_in_secs: retry_in.map(|wait| wait.as_secs()),

@@ -1,8 +1,11 @@
 //! The table of those whose packets are taken, in which each processor counts for itself what goes to and comes from them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use aya::maps::{Map, MapData, MapError, PerCpuHashMap, PerCpuValues};
+
+use super::values::uptime;
 
 /// What is counted, in the order of `struct neighbour`. Bytes are those of frames; a buffer may stand for many packets.
 const COUNTERS: [&str; 10] = [
@@ -20,8 +23,19 @@ const COUNTERS: [&str; 10] = [
 
 /// An address, as a tunnel key has it.
 type Address = [u32; 4];
-/// `struct neighbour`: the peer, the counters, and a time of the programs' own.
-type Entry = [u64; 1 + COUNTERS.len() + 1];
+/// `struct neighbour`: the peer, the counters, [`HEARD`], and a time of the programs' own.
+type Entry = [u64; HEARD + 2];
+/// Where it says when a frame came last: milliseconds of [`uptime`], 0 for never.
+const HEARD: usize = 1 + COUNTERS.len();
+
+/// What the programs know of the frames of one neighbour, heartbeats aside.
+#[derive(Debug, Default)]
+pub struct Account {
+    /// What went there and came from there, and what of that was dropped: by a name for each.
+    pub counters: BTreeMap<&'static str, u64>,
+    /// How long ago the last one came.
+    pub silence: Option<Duration>,
+}
 
 /// The table, and who is in it.
 pub(super) struct Neighbours {
@@ -64,11 +78,16 @@ impl Neighbours {
     }
 
     /// What was counted for one; nothing if it is not there.
-    pub(super) fn counters(&self, address: &Address) -> BTreeMap<&'static str, u64> {
+    pub(super) fn account(&self, address: &Address) -> Account {
         let Ok(each) = self.map.get(address, 0) else {
-            return BTreeMap::new();
+            return Account::default();
         };
         let sums = (1..).map(|at| each.iter().map(|entry| entry[at]).sum());
-        COUNTERS.into_iter().zip(sums).collect()
+        let heard = each.iter().map(|entry| entry[HEARD]).max();
+        let heard = heard.filter(|millis| *millis > 0);
+        Account {
+            counters: COUNTERS.into_iter().zip(sums).collect(),
+            silence: heard.map(|millis| uptime().saturating_sub(Duration::from_millis(millis))),
+        }
     }
 }

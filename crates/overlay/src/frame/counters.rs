@@ -190,6 +190,8 @@ pub struct Tally {
 struct Volume {
     packets: AtomicU64,
     bytes: AtomicU64,
+    /// When the last one came, by the threads' clock; of what is received only.
+    last_millis: AtomicU64,
 }
 
 impl Volume {
@@ -209,8 +211,15 @@ impl Tally {
 
     /// A frame came.
     #[inline]
-    pub(crate) fn received(&self, bytes: usize) {
+    pub(crate) fn received(&self, bytes: usize, now_millis: u64) {
+        self.received.last_millis.store(now_millis, Relaxed);
         self.received.add(1, bytes);
+    }
+
+    /// When the last frame came, as `Scene::now_millis` had it.
+    pub fn heard_millis(&self) -> Option<u64> {
+        let came = &self.received;
+        (came.packets.load(Relaxed) > 0).then(|| came.last_millis.load(Relaxed))
     }
 
     /// Counts a drop, here and among those of the thread.

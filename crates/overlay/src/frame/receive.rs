@@ -193,7 +193,7 @@ impl<F: Framing> ReceivePath<F> {
             destination,
         } = envelope;
         if destination == plan.us() && self.is_recent(via, origin, &arena[range.clone()]) {
-            via.hop.tally.received(range.len());
+            via.hop.tally.received(range.len(), scene.now_millis);
             return self.deliver(scene, origin, arena, range, outlet);
         }
         let frame = &arena[range.clone()];
@@ -207,7 +207,7 @@ impl<F: Framing> ReceivePath<F> {
             decide_received(plan.ways(), macs, via, envelope, frame, class)
         };
         if matches!(verdict, Received::Relay { .. } | Received::Deliver { .. }) {
-            via.hop.tally.received(frame.len());
+            via.hop.tally.received(frame.len(), scene.now_millis);
         }
         match verdict {
             Received::Drop(reason) => via.hop.tally.count(reason, counters),
