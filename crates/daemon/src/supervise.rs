@@ -366,8 +366,13 @@ async fn watch(
     }
 }
 
+/// What asks a process to end, also one that is stopped.
+const POLITELY: [Signal; 2] = [Signal::TERM, Signal::CONT];
+
 async fn stop(daemon: &mut Running) -> anyhow::Result<()> {
-    daemon.signal(Signal::TERM).context("ending the daemon")?;
+    for signal in POLITELY {
+        daemon.signal(signal).context("ending the daemon")?;
+    }
     if tokio::time::timeout(STOP_TIMEOUT, daemon.wait())
         .await
         .is_err()
@@ -399,10 +404,12 @@ pub fn end_process(pid: u32) -> io::Result<()> {
         Err(rustix::io::Errno::SRCH) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    for signal in [Signal::TERM, Signal::KILL] {
-        match pidfd_send_signal(&process, signal) {
-            Ok(()) | Err(rustix::io::Errno::SRCH) => {}
-            Err(error) => return Err(error.into()),
+    for signals in [&POLITELY[..], &[Signal::KILL]] {
+        for &signal in signals {
+            match pidfd_send_signal(&process, signal) {
+                Ok(()) | Err(rustix::io::Errno::SRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         let timeout = Timespec {
             tv_sec: i64::try_from(END_TIMEOUT.as_secs()).expect("a few seconds"),

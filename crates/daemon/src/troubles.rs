@@ -148,6 +148,8 @@ pub fn of_state(directory: &Path) -> Option<Found> {
         "read-only"
     } else if system.f_blocks > 0 && system.f_bavail == 0 && system.f_bfree <= BLOCKS_KEPT_MAX {
         "full"
+    } else if system.f_files > 0 && system.f_ffree == 0 {
+        "out of inodes"
     } else {
         return None;
     };

@@ -29,7 +29,13 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
         wait: args.wait.wait,
         interface: None,
     };
-    change(client, "/v1/attach", &request, &request.addresses)
+    change(
+        client,
+        ADDRESSES,
+        "/v1/attach",
+        &request,
+        &request.addresses,
+    )
 }
 
 pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
@@ -39,7 +45,13 @@ pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
         addresses,
         interface: None,
     };
-    change(client, "/v1/detach", &request, &request.addresses)
+    change(
+        client,
+        "the container to be detached",
+        "/v1/detach",
+        &request,
+        &request.addresses,
+    )
 }
 
 pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
@@ -52,7 +64,7 @@ pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
         addresses,
         wait: args.wait.wait,
     };
-    change(client, "/v1/claim", &request, &request.addresses)
+    change(client, ADDRESSES, "/v1/claim", &request, &request.addresses)
 }
 
 pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
@@ -62,14 +74,26 @@ pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
         masquerade: !args.without_masquerade,
         wait: args.wait.wait,
     };
-    change(client, "/v1/expose", &request, &request.addresses)
+    change(
+        client,
+        ADDRESSES,
+        "/v1/expose",
+        &request,
+        &request.addresses,
+    )
 }
 
 pub(crate) fn hide(client: &Client, args: HideArgs) -> Outcome {
     let request = HideRequest {
         addresses: args.addresses,
     };
-    change(client, "/v1/hide", &request, &request.addresses)
+    change(
+        client,
+        "the host to be hidden",
+        "/v1/hide",
+        &request,
+        &request.addresses,
+    )
 }
 
 pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
@@ -171,18 +195,23 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     let Some((text, address)) = bare else {
         return Ok(());
     };
+    let program = client.program;
+    if address.is_ipv6() {
+        let message =
+            format!("{program}: address {text} is IPv6; only IPv4 addresses are given out");
+        return Err(Failure::exit(1, message));
+    }
     let default = client.get_if_there("/ipinfo/defaultsubnet")?;
     let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
     let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
-    let usual = if address.is_ipv4() { 24 } else { 64 };
     let hint = match default {
         Some(subnet) => format!(
             "add that of the default subnet: {text}/{}",
             subnet.prefix_len()
         ),
-        None => format!("add that of its subnet, as in {text}/{usual}"),
+        None => format!("add that of its subnet, as in {text}/24"),
     };
-    let (program, hint) = (client.program, hints::line(&hint));
+    let hint = hints::line(&hint);
     let message = format!("{program}: address {text} has no prefix length\n{hint}");
     Err(Failure::exit(1, message))
 }
@@ -190,12 +219,13 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
 /// Has addresses given or taken, and prints them without their prefix lengths, as the original does.
 fn change(
     client: &Client,
+    awaited: &'static str,
     path: &str,
     request: &impl serde::Serialize,
     asked: &[String],
 ) -> Outcome {
     refuse_bare(client, asked)?;
-    let answer: Addresses = client.waiting(ADDRESSES).post_json(path, request)?;
+    let answer: Addresses = client.waiting(awaited).post_json(path, request)?;
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");
     }

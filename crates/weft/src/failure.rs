@@ -24,7 +24,7 @@ pub(crate) enum Failure {
         /// Exit status.
         code: u8,
     },
-    /// A part was done that cannot be undone.
+    /// A part was done that cannot be undone, or found out all the same.
     #[error("{rest}")]
     Partly {
         /// Fields of JSON that tell of it; in words it was told as it happened.

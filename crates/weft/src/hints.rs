@@ -106,14 +106,6 @@ const WORDS: [(&str, &str); 3] = [
     ("connected to weave", "connected to weft"),
 ];
 
-/// A text of the daemon without the typing error that is the original's, unless we go by its name.
-pub(crate) fn spelled_by(program: CalledAs, said: &str) -> String {
-    match program {
-        CalledAs::Weave => said.to_owned(),
-        CalledAs::Weft => said.replace("specificed", "specified"),
-    }
-}
-
 /// What the daemon said, in the words of the name we go by.
 pub(crate) fn in_words_of(program: CalledAs, said: &str) -> String {
     let ours = |said: String, (theirs, ours): &(&str, &str)| said.replace(theirs, ours);

@@ -27,7 +27,6 @@ use crate::called::CalledAs;
 use crate::client::Client;
 use crate::config::{Options, addresses, names, proxy, read_input};
 use crate::failure::{Failure, Outcome};
-use crate::output::print;
 use crate::passphrase;
 use crate::privilege::need_root;
 use crate::variables::{RUN_DIR, STATE_DIR, run_dir, state_dir};
@@ -61,7 +60,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
     let found = proxy::detect_tls(&mut args.daemon.proxy);
     let args = &*args;
     let options = Options::new(&args.daemon, given);
-    if answers_at_once(program, &args.daemon, &options)? {
+    if answers_at_once(client, &args.daemon, &options)? {
         return Ok(());
     }
     need_root(program)?;
@@ -217,17 +216,19 @@ fn last_words(program: CalledAs, log_path: &Path, log_start: u64) -> String {
 
 /// Whether a flag asked for a word instead of a launch.
 fn answers_at_once(
-    program: CalledAs,
+    client: &Client,
     args: &DaemonArgs,
     options: &Options<'_>,
 ) -> Result<bool, Failure> {
     if args.instead.version {
-        print(&format!("{program} {}\n", env!("CARGO_PKG_VERSION")))?;
+        let version = env!("CARGO_PKG_VERSION");
+        client.say_text(&format!("{} {version}\n", client.program))?;
         return Ok(true);
     }
     if args.instead.print_peer_name {
         let config = options.config(None)?;
-        print(&format!("{}\n", daemon::peer_name::derive(&config)?))?;
+        let name = daemon::peer_name::derive(&config)?.to_string();
+        client.say(&serde_json::json!({ "name": name }), &format!("{name}\n"))?;
         return Ok(true);
     }
     Ok(false)
@@ -348,9 +349,10 @@ fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
 }
 
 /// Runs the daemon in the foreground.
-pub(crate) fn daemon(program: CalledAs, args: &DaemonArgs, given: &Given) -> Outcome {
+pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outcome {
+    let program = client.program;
     let options = Options::new(args, given);
-    if answers_at_once(program, args, &options)? {
+    if answers_at_once(client, args, &options)? {
         return Ok(());
     }
     need_root(program)?;

@@ -40,7 +40,6 @@ pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
         .map(|peer| words_for(peer, status.as_ref()));
     let has_shown = Cell::new(false);
     let show = |line: &str| {
-        let line = &hints::spelled_by(client.program, line);
         let is_about = |words: &Vec<String>| words.iter().any(|word| mentions(line, word));
         if !words.as_ref().is_none_or(is_about) {
             return Ok(());

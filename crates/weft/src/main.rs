@@ -93,10 +93,9 @@ fn main() -> ExitCode {
 
 /// Does what is asked.
 fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
-    let program = client.program;
     match verb {
         Verb::Launch(args) => launch::launch(&client, args, given),
-        Verb::Daemon(args) => launch::daemon(program, &args, given),
+        Verb::Daemon(args) => launch::daemon(&client, &args, given),
         Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),
         Verb::Reset(args) => stop::reset(&client, &args),

@@ -1,6 +1,6 @@
 //! Verbs about names: dns-add, dns-remove, dns-lookup, dns-args (spec/dns.md 8).
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
@@ -14,14 +14,13 @@ use crate::attach::target;
 use crate::client::Client;
 use crate::failure::{Failure, Outcome};
 use crate::mistake::Mistake;
+use crate::patience::PATIENCE;
 use crate::{hints, variables};
 
 /// Domain of containers where the daemon does not say.
 const DOMAIN: &str = "weave.local.";
-/// How long an answer may take; the daemon waits for others nearly as long.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// How often a question is asked.
-const ATTEMPTS: usize = 2;
+/// When a question that was not answered is asked again.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) fn add(client: &Client, args: NamesArgs) -> Outcome {
     change(client, "/v1/names/add", args)
@@ -72,6 +71,7 @@ pub(crate) fn args(client: &Client) -> Outcome {
     let (address, domain) = server_for_containers(client)?.unzip();
     let flags = address.as_ref().zip(domain.as_ref());
     let flags = flags.map(|(address, domain)| format!("--dns={address} --dns-search={domain}"));
+    let address = address.as_ref().filter(|address| !address.is_empty());
     let value = json!({ "address": address, "domain": domain });
     client.say(&value, &flags.unwrap_or_default())
 }
@@ -160,25 +160,26 @@ fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
     };
     let socket = UdpSocket::bind((own, 0))?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(ANSWER_TIME))?;
     let mut reply = vec![0; usize::from(u16::MAX)];
-    let mut last = None;
-    for _ in 0..ATTEMPTS {
+    // An answer to the first still counts later: the daemon waits for other resolvers nearly as long as we do.
+    for wait in [ASK_AGAIN_AFTER, PATIENCE.saturating_sub(ASK_AGAIN_AFTER)] {
+        socket.set_read_timeout(Some(wait))?;
         socket.send(lookup.message())?;
         match socket.recv(&mut reply) {
             Ok(bytes) => match lookup.addresses(&reply[..bytes]) {
                 Err(LookupError::CutOff) => return ask_on_stream(server, &lookup),
                 found => return Ok(found?),
             },
-            Err(error) => last = Some(error),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error.into()),
         }
     }
-    Err(last.map_or_else(|| LookupError::Failed.into(), Into::into))
+    anyhow::bail!("no answer for {} s", PATIENCE.as_secs())
 }
 
 fn ask_on_stream(server: SocketAddr, lookup: &Lookup) -> anyhow::Result<Vec<Ipv4Addr>> {
-    let mut stream = TcpStream::connect_timeout(&server, ANSWER_TIME)?;
-    stream.set_read_timeout(Some(ANSWER_TIME))?;
+    let mut stream = TcpStream::connect_timeout(&server, PATIENCE)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     let length = u16::try_from(lookup.message().len())?;
     stream.write_all(&[&length.to_be_bytes(), lookup.message()].concat())?;
     let mut length = [0; 2];

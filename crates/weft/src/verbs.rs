@@ -1,15 +1,16 @@
 //! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
 
 use api::v1::Status;
+use api::v1::status::Trouble;
 use serde_json::json;
 
 use crate::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
 use crate::client::{ADDRESSES, Client};
 use crate::failure::{Failure, Outcome};
 use crate::mistake::Mistake;
+use crate::names;
 use crate::output::{is_terminal, print, print_json};
 use crate::variables::state_dir;
-use crate::{hints, names};
 
 /// What a daemon answers that is about to end; nothing is worth waiting for then.
 const STOPPING: &str = "the daemon is stopping";
@@ -79,8 +80,8 @@ pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
     for peer in &args.peers {
         match take_over(client, peer, args.force) {
             Ok(said) if client.json => {
-                let addresses = said.split(' ').next().and_then(|n| n.parse::<u64>().ok());
-                taken.push(json!({ "peer": peer, "addresses": addresses }));
+                let count = said.split(' ').next().and_then(|n| n.parse::<u64>().ok());
+                taken.push(json!({ "target": peer, "address_count": count }));
             }
             Ok(said) => print(&said)?,
             Err(failure) => {
@@ -128,13 +129,9 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
     if client.json {
         return status_json(client, args.section);
     }
-    let text = client.get(path).inspect_err(|_| {
-        // A daemon does not live on that cannot write its state.
-        if let Some((kind, what)) = daemon::troubles::of_state(&state_dir()) {
-            eprint!("{}", report::status::troubles(&[kind.trouble(what)]));
-        }
-    })?;
-    let text = hints::spelled_by(client.program, &text);
+    let text = client
+        .get(path)
+        .map_err(|failure| with_trouble(client, failure))?;
     if args.section == Some(Section::Dns) {
         names::say_who_asks_where(client);
     }
@@ -144,15 +141,25 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
     }
 }
 
-fn status_json(client: &Client, section: Option<Section>) -> Outcome {
-    let mut status: Status = client.get_json("/v1/status")?;
-    for error in status
-        .connections
-        .iter_mut()
-        .flat_map(|connection| &mut connection.error)
-    {
-        *error = hints::spelled_by(client.program, error);
+/// A daemon does not live on that cannot write its state, so it cannot say so itself.
+fn with_trouble(client: &Client, failure: Failure) -> Failure {
+    let Some((kind, what)) = daemon::troubles::of_state(&state_dir()) else {
+        return failure;
+    };
+    let troubles = [kind.trouble(what)];
+    if !client.json {
+        eprint!("{}", report::status::troubles(&troubles));
     }
+    Failure::Partly {
+        done: json!({ "troubles": troubles.map(Trouble::from) }),
+        rest: Box::new(failure),
+    }
+}
+
+fn status_json(client: &Client, section: Option<Section>) -> Outcome {
+    let status: Status = client
+        .get_json("/v1/status")
+        .map_err(|failure| with_trouble(client, failure))?;
     let found = match section {
         None => return print_json(&status),
         Some(Section::Targets) => return print_json(&status.targets),

@@ -293,6 +293,20 @@ fn a_disk_that_became_read_only_refuses_requests_and_loses_nothing() {
     let status = cramped.host.weft(&["status"]);
     let is_told = status.err.contains("has died") && status.err.contains("Read-only file system");
     assert!(status.code == 7 && is_told, "{status:?}");
+    let weft = env!("CARGO_BIN_EXE_weft");
+    let directory = format!("WEFT_STATE_DIR={state}");
+    let json = cramped.beside(
+        "env",
+        &[
+            &directory,
+            "WEAVE_HTTP_ADDR=127.0.0.1:1",
+            weft,
+            "status",
+            "--json",
+        ],
+    );
+    let json = text(&json.stdout);
+    assert!(json.contains("\"state-not-writable\""), "{json}");
     remount("remount,bind,rw");
     cramped.assert_recovered(&given);
 }

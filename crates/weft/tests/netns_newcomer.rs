@@ -1,7 +1,7 @@
 //! Kernel tests of what the command line says to a person: errors, waiting, the log, and JSON for every verb.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read};
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 
@@ -113,6 +113,26 @@ fn no_verb_waits_for_a_daemon_that_is_stopped_and_each_says_what_hangs() {
         assert!(said.code == 7 && said.err.ends_with(&why), "{said:?}");
     }
     assert!(host.weft(&["log"]).ok().contains("Our name is"));
+    // It is woken to end, not killed when its time is over.
+    let stop = host.weft(&["stop"]);
+    assert!(
+        stop.code == 0 && stop.err.contains("is stopped"),
+        "{stop:?}"
+    );
+    let log = host.weft(&["log"]).ok();
+    assert!(log.contains("stopping on SIGTERM"), "{log}");
+}
+
+#[test]
+fn a_name_server_that_is_silent_is_named() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let silent = || UdpSocket::bind("127.0.0.1:53").expect("bound");
+    let _silent = host.namespace.within(silent);
+    host.set_environment("DNS_ADDRESS", "127.0.0.1");
+    let said = Answer::new(&run(host.launcher().args(["dns-lookup", "c"])));
+    let is_named = said.err.contains("127.0.0.1:53") && said.err.contains("no answer for 5 s");
+    assert!(said.code == 1 && is_named, "{said:?}");
 }
 
 #[test]
@@ -149,6 +169,7 @@ fn a_launch_that_takes_long_says_how_far_the_daemon_is_and_ends_when_that_is_sto
     );
     let next = lines_of(launch.stderr.take());
     while !next().starts_with("waiting for the daemon: process ") {}
+    while !next().starts_with("hint: ") {}
     signal(host.daemon_pid().expect("it runs"), Signal::STOP);
     while !next().starts_with("hint: 'kill -CONT ") {}
     assert_eq!(answer(launch).code, 7);
@@ -253,6 +274,10 @@ fn an_address_without_a_prefix_length_is_refused_with_the_one_to_add() {
             " ip:10.33.0.9/14\n",
         ),
         (host.weft(&["expose", "192.168.5.1"]), " 192.168.5.1/24\n"),
+        (
+            container.weft("attach", &["ip:fd00::1"]),
+            "only IPv4 addresses are given out\n",
+        ),
     ] {
         assert!(said.code == 1 && said.err.ends_with(advice), "{said:?}");
     }
@@ -340,6 +365,9 @@ const ALONE: &str = r#"
 status | 7 | /exit_status | 7
 stats | 1 | /hint | "did you mean status?"
 daemon --mtu=5 | 1 | /error
+launch --version | 0 | /text
+daemon --print-peer-name | 0 | /name
+dns-args | 0 | /address | null
 launch --name=::1 --nickname=a | 0 | /nickname | "a"
 prime | 0 | /primed | true
 attach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
@@ -354,11 +382,11 @@ connect 192.168.77.2 192.168.77.9 | 0 | /targets/0 | "192.168.77.2""#;
 const CONNECTED: &str = r#"
 status | 0 | /connections/0/nickname | "b"
 status connections | 0 | /0/tunnel/kind | "sleeve"
-status ipam | 0 | /ring/0/nickname | "a"
+status ipam | 0 | /ring/0/peer/nickname | "a"
 ping nobody | 1 | /error
 forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
 const LEFT: &str = r#"
-rmpeer b | 0 | /taken/0/peer | "b"
+rmpeer b | 0 | /taken/0/target | "b"
 rmpeer nobody | 1 | /taken | []
 dns-remove @ | 0 | /count | 1
 detach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
@@ -433,6 +461,17 @@ fn the_log_in_json_is_an_object_a_line_and_the_report_ends_with_a_line_end() {
         "{log}"
     );
     assert!(host.weft(&["report"]).ok().ends_with("}\n"));
+    assert_eq!(
+        host.weft(&["report", "-f", "{{.Router.Port}}"]).ok(),
+        "6783"
+    );
+    if is_installed("script") {
+        let line = format!("{WEFT} report -f '{{{{.Router.Port}}}}'");
+        let on_terminal = run(&mut by(&host, "script", &["-qec", &line, "/dev/null"]));
+        assert_eq!(Answer::new(&on_terminal).ok(), "6783\r\n");
+    } else {
+        lab::skip("needs the program script");
+    }
     host.kill_everything();
     wait_until("the log of a dead daemon", || host.weft(&["log"]).code == 0);
 }

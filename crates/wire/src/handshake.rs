@@ -76,8 +76,8 @@ pub enum HandshakeError {
     /// We have a password, they have none.
     #[error("password specified, but peer requested an unencrypted connection")]
     PlaintextOffered,
-    /// They have a password, we have none. The misspelling is the original's.
-    #[error("no password specificed, but peer requested an encrypted connection")]
+    /// They have a password, we have none. The original misspells a word here, and we do not.
+    #[error("no password specified, but peer requested an encrypted connection")]
     EncryptionOffered,
     /// Neither 0 nor 1.
     #[error("Bad encryption flag {0}")]

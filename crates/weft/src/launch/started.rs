@@ -31,7 +31,7 @@ pub(super) fn wait(
         // It is waited for until it comes.
         let _ = sender.send(read.map(|_| word));
     });
-    let mut told = String::new();
+    let (mut told, mut is_advised) = (String::new(), false);
     loop {
         if let Ok(word) = said.recv_timeout(PATIENCE) {
             return Ok(word.context("waiting for the daemon")?);
@@ -48,12 +48,17 @@ pub(super) fn wait(
             );
             return Err(Failure::exit(called::DAEMON.unreachable, message));
         }
-        let how = daemon.map(|pid| absence::held_up(program, pid).0);
+        let how = daemon.map(|pid| absence::held_up(program, pid));
+        let (how, hint) = how.unzip();
         let how = how.unwrap_or_else(|| "it has not begun".to_owned());
         let words = format!("{how}, and last said: {}", last.unwrap_or("nothing"));
         if words != told {
             eprintln!("waiting for the daemon: {words}");
-            told = words;
+            (told, is_advised) = (words, false);
+        } else if let Some(hint) = hint.filter(|_| !is_advised) {
+            // It has got no further for two looks.
+            eprintln!("{}", hints::line(&hint));
+            is_advised = true;
         }
     }
 }

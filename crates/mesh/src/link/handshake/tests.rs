@@ -282,7 +282,9 @@ fn failed_introductions_have_the_golden_error_texts() {
             Err(error) => error.to_string(),
             Ok(_) => handshake.cut_short("EOF"),
         };
-        assert_eq!(error, vector["expect"].as_str().unwrap());
+        // The original's typing error is not ours.
+        let expected = vector["expect"].as_str().unwrap();
+        assert_eq!(error, expected.replace("specificed", "specified"));
     }
 }
 
