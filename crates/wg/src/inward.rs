@@ -5,6 +5,7 @@
 
 use std::io::IoSlice;
 use std::ops::Range;
+use std::time::Duration;
 
 use linux::port::{Arrival, receive};
 use linux::tap::Tap;
@@ -27,6 +28,9 @@ const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
 /// Receives of one batch: datagrams may be small, and others wait.
 const RECEIVES_MAX: usize = 128;
 
+/// So many batches in a row without a packet of a peer are a flood.
+const FLOOD_FROM: u8 = 8;
+
 /// What the way in remembers.
 pub(crate) struct Inward<'s> {
     shared: &'s Shared,
@@ -34,6 +38,8 @@ pub(crate) struct Inward<'s> {
     inbound: Inbound,
     merger: Merger,
     arena: Box<[u8]>,
+    /// Batches since the last one in which a peer sent a packet or a keepalive.
+    barren: u8,
 }
 
 impl<'s> Inward<'s> {
@@ -45,14 +51,16 @@ impl<'s> Inward<'s> {
             inbound: Inbound::default(),
             merger: Merger::new(tun.takes_udp_super_frames()),
             arena: vec![0; ARENA_BYTES].into(),
+            barren: 0,
         }
     }
 
-    /// Takes what a socket has, as much as there is room for.
-    pub(crate) fn take_all(&mut self, socket: BorrowedFd<'_>) {
+    /// Takes what a socket has, as much as there is room for. True: that was all, and a flood with nobody's packets in it.
+    pub(crate) fn take_all(&mut self, socket: BorrowedFd<'_>) -> bool {
         self.inbound.begin(&self.shared.table);
         let now = clock::up();
-        let mut filled = 0;
+        self.barren = self.barren.saturating_add(1);
+        let (mut filled, mut is_drained) = (0, false);
         for _ in 0..RECEIVES_MAX {
             if filled + RECEIVE_BYTES > self.arena.len() {
                 break;
@@ -60,6 +68,7 @@ impl<'s> Inward<'s> {
             // Errors tell of datagrams sent before.
             let Ok(arrival) = receive(socket, &mut self.arena[filled..filled + RECEIVE_BYTES])
             else {
+                is_drained = true;
                 break;
             };
             let end = filled + arrival.bytes;
@@ -79,9 +88,10 @@ impl<'s> Inward<'s> {
             .flush(&mut self.arena, &mut |header: &_, arena: &_, parts: &_| {
                 inject(tun, *header, arena, parts);
             });
+        is_drained && self.barren >= FLOOD_FROM
     }
 
-    fn take(&mut self, arrival: &Arrival, range: Range<usize>, now: std::time::Duration) {
+    fn take(&mut self, arrival: &Arrival, range: Range<usize>, now: Duration) {
         let (shared, tun) = (self.shared, self.tun);
         let from = Endpoint {
             address: arrival.from.address,
@@ -100,6 +110,9 @@ impl<'s> Inward<'s> {
         let opened = self
             .inbound
             .open(&shared.table, from, datagram, now, &mut tell);
+        if opened.is_ok() {
+            self.barren = 0;
+        }
         let packet = match opened {
             Ok(Some(packet)) => packet,
             Ok(None) => return,

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::BorrowedFd;
@@ -10,6 +11,10 @@ use rustix::fd::BorrowedFd;
 use crate::inward::Inward;
 use crate::outward::{Outward, PARKED_LOOK};
 use crate::shared::{Shared, hush, spawn};
+
+/// How long a thread that only receives lets a flood gather: to wake it, and the one that does handshakes, for each
+/// datagram costs more than to read them.
+const FLOOD_PAUSE: Duration = Duration::from_micros(200);
 
 /// Starts them.
 pub(crate) fn spawn_all(shared: &Arc<Shared>) -> io::Result<()> {
@@ -67,10 +72,14 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
                 Err(error) => return Err(error.into()),
             }
             if let Some(inward) = &mut inward {
+                let mut is_flooded = false;
                 for (socket, seen) in sockets.iter().zip(&all) {
                     if !seen.revents().is_empty() {
-                        inward.take_all(*socket);
+                        is_flooded = inward.take_all(*socket);
                     }
+                }
+                if is_flooded && !is_out {
+                    std::thread::sleep(FLOOD_PAUSE);
                 }
                 is_moved = !all[sockets.len()].revents().is_empty();
             }
