@@ -1,6 +1,6 @@
 //! Two WireGuard interfaces and somebody between them who alters, repeats, cuts, lengthens and invents.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,15 +11,19 @@ use wireguard::device::Device;
 use wireguard::inbound::{Inbound, Table};
 use wireguard::keys::{PrivateKey, to_hex};
 use wireguard::lane::{Endpoint, Event};
+use wireguard::limits::REJECT_AFTER_MESSAGES;
 use wireguard::message::{
     COOKIE_BYTES, DATA_HEAD_BYTES, INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES, kind,
 };
 use wireguard::output::{Now, Output};
+use wireguard::replay::{ReplayWindow, WINDOW};
 use wireguard::session::{Refused, Session};
 use wireguard::settings::Settings;
 
 /// Of one peer: the current one, the next, and three older ones.
 const SESSIONS_MAX: usize = 5;
+/// A handshake, a time to look at the peer, and each address there is.
+const REMEMBERED_MAX: usize = 2 + 256;
 /// Where both sides listen.
 const PORT: u16 = 51820;
 /// Headers of an empty packet from side 0 and side 1 to the other.
@@ -40,8 +44,9 @@ struct Scene {
     mail: VecDeque<Mail>,
     last: Option<Mail>,
     is_busy: bool,
-    /// The port that messages come from.
+    /// The port that messages come from, and by how much their address is off.
     port: u16,
+    shift: u8,
     /// What was sealed and not heard yet, by its message.
     unheard: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -54,7 +59,22 @@ pub fn run(bytes: &[u8]) {
         scene.step(step[0], usize::from(step[1]), step[2]);
         for side in &scene.sides {
             assert!(side.table.sessions() <= SESSIONS_MAX);
+            assert!(side.device.remembered() <= REMEMBERED_MAX);
         }
+    }
+    jump(bytes);
+}
+
+/// Conversations are too short to fill a replay window, so the same bytes are also jumps from number to number.
+fn jump(bytes: &[u8]) {
+    let (mut window, mut taken) = (ReplayWindow::default(), BTreeSet::new());
+    let mut number = 0_u64;
+    for &[low, high, scale] in bytes.as_chunks().0.iter().take(2000) {
+        let jump = i64::from(i16::from_le_bytes([low, high])) << scale.saturating_sub(208);
+        number = number.wrapping_add_signed(jump);
+        let is_too_old = taken.last() >= Some(&number.saturating_add(WINDOW));
+        let is_new = number < REJECT_AFTER_MESSAGES && !is_too_old && taken.insert(number);
+        assert_eq!(window.accept(number), is_new, "{number}");
     }
 }
 
@@ -129,6 +149,7 @@ impl Scene {
             last: None,
             is_busy: false,
             port: PORT,
+            shift: 0,
             unheard: BTreeMap::new(),
         }
     }
@@ -196,7 +217,7 @@ impl Scene {
                     self.deliver((to, message, is_whole));
                 }
             }
-            _ if is_worse => self.port = PORT + u16::from(value),
+            _ if is_worse => (self.port, self.shift) = (PORT + u16::from(value), where_ as u8),
             _ => self.is_busy = !self.is_busy,
         }
     }
@@ -239,8 +260,11 @@ impl Scene {
         let sealed = message.clone();
         self.last = Some(mail);
         let now = at(self.now);
-        let mut from = endpoint(1 - to);
-        from.address.set_port(self.port);
+        let address = ([192, 0, 2, (2 - to as u8) ^ self.shift], self.port).into();
+        let from = Endpoint {
+            address,
+            local: None,
+        };
         let Side {
             device,
             table,

@@ -589,31 +589,18 @@ fn a_peer_at_its_known_address_gets_a_cookie_when_strangers_have_had_all_there_w
     }
 }
 
-/// Or as many as `WEFT_TRIAL_HANDSHAKES` says.
 #[test]
-fn ten_thousand_handshakes_leave_nothing_behind() {
-    let told = std::env::var("WEFT_TRIAL_HANDSHAKES").ok();
-    let count = told.map_or(10_000, |count| count.parse().expect("a number"));
-    let mut scene = Scene::pair();
-    for _ in 0..count {
-        scene.say(0, 1, b"x");
-        scene.say(1, 0, b"y");
-        scene.run(secs(121));
-        scene.wire.clear();
-        // A handshake under way, and a time to look at the peer.
-        let remembered = scene.remembered();
-        assert!(remembered.iter().all(|count| *count <= 2), "{remembered:?}");
-    }
-    assert!(scene.heard(1).len() >= count - count / 1000);
-    // Both renew at once, each time: two sessions of the last round, and two of the one before.
-    assert!(
-        scene.sessions().iter().all(|count| *count <= 4),
-        "{:?}",
-        scene.sessions()
-    );
-    scene.run(mins(20));
-    assert_eq!(scene.sessions(), [0, 0]);
-    assert_eq!(scene.remembered(), [0, 0]);
+fn replace_peers_removes_those_not_named_and_update_only_adds_none() {
+    let mut scene = Scene::new(3);
+    scene.set(0, 1, "remove=true");
+    scene.set(0, 1, "update_only=true\nallowed_ip=10.1.0.0/16");
+    scene.set(0, 2, "update_only=true\nallowed_ip=10.2.0.0/16");
+    assert_eq!(scene.allowed(0), ["10.0.0.2/32", "10.2.0.0/16"]);
+    scene.say(0, 2, b"hello");
+    scene.run(secs(1));
+    assert_eq!(scene.sessions()[0], 1);
+    scene.apply(0, "replace_peers=true\n");
+    assert_eq!((scene.allowed(0).len(), scene.sessions()[0]), (0, 0));
 }
 
 #[test]

@@ -44,9 +44,18 @@ pub(crate) fn table(findings: &[Finding]) -> (String, bool) {
 
 /// Memory of a process that is its own or shared, MiB.
 pub(crate) fn resident_mb(pid: u32) -> Outcome<f64> {
+    memory_mb(pid, "VmRSS:")
+}
+
+/// The part of it that is no file's: the kernel does not take that away, so nothing hides its growth.
+pub(crate) fn anonymous_mb(pid: u32) -> Outcome<f64> {
+    memory_mb(pid, "RssAnon:")
+}
+
+fn memory_mb(pid: u32, field: &str) -> Outcome<f64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"));
     let status = status.map_err(|error| error.to_string())?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kib: f64 = line
         .and_then(|line| line.split_whitespace().next()?.parse().ok())
         .ok_or("a process without memory")?;

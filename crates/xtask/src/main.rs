@@ -64,7 +64,8 @@ usage: cargo xtask <command>
                        packets, many, relay, trips, wireguard (beside what WEFT_PEER_WIREGUARD_GO,
                        WEFT_PEER_GOTATUN, WEFT_PEER_BORINGTUN and WEFT_PEER_NEBULA name), overhead (what
                        a packet costs besides its cipher; needs perf), fastdp (in clear, by the kernel). --check fails
-                       if a goal is missed; --write puts the tables into docs/performance.md; --weft
+                       if a goal is missed, or the engine it speaks of is absent;
+                       --write puts the tables into docs/performance.md; --weft
                        measures that binary; --weight N gives the test N shares of a core beside
                        others, if the machine is not quiet
   allocations [--rounds N] [--count N] [--check] [--write] [--weft PATH]
@@ -85,7 +86,7 @@ usage: cargo xtask <command>
                        beside the original router if WEFT_PEER_WEAVER names its daemon
   tunnels [--minutes N] [--check] [--write] [--weft PATH]
                        what interfaces of `weft wg` bear: many peers, many allowed addresses, strangers who
-                       flood them; memory beside wireguard-go if WEFT_PEER_WIREGUARD_GO names it. With
+                       flood them; memory beside wireguard-go, which WEFT_PEER_WIREGUARD_GO names. With
                        --minutes: traffic for so long, while both ends lose their keys again and again; one of
                        them is that wireguard-go, if it is named
   crash [--kills N] [--seed N] [--write] [--weft PATH]

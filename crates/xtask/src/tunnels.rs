@@ -6,6 +6,7 @@
 //!                                    10.9.1.2 ═════ WireGuard ═════ 10.9.1.1
 //! ```
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs;
@@ -14,7 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::bench::{Bench, summary};
-use crate::findings::{Finding, cpu_seconds, finding, resident_mb, table};
+use crate::findings::{Finding, anonymous_mb, cpu_seconds, finding, resident_mb, table};
 use crate::options::exit_code;
 use crate::race::document;
 use crate::setup;
@@ -38,7 +39,7 @@ const DATAGRAM_BYTES: &str = "1350";
 const STRANGERS: [(&str, &str, &str); 3] = [
     ("ignorant", "one who does not know its key", "30"),
     ("one", "one address", "30"),
-    ("crowd", "a million addresses", "80"),
+    ("crowd", "a million addresses", "100"),
 ];
 /// Messages per second that a flood has to reach to count.
 const FLOOD_RATE: f64 = 100_000.0;
@@ -93,7 +94,7 @@ fn measure(plan: &Plan) -> Outcome<bool> {
     }
     let pair = Pair::start(&stage, [&weft; 2], ("weft", 1))?;
     let mut findings = vec![pair.lose()?];
-    findings.extend(pair.compare_memory()?);
+    findings.push(pair.compare_memory()?);
     findings.extend(pair.look_up()?);
     // Memory that the others have freed would be used again, and not be seen to grow.
     let pair = Pair::start(&stage, [&weft; 2], ("fresh", 3))?;
@@ -270,19 +271,19 @@ impl<'s> Pair<'s> {
         Ok(vec![finding(what, slower.max(0.0) * 100.0, 10.0, "%")])
     }
 
-    fn compare_memory(&self) -> Outcome<Vec<Finding>> {
+    fn compare_memory(&self) -> Outcome<Finding> {
         self.stream(5)?;
         let ours = self.resident_mb(1)?;
+        let what = format!("memory after streams ({ours:.1} MB), share of wireguard-go's");
         let Some(program) = std::env::var_os(OTHER) else {
             println!("NOT COMPARED: the memory of wireguard-go; set {OTHER} to its program");
-            return Ok(Vec::new());
+            return Ok(finding(what, f64::INFINITY, 10.0, "%"));
         };
         let other = Pair::start(self.stage, [std::slice::from_ref(&program); 2], ("go", 2))?;
         other.stream(5)?;
         let theirs = other.resident_mb(1)?;
         println!("memory after streams: {ours:.1} MB, wireguard-go {theirs:.1} MB");
-        let what = format!("memory after streams ({ours:.1} MB), share of wireguard-go's");
-        Ok(vec![finding(what, ours / theirs * 100.0, 10.0, "%")])
+        Ok(finding(what, ours / theirs * 100.0, 10.0, "%"))
     }
 
     /// A thousand more peers.
@@ -329,12 +330,19 @@ impl<'s> Pair<'s> {
         for (kind, who, seconds) in STRANGERS {
             let (time, spent) = (Stopwatch::start(), cpu_seconds(pid)?);
             let flood = ["strangers", &to, kind, seconds];
-            let flood = start(&mut stage.traffic("stranger", &flood))?;
+            let mut flood = start(&mut stage.traffic("stranger", &flood))?;
             thread::sleep(Duration::from_secs(7));
             for end in [0, 1] {
                 self.forget(end)?;
             }
             let connected = self.answer()?;
+            self.lose_sight()?;
+            let unknown = self.answer()?;
+            if !matches!(flood.try_wait(), Ok(None)) {
+                return Err(format!(
+                    "a peer did not connect until the flood of {who} ended"
+                ));
+            }
             let rate = finish_started(flood, "the strangers")?;
             cores = cores.max((cpu_seconds(pid)? - spent) / time.elapsed().as_secs_f64());
             slowest = slowest.min(rate.trim().parse().unwrap_or(0.0));
@@ -343,6 +351,8 @@ impl<'s> Pair<'s> {
                 rate.trim()
             );
             findings.push(finding(what, connected, 20.0, "s"));
+            let what = "and one whose address is not known, after".to_owned();
+            findings.push(finding(what, unknown, 60.0, "s"));
         }
         let what = format!("the slowest flood stayed below {FLOOD_RATE} per second by");
         findings.push(finding(what, (FLOOD_RATE - slowest).max(0.0), 0.0, "/s"));
@@ -355,6 +365,20 @@ impl<'s> Pair<'s> {
         let more = self.resident_mb(1)? - before;
         findings.push(finding("memory all that cost".to_owned(), more, 10.0, "MB"));
         Ok(findings)
+    }
+
+    /// The second end no longer knows where the first is, so keeps no room for it; neither has keys.
+    fn lose_sight(&self) -> Outcome<()> {
+        let (name, key, net) = (&self.names[1], &self.keys[0], self.net);
+        self.stage
+            .ip("one", &["link", "set", &self.names[0], "down"])?;
+        let script = format!(
+            "wg set {name} peer {key} remove && wg set {name} peer {key} allowed-ips 10.9.{net}.0/24"
+        );
+        run(self.stage.command("two", "sh").args(["-c", &script]))?;
+        // It looks once a second where its peers are.
+        thread::sleep(Duration::from_secs(2));
+        self.forget(0)
     }
 
     /// An end forgets all keys.
@@ -380,19 +404,23 @@ impl<'s> Pair<'s> {
         client.stderr(Stdio::piped());
         let mut client = client.spawn().map_err(|error| error.to_string())?;
         thread::sleep(Duration::from_secs(20));
-        let before = [self.resident_mb(0)?, self.resident_mb(1)?];
+        let pids = [self.pid(0)?, self.pid(1)?];
+        let memory = || Outcome::Ok([anonymous_mb(pids[0])?, anonymous_mb(pids[1])?]);
+        let before = memory()?;
         let mut after = before;
-        let (mut keys, mut longest) = (0, 0.0_f64);
+        let (mut keys, mut longest, mut handshakes) = (0, 0.0_f64, BTreeSet::new());
         while client
             .try_wait()
             .map_err(|error| error.to_string())?
             .is_none()
         {
             thread::sleep(NEW_KEYS_EVERY);
-            after = [self.resident_mb(0)?, self.resident_mb(1)?];
+            after = memory()?;
             self.forget(keys % 2)?;
             longest = longest.max(self.answer()?);
             keys += 1;
+            let mut wg = self.stage.command("one", "wg");
+            handshakes.insert(run(wg.args(["show", &self.names[0], "latest-handshakes"]))?);
         }
         finish_started(client, "iperf3")?;
         finish_started(server, "iperf3")?;
@@ -411,6 +439,12 @@ impl<'s> Pair<'s> {
                 "s",
             ),
             finding(format!("{what}: more memory"), more, 1.0, "MB"),
+            finding(
+                format!("{what}: no new handshake"),
+                (keys - handshakes.len()) as f64,
+                0.0,
+                "times",
+            ),
         ])
     }
 }

@@ -257,6 +257,25 @@ fn an_interface_ends_with_its_socket_its_link_or_its_process() {
 }
 
 #[test]
+fn in_the_foreground_the_process_that_was_started_serves_an_mtu_of_1420_until_it_is_ended() {
+    let Some((lab, hosts)) = hosts(Lab::plain()) else {
+        return;
+    };
+    let interface = Interface::new(&lab, &hosts[0]);
+    let mut command = hosts[0].command();
+    let command = command.args(["wg", "-f", &interface.name]);
+    let mut process = command.stderr(Stdio::null()).spawn().expect("it starts");
+    wait_until("its socket", || Path::new(&interface.socket()).exists());
+    wg(&hosts[0], &["show", &interface.name], "");
+    let pid = process.id().cast_signed();
+    assert_eq!(interface.pids(), [pid]);
+    let link = hosts[0].namespace.ip(&["link", "show", &interface.name]);
+    assert!(link.contains(" mtu 1420 "), "{link}");
+    signal(pid, Signal::TERM);
+    assert!(process.wait().expect("it ends").success());
+}
+
+#[test]
 fn an_interface_that_is_set_down_is_silent_until_it_is_up_again() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -313,7 +332,7 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
     };
     let host = &hosts[0].namespace;
     // Only the default route leads to the peer, and the tunnel is to take that.
-    for address in ["192.168.90.1/32", "203.0.113.1/32"] {
+    for address in ["192.168.90.1/32", "203.0.113.1/32", "2001:db8::1/128"] {
         let words = ["address", "add", address, "dev", "lo"];
         hosts[1].namespace.ip(&words);
     }
@@ -346,6 +365,9 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
         );
     };
     quick("up");
+    if one.pids().is_empty() {
+        lab::skip("wg-quick prefers this kernel's own WireGuard");
+    }
     let mark = wg(&hosts[0], &["show", &one.name, "fwmark"], "");
     assert!(mark.starts_with("0x"), "{mark}");
     let way = |marked: &[&str]| host.ip(&[&["route", "get", "192.168.90.1"], marked].concat());
@@ -354,6 +376,7 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
     wait_ping(host, "10.9.0.2");
     assert_pings(host, "fd09::2");
     assert_pings(host, "203.0.113.1");
+    assert_pings(host, "2001:db8::1");
     let peer = wg(&hosts[0], &["show", &one.name, "endpoints"], "");
     assert!(peer.ends_with("192.168.90.1:1002"), "{peer}");
     quick("down");
@@ -388,6 +411,31 @@ fn a_packet_costs_sixty_bytes_and_who_only_hears_answers_once_after_ten_seconds(
     drop(silent);
     // The packet, and one keepalive.
     assert_eq!(lengths(&all), ["64", "32"], "{all}");
+    // Not later than 15 s either, or the speaker would have begun a handshake.
+    let seconds = |line: &str| {
+        let clock = line.split(' ').next().expect("a time").split(':');
+        clock.fold(0.0, |sum, part| {
+            sum * 60.0 + part.parse::<f64>().expect("a number")
+        })
+    };
+    let times: Vec<f64> = all.lines().map(seconds).collect();
+    assert!((times[1] - times[0]).rem_euclid(86_400.0) > 9.9, "{all}");
+}
+
+/// W4 on the wire, for longer than any timer but that of new keys.
+#[test]
+fn nothing_else_is_sent_in_a_minute_in_which_both_talk() {
+    let Some((lab, hosts)) = hosts(Lab::plain()) else {
+        return;
+    };
+    let _both = pair(&lab, &hosts, "192.168.77.2:1002");
+    let a = &hosts[0].namespace;
+    wait_ping(a, "10.9.0.2");
+    let capture = lab.capture();
+    let pings = ping(a, "10.9.0.2", 61, &["-i", "1", "-s", "36"]);
+    assert_eq!(pings.received, 61, "{}", pings.text);
+    let all = capture.matching(EVERYTHING);
+    assert_eq!(lengths(&all), ["96"; 122], "{all}");
 }
 
 /// What both interfaces of a pair send, each datagram once: where it enters the switch.

@@ -129,6 +129,26 @@ fn congestion_on_the_way_reaches_those_who_want_to_know_also_in_merged_segments(
 }
 
 #[test]
+fn congestion_is_carried_into_ipv6_from_ipv6() {
+    let Some((lab, hosts)) = hosts(Lab::plain()) else {
+        return;
+    };
+    lab.network("fd77::", &[&hosts[0], &hosts[1]]);
+    let _both = pair(&lab, &hosts, "[fd77::2]:1002");
+    let [a, b] = [&hosts[0].namespace, &hosts[1].namespace];
+    wait_ping(a, "fd09::2");
+    // Version and mark together: some kernels ignore `ip6 ecn set`.
+    let rules = "add table ip6 way { chain in { type filter hook input priority 0; \
+        udp dport 1002 ip6 ecn ect0 @nh,0,16 set 0x6030; \
+        ip6 daddr fd09::2 icmpv6 type echo-request ip6 ecn ce counter; }; }";
+    b.run("nft", &[rules]);
+    assert_eq!(ping(a, "fd09::2", 4, &[]).received, 4);
+    assert_eq!(ping(a, "fd09::2", 3, &["-Q", "2"]).received, 3);
+    let counted = b.run("nft", &["list", "table", "ip6", "way"]);
+    assert!(counted.contains("counter packets 3 "), "{counted}");
+}
+
+#[test]
 fn in_the_background_it_warns_in_the_log_of_the_system() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;

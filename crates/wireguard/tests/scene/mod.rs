@@ -131,7 +131,8 @@ impl Scene {
         self.apply(side, &text);
     }
 
-    fn apply(&mut self, side: usize, text: &str) {
+    /// Sets what a text of the configuration socket says.
+    pub(crate) fn apply(&mut self, side: usize, text: &str) {
         let now = self.time();
         let settings = Settings::read(text).expect("right settings");
         self.sides[side].device.apply(settings, now);
@@ -188,6 +189,11 @@ impl Scene {
 
     pub(crate) fn heard(&self, side: usize) -> Vec<Vec<u8>> {
         self.sides[side].heard.clone()
+    }
+
+    /// How many packets a side has heard since this was last asked; they are forgotten.
+    pub(crate) fn take_heard(&mut self, side: usize) -> usize {
+        std::mem::take(&mut self.sides[side].heard).len()
     }
 
     pub(crate) fn kinds(&self) -> Vec<Kind> {

@@ -62,7 +62,7 @@ pub(super) fn verdict(part: Part, underlay: Underlay, table: &Table) -> Option<(
     }
 }
 
-/// `weft wg` beside others, those that took part.
+/// `weft wg` beside others. A goal beside one that took no part is not reached.
 fn beside_other_engines(underlay: Underlay, table: &Table) -> Option<(String, bool)> {
     let goal = |what, column, bound| Goal {
         what,
@@ -100,6 +100,9 @@ fn beside_other_engines(underlay: Underlay, table: &Table) -> Option<(String, bo
             let (lines, reached) = compare(table, &rows, &goals);
             text.push_str(&format!("\n{}:\n\n{lines}", rows.words));
             all &= reached;
+        } else {
+            text.push_str(&format!("\n{}: NOT MEASURED\n", rows.words));
+            all = false;
         }
     }
     Some((text, all))

@@ -71,7 +71,7 @@ pub(super) const WEIGHT_MAX: u64 = 100;
 impl Plan {
     pub(super) fn read(arguments: &[&str]) -> Outcome<Self> {
         let mut plan = Self {
-            rounds: 3,
+            rounds: 5,
             seconds: 4,
             write: false,
             check: false,
