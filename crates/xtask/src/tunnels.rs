@@ -367,21 +367,28 @@ impl<'s> Pair<'s> {
         Ok(findings)
     }
 
-    /// The second end no longer knows where the first is, so keeps no room for it; neither has keys.
+    /// The second end no longer knows where the first is, so keeps no room for it; the first has neither keys nor a cookie.
     fn lose_sight(&self) -> Outcome<()> {
-        let (name, key, net) = (&self.names[1], &self.keys[0], self.net);
-        self.stage
-            .ip("one", &["link", "set", &self.names[0], "down"])?;
-        let script = format!(
-            "wg set {name} peer {key} remove && wg set {name} peer {key} allowed-ips 10.9.{net}.0/24"
-        );
-        run(self.stage.command("two", "sh").args(["-c", &script]))?;
+        self.meet_anew(0, false)?;
+        self.meet_anew(1, false)?;
         // It looks once a second where its peers are.
         thread::sleep(Duration::from_secs(2));
-        self.forget(0)
+        self.meet_anew(0, true)
     }
 
-    /// An end forgets all keys.
+    /// An end forgets the other, keys and all, and is told of it again: also where it is, or not.
+    fn meet_anew(&self, end: usize, is_placed: bool) -> Outcome<()> {
+        let (name, key, net) = (&self.names[end], &self.keys[1 - end], self.net);
+        let set = format!("wg set {name} peer {key}");
+        let mut script = format!("{set} remove && {set} allowed-ips 10.9.{net}.0/24");
+        if is_placed {
+            let port = 51_820 + u16::from(net);
+            let _ = write!(script, " endpoint 192.168.88.{}:{port}", 2 - end);
+        }
+        run(self.stage.command(HOSTS[end], "sh").args(["-c", &script])).map(drop)
+    }
+
+    /// An end that is Weft forgets all keys; wireguard-go keeps them while its link is down.
     fn forget(&self, end: usize) -> Outcome<()> {
         let name = &self.names[end];
         self.stage.ip(HOSTS[end], &["link", "set", name, "down"])?;
@@ -416,7 +423,11 @@ impl<'s> Pair<'s> {
         {
             thread::sleep(NEW_KEYS_EVERY);
             after = memory()?;
-            self.forget(keys % 2)?;
+            if keys % 2 == 0 {
+                self.forget(0)?;
+            } else {
+                self.meet_anew(1, true)?;
+            }
             longest = longest.max(self.answer()?);
             keys += 1;
             let mut wg = self.stage.command("one", "wg");
