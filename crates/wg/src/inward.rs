@@ -10,7 +10,7 @@ use std::time::Duration;
 use linux::port::{Arrival, receive};
 use linux::tap::Tap;
 use linux::udp::RECEIVE_BYTES;
-use overlay::frame::merge::{Merger, PARTS_MAX};
+use overlay::frame::merge::{Merger, PARTS_MAX, ROUTED_BYTES_MAX};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
 use rustix::fd::BorrowedFd;
 use wire::ethernet::{ETHERNET_HEADER_BYTES, ethertype};
@@ -49,7 +49,7 @@ impl<'s> Inward<'s> {
             shared,
             tun,
             inbound: Inbound::default(),
-            merger: Merger::new(tun.takes_udp_super_frames()),
+            merger: Merger::new(tun.takes_udp_super_frames(), ROUTED_BYTES_MAX),
             arena: vec![0; ARENA_BYTES].into(),
             barren: 0,
         }

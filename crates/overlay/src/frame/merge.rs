@@ -18,9 +18,11 @@ use crate::frame::segment::{Gso, NEEDS_CHECKSUM, VnetHeader, to_u16};
 const FLOWS: usize = 8;
 /// Frames merged at most: what kernels accept for UDP.
 pub const PARTS_MAX: usize = 64;
-/// Largest merged frame, bytes. Below the `gso_max_size` of container interfaces, or the kernel
+/// Largest merged frame for a bridge, bytes. Below the `gso_max_size` of container interfaces, or the kernel
 /// would cut it again in software.
-const MERGED_BYTES_MAX: usize = 60_200;
+pub const BRIDGED_BYTES_MAX: usize = 60_200;
+/// The same for a host's own stack, and for interfaces as the kernel makes them.
+pub const ROUTED_BYTES_MAX: usize = 65_000;
 
 /// What two frames of one flow have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -151,6 +153,7 @@ pub struct Merger {
     /// Part lists of finished flows, kept for the next ones.
     spare: Vec<Vec<Range<usize>>>,
     merge_udp: bool,
+    bytes_max: usize,
     clock: u64,
 }
 
@@ -159,13 +162,15 @@ pub trait Inject: FnMut(&VnetHeader, &[u8], &[Range<usize>]) {}
 impl<F: FnMut(&VnetHeader, &[u8], &[Range<usize>])> Inject for F {}
 
 impl Merger {
-    /// An empty merger. `merge_udp`: the device takes UDP super-frames.
-    pub fn new(merge_udp: bool) -> Self {
+    /// An empty merger. `merge_udp`: the device takes UDP super-frames. `bytes_max`: the largest frame to make,
+    /// [`ROUTED_BYTES_MAX`] at most. Below what the sender cut, each of its frames costs two writes and two acknowledgements.
+    pub fn new(merge_udp: bool, bytes_max: usize) -> Self {
         let spare = (0..FLOWS).map(|_| Vec::with_capacity(PARTS_MAX)).collect();
         Self {
             flows: Vec::with_capacity(FLOWS),
             spare,
             merge_udp,
+            bytes_max: bytes_max.min(ROUTED_BYTES_MAX),
             clock: 0,
         }
     }
@@ -182,7 +187,8 @@ impl Merger {
             .position(|flow| flow.first.key == candidate.key)
         {
             let flow = &mut self.flows[index];
-            if candidate.is_mergeable && flow.accepts(arena, &candidate, range.start) {
+            let fits = flow.bytes + candidate.payload <= self.bytes_max;
+            if fits && candidate.is_mergeable && flow.accepts(arena, &candidate, range.start) {
                 if flow.append(&candidate, range) {
                     self.emit(index, arena, inject);
                 }
@@ -238,7 +244,6 @@ impl Flow {
         if next.headers != first.headers
             || next.transport != first.transport
             || next.payload > first.payload
-            || self.bytes + next.payload > MERGED_BYTES_MAX
         {
             return false;
         }

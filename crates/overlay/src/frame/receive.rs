@@ -12,7 +12,7 @@ use crate::frame::egress::{Egress, Outgoing, Outlet, inject_whole};
 use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
 use crate::frame::icmp;
-use crate::frame::merge::Merger;
+use crate::frame::merge::{BRIDGED_BYTES_MAX, Merger};
 use crate::frame::mss;
 use crate::frame::path::IpClass;
 use crate::frame::plan::{Hop, Plan};
@@ -83,7 +83,7 @@ impl<F: Framing> ReceivePath<F> {
     pub fn new(merge_udp: bool) -> Self {
         Self {
             egress: Egress::new(),
-            merger: Merger::new(merge_udp),
+            merger: Merger::new(merge_udp, BRIDGED_BYTES_MAX),
             merging: PeerName::default(),
             recent: None,
             relayed: None,

@@ -325,6 +325,11 @@ proptest! {
     }
 
     #[test]
+    fn checksum_loses_no_carry(bytes in vec(prop_oneof![9 => Just(0xff_u8), 1 => 0..2_u8], 0..300)) {
+        prop_assert_eq!(ethernet::checksum(&bytes), slow_checksum(&bytes));
+    }
+
+    #[test]
     fn fast_checksum_is_the_slow_one(bytes in vec(any::<u8>(), 0..3000), cut in any::<u16>()) {
         prop_assert_eq!(ethernet::checksum(&bytes), slow_checksum(&bytes));
         let (front, back) = bytes.split_at((usize::from(cut) % (bytes.len() + 1)) & !1);

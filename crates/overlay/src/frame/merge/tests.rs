@@ -11,8 +11,11 @@ type Injected = Vec<(VnetHeader, Vec<u8>)>;
 
 /// Merges frames laid one behind the other.
 fn merge(merge_udp: bool, frames: &[Vec<u8>]) -> Injected {
+    merge_by(Merger::new(merge_udp, BRIDGED_BYTES_MAX), frames)
+}
+
+fn merge_by(mut merger: Merger, frames: &[Vec<u8>]) -> Injected {
     let mut arena = frames.concat();
-    let mut merger = Merger::new(merge_udp);
     let mut injected = Injected::new();
     let mut inject = |header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]| {
         let bytes = parts
@@ -105,6 +108,19 @@ fn segments_have_right_lengths_numbers_flags_and_checksums() {
         assert_eq!(ip.id(), 0xfffe_u16.wrapping_add(index as u16));
         assert_eq!(tcp.payload(), spec.payload.chunks(1360).nth(index).unwrap());
     }
+}
+
+#[test]
+fn super_frame_comes_out_whole_for_a_host_and_in_two_for_a_bridge() {
+    let (header, frame) = spec(true, true, 45 * 1360).build();
+    let frames = cut(&header, &frame);
+    let lengths = |bytes_max| -> Vec<usize> {
+        let merged = merge_by(Merger::new(false, bytes_max), &frames);
+        merged.iter().map(|(_, bytes)| bytes.len()).collect()
+    };
+    assert_eq!(lengths(ROUTED_BYTES_MAX), [frame.len()]);
+    let bridged = lengths(BRIDGED_BYTES_MAX);
+    assert!(bridged.len() == 2 && bridged[0] <= BRIDGED_BYTES_MAX);
 }
 
 #[test]
