@@ -105,8 +105,12 @@ impl MacAddr {
 
 impl fmt::Display for MacAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, e, g] = self.0;
-        write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
+        // By a table: stored rows are full of names.
+        let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+        let text = self
+            .0
+            .map(|byte| [b':', digit(byte >> 4), digit(byte & 15)]);
+        f.write_str(str::from_utf8(&text.as_flattened()[1..]).expect("they are ASCII"))
     }
 }
 

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::gob::{self, Encoder, GobError, Record, RecordEncoder, Stream, Value, definitions};
+use crate::gob::{
+    self, Encoder, GobError, Record, RecordEncoder, Stream, Usual, Value, definitions,
+};
 use crate::{PeerName, Range};
 
 pub mod stored;
@@ -190,7 +192,8 @@ pub fn encode_state(state: &GossipState) -> Vec<u8> {
 
 /// Decodes a gossip payload. Fields we do not know are skipped, absent ones are zero.
 pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
-    let mut stream = Stream::new(payload);
+    static DEFINITIONS: Usual = Usual::new(&definitions::GOSSIP_STATE);
+    let mut stream = Stream::expecting(&DEFINITIONS, payload);
     let value = stream.require_value("gossip state")?;
     let record = value.as_record("gossip state")?;
     let mut state = GossipState {
@@ -229,7 +232,8 @@ fn encode_range(range: Range) -> Vec<u8> {
 }
 
 fn decode_range(payload: &[u8]) -> Result<Range, GobError> {
-    let value = Stream::new(payload).require_value("range")?;
+    static DEFINITIONS: Usual = Usual::new(&definitions::RANGE);
+    let value = Stream::expecting(&DEFINITIONS, payload).require_value("range")?;
     let record = value.as_record("range")?;
     Ok(Range {
         start: record.uint32("Start")?,

@@ -41,7 +41,9 @@ pub fn printable(text: &str) -> String {
             char::REPLACEMENT_CHARACTER
         }
     };
-    text.chars().map(shown).collect()
+    let mut printable = String::with_capacity(text.len());
+    printable.extend(text.chars().map(shown));
+    printable
 }
 
 /// The first [`QUOTED_CHARS_MAX`] characters of `text`.

@@ -1,14 +1,19 @@
 //! Decoding driven by the sender's definitions (spec/gob.md 2 and 3).
 
+use std::borrow::Cow;
+
 use super::primitive::Reader;
 use super::types::{TypeDef, TypeTable, is_basic};
-use super::{DEPTH_MAX, GobError, Record, VALUES_MAX, Value, id};
+use super::{DEPTH_MAX, GobError, Record, Usual, VALUES_MAX, Value, id};
+
+/// Most elements of a slice that room is made for on the sender's word.
+const ELEMENTS_AHEAD_MAX: usize = 64;
 
 /// Decoder of one complete payload.
 #[derive(Debug)]
 pub struct Stream<'a> {
     input: Reader<'a>,
-    pub(super) types: TypeTable,
+    pub(super) types: Cow<'static, TypeTable>,
 }
 
 impl<'a> Stream<'a> {
@@ -16,7 +21,18 @@ impl<'a> Stream<'a> {
     pub fn new(payload: &'a [u8]) -> Self {
         Self {
             input: Reader::new(payload),
-            types: TypeTable::default(),
+            types: Cow::default(),
+        }
+    }
+
+    /// The same, and faster if the payload begins with these definitions.
+    pub(crate) fn expecting(usual: &'static Usual, payload: &'a [u8]) -> Self {
+        match usual.strip(payload) {
+            Some((types, rest)) => Self {
+                input: Reader::new(rest),
+                types: Cow::Borrowed(types),
+            },
+            None => Self::new(payload),
         }
     }
 
@@ -79,7 +95,7 @@ impl<'a> Stream<'a> {
 /// Decodes one message; `None` when it was a definition, which is now in `types`.
 pub(super) fn decode_message<'a>(
     message: Reader<'a>,
-    types: &mut TypeTable,
+    types: &mut Cow<'_, TypeTable>,
 ) -> Result<Option<Value<'a>>, GobError> {
     let Some((type_id, mut content)) = open_message(message, types)? else {
         return Ok(None);
@@ -96,17 +112,19 @@ pub(super) fn decode_message<'a>(
 /// definition, which is now in `types`.
 pub(super) fn open_message<'a>(
     mut message: Reader<'a>,
-    types: &mut TypeTable,
+    types: &mut Cow<'_, TypeTable>,
 ) -> Result<Option<(i64, Reader<'a>)>, GobError> {
     let type_id = message.int()?;
     if type_id < 0 {
         let defined = type_id
             .checked_neg()
             .ok_or(GobError::UnknownType(type_id))?;
-        types.define(defined, message)?;
+        types.to_mut().define(defined, message)?;
         return Ok(None);
     }
-    types.require_complete(type_id)?;
+    if !types.is_complete(type_id) {
+        types.to_mut().require_complete(type_id)?;
+    }
     if !matches!(types.get(type_id), Ok(TypeDef::Struct(_))) && message.uint()? != 0 {
         return Err(GobError::BadSingleton);
     }
@@ -126,6 +144,7 @@ impl<'t> ValueDecoder<'t> {
         }
     }
 
+    #[inline]
     pub(super) fn value<'a>(
         &mut self,
         type_id: i64,
@@ -137,15 +156,28 @@ impl<'t> ValueDecoder<'t> {
             .checked_sub(1)
             .ok_or(GobError::TooManyValues)?;
         if is_basic(type_id) {
-            return basic_value(type_id, reader);
+            basic_value(type_id, reader)
+        } else {
+            self.defined_value(type_id, reader, depth_left)
         }
+    }
+
+    fn defined_value<'a>(
+        &mut self,
+        type_id: i64,
+        reader: &mut Reader<'a>,
+        depth_left: usize,
+    ) -> Result<Value<'a>, GobError> {
         let depth_left = depth_left.checked_sub(1).ok_or(GobError::TooDeep)?;
         match self.types.get(type_id)? {
             TypeDef::List { element } => {
                 let count = reader.count(1)?;
                 self.check_room(count)?;
-                let elements = (0..count).map(|_| self.value(*element, reader, depth_left));
-                elements.collect::<Result<_, _>>().map(Value::List)
+                let mut elements = Vec::with_capacity(count.min(ELEMENTS_AHEAD_MAX));
+                for _ in 0..count {
+                    elements.push(self.value(*element, reader, depth_left)?);
+                }
+                Ok(Value::List(elements))
             }
             TypeDef::Map { key, element } => {
                 let count = reader.count(2)?;
@@ -190,6 +222,7 @@ impl<'t> ValueDecoder<'t> {
     }
 }
 
+#[inline]
 fn basic_value<'a>(type_id: i64, reader: &mut Reader<'a>) -> Result<Value<'a>, GobError> {
     Ok(match type_id {
         id::BOOL => Value::Bool(reader.uint()? != 0),

@@ -3,6 +3,9 @@
 use super::id;
 use super::primitive::{put_bytes, put_int, put_string, put_uint, uint_bytes};
 
+/// Room for a message at first, bytes: most need no more.
+const SCRATCH_BYTES: usize = 512;
+
 /// Writer of one stream.
 #[derive(Debug, Default)]
 pub struct Encoder {
@@ -41,6 +44,7 @@ impl Encoder {
 
     fn message(&mut self, type_id: i64, fill: impl FnOnce(&mut Vec<u8>)) {
         self.scratch.clear();
+        self.scratch.reserve(SCRATCH_BYTES);
         put_int(&mut self.scratch, type_id);
         fill(&mut self.scratch);
         put_bytes(&mut self.out, &self.scratch);

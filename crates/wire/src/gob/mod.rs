@@ -16,6 +16,7 @@ mod primitive;
 mod reader;
 mod rows;
 mod types;
+mod usual;
 mod value;
 
 pub use decode::Stream;
@@ -29,4 +30,5 @@ pub use limits::{
 pub use primitive::{Reader, put_bytes, put_int, put_string, put_uint};
 pub use reader::StreamReader;
 pub use rows::Row;
+pub(crate) use usual::Usual;
 pub use value::{Record, Value};

@@ -1,5 +1,7 @@
 //! A gob stream that arrives in pieces and has no end: one direction of a version 1 link.
 
+use std::borrow::Cow;
+
 use super::decode::decode_message;
 use super::primitive::Reader;
 use super::types::TypeTable;
@@ -13,7 +15,7 @@ use crate::intake::Intake;
 #[derive(Debug, Default)]
 pub struct StreamReader {
     intake: Intake,
-    types: TypeTable,
+    types: Cow<'static, TypeTable>,
 }
 
 impl StreamReader {

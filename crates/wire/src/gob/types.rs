@@ -1,15 +1,48 @@
 //! Type definitions received on a stream (spec/gob.md 4).
 
+use std::fmt;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use super::primitive::Reader;
 use super::{DEFINITION_BYTES_MAX, DEFINITIONS_MAX, FIELDS_MAX, GobError, id};
 
 /// One field of a struct type.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Field {
     pub(crate) name: Box<str>,
     pub(crate) type_id: i64,
+}
+
+/// The fields of a struct type, which each value of it refers to.
+#[derive(Clone)]
+pub(crate) enum Fields {
+    Received(Arc<[Field]>),
+    /// Of a table that all threads read: they would contend for a count.
+    Usual(&'static [Field]),
+}
+
+impl Deref for Fields {
+    type Target = [Field];
+
+    fn deref(&self) -> &[Field] {
+        match self {
+            Self::Received(fields) => fields,
+            Self::Usual(fields) => fields,
+        }
+    }
+}
+
+impl PartialEq for Fields {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl fmt::Debug for Fields {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (**self).fmt(f)
+    }
 }
 
 /// A type as the sender defined it.
@@ -23,7 +56,7 @@ pub(crate) enum TypeDef {
         key: i64,
         element: i64,
     },
-    Struct(Arc<[Field]>),
+    Struct(Fields),
     /// A custom encoding: a byte slice to us.
     Opaque,
 }
@@ -72,15 +105,30 @@ impl TypeTable {
         Ok(())
     }
 
+    /// The same types, to be kept until the process ends.
+    pub(crate) fn for_ever(mut self) -> Self {
+        for at in 0..self.types.len() {
+            // One that is not says so to whoever meets a value of it.
+            let _ = self.require_complete(self.types[at].type_id);
+            if let TypeDef::Struct(fields) = &mut self.types[at].definition {
+                *fields = Fields::Usual(fields.to_vec().leak());
+            }
+        }
+        self
+    }
+
+    /// Whether [`Self::require_complete`] has nothing left to find out.
+    pub(crate) fn is_complete(&self, type_id: i64) -> bool {
+        let is_known = |at: usize| self.types[at].is_complete;
+        is_basic(type_id) || self.position(type_id).is_ok_and(is_known)
+    }
+
     /// Checks that `type_id` and every type it mentions, directly or not, are defined.
     pub(crate) fn require_complete(&mut self, type_id: i64) -> Result<(), GobError> {
-        if is_basic(type_id) {
+        if self.is_complete(type_id) {
             return Ok(());
         }
         let start = self.position(type_id)?;
-        if self.types[start].is_complete {
-            return Ok(());
-        }
         let mut seen = vec![false; self.types.len()];
         seen[start] = true;
         let mut pending = vec![start];
@@ -212,7 +260,7 @@ fn read_struct(reader: &mut Reader<'_>) -> Result<TypeDef, GobError> {
         }
         _ => Err(GobError::BadDefinition),
     })?;
-    Ok(TypeDef::Struct(fields.into()))
+    Ok(TypeDef::Struct(Fields::Received(fields.into())))
 }
 
 fn read_field_type(reader: &mut Reader<'_>) -> Result<Field, GobError> {

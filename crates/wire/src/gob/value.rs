@@ -1,10 +1,9 @@
 //! Decoded values: a tree, and how callers take it apart.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
 use super::GobError;
-use super::types::Field;
+use super::types::Fields;
 
 /// A decoded value. Byte slices and strings borrow from the payload.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,7 +31,7 @@ pub enum Value<'a> {
 /// A struct value: the fields that were sent. Absent ones are zero to the sender.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record<'a> {
-    pub(super) fields: Arc<[Field]>,
+    pub(super) fields: Fields,
     /// Field numbers, ascending, and their values.
     pub(super) values: Vec<(usize, Value<'a>)>,
 }
