@@ -10,7 +10,7 @@ use std::time::Duration;
 use linux::port::{Arrival, receive};
 use linux::tap::Tap;
 use linux::udp::RECEIVE_BYTES;
-use overlay::frame::merge::{Merger, PARTS_MAX, ROUTED_BYTES_MAX};
+use overlay::frame::merge::{Merger, PARTS_MAX};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
 use rustix::fd::BorrowedFd;
 use wire::ethernet::{ETHERNET_HEADER_BYTES, ethertype};
@@ -20,7 +20,11 @@ use wireguard::message::{Kind, kind};
 use wireguard::packet::carry_in;
 
 use crate::clock;
-use crate::shared::{Queue, Shared};
+use crate::shared::{Queue, SUPER_PACKET_BYTES_MAX, Shared};
+
+/// Largest merged frame, bytes: what another `weft wg` cut comes out whole, and what a hub passes on to the next peer is not cut
+/// by the kernel.
+const MERGED_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + SUPER_PACKET_BYTES_MAX as usize - 1;
 
 /// Room for what is received before packets are handed on; a batch ends when another full receive might not fit.
 const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
@@ -49,7 +53,7 @@ impl<'s> Inward<'s> {
             shared,
             tun,
             inbound: Inbound::default(),
-            merger: Merger::new(tun.takes_udp_super_frames(), ROUTED_BYTES_MAX),
+            merger: Merger::new(tun.takes_udp_super_frames(), MERGED_BYTES_MAX),
             arena: vec![0; ARENA_BYTES].into(),
             barren: 0,
         }

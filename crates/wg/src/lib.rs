@@ -31,11 +31,9 @@ use linux::udp::UdpError;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify;
 
-use shared::{MTU_BYTES, Shared};
+use shared::{MTU_BYTES, SUPER_PACKET_BYTES_MAX, Shared};
 use socket::{Socket, SocketError};
 
-/// Most bytes the kernel hands over at once: its datagrams fit one call.
-const SUPER_PACKET_BYTES_MAX: u32 = 62_000;
 /// Names the file that gets the name of the interface, as other implementations know it.
 const NAME_FILE: &str = "WG_TUN_NAME_FILE";
 

@@ -21,6 +21,8 @@ use crate::waiting::{News, Waiting};
 
 /// Largest packet unless somebody says otherwise, bytes: what fits into 1500 over IPv6.
 pub(crate) const MTU_BYTES: u32 = 1420;
+/// Most bytes the kernel hands over at once: its datagrams fit one call.
+pub(crate) const SUPER_PACKET_BYTES_MAX: u32 = 62_000;
 
 /// What one pair of threads serves, one for each way.
 pub(crate) struct Queue {

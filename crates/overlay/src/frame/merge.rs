@@ -21,8 +21,8 @@ pub const PARTS_MAX: usize = 64;
 /// Largest merged frame for a bridge, bytes. Below the `gso_max_size` of container interfaces, or the kernel
 /// would cut it again in software.
 pub const BRIDGED_BYTES_MAX: usize = 60_200;
-/// The same for a host's own stack, and for interfaces as the kernel makes them.
-pub const ROUTED_BYTES_MAX: usize = 65_000;
+/// The largest of all, whose length fits a header of IP.
+pub const MERGED_BYTES_MAX: usize = 65_535;
 
 /// What two frames of one flow have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -163,14 +163,14 @@ impl<F: FnMut(&VnetHeader, &[u8], &[Range<usize>])> Inject for F {}
 
 impl Merger {
     /// An empty merger. `merge_udp`: the device takes UDP super-frames. `bytes_max`: the largest frame to make,
-    /// [`ROUTED_BYTES_MAX`] at most. Below what the sender cut, each of its frames costs two writes and two acknowledgements.
+    /// [`MERGED_BYTES_MAX`] at most. Below what the sender cut, each of its frames costs two writes and two acknowledgements.
     pub fn new(merge_udp: bool, bytes_max: usize) -> Self {
         let spare = (0..FLOWS).map(|_| Vec::with_capacity(PARTS_MAX)).collect();
         Self {
             flows: Vec::with_capacity(FLOWS),
             spare,
             merge_udp,
-            bytes_max: bytes_max.min(ROUTED_BYTES_MAX),
+            bytes_max: bytes_max.min(MERGED_BYTES_MAX),
             clock: 0,
         }
     }

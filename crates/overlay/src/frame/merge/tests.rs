@@ -118,7 +118,7 @@ fn super_frame_comes_out_whole_for_a_host_and_in_two_for_a_bridge() {
         let merged = merge_by(Merger::new(false, bytes_max), &frames);
         merged.iter().map(|(_, bytes)| bytes.len()).collect()
     };
-    assert_eq!(lengths(ROUTED_BYTES_MAX), [frame.len()]);
+    assert_eq!(lengths(MERGED_BYTES_MAX), [frame.len()]);
     let bridged = lengths(BRIDGED_BYTES_MAX);
     assert!(bridged.len() == 2 && bridged[0] <= BRIDGED_BYTES_MAX);
 }
