@@ -17,6 +17,7 @@ mod establish;
 mod explain;
 mod gossip;
 mod holdings;
+mod objections;
 mod occupants;
 mod ranges;
 mod reclaim;
@@ -50,6 +51,7 @@ use disputes::Disputes;
 use donors::Donors;
 use election::Election;
 use holdings::Holdings;
+use objections::Objections;
 use reclaim::Victims;
 use store::{Foreign, Occupants, Saved, Store, damaged};
 use waiting::Queues;
@@ -79,6 +81,7 @@ pub struct Ipam {
     askers: Askers,
     occupants: Occupants,
     disputes: Disputes,
+    objections: Objections,
     victims: Victims,
     event: Event,
 }
@@ -148,6 +151,7 @@ impl Ipam {
             askers: Askers::new(config.universe.size()),
             occupants: Occupants::new(),
             disputes: Disputes::default(),
+            objections: Objections::default(),
             victims: Victims::default(),
             event: Event {
                 store,
@@ -261,6 +265,7 @@ impl Ipam {
             donors: self.donors.clone(),
             askers: self.askers.clone(),
             occupants: self.occupants.clone(),
+            objections: self.objections.clone(),
             disputes: self.disputes.clone(),
             victims: self.victims.clone(),
             event: self.event.clone(),

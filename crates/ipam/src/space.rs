@@ -184,7 +184,7 @@ impl Space {
     }
 
     /// What is free inside `range` and not blocked, ascending.
-    fn usable(&self, range: Range) -> impl Iterator<Item = Range> + '_ {
+    pub(crate) fn usable(&self, range: Range) -> impl Iterator<Item = Range> + '_ {
         self.free
             .within(range)
             .flat_map(|free| all_but(free, self.blocked.within(free)))

@@ -14,6 +14,7 @@ use ipam::{
 };
 use wire::Ipv4Cidr;
 use wire::ipam::Unicast;
+use wire::ipam::{USED_MAX, decode_state, encode_state};
 use wire::message::Delivery;
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {
@@ -74,6 +75,29 @@ fn who_uses_an_address_that_is_held_back_is_given_it_before_who_asked_earlier() 
     refused(c.answer(5, early).expect("it is answered"));
     assert_eq!(c.held(2), [("web".to_owned(), cidr)]);
     assert_eq!(c.status(2).displaced, []);
+}
+
+#[test]
+fn a_liar_keeps_no_more_addresses_of_a_held_range_than_one_host_may_use() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/16");
+    c.gossip();
+    c.crash(1);
+    c.deaf.insert(4);
+    let (peer, is_forced) = ("host1".into(), false);
+    let gained = c.get(3, Request::TakeOver(TakeOver { peer, is_forced }));
+    gained.expect("it is gone");
+    let before = c.shares(3)[&2];
+    let told = c.peers[&2].ipam.gossip_state().expect("it has a ring");
+    let mut lie = decode_state(&told).expect("it is ours");
+    let mut addresses = cidr("10.32.0.1/16").address().to_bits()..;
+    for _ in 0..2 {
+        lie.used = addresses.by_ref().take(USED_MAX * 2 / 3).collect();
+        c.deliver(3, Delivery::Neighbour(name(2)), &encode_state(&lie));
+    }
+    c.deaf.clear();
+    c.gossip_from(3);
+    c.gossip_from(4);
+    assert_eq!(c.shares(3)[&2] - before, USED_MAX as u64);
 }
 
 /// Of all that it says only its ring arrives, once; then the holder forgets what it did not write down.

@@ -4,7 +4,8 @@
 mod cluster;
 
 use cluster::{Cluster, allocate_soon, cidr, claim, config, name};
-use ipam::{Answer, Delete, Request, TakeOver};
+use ipam::{Answer, Delete, Keep, Request, TakeOver};
+use wire::ipam::{decode_state, encode_state};
 use wire::message::Delivery;
 
 /// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
@@ -177,6 +178,115 @@ fn two_takers_whose_rings_cross_still_wait_for_their_witness() {
     assert_eq!(c.shares(3)[&2], 128);
     assert_eq!(c.status(2).unconfirmed.len(), 1);
     come_back(&mut c, &[]);
+    assert_eq!(c.held(4).len(), 1);
+}
+
+/// Peer 1 gave 10.32.0.7 to 4, unheard. Peer 3 removed it; so did 5, which 2 removed in turn. Both wait for 4, and for each other.
+/// Returns what 2 and 3 say then.
+fn takers_of_two_generations() -> (Cluster, [Vec<u8>; 2]) {
+    let mut c = Cluster::seeded(5, "10.32.0.0/24");
+    c.gossip();
+    [2, 3, 5].into_iter().for_each(|n| c.isolate(n));
+    c.claim(4, "web", "10.32.0.7/24").expect("1 gives it");
+    c.crash(1);
+    let take_over = |c: &mut Cluster, n: u8, victim: u8, known: &[u8]| {
+        let known = known.iter().map(|n| (name(*n), format!("host{n}")));
+        c.at(n, |ipam, now| ipam.handle_peers(known.collect(), now));
+        let (peer, is_forced) = (format!("host{victim}"), false);
+        let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
+        gained.expect("it is gone");
+        c.peers[&n].ipam.gossip_state().expect("it has a ring")
+    };
+    let of_5 = take_over(&mut c, 5, 1, &[2, 3, 4, 5]);
+    c.deliver(2, Delivery::Neighbour(name(5)), &of_5);
+    c.crash(5);
+    let of_2 = take_over(&mut c, 2, 5, &[2, 3, 4]);
+    let of_3 = take_over(&mut c, 3, 1, &[2, 3, 4]);
+    (c, [of_2, of_3])
+}
+
+#[test]
+fn two_takers_of_different_generations_wait_for_their_witness_as_well() {
+    let (c, told) = takers_of_two_generations();
+    rings_cross_and_the_witness_keeps_its_address(c, &told);
+}
+
+#[test]
+fn a_taker_that_is_heard_twice_with_silence_between_does_not_insist() {
+    let (mut c, told) = takers_of_two_generations();
+    c.deliver(2, Delivery::Neighbour(name(3)), &told[1]);
+    c.pass_secs(60);
+    rings_cross_and_the_witness_keeps_its_address(c, &told);
+}
+
+fn rings_cross_and_the_witness_keeps_its_address(mut c: Cluster, [of_2, of_3]: &[Vec<u8>; 2]) {
+    c.deliver(3, Delivery::Neighbour(name(2)), of_2);
+    c.deliver(2, Delivery::Neighbour(name(3)), of_3);
+    let answer = c.peers[&2].ipam.gossip_state().expect("it has a ring");
+    c.deliver(3, Delivery::Neighbour(name(2)), &answer);
+    let early = c.ask(3, claim("new", "10.32.0.7/24"));
+    assert_eq!(c.answer(3, early), None, "4 uses it");
+    come_back(&mut c, &[]);
+    assert_eq!(c.held(4).len(), 1);
+    assert_eq!(c.held(3), []);
+}
+
+/// As an original does, which uses what its own ring gives it: and a second one that refuses ours would never agree.
+#[test]
+fn who_goes_on_saying_that_a_range_is_its_own_has_it_back_after_half_a_minute() {
+    let (mut c, [_, of_3]) = takers_of_two_generations();
+    let before = c.shares(2)[&3];
+    let mut insist = |secs: u64| {
+        for _ in 0..secs / 5 {
+            c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+            c.pass_secs(5);
+        }
+        c.shares(2)[&3]
+    };
+    assert_eq!(insist(30), before);
+    assert!(insist(20) > before);
+}
+
+/// Peers 8 and 9 own nothing that anybody knows of. Each says that it has what 2 took over, and is not heard again.
+#[test]
+fn an_objection_stands_while_others_are_awaited_and_is_heeded_when_they_agree() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    let remove = |c: &mut Cluster, n: u8, victim: u8| {
+        let (peer, is_forced) = (format!("host{victim}"), false);
+        let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
+        gained.expect("it is gone");
+    };
+    c.crash(1);
+    remove(&mut c, 3, 1);
+    let told = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    let mut told = decode_state(&told).expect("it is ours");
+    c.crash(3);
+    c.deaf.insert(4);
+    let know = |c: &mut Cluster, all: &[u8]| {
+        let known = all.iter().map(|n| (name(*n), format!("host{n}")));
+        c.at(2, |ipam, now| ipam.handle_peers(known.collect(), now));
+    };
+    know(&mut c, &[2, 4, 8, 9]);
+    remove(&mut c, 2, 3);
+    for objector in [8, 9].map(name) {
+        let ring = told.ring.as_mut().expect("it has a ring");
+        (ring.peer, ring.entries[0].peer) = (objector, objector);
+        c.deliver(2, Delivery::Neighbour(objector), &encode_state(&told));
+    }
+    know(&mut c, &[2, 4]);
+    c.pass_secs(120);
+    assert_eq!(c.shares(2).get(&8), None);
+    let found = Request::Keep(Keep {
+        ident: "web".into(),
+        cidr: cidr("10.32.0.5/24"),
+        is_container: true,
+    });
+    assert_eq!(c.get(4, found), Ok(Answer::Done));
+    c.deaf.clear();
+    c.pass_secs(12);
+    assert_eq!(c.shares(2).get(&8), Some(&63), "but for what 4 uses");
+    assert_eq!(c.status(2).unconfirmed, []);
     assert_eq!(c.held(4).len(), 1);
 }
 

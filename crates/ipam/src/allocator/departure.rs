@@ -111,6 +111,7 @@ impl Ipam {
     /// These ranges of another peer are ours by our ring now; says how many addresses that is.
     pub(super) fn take_ranges(&mut self, victim: PeerName, taken: Vec<Range>) -> u64 {
         self.occupants.retain(|_, user| *user != victim);
+        self.objections.forget(victim);
         let taken = merge_ranges(taken);
         if taken.is_empty() {
             return 0;

@@ -19,7 +19,7 @@ use crate::status::ContestStatus;
 /// Most contests of one teller that are shown. All are heeded.
 const SHOWN_MAX: usize = 256;
 /// In how many rounds, 5 s apart, a witness of a takeover is asked for its ring.
-const ASKED_MAX: u32 = 6;
+pub(super) const ASKED_MAX: u32 = 6;
 
 /// After which absence of a former owner nobody is expected to object any more.
 const ABANDONED: Duration = Duration::from_secs(30);

@@ -50,6 +50,7 @@ impl Ipam {
             return ranges.iter().for_each(|range| self.deny(to, *range));
         }
         self.give_to_users();
+        self.give_to_objectors();
         let mut donation = self.askers.donation(to, now);
         let mut owned_before = None;
         let mut is_answered = false;

@@ -167,6 +167,7 @@ impl Ipam {
     /// of it first, by the same way: a broadcast may come later than the question.
     pub(super) fn ask_about_disputes(&mut self) {
         let is_less = self.disputes.forget_unreached(&self.mesh.known);
+        self.objections.next_round();
         if self.disputes.ask_again(&self.ring.owners()) || is_less {
             self.after_blocking_changed();
         }
@@ -438,49 +439,7 @@ impl Ipam {
         if self.disputes.consent(teller, &self.ring, &theirs) {
             self.after_blocking_changed();
         }
-        self.give_back(&theirs);
-    }
-
-    /// Gives fenced ranges back to a former owner whose own ring says that they are its own still:
-    /// it never agreed, nothing of them was used here, and it may have addresses in use there.
-    ///
-    /// Not to a rival while others are awaited: it knows no better than we what they were given, and would use our gift at once.
-    fn give_back(&mut self, theirs: &Ring) {
-        if self.event.is_leaving || self.event.namesake.is_some() {
-            return;
-        }
-        let former = theirs.us();
-        let claimed = theirs.owned_ranges(former);
-        let fence = self.disputes.fence.iter();
-        let (fenced, others): (Vec<_>, Vec<_>) = fence.partition(|(_, owner)| *owner == former);
-        let others = merge_ranges(others.into_iter().map(|(range, _)| range).collect());
-        let objected = fenced
-            .into_iter()
-            .flat_map(|(fenced, _)| claimed.iter().filter_map(move |c| c.intersection(fenced)))
-            .filter(|range| self.space.is_free_range(*range))
-            .filter(|range| {
-                let generation = theirs.generation(range.start);
-                let is_rival = self.ring.is_rival_word(range.start, generation);
-                let is_early = is_rival && overlaps_any(&others, *range);
-                if is_early {
-                    debug!(%range, %former, "a rival gets nothing that others have not agreed to");
-                }
-                !is_early
-            });
-        let objected = merge_ranges(objected.collect());
-        if objected.is_empty() {
-            return;
-        }
-        for range in objected {
-            warn!(%range, %former, "giving a range back that its owner did not give");
-            self.space.disown(range);
-            self.ring.grant(range, former);
-            self.disputes.lose(range);
-        }
-        self.ring_changed();
-        self.after_blocking_changed();
-        self.effect(IpamOutput::Broadcast);
-        self.send_ring(former);
+        self.hear_objection(&theirs);
     }
 
     /// The mesh reaches others than before.

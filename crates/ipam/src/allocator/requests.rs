@@ -204,6 +204,7 @@ impl Ipam {
     fn retry_once(&mut self, now: Instant) {
         self.recover_owned();
         self.give_to_users();
+        self.give_to_objectors();
         self.donate_claimed(now);
         if !self.queues.primes.is_empty() {
             self.establish();

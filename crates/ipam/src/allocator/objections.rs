@@ -1,0 +1,153 @@
+//! Former owners that say that a range we hold back is theirs still. They have it back: they never agreed, nothing of it
+//! was used here, and they may have addresses in use there.
+//!
+//! Who says so in a later generation than the first may be another taker, which knows no better than we what others were given.
+//! If it has given way meanwhile it would use our gift at once. So it waits until all others who are awaited have agreed, or until it
+//! insists. An owner is awaited so long. Anybody else is not, so its objection *stands*: the range is its own the moment it is held no more.
+
+use std::collections::BTreeMap;
+
+use tracing::{debug, warn};
+use wire::ipam::USED_MAX;
+use wire::{PeerName, Range};
+
+use super::Ipam;
+use super::disputes::ASKED_MAX;
+use crate::IpamOutput;
+use crate::address::{merge_ranges, overlaps_any};
+use crate::ring::Ring;
+
+/// Most ranges of one objection that wait.
+const RANGES_MAX: usize = USED_MAX;
+
+/// One that waits for the word of others.
+#[derive(Debug, Clone, Default)]
+struct Objection {
+    /// Ascending.
+    ranges: Vec<Range>,
+    /// Whether its peer owned nothing by our ring.
+    stands: bool,
+    /// Rounds in a row in which it was made, and answered with our ring.
+    rounds: u32,
+    is_of_this_round: bool,
+}
+
+/// Those that wait, by who made them. Each was awaited then, and goes when none of its ranges is held.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Objections(BTreeMap<PeerName, Objection>);
+
+impl Objections {
+    /// All who are awaited are asked again. Two words with silence between them are not insisting.
+    pub(super) fn next_round(&mut self) {
+        for objection in self.0.values_mut() {
+            let was_made = std::mem::take(&mut objection.is_of_this_round);
+            objection.rounds = if was_made { objection.rounds + 1 } else { 0 };
+        }
+    }
+
+    /// A peer objects no more, or was removed.
+    pub(super) fn forget(&mut self, peer: PeerName) {
+        self.0.remove(&peer);
+    }
+}
+
+impl Ipam {
+    /// Hears what a former owner's own ring says to be its own.
+    pub(super) fn hear_objection(&mut self, theirs: &Ring) {
+        let former = theirs.us();
+        let (held, others) = self.held_for(former, &theirs.owned_ranges(former));
+        let is_early = |it: &Range| theirs.generation(it.start) > 0 && overlaps_any(&others, *it);
+        let (early, mut due): (Vec<Range>, Vec<Range>) = held.into_iter().partition(is_early);
+        if early.is_empty() {
+            self.objections.forget(former);
+        } else if self.insists(former, &early) {
+            debug!(%former, "who insists on a range does not wait for others any more");
+            self.objections.forget(former);
+            due.extend(early);
+        } else {
+            debug!(%former, "a rival gets nothing that others have not agreed to");
+        }
+        self.give_back(former, due);
+    }
+
+    /// Notes an objection that waits; returns whether it was made in every round of half a minute. Then its peer refuses our ring,
+    /// as an original may, and uses those ranges anyway.
+    fn insists(&mut self, former: PeerName, ranges: &[Range]) -> bool {
+        let mut ranges = merge_ranges(ranges.to_vec());
+        ranges.truncate(RANGES_MAX);
+        let objection = self.objections.0.entry(former).or_default();
+        if objection.ranges != ranges {
+            (objection.ranges, objection.rounds) = (ranges, 0);
+        }
+        objection.stands = !self.ring.owners().contains(&former);
+        let insists = objection.rounds > ASKED_MAX;
+        if !std::mem::replace(&mut objection.is_of_this_round, true) {
+            self.send_ring(former);
+        }
+        insists
+    }
+
+    /// Gives back what is held no more of objections that stand. Comes before whatever gives out or away, and after those who use
+    /// an address there.
+    pub(super) fn give_to_objectors(&mut self) {
+        if self.objections.0.is_empty() || self.event.namesake.is_some() {
+            return;
+        }
+        let held = self.disputes.blocked();
+        for (former, mut objection) in std::mem::take(&mut self.objections.0) {
+            let ranges = objection.ranges.iter().filter(|_| objection.stands);
+            let open = ranges.flat_map(|range| self.space.usable(*range));
+            self.give_back(former, open.collect());
+            objection.ranges.retain(|range| overlaps_any(&held, *range));
+            if !objection.ranges.is_empty() {
+                self.objections.0.insert(former, objection);
+            }
+        }
+    }
+
+    /// What of some ascending ranges is unused and waits for a peer's word; and, merged, all that waits for the word of others or is
+    /// kept for them. An address that is kept is a range of its own.
+    fn held_for(&self, former: PeerName, claimed: &[Range]) -> (Vec<Range>, Vec<Range>) {
+        let fence = self.disputes.fence.iter();
+        let (fenced, others): (Vec<_>, Vec<_>) = fence.partition(|(_, owner)| *owner == former);
+        let claimed_of = |(fenced, _): (Range, PeerName)| {
+            let first = claimed.partition_point(|range| range.end <= fenced.start);
+            let from_there = claimed[first..].iter();
+            from_there.map_while(move |range| range.intersection(fenced))
+        };
+        let held = fenced
+            .into_iter()
+            .flat_map(claimed_of)
+            .filter(|range| self.space.is_free_range(*range));
+        let mut others: Vec<Range> = others.into_iter().map(|(range, _)| range).collect();
+        let mut parts = Vec::new();
+        for mut rest in held {
+            let kept = self.occupants.range(rest.start..rest.end);
+            for (&address, _) in kept.filter(|(_, user)| **user != former) {
+                let single = Range::single(address);
+                parts.extend([Range::new(rest.start, address), single]);
+                others.push(single);
+                rest.start = single.end;
+            }
+            parts.push(rest);
+        }
+        parts.retain(|part| !part.is_empty());
+        (parts, merge_ranges(others))
+    }
+
+    fn give_back(&mut self, former: PeerName, ranges: Vec<Range>) {
+        if ranges.is_empty() || self.event.is_leaving || self.event.namesake.is_some() {
+            return;
+        }
+        for range in merge_ranges(ranges) {
+            warn!(%range, %former, "giving a range back that its owner did not give");
+            self.space.disown(range);
+            self.ring.grant(range, former);
+            self.disputes.lose(range);
+        }
+        self.ring_changed();
+        self.after_blocking_changed();
+        self.effect(IpamOutput::Broadcast);
+        self.send_ring(former);
+    }
+}
