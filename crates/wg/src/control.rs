@@ -1,7 +1,7 @@
 //! The thread that does handshakes and timers.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -99,11 +99,17 @@ fn look(shared: &Shared, is_up: &mut bool, now: Now) {
     if let Some(mtu_bytes) = shared.tun().mtu_bytes() {
         shared.mtu_bytes.store(mtu_bytes, Relaxed);
     }
-    // Of one in another namespace we would not hear when it comes up again.
-    let was_up = std::mem::replace(is_up, shared.tun().is_up().unwrap_or(true));
-    if was_up != *is_up {
-        without_traces(|| shared.device().set_up(*is_up, now));
+    let mut set_up = |up: bool| {
+        if std::mem::replace(is_up, up) != up {
+            without_traces(|| shared.device().set_up(up, now));
+        }
+    };
+    // It may be up again by now.
+    if shared.was_set_down.swap(false, SeqCst) {
+        set_up(false);
     }
+    // Of one in another namespace we would not hear when it comes up again.
+    set_up(shared.tun().is_up().unwrap_or(true));
 }
 
 fn carry_out(shared: &Shared, now: Duration, noticed: &mut [Duration; 4]) {

@@ -23,6 +23,7 @@ mod waiting;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use linux::netlink::{LinkError, LinkProperty, Netlink, Watch};
 use linux::port::Port;
@@ -89,13 +90,14 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
         written.map_err(failed("writing the name of the interface"))?;
     }
     ready();
-    wait(&signals, &links, &socket, &shared).map_err(failed("waiting"))
+    wait(&signals, &links, &mut netlink, &socket, &shared).map_err(failed("waiting"))
 }
 
 /// Returns when there is a reason to end.
 fn wait(
     signals: &impl rustix::fd::AsFd,
     links: &Watch,
+    netlink: &mut Netlink,
     socket: &Socket,
     shared: &Shared,
 ) -> io::Result<()> {
@@ -122,11 +124,22 @@ fn wait(
             return shared.reason();
         }
         if !all[3].revents().is_empty() {
-            links.news()?;
+            let set_down = links.news()?.set_down;
+            if !set_down.is_empty()
+                && index(netlink, shared.tun()).is_some_and(|ours| set_down.contains(&ours))
+            {
+                shared.was_set_down.store(true, SeqCst);
+            }
             shared.waiting.tell_changed();
         }
         let _ = rustix::io::read(&watch, &mut [0; 4096]);
     }
     tracing::info!("the configuration socket was removed");
     Ok(())
+}
+
+/// The number of the interface, while it is in our namespace: elsewhere its name and number may be another's here.
+fn index(netlink: &mut Netlink, tun: &Tap) -> Option<u32> {
+    tun.is_up()?;
+    Some(netlink.link(&tun.name()?).ok()??.index)
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -41,6 +41,8 @@ pub(crate) struct Shared {
     pub(crate) mark: AtomicUsize,
     /// Largest packet of the interface, as the control thread last saw it.
     pub(crate) mtu_bytes: AtomicUsize,
+    /// Whether the interface was set down since the control thread last looked.
+    pub(crate) was_set_down: AtomicBool,
     pub(crate) table: Arc<Table>,
     device: Mutex<Device>,
     pub(crate) waiting: Waiting,
@@ -64,6 +66,7 @@ impl Shared {
             port: ArcSwap::from_pointee(port),
             mark: AtomicUsize::new(0),
             mtu_bytes: AtomicUsize::new(MTU_BYTES as usize),
+            was_set_down: AtomicBool::new(false),
             table: device.table(),
             device: Mutex::new(device),
             waiting,

@@ -16,7 +16,8 @@ use super::LinkError;
 /// a link leads to from there.
 ///
 /// It says where something changed, not what: reading the present state afterwards cannot miss an
-/// event, and many changes at once cost one look. Open it before the first look.
+/// event, and many changes at once cost one look. Open it before the first look. The exception is what
+/// leaves no trace in that state: a link that was down for a moment.
 #[derive(Debug)]
 pub struct Watch {
     socket: Socket,
@@ -31,6 +32,8 @@ pub struct News {
     pub elsewhere: BTreeSet<i32>,
     /// There was more than the kernel keeps: it may have been anywhere.
     pub anywhere: bool,
+    /// Links here that were set down, by index. They may be up again.
+    pub set_down: BTreeSet<u32>,
 }
 
 impl News {
@@ -102,8 +105,12 @@ impl Watch {
     pub fn news(&self) -> io::Result<News> {
         let mut news = News::default();
         for _ in 0..MAX_READ {
-            match self.origin() {
-                Ok(None) => news.here = true,
+            let mut head = [0; HEAD_BYTES];
+            match self.take(&mut head) {
+                Ok(None) => {
+                    news.here = true;
+                    news.set_down.extend(link_set_down(&head));
+                }
                 Ok(Some(netns_id)) => {
                     news.elsewhere.insert(netns_id);
                 }
@@ -117,13 +124,11 @@ impl Watch {
         Ok(news)
     }
 
-    /// Takes one notice, and returns which namespace it is of; `None` is this one.
-    fn origin(&self) -> io::Result<Option<i32>> {
-        // The content is not read: a shorter buffer cuts it off.
-        let mut content = [0_u8; 4];
+    /// Takes one notice, of which all but the head is cut off, and returns which namespace it is of; `None` is this one.
+    fn take(&self, head: &mut [u8; HEAD_BYTES]) -> io::Result<Option<i32>> {
         let mut parts = libc::iovec {
-            iov_base: content.as_mut_ptr().cast(),
-            iov_len: content.len(),
+            iov_base: head.as_mut_ptr().cast(),
+            iov_len: head.len(),
         };
         let mut control = [0_u64; 8];
         // SAFETY: all-zero bytes are a valid `msghdr`: no buffers and no flags.
@@ -157,6 +162,17 @@ impl AsFd for Watch {
     }
 }
 
+/// The index of the link, if a notice says that it was set down: `struct nlmsghdr` and `struct ifinfomsg`, rtnetlink(7).
+fn link_set_down(head: &[u8; HEAD_BYTES]) -> Option<u32> {
+    let kind = u16::from_ne_bytes([head[4], head[5]]);
+    let words = head.as_chunks().0;
+    let [index, flags, changed] = [5, 6, 7].map(|at| u32::from_ne_bytes(words[at]));
+    let is_set_down = changed & !flags & libc::IFF_UP.cast_unsigned() != 0;
+    (kind == libc::RTM_NEWLINK && is_set_down).then_some(index)
+}
+
+/// What is read of a notice, bytes.
+const HEAD_BYTES: usize = 32;
 /// Room for changes that nobody has read yet, bytes.
 const BUFFER_BYTES: usize = 4 << 20;
 /// `RTMGRP_LINK`.

@@ -297,6 +297,29 @@ fn an_interface_that_is_set_down_is_silent_until_it_is_up_again() {
 }
 
 #[test]
+fn an_interface_forgets_its_sessions_also_if_it_is_up_again_before_it_can_look() {
+    let Some((lab, hosts)) = hosts(Lab::plain()) else {
+        return;
+    };
+    let [one, _other] = pair(&lab, &hosts, "192.168.77.2:1002");
+    let a = &hosts[0].namespace;
+    wait_ping(a, "10.9.0.2");
+    // `wg` tells of whole seconds.
+    std::thread::sleep(Duration::from_secs(1));
+    let latest = || wg(&hosts[0], &["show", &one.name, "latest-handshakes"], "");
+    let (before, pid) = (latest(), one.pids()[0]);
+    signal(pid, Signal::STOP);
+    for state in ["down", "up"] {
+        a.ip(&["link", "set", &one.name, state]);
+    }
+    signal(pid, Signal::CONT);
+    wait_until("a new handshake", || {
+        wait_ping(a, "10.9.0.2");
+        latest() != before
+    });
+}
+
+#[test]
 fn what_cannot_be_done_is_said_and_changes_nothing() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
