@@ -24,7 +24,7 @@ use crate::shared::{Queue, SUPER_PACKET_BYTES_MAX, Shared};
 
 /// Largest merged frame, bytes: what another `weft wg` cut comes out whole, and what a hub passes on to the next peer is not cut
 /// by the kernel.
-const MERGED_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + SUPER_PACKET_BYTES_MAX as usize - 1;
+const WHOLE_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + SUPER_PACKET_BYTES_MAX as usize - 1;
 
 /// Room for what is received before packets are handed on; a batch ends when another full receive might not fit.
 const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
@@ -53,7 +53,7 @@ impl<'s> Inward<'s> {
             shared,
             tun,
             inbound: Inbound::default(),
-            merger: Merger::new(tun.takes_udp_super_frames(), MERGED_BYTES_MAX),
+            merger: Merger::new(tun.takes_udp_super_frames(), WHOLE_BYTES_MAX),
             arena: vec![0; ARENA_BYTES].into(),
             barren: 0,
         }

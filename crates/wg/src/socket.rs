@@ -371,6 +371,31 @@ mod tests {
         }
     }
 
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_taken_apart_at_its_empty_lines(text in "(\n|=|%|]|é|endpoint=){0,40}", cut in 0..400_usize) {
+            let (one, other) = text.as_bytes().split_at(cut % (text.len() + 1));
+            let mut requests = Requests::new(one.chain(other));
+            for expected in text.split_inclusive("\n\n") {
+                let request = requests.next().unwrap().unwrap();
+                let whole = expected.ends_with("\n\n").then_some(expected.as_bytes());
+                assert_eq!(request.as_ref().ok().map(|request| &request[..]), whole);
+                assert!(number_scopes(expected).lines().eq(expected.lines()));
+            }
+            assert!(requests.next().unwrap().is_none());
+        }
+    }
+
+    #[test]
+    fn the_interface_of_a_link_local_endpoint_is_numbered_if_there_is_one() {
+        let numbered =
+            number_scopes("endpoint=[fe80::1%lo]:7\nendpoint=[fe80::1%no-such-link]:7\n");
+        assert_eq!(
+            *numbered,
+            "endpoint=[fe80::1%1]:7\nendpoint=[fe80::1%no-such-link]:7\n"
+        );
+    }
+
     #[test]
     fn a_client_that_cannot_be_let_in_does_not_keep_others_out() {
         let (mut client, server) = UnixStream::pair().unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Messages of a session after which its initiator makes a new one.
+/// Messages of a session after which the end that sent them makes a new one.
 pub const REKEY_AFTER_MESSAGES: u64 = 1 << 60;
 /// Numbers of messages are below this, so that the replay window can slide to the end.
 pub const REJECT_AFTER_MESSAGES: u64 = u64::MAX - (1 << 13);

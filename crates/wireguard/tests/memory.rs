@@ -49,6 +49,16 @@ fn packets_are_sealed_and_opened_without_an_allocation() {
     assert!(allocations() > before, "the counter works");
 }
 
+#[test]
+fn keys_are_forgotten_nine_minutes_after_the_last_session_began() {
+    let mut scene = Scene::pair();
+    scene.say(0, 1, b"hello");
+    scene.run(secs(539));
+    assert_eq!(scene.sessions(), [1, 1]);
+    scene.run(secs(2));
+    assert_eq!(scene.sessions(), [0, 0]);
+}
+
 /// Or as many as `WEFT_TRIAL_HANDSHAKES` says.
 #[test]
 fn ten_thousand_handshakes_leave_nothing_behind() {
