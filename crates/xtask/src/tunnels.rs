@@ -398,6 +398,8 @@ impl<'s> Pair<'s> {
 
     /// Streams both ways for long, while the ends lose their keys in turn. `is_mixed`: the second is wireguard-go.
     fn endure(&self, minutes: u64, is_mixed: bool) -> Outcome<Vec<Finding>> {
+        // Buffers take memory when they are first filled.
+        self.stream(2)?;
         // Nobody reads what it says until it ends, and what waits for that is less than an hour's.
         let silent = ["-s", "-1", "--logfile", "/dev/null"];
         let server = start(self.stage.command("two", "iperf3").args(silent))?;
