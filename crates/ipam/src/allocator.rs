@@ -356,6 +356,7 @@ impl Ipam {
             self.tick(now);
         }
         if self.donors.expire(now) {
+            self.repeat_urgent_claims();
             self.event.should_retry = true;
         }
         self.donate_late(now);

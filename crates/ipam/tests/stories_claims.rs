@@ -492,3 +492,32 @@ fn containers_that_died_while_we_were_away_are_released_at_start() {
     assert_eq!(idents, ["alive", "weave:expose"]);
     assert_eq!(c.allocate(1, "new"), ip(10, 32, 0, 1));
 }
+
+#[test]
+fn a_claim_whose_request_is_lost_asks_again_before_its_patience_ends() {
+    let mut c = Cluster::seeded(2, "10.32.0.0/24");
+    c.gossip();
+    c.deaf.insert(1);
+    let claimed = c.ask(2, claim_soon("x", "10.32.0.2/24"));
+    c.deaf.clear();
+    c.pass_secs(5);
+    assert_eq!(c.answer(2, claimed), Some(&Ok(Answer::Done)));
+}
+
+/// Peer 2 divides the range, and what it asks of 1 is there before the ring.
+#[test]
+fn a_claim_whose_request_overtakes_the_first_ring_is_granted() {
+    let mut c = Cluster::new();
+    c.join(1, config(1, "10.32.0.0/12"), 1);
+    c.ask(1, claim("web", "10.32.0.1/24"));
+    let votes = c.peers[&1].ipam.gossip_state().expect("it proposes");
+    c.join(2, config(2, "10.32.0.0/12"), 0);
+    // Unanswered, or the election would be over.
+    let (now, second) = (c.now, c.peers.get_mut(&2).expect("it joined"));
+    let from = Delivery::Neighbour(name(1));
+    second.ipam.handle_gossip(from, &votes, now);
+    c.are_broadcasts_slow = true;
+    let claimed = c.ask(2, claim_soon("middle", "10.32.0.2/24"));
+    c.pass_secs(5);
+    assert_eq!(c.answer(2, claimed), Some(&Ok(Answer::Done)));
+}

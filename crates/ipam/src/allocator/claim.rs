@@ -89,7 +89,19 @@ impl Ipam {
         Some(Err(refusal))
     }
 
-    /// Asks the owner for just this address, once per tick.
+    /// A request went unanswered: it may have been lost, or been there before the first ring. Claims with a deadline ask
+    /// again now, since the next tick may be too late for them.
+    pub(super) fn repeat_urgent_claims(&mut self) {
+        for waiting in &mut self.queues.claims {
+            let wanted = Range::single(waiting.what.cidr.address().to_bits());
+            let is_unanswered = !waiting.what.has_failed && !self.donors.is_asked(wanted);
+            if waiting.deadline.is_some() && is_unanswered {
+                waiting.what.asked = None;
+            }
+        }
+    }
+
+    /// Asks the owner for just this address, unless it was asked already.
     fn ask_owner(&mut self, claim: &mut Claim, owner: PeerName, now: Instant) -> Option<Outcome> {
         if claim.asked == Some(owner) {
             return None;
