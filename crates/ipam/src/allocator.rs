@@ -460,6 +460,8 @@ impl Ipam {
         if self.disputes.open_abandoned(&self.mesh.known, &owners, now) {
             self.after_blocking_changed();
         }
+        self.disputes.next_round();
+        self.objections.next_round();
         self.ask_about_disputes();
         self.note_absences(now);
         self.reclaim_long_gone(now);

@@ -184,25 +184,38 @@ fn two_takers_whose_rings_cross_still_wait_for_their_witness() {
 /// Peer 1 gave 10.32.0.7 to 4, unheard. Peer 3 removed it; so did 5, which 2 removed in turn. Both wait for 4, and for each other.
 /// Returns what 2 and 3 say then.
 fn takers_of_two_generations() -> (Cluster, [Vec<u8>; 2]) {
-    let mut c = Cluster::seeded(5, "10.32.0.0/24");
+    takers_among(5)
+}
+
+/// The same among so many peers. Those after the fifth are dead.
+fn takers_among(peers: u8) -> (Cluster, [Vec<u8>; 2]) {
+    let mut c = Cluster::seeded(peers, "10.32.0.0/24");
     c.gossip();
+    (6..=peers).for_each(|n| c.crash(n));
     [2, 3, 5].into_iter().for_each(|n| c.isolate(n));
     c.claim(4, "web", "10.32.0.7/24").expect("1 gives it");
     c.crash(1);
-    let take_over = |c: &mut Cluster, n: u8, victim: u8, known: &[u8]| {
-        let known = known.iter().map(|n| (name(*n), format!("host{n}")));
-        c.at(n, |ipam, now| ipam.handle_peers(known.collect(), now));
-        let (peer, is_forced) = (format!("host{victim}"), false);
-        let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
-        gained.expect("it is gone");
-        c.peers[&n].ipam.gossip_state().expect("it has a ring")
-    };
     let of_5 = take_over(&mut c, 5, 1, &[2, 3, 4, 5]);
     c.deliver(2, Delivery::Neighbour(name(5)), &of_5);
     c.crash(5);
     let of_2 = take_over(&mut c, 2, 5, &[2, 3, 4]);
     let of_3 = take_over(&mut c, 3, 1, &[2, 3, 4]);
     (c, [of_2, of_3])
+}
+
+/// The mesh of a peer reaches these, whoever hears it.
+fn know(c: &mut Cluster, n: u8, known: &[u8]) {
+    let known = known.iter().map(|n| (name(*n), format!("host{n}")));
+    c.at(n, |ipam, now| ipam.handle_peers(known.collect(), now));
+}
+
+/// A peer that knows these removes another. Returns what it says then.
+fn take_over(c: &mut Cluster, n: u8, victim: u8, known: &[u8]) -> Vec<u8> {
+    know(c, n, known);
+    let (peer, is_forced) = (format!("host{victim}"), false);
+    let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
+    gained.expect("it is gone");
+    c.peers[&n].ipam.gossip_state().expect("it has a ring")
 }
 
 #[test]
@@ -217,6 +230,108 @@ fn a_taker_that_is_heard_twice_with_silence_between_does_not_insist() {
     c.deliver(2, Delivery::Neighbour(name(3)), &told[1]);
     c.pass_secs(60);
     rings_cross_and_the_witness_keeps_its_address(c, &told);
+}
+
+#[test]
+fn a_taker_that_is_heard_between_many_removals_does_not_insist() {
+    let (mut c, told) = takers_among(16);
+    for victim in 6..=16 {
+        c.deliver(2, Delivery::Neighbour(name(3)), &told[1]);
+        take_over(&mut c, 2, victim, &[2, 3, 4]);
+    }
+    rings_cross_and_the_witness_keeps_its_address(c, &told);
+}
+
+#[test]
+fn many_removals_in_a_moment_do_not_end_the_wait_for_who_owns_nothing() {
+    let mut c = Cluster::seeded(16, "10.32.0.0/24");
+    c.gossip();
+    (2..=16).for_each(|n| c.crash(n));
+    take_over(&mut c, 1, 2, &[1, 20]);
+    for victim in 3..=16 {
+        take_over(&mut c, 1, victim, &[1]);
+    }
+    let early = c.ask(1, claim("x", "10.32.0.17/24"));
+    c.pass_secs(20);
+    assert_eq!(c.answer(1, early), None);
+    c.pass_secs(20);
+    assert_eq!(c.answer(1, early), Some(&Ok(Answer::Done)));
+}
+
+/// An original ends a link on which it is told a ring that it refuses, and calls again ever later.
+#[test]
+fn who_was_given_a_range_insists_on_it_also_if_it_is_seldom_heard() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    acquire(&mut c, 3);
+    acquire(&mut c, 1);
+    c.isolate(2);
+    acquire(&mut c, 3);
+    let of_3 = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    take_over(&mut c, 2, 1, &[2, 3, 4]);
+    for _ in 0..4 {
+        assert_eq!(c.shares(2)[&3], 64);
+        c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+        c.pass_secs(15);
+    }
+    assert_eq!(c.shares(2)[&3], 64 + 1);
+}
+
+/// A peer owns 10.32.0.7 from now on, and does not use it.
+fn acquire(c: &mut Cluster, n: u8) {
+    let claimed = c.ask(n, claim("brief", "10.32.0.7/24"));
+    c.pass_secs(60);
+    assert_eq!(c.answer(n, claimed), Some(&Ok(Answer::Done)));
+    let ident = "brief".into();
+    let deleted = c.get(n, Request::Delete(Delete { ident }));
+    deleted.expect("it is held");
+    c.gossip();
+}
+
+/// Peer 1 gives 10.32.0.7 to 3, and that one gives it to 4. Peer 2 hears of neither, and what 3 says in between is slow.
+fn a_gift_is_passed_on_unheard(mut c: Cluster) {
+    c.isolate(2);
+    acquire(&mut c, 3);
+    let of_3 = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    c.claim(4, "web", "10.32.0.7/24").expect("3 gives it");
+    c.crash(1);
+    c.isolate(4);
+    let of_2 = take_over(&mut c, 2, 1, &[2, 3, 4]);
+    rings_cross_and_the_witness_keeps_its_address(c, &[of_2, of_3]);
+}
+
+#[test]
+fn who_passed_an_entry_on_does_not_get_it_back_for_its_old_ring_before_the_witnesses_are_heard() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    // So that the taker knows the token.
+    acquire(&mut c, 3);
+    acquire(&mut c, 1);
+    a_gift_is_passed_on_unheard(c);
+}
+
+#[test]
+fn who_passed_a_cut_on_waits_for_its_receiver_when_a_taker_agrees_to_its_old_ring() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    a_gift_is_passed_on_unheard(c);
+}
+
+#[test]
+fn a_second_taker_gets_nothing_back_that_a_third_one_still_takes_for_its_own() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    [2, 3, 4].into_iter().for_each(|n| c.isolate(n));
+    take_over(&mut c, 2, 1, &[2, 3]);
+    let of_3 = take_over(&mut c, 3, 1, &[2, 3]);
+    let of_4 = take_over(&mut c, 4, 1, &[4]);
+    c.deliver(2, Delivery::Neighbour(name(4)), &of_4);
+    c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+    assert_eq!(c.shares(2)[&3], 64);
+    come_back(&mut c, &[]);
+    assert_eq!(c.ring(2), c.ring(4));
+    assert_eq!(c.status(2).unconfirmed, []);
 }
 
 fn rings_cross_and_the_witness_keeps_its_address(mut c: Cluster, [of_2, of_3]: &[Vec<u8>; 2]) {
@@ -252,29 +367,18 @@ fn who_goes_on_saying_that_a_range_is_its_own_has_it_back_after_half_a_minute() 
 fn an_objection_stands_while_others_are_awaited_and_is_heeded_when_they_agree() {
     let mut c = Cluster::seeded(4, "10.32.0.0/24");
     c.gossip();
-    let remove = |c: &mut Cluster, n: u8, victim: u8| {
-        let (peer, is_forced) = (format!("host{victim}"), false);
-        let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
-        gained.expect("it is gone");
-    };
     c.crash(1);
-    remove(&mut c, 3, 1);
-    let told = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    let told = take_over(&mut c, 3, 1, &[2, 3, 4]);
     let mut told = decode_state(&told).expect("it is ours");
     c.crash(3);
     c.deaf.insert(4);
-    let know = |c: &mut Cluster, all: &[u8]| {
-        let known = all.iter().map(|n| (name(*n), format!("host{n}")));
-        c.at(2, |ipam, now| ipam.handle_peers(known.collect(), now));
-    };
-    know(&mut c, &[2, 4, 8, 9]);
-    remove(&mut c, 2, 3);
+    take_over(&mut c, 2, 3, &[2, 4, 8, 9]);
     for objector in [8, 9].map(name) {
         let ring = told.ring.as_mut().expect("it has a ring");
         (ring.peer, ring.entries[0].peer) = (objector, objector);
         c.deliver(2, Delivery::Neighbour(objector), &encode_state(&told));
     }
-    know(&mut c, &[2, 4]);
+    know(&mut c, 2, &[2, 4]);
     c.pass_secs(120);
     assert_eq!(c.shares(2).get(&8), None);
     let found = Request::Keep(Keep {
@@ -288,6 +392,38 @@ fn an_objection_stands_while_others_are_awaited_and_is_heeded_when_they_agree() 
     assert_eq!(c.shares(2).get(&8), Some(&63), "but for what 4 uses");
     assert_eq!(c.status(2).unconfirmed, []);
     assert_eq!(c.held(4).len(), 1);
+}
+
+/// Peer 20 says that it has the ranges of 1 and 2, which 3 took over. The first waits for 4, the second for 5 too.
+#[test]
+fn an_objection_that_was_heeded_in_part_stands_only_for_the_rest() {
+    let mut c = Cluster::seeded(8, "10.32.0.0/24");
+    c.gossip();
+    let told = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    let say = |c: &mut Cluster, told: &[u8], owners: &[u8]| {
+        let mut told = decode_state(told).expect("it is ours");
+        let ring = told.ring.as_mut().expect("it has a ring");
+        ring.peer = name(20);
+        for (entry, owner) in ring.entries.iter_mut().zip(owners) {
+            (entry.peer, entry.version) = (name(*owner), entry.version + 1);
+        }
+        c.deliver(3, Delivery::Neighbour(name(20)), &encode_state(&told));
+    };
+    for (victim, deaf) in [(1, 4), (2, 5)] {
+        c.crash(victim);
+        c.deaf.insert(deaf);
+        take_over(&mut c, 3, victim, &[3, 4, 5, 20]);
+    }
+    say(&mut c, &told, &[20, 20]);
+    know(&mut c, 3, &[3, 4, 5]);
+    c.pass_secs(120);
+    c.deaf.remove(&4);
+    c.pass_secs(12);
+    assert_eq!(c.shares(3).get(&20), Some(&32));
+    let told = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    say(&mut c, &told, &[3]);
+    c.pass_secs(12);
+    assert_eq!(c.shares(3).get(&20), None, "its gift is kept");
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub(super) struct Disputes {
     /// Who told us a ring since our disk was lost, or we are new here; `None` once everybody did, and what a ring
     /// newly says is ours was just given to us.
     heard: Option<BTreeSet<PeerName>>,
-    /// How often the word of peers was asked for that have not answered.
+    /// In how many rounds the word of peers was asked for that have not answered.
     asked: BTreeMap<PeerName, u32>,
     /// Who says that a range is ours but does not know since when, and for how many rounds.
     behind: BTreeMap<PeerName, u32>,
@@ -65,6 +65,15 @@ impl Disputes {
         merge_ranges(contested.chain(fenced).copied().collect())
     }
 
+    /// What is contested by the rings of all but one peer.
+    pub(super) fn contested_by_others(&self, but: PeerName) -> impl Iterator<Item = Range> {
+        let others = self
+            .contests
+            .iter()
+            .filter(move |(teller, _)| **teller != but);
+        others.flat_map(|(_, told)| told.ranges.iter().copied())
+    }
+
     /// What is fenced, whoever's word is awaited; merged.
     pub(super) fn unconfirmed(&self) -> Vec<Range> {
         merge_ranges(self.fence.iter().map(|(range, _)| *range).collect())
@@ -76,11 +85,10 @@ impl Disputes {
     }
 
     /// Those whose ring may end a dispute, in this round. Who told of a contest may mean it, and is asked less and less.
-    pub(super) fn disputants(&mut self) -> BTreeSet<PeerName> {
+    pub(super) fn disputants(&self) -> BTreeSet<PeerName> {
         let formers = self.fence.iter().map(|(_, former)| *former);
         let mut disputants: BTreeSet<PeerName> = formers.collect();
-        for (teller, told) in &mut self.contests {
-            told.rounds = told.rounds.saturating_add(1);
+        for (teller, told) in &self.contests {
             if told.rounds.is_power_of_two() {
                 disputants.insert(*teller);
             }
@@ -314,17 +322,25 @@ impl Disputes {
         }
     }
 
-    /// Counts one more round in which those whose word is awaited are asked. Nobody awaits the word of who
+    /// A tick has passed. Patience is counted in these alone, however often somebody is asked.
+    pub(super) fn next_round(&mut self) {
+        let told = self.contests.values_mut().map(|told| &mut told.rounds);
+        let awaited = self.asked.values_mut().chain(self.behind.values_mut());
+        for rounds in told.chain(awaited) {
+            *rounds = rounds.saturating_add(1);
+        }
+    }
+
+    /// Those whose word is awaited are about to be asked. Nobody awaits the word of who
     /// owns nothing and never answers: it has no part in allocation. Returns whether less is fenced.
     pub(super) fn ask_again(&mut self, owners: &BTreeSet<PeerName>) -> bool {
         let before = self.fence.len();
         let formers: BTreeSet<PeerName> = self.fence.iter().map(|(_, former)| *former).collect();
         self.asked.retain(|peer, _| formers.contains(peer));
         for former in formers {
-            *self.asked.entry(former).or_default() += 1;
+            self.asked.entry(former).or_insert(1);
         }
         self.behind.retain(|peer, _| self.asked.contains_key(peer));
-        self.behind.values_mut().for_each(|rounds| *rounds += 1);
         let asked = &self.asked;
         self.fence
             .retain(|(_, former)| asked[former] <= ASKED_MAX || owners.contains(former));

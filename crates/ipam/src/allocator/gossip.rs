@@ -1,5 +1,6 @@
 //! What others say about the ring, and what we say (spec/ipam.md 2.2 and 9).
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -167,7 +168,6 @@ impl Ipam {
     /// of it first, by the same way: a broadcast may come later than the question.
     pub(super) fn ask_about_disputes(&mut self) {
         let is_less = self.disputes.forget_unreached(&self.mesh.known);
-        self.objections.next_round();
         if self.disputes.ask_again(&self.ring.owners()) || is_less {
             self.after_blocking_changed();
         }
@@ -307,6 +307,7 @@ impl Ipam {
             self.space.disown(*lost);
             is_fence_new |= self.disputes.lose(*lost);
         }
+        let owners = LazyCell::new(|| self.ring.owners());
         for gain in &merged.gained {
             self.space.own(gain.range);
             self.donors.close_overlapping(gain.range);
@@ -316,9 +317,14 @@ impl Ipam {
             if is_old {
                 debug!(range = %gain.range, "a gift of an earlier generation");
             }
+            // A taker may have agreed to a cut of ours that we have passed on since. Its receiver was not removed if it owns more.
+            let is_later = self.ring.generation(start) > before.generation(start);
+            let is_there = |former: &PeerName| {
+                self.mesh.known.contains(former) || is_later && owners.contains(former)
+            };
             let former = gain
                 .from
-                .filter(|former| is_old || self.mesh.known.contains(former))
+                .filter(|former| is_old || is_there(former))
                 .filter(|former| self.may_object((*former, is_old), teller, gain.range, now));
             if let Some(former) = former {
                 warn!(range = %gain.range, %former, %teller, "range held until its owner agrees");

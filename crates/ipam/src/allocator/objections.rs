@@ -1,7 +1,7 @@
 //! Former owners that say that a range we hold back is theirs still. They have it back: they never agreed, nothing of it
 //! was used here, and they may have addresses in use there.
 //!
-//! Who says so in a later generation than the first may be another taker, which knows no better than we what others were given.
+//! Who says so may know no better than we what others use there: it may be another taker, or have passed a part on since.
 //! If it has given way meanwhile it would use our gift at once. So it waits until all others who are awaited have agreed, or until it
 //! insists. An owner is awaited so long. Anybody else is not, so its objection *stands*: the range is its own the moment it is held no more.
 
@@ -27,7 +27,9 @@ struct Objection {
     ranges: Vec<Range>,
     /// Whether its peer owned nothing by our ring.
     stands: bool,
-    /// Rounds in a row in which it was made, and answered with our ring.
+    /// Whether it is of the first generation, so perhaps an original's, which ends a link on which it is told our ring.
+    may_be_seldom: bool,
+    /// Rounds in a row in which it was made, and answered with our ring; for one that may be seldom, all since the first.
     rounds: u32,
     is_of_this_round: bool,
 }
@@ -37,11 +39,16 @@ struct Objection {
 pub(super) struct Objections(BTreeMap<PeerName, Objection>);
 
 impl Objections {
-    /// All who are awaited are asked again. Two words with silence between them are not insisting.
+    /// A tick has passed. Two words of a taker with silence between them are not insisting.
     pub(super) fn next_round(&mut self) {
         for objection in self.0.values_mut() {
             let was_made = std::mem::take(&mut objection.is_of_this_round);
-            objection.rounds = if was_made { objection.rounds + 1 } else { 0 };
+            let counts = was_made || objection.may_be_seldom;
+            objection.rounds = if counts {
+                objection.rounds.saturating_add(1)
+            } else {
+                0
+            };
         }
     }
 
@@ -56,11 +63,11 @@ impl Ipam {
     pub(super) fn hear_objection(&mut self, theirs: &Ring) {
         let former = theirs.us();
         let (held, others) = self.held_for(former, &theirs.owned_ranges(former));
-        let is_early = |it: &Range| theirs.generation(it.start) > 0 && overlaps_any(&others, *it);
+        let is_early = |it: &Range| overlaps_any(&others, *it);
         let (early, mut due): (Vec<Range>, Vec<Range>) = held.into_iter().partition(is_early);
         if early.is_empty() {
             self.objections.forget(former);
-        } else if self.insists(former, &early) {
+        } else if self.insists(theirs, &early) {
             debug!(%former, "who insists on a range does not wait for others any more");
             self.objections.forget(former);
             due.extend(early);
@@ -70,15 +77,18 @@ impl Ipam {
         self.give_back(former, due);
     }
 
-    /// Notes an objection that waits; returns whether it was made in every round of half a minute. Then its peer refuses our ring,
+    /// Notes an objection that waits; returns whether it has been made for half a minute. Then its peer refuses our ring,
     /// as an original may, and uses those ranges anyway.
-    fn insists(&mut self, former: PeerName, ranges: &[Range]) -> bool {
+    fn insists(&mut self, theirs: &Ring, ranges: &[Range]) -> bool {
+        let former = theirs.us();
+        let is_first = ranges.iter().all(|it| theirs.generation(it.start) == 0);
         let mut ranges = merge_ranges(ranges.to_vec());
         ranges.truncate(RANGES_MAX);
         let objection = self.objections.0.entry(former).or_default();
         if objection.ranges != ranges {
             (objection.ranges, objection.rounds) = (ranges, 0);
         }
+        objection.may_be_seldom = is_first;
         objection.stands = !self.ring.owners().contains(&former);
         let insists = objection.rounds > ASKED_MAX;
         if !std::mem::replace(&mut objection.is_of_this_round, true) {
@@ -98,28 +108,25 @@ impl Ipam {
             let ranges = objection.ranges.iter().filter(|_| objection.stands);
             let open = ranges.flat_map(|range| self.space.usable(*range));
             self.give_back(former, open.collect());
-            objection.ranges.retain(|range| overlaps_any(&held, *range));
+            let left = objection.ranges.iter();
+            objection.ranges = left.flat_map(|range| within(&held, *range)).collect();
             if !objection.ranges.is_empty() {
                 self.objections.0.insert(former, objection);
             }
         }
     }
 
-    /// What of some ascending ranges is unused and waits for a peer's word; and, merged, all that waits for the word of others or is
-    /// kept for them. An address that is kept is a range of its own.
+    /// What of some ascending ranges is unused and waits for a peer's word; and, merged, all that waits for the word of others, is
+    /// contested by them or kept for them. An address that is kept is a range of its own.
     fn held_for(&self, former: PeerName, claimed: &[Range]) -> (Vec<Range>, Vec<Range>) {
         let fence = self.disputes.fence.iter();
         let (fenced, others): (Vec<_>, Vec<_>) = fence.partition(|(_, owner)| *owner == former);
-        let claimed_of = |(fenced, _): (Range, PeerName)| {
-            let first = claimed.partition_point(|range| range.end <= fenced.start);
-            let from_there = claimed[first..].iter();
-            from_there.map_while(move |range| range.intersection(fenced))
-        };
         let held = fenced
             .into_iter()
-            .flat_map(claimed_of)
+            .flat_map(|(fenced, _)| within(claimed, fenced))
             .filter(|range| self.space.is_free_range(*range));
         let mut others: Vec<Range> = others.into_iter().map(|(range, _)| range).collect();
+        others.extend(self.disputes.contested_by_others(former));
         let mut parts = Vec::new();
         for mut rest in held {
             let kept = self.occupants.range(rest.start..rest.end);
@@ -150,4 +157,11 @@ impl Ipam {
         self.effect(IpamOutput::Broadcast);
         self.send_ring(former);
     }
+}
+
+/// What of some ascending ranges lies within another.
+fn within(ranges: &[Range], bounds: Range) -> impl Iterator<Item = Range> {
+    let first = ranges.partition_point(|range| range.end <= bounds.start);
+    let from_there = ranges[first..].iter();
+    from_there.map_while(move |range| range.intersection(bounds))
 }
