@@ -1,7 +1,8 @@
 //! `cargo xtask test`: builds the tests that are asked for, runs them cheapest first, and sums up.
 //!
 //! The test programs are started by us rather than by cargo, so that kernel tests come after the quick
-//! ones and run few at a time. A kernel test that cannot run writes a line `skipped: <test>: <why>` to the
+//! ones and run few at a time. They mostly wait, so simulations run beside them, on what they leave of the processors.
+//! A kernel test that cannot run writes a line `skipped: <test>: <why>` to the
 //! standard error; it is counted as skipped, not as passed.
 
 mod programs;
@@ -12,6 +13,7 @@ mod summary;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::thread;
 use std::time::Duration;
 
 use crate::cargo::cargo;
@@ -26,6 +28,9 @@ use running::Run;
 
 /// No test program may take longer; it is ended and counted as one failure.
 const PROGRAM_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The same for one that gives way to all others.
+const BESIDE_TIME_MAX: Duration = Duration::from_secs(40 * 60);
 
 /// How many kernel tests run side by side: each has several daemons, on machines of two cores.
 const KERNEL_TEST_THREADS: usize = 3;
@@ -63,22 +68,14 @@ pub(crate) fn run(only: &[&str]) -> ExitCode {
         }
     };
     println!("test programs built: {} in {watch}", programs.len());
-    let (mut runs, mut untried) = (Vec::new(), BTreeSet::new());
-    for (target, file) in &programs {
-        let tests = running::list(command(target, file));
-        if tests.as_ref().is_some_and(BTreeSet::is_empty) {
-            continue;
-        }
-        let tests = tests.unwrap_or_default();
-        let mut run = |(name, command): (String, Command)| {
-            runs.push(Run::of(&name, command, tests.clone(), PROGRAM_TIME_MAX));
-        };
-        run((target.name(), command(target, file)));
-        match with_newer_engine(target, file) {
-            Ok(again) => again.into_iter().for_each(run),
-            Err(error) => drop(untried.insert(error)),
-        }
-    }
+    let has_waits = programs
+        .iter()
+        .any(|(target, _)| target.rung() > Rung::Simulation);
+    let is_beside =
+        |(target, _): &(Target, PathBuf)| has_waits && target.rung() == Rung::Simulation;
+    let (beside, in_turn): (Vec<_>, Vec<_>) = programs.into_iter().partition(is_beside);
+    let beside = thread::spawn(move || run_beside(&beside));
+    let (mut runs, untried) = run_in_turn(&in_turn);
     if only.is_empty() {
         let examples = cargo(&[
             "test",
@@ -93,8 +90,12 @@ pub(crate) fn run(only: &[&str]) -> ExitCode {
             examples,
             BTreeSet::new(),
             PROGRAM_TIME_MAX,
+            print,
         ));
     }
+    let (simulations, said) = beside.join().expect("running programs does not panic");
+    print!("{said}");
+    runs.extend(simulations);
     println!("\n== summary");
     for line in summary::lines(&runs) {
         println!("{line}");
@@ -110,6 +111,55 @@ pub(crate) fn run(only: &[&str]) -> ExitCode {
     } else {
         ExitCode::FAILURE
     }
+}
+
+fn print(line: &str) {
+    println!("{line}");
+}
+
+/// Runs programs one after the other. Also returns why some could not be run with a newer engine.
+fn run_in_turn(programs: &[(Target, PathBuf)]) -> (Vec<Run>, BTreeSet<String>) {
+    let (mut runs, mut untried) = (Vec::new(), BTreeSet::new());
+    for (target, file, tests) in with_tests(programs) {
+        let mut run = |(name, command): (String, Command)| {
+            runs.push(Run::of(
+                &name,
+                command,
+                tests.clone(),
+                PROGRAM_TIME_MAX,
+                print,
+            ));
+        };
+        run((target.name(), command(target, file)));
+        match with_newer_engine(target, file) {
+            Ok(again) => again.into_iter().for_each(run),
+            Err(error) => drop(untried.insert(error)),
+        }
+    }
+    (runs, untried)
+}
+
+/// Runs programs at the lowest priority. What they say is returned, so that it is not mixed with that of others.
+fn run_beside(programs: &[(Target, PathBuf)]) -> (Vec<Run>, String) {
+    let mut said = String::new();
+    let runs = with_tests(programs).map(|(target, file, tests)| {
+        let mut command = lab::program::in_front_of("nice", &["-n", "19"], &command(target, file));
+        command.current_dir(directory(target));
+        let say = |line: &str| said.extend([line, "\n"]);
+        Run::of(&target.name(), command, tests, BESIDE_TIME_MAX, say)
+    });
+    (runs.collect(), said)
+}
+
+/// Programs with their tests, but for those that say that they have none.
+fn with_tests(
+    programs: &[(Target, PathBuf)],
+) -> impl Iterator<Item = (&Target, &Path, BTreeSet<String>)> {
+    programs.iter().filter_map(|(target, file)| {
+        let tests = running::list(command(target, file));
+        let has_none = tests.as_ref().is_some_and(BTreeSet::is_empty);
+        (!has_none).then(|| (target, file.as_path(), tests.unwrap_or_default()))
+    })
 }
 
 fn build(only: &[&str]) -> Outcome<Vec<(Target, PathBuf)>> {
@@ -137,10 +187,15 @@ fn prepare(wanted: &[Target]) {
     }
 }
 
+/// Where Cargo would run a program.
+fn directory(target: &Target) -> PathBuf {
+    workspace_root().join("crates").join(&target.krate)
+}
+
 fn command(target: &Target, file: &Path) -> Command {
     let mut command = lab::program::command(file);
     command
-        .current_dir(workspace_root().join("crates").join(&target.krate))
+        .current_dir(directory(target))
         .env(FRESH_SEED, seed_of_the_day().to_string());
     let threads = match target.rung() {
         Rung::Unit | Rung::Simulation => None,

@@ -25,14 +25,15 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Runs a program that has these tests, for `limit` at most.
+    /// Runs a program that has these tests, for `limit` at most. `say` gets the lines that are for people.
     pub(super) fn of(
         name: &str,
         mut command: Command,
         tests: BTreeSet<String>,
         limit: Duration,
+        mut say: impl FnMut(&str),
     ) -> Self {
-        println!("\n== {name}");
+        say(&format!("\n== {name}"));
         let watch = Stopwatch::start();
         let mut reading = Reading::of(tests);
         command
@@ -40,11 +41,11 @@ impl Run {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mishap = match command.spawn() {
-            Ok(child) => follow(child, &mut reading, limit),
+            Ok(child) => follow(child, &mut reading, limit, &mut say),
             Err(error) => Some(format!("does not start: {error}")),
         };
         if let Some(mishap) = &mishap {
-            println!("{name}: {mishap}");
+            say(&format!("{name}: {mishap}"));
         }
         let run = Self {
             name: name.to_owned(),
@@ -52,7 +53,7 @@ impl Run {
             reading,
             mishap,
         };
-        println!("-- {name}: {} in {watch}", run.count());
+        say(&format!("-- {name}: {} in {watch}", run.count()));
         run
     }
 
@@ -73,14 +74,19 @@ pub(super) fn list(mut command: Command) -> Option<BTreeSet<String>> {
 }
 
 /// Reads until the end. Returns what went wrong, unless it is only that tests failed.
-fn follow(mut child: Child, reading: &mut Reading, limit: Duration) -> Option<String> {
+fn follow(
+    mut child: Child,
+    reading: &mut Reading,
+    limit: Duration,
+    mut say: impl FnMut(&str),
+) -> Option<String> {
     let (sender, lines) = mpsc::channel();
     pass_on(child.stdout.take(), Line::Out, sender.clone());
     pass_on(child.stderr.take(), Line::Err, sender);
     // Whether more may come.
     let mut read = || match lines.recv_timeout(STEP) {
         Ok(line) => {
-            reading.read(&line).inspect(|text| println!("{text}"));
+            reading.read(&line).inspect(|text| say(text));
             true
         }
         Err(error) => error == RecvTimeoutError::Timeout,

@@ -196,6 +196,7 @@ mod tests {
             shell,
             ["a", "b", "c"].map(str::to_owned).into(),
             limit,
+            |_| {},
         )
     }
 }
