@@ -164,8 +164,7 @@ fn two_takers_whose_rings_cross_still_wait_for_their_witness() {
     c.claim(4, "web", "10.32.0.7/24").expect("1 gives it");
     c.crash(1);
     let [of_2, of_3] = [2, 3].map(|n| {
-        let known = [2, 3, 4].map(|n| (name(n), format!("host{n}"))).into();
-        c.at(n, |ipam, now| ipam.handle_peers(known, now));
+        c.know(n, &[2, 3, 4]);
         let (peer, is_forced) = ("host1".into(), false);
         let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
         assert_eq!(gained, Ok(Answer::TakenOver(64)));
@@ -203,15 +202,9 @@ fn takers_among(peers: u8) -> (Cluster, [Vec<u8>; 2]) {
     (c, [of_2, of_3])
 }
 
-/// The mesh of a peer reaches these, whoever hears it.
-fn know(c: &mut Cluster, n: u8, known: &[u8]) {
-    let known = known.iter().map(|n| (name(*n), format!("host{n}")));
-    c.at(n, |ipam, now| ipam.handle_peers(known.collect(), now));
-}
-
 /// A peer that knows these removes another. Returns what it says then.
 fn take_over(c: &mut Cluster, n: u8, victim: u8, known: &[u8]) -> Vec<u8> {
-    know(c, n, known);
+    c.know(n, known);
     let (peer, is_forced) = (format!("host{victim}"), false);
     let gained = c.get(n, Request::TakeOver(TakeOver { peer, is_forced }));
     gained.expect("it is gone");
@@ -318,6 +311,29 @@ fn who_passed_a_cut_on_waits_for_its_receiver_when_a_taker_agrees_to_its_old_rin
 }
 
 #[test]
+fn a_ring_that_gives_us_a_range_does_not_give_what_its_teller_says_it_uses_there() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.isolate(2);
+    acquire(&mut c, 3);
+    let of_3 = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    c.claim(4, "web", "10.32.0.7/24").expect("3 gives it");
+    c.crash(1);
+    c.isolate(4);
+    take_over(&mut c, 2, 1, &[2, 3, 4]);
+    c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+    // That the taker agreed to the old cut comes to 3 by way of 4, which gave way to it.
+    for (from, to) in [(2, 4), (4, 3)] {
+        let told = c.peers[&from].ipam.gossip_state().expect("it has a ring");
+        c.deliver(to, Delivery::Neighbour(name(from)), &told);
+    }
+    let early = c.ask(3, claim("new", "10.32.0.7/24"));
+    assert_eq!(c.answer(3, early), None, "4 uses it");
+    come_back(&mut c, &[]);
+    assert_eq!(c.held(4).len(), 1);
+}
+
+#[test]
 fn a_second_taker_gets_nothing_back_that_a_third_one_still_takes_for_its_own() {
     let mut c = Cluster::seeded(4, "10.32.0.0/24");
     c.gossip();
@@ -378,7 +394,7 @@ fn an_objection_stands_while_others_are_awaited_and_is_heeded_when_they_agree() 
         (ring.peer, ring.entries[0].peer) = (objector, objector);
         c.deliver(2, Delivery::Neighbour(objector), &encode_state(&told));
     }
-    know(&mut c, 2, &[2, 4]);
+    c.know(2, &[2, 4]);
     c.pass_secs(120);
     assert_eq!(c.shares(2).get(&8), None);
     let found = Request::Keep(Keep {
@@ -415,7 +431,7 @@ fn an_objection_that_was_heeded_in_part_stands_only_for_the_rest() {
         take_over(&mut c, 3, victim, &[3, 4, 5, 20]);
     }
     say(&mut c, &told, &[20, 20]);
-    know(&mut c, 3, &[3, 4, 5]);
+    c.know(3, &[3, 4, 5]);
     c.pass_secs(120);
     c.deaf.remove(&4);
     c.pass_secs(12);

@@ -227,7 +227,7 @@ impl Ipam {
                 self.mistrust_late_ring(teller, &merged, &others, now);
             }
             // Before this ring ends a contest or opens a fence.
-            self.keep_for_user(teller, used);
+            self.keep_for_user(teller, used, &merged.gained);
             if self.yield_to(theirs, &merged.contests, now) {
                 continue;
             }

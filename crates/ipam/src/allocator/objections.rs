@@ -107,7 +107,11 @@ impl Ipam {
         for (former, mut objection) in std::mem::take(&mut self.objections.0) {
             let ranges = objection.ranges.iter().filter(|_| objection.stands);
             let open = ranges.flat_map(|range| self.space.usable(*range));
-            self.give_back(former, open.collect());
+            let open: Vec<Range> = open.collect();
+            if !open.is_empty() {
+                debug!(%former, "an objection that stood is heeded");
+            }
+            self.give_back(former, open);
             let left = objection.ranges.iter();
             objection.ranges = left.flat_map(|range| within(&held, *range)).collect();
             if !objection.ranges.is_empty() {

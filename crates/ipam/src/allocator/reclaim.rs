@@ -160,7 +160,7 @@ impl Ipam {
                 self.hear_range(from, range);
             }
             Some(Said::Holds(range)) => self.donate_to_holder(from, range, now),
-            Some(Said::Uses(range)) => self.keep_for_user(from, &[range.start]),
+            Some(Said::Uses(range)) => self.keep_for_user(from, &[range.start], &[]),
             None => match Message::decode(payload) {
                 Some(message) => self.receive_vote(from, message, now),
                 None => debug!(%from, "cannot read a vote"),

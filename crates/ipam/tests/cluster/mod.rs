@@ -197,6 +197,12 @@ impl Cluster {
         self.peers[&n].config.clone()
     }
 
+    /// The mesh of a peer reaches these, whoever hears it.
+    pub fn know(&mut self, n: u8, known: &[u8]) {
+        let known = known.iter().map(|n| (name(*n), format!("host{n}")));
+        self.at(n, |ipam, now| ipam.handle_peers(known.collect(), now));
+    }
+
     /// Cuts a peer off from all others.
     pub fn isolate(&mut self, n: u8) {
         let others: Vec<u8> = self.peers.keys().copied().filter(|m| *m != n).collect();

@@ -1,7 +1,9 @@
 //! Whatever is given away, used and lost: who comes back agrees with the others, and no address has two users
 //! (docs/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: docs/ipam-rules.md).
 
+#[path = "../cluster/mod.rs"]
 mod cluster;
+mod objections;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -719,8 +721,7 @@ proptest! {
         grab(&mut c, 4, &given);
         c.crash(1);
         let [of_2, of_3] = [2, 3].map(|n| {
-            let known = [2, 3, 4].map(|n| (name(n), format!("host{n}"))).into();
-            c.at(n, |ipam, now| ipam.handle_peers(known, now));
+            c.know(n, &[2, 3, 4]);
             remove(&mut c, n, 1);
             told_by(&c, n)
         });
