@@ -68,6 +68,8 @@ impl Waiting {
 pub struct Gift {
     /// Who gave it.
     pub giver: usize,
+    /// In which of its runs.
+    pub run: u32,
     /// Who has it now.
     pub heir: usize,
     /// What.
@@ -141,6 +143,8 @@ pub struct Peer {
     pub absent_since: Option<Duration>,
     /// Until when others may take by vote what it has: they missed it for long, and may not have heard that it is back.
     pub missed_until: Duration,
+    /// Until when rings that are told to it are lost.
+    pub deaf_until: Duration,
     /// Whether it was on the smaller side when the network was divided, and that lasts.
     pub is_parted: bool,
     base: Instant,
@@ -186,6 +190,7 @@ impl Peer {
             is_taken_over: false,
             absent_since: None,
             missed_until: Duration::ZERO,
+            deaf_until: Duration::ZERO,
             is_parted: false,
             base,
             started_at: Duration::ZERO,

@@ -154,6 +154,8 @@ pub enum Event {
         /// Whose it is, and who hears it.
         about: usize,
     },
+    /// For so long every ring that is told to a peer is lost. It hears questions, and answers with its own.
+    Deaf(usize, Duration),
     /// The operator removes, at the first, a peer that is in reach, itself, or nobody: refused.
     Mistake(usize, Option<usize>),
     /// The operator removes a peer that burnt down, at another one; at two if told so.
@@ -224,6 +226,7 @@ impl Plan {
         };
         draw.events(events);
         draw.rumours(StdRng::seed_from_u64(setting.seed ^ 0x0011_ea55));
+        draw.deafness(StdRng::seed_from_u64(setting.seed ^ 0x0000_deaf));
         draw.finish();
         for position in &setting.without {
             if let Some((_, event)) = plan.events.get_mut(*position) {
@@ -418,11 +421,41 @@ impl Draw<'_> {
         }
     }
 
+    /// In a few histories some peers hear of no removal for a while: witnesses do not agree, and rivals do not give way,
+    /// or go away when they have objected.
+    fn deafness(&mut self, mut rng: StdRng) {
+        if self.plan.has_originals() {
+            return;
+        }
+        for (at, event) in self.plan.events.clone() {
+            let Event::TakeOver { also_at, .. } = event else {
+                continue;
+            };
+            if !rng.random_bool(if also_at.is_some() { 0.2 } else { 0.02 }) {
+                continue;
+            }
+            for site in 0..self.plan.sites.len() {
+                if rng.random_bool(0.5) {
+                    let long = Duration::from_millis(rng.random_range(10_000..80_000));
+                    self.add(at, Event::Deaf(site, long));
+                }
+            }
+            if let Some(rival) = also_at.filter(|_| rng.random_bool(0.3)) {
+                let soon = at + Duration::from_millis(rng.random_range(3_000..10_000));
+                self.add(soon, Event::Crash(rival, 0));
+                self.add(soon + Duration::from_secs(60), Event::Restart(rival));
+            }
+        }
+    }
+
     /// Puts events in order. Everything becomes calm when the last one is back.
     fn finish(&mut self) {
         self.plan.events.sort_by_key(|(at, _)| *at);
         let ends = self.plan.events.iter().map(|(at, event)| {
-            if let Event::Perish(_, Some(back)) | Event::Leave(_, Some(back)) = event {
+            if let Event::Perish(_, Some(back))
+            | Event::Leave(_, Some(back))
+            | Event::Deaf(_, back) = event
+            {
                 *at + *back
             } else {
                 *at

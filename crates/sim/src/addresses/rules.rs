@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 47] = [
+const RULES: [(&str, &str); 49] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -29,6 +29,14 @@ const RULES: [(&str, &str); 47] = [
     (
         "a rival gets nothing that others have not agreed to",
         "and gives it nothing while others are awaited",
+    ),
+    (
+        "who insists on a range does not wait for others any more",
+        "unless that one insists",
+    ),
+    (
+        "an objection that stood is heeded",
+        "the objection of who owns nothing stands until then",
     ),
     (
         "who never takes our ring is not awaited any more",
@@ -204,11 +212,12 @@ const REFUSALS: [&str; 19] = [
 ];
 
 /// All that befalls peers, by the names that the world counts it under.
-const FAULTS: [&str; 20] = [
+const FAULTS: [&str; 21] = [
     "blank",
     "bound again",
     "crash",
     "crash among outputs",
+    "deaf",
     "leave",
     "leave during takeover",
     "namesake",

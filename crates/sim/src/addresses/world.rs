@@ -253,6 +253,11 @@ impl<'a> World<'a> {
             Event::Perish(site, back) => self.perish(site, back),
             Event::Mistake(site, victim) => return self.mistake(site, victim),
             Event::Namesake(site, is_there) => return self.namesake(site, is_there),
+            Event::Deaf(site, long) => {
+                self.befell("deaf", || format!("{site} hears no ring for {long:?}"));
+                let until = &mut self.peers[site].deaf_until;
+                *until = (self.now + long).max(*until);
+            }
             Event::Stranger(site) => return self.stranger(site),
             Event::Rumour { from, about } => return self.rumour(from, about),
             Event::TakeOver {

@@ -83,7 +83,7 @@ impl World<'_> {
         let met = peer.met.get(&other).copied().unwrap_or_default();
         let since = met.max(self.peers[other].started_at);
         // A cut is not known of at once, nor is its end.
-        let since = since.max(self.divided_at);
+        let since = since.max(self.divided_at).max(peer.deaf_until);
         peer.known.contains(&other) && self.reaches(n, other) && self.now >= since + NEWS_TAKE
     }
 
@@ -223,7 +223,7 @@ impl World<'_> {
         let pairs = [(one, two), (two, one)];
         let forgetful = pairs
             .into_iter()
-            .find(|(n, heir)| self.has_forgotten(*n, *heir));
+            .find(|(n, heir)| self.has_forgotten(*n, *heir, range));
         if let Some((n, _)) = forgetful {
             self.outlaw(n, range);
         }
@@ -231,10 +231,14 @@ impl World<'_> {
     }
 
     /// Whether a peer lost its disk, and with it that it gave something to somebody of whom nobody it met knew. An
-    /// original that was reset believes the first ring it hears, however old, and asks nobody.
-    fn has_forgotten(&self, n: usize, heir: usize) -> bool {
-        let has_asked = !self.peers[n].site.is_original && self.knows_as_owner(n, heir);
-        self.lost_disk(n) && !has_asked
+    /// original that was reset believes the first ring it hears about what it gave away before, and asks nobody.
+    fn has_forgotten(&self, n: usize, heir: usize, range: Range) -> bool {
+        let peer = &self.peers[n];
+        let is_forgotten = |gift: &Gift| {
+            gift.giver == n && gift.run < peer.blank_run && gift.range.overlaps(range)
+        };
+        let believes_old_ring = || peer.site.is_original && self.gifts.iter().any(is_forgotten);
+        self.lost_disk(n) && (!self.knows_as_owner(n, heir) || believes_old_ring())
     }
 
     /// Whoever was given a range by one that had lost it, or forgot it since, and cannot know that, is bound by no rule
@@ -250,7 +254,9 @@ impl World<'_> {
         let gifts = gifts.filter(|gift| gift.heir == heir && gift.range.overlaps(range));
         let is_excused = gifts.clone().any(|gift| gift.was_lost);
         let givers = gifts.map(|gift| gift.giver);
-        let forgetful: BTreeSet<usize> = givers.filter(|n| self.has_forgotten(*n, heir)).collect();
+        let forgetful: BTreeSet<usize> = givers
+            .filter(|n| self.has_forgotten(*n, heir, range))
+            .collect();
         let is_excused = is_excused || !forgetful.is_empty();
         if is_excused {
             self.outlaw(heir, range);
@@ -283,6 +289,7 @@ impl World<'_> {
             let was_lost = peer.is_outlaw;
             self.gifts.extend(given.filter(is_news).map(|range| Gift {
                 giver,
+                run: peer.run,
                 heir,
                 range,
                 was_lost,

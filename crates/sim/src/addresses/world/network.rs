@@ -9,6 +9,7 @@ use ipam::status::EntryStatus;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
+use wire::ipam::{Unicast, decode_state};
 use wire::message::Delivery;
 use wire::{PeerName, Range};
 
@@ -45,6 +46,20 @@ pub(super) struct Message {
 enum Body {
     Allocation(Delivery, Arc<[u8]>),
     Weft(PeerName, Arc<[u8]>),
+}
+
+impl Body {
+    fn has_ring(&self) -> bool {
+        let state = match self {
+            Self::Allocation(Delivery::Unicast(_), payload) => match Unicast::decode(payload) {
+                Ok(Unicast::RingUpdate(state)) => Some(state),
+                Ok(_) | Err(_) => None,
+            },
+            Self::Allocation(_, payload) => decode_state(payload).ok(),
+            Self::Weft(..) => None,
+        };
+        state.is_some_and(|state| state.ring.is_some())
+    }
 }
 
 impl World<'_> {
@@ -329,6 +344,9 @@ impl World<'_> {
         if message.from_run < self.peers[from].blank_run {
             return Ok(());
         }
+        if self.now < peer.deaf_until && message.body.has_ring() {
+            return Ok(());
+        }
         if peer.side != self.peers[from].side {
             // Kept by the sender's kernel until the path is whole again, if it still connects.
             if self.rng.random_bool(0.3) {
@@ -362,7 +380,7 @@ impl World<'_> {
 
 /// A state, for people.
 fn describe(state: &[u8]) -> String {
-    match wire::ipam::decode_state(state) {
+    match decode_state(state) {
         Err(error) => format!("nonsense: {error}"),
         Ok(state) => match (state.ring, state.paxos) {
             (Some(ring), _) => {

@@ -16,6 +16,10 @@ use Promise::{Kept, Owner, Served};
 
 /// An owner in the first ring that never runs.
 const ABSENT: usize = PEERS;
+/// So many versions are later than what an owner says meanwhile, and too few for a takeover.
+const BY_GIFT: u32 = 9;
+/// So many are a takeover (docs/ipam-safety.md).
+const BY_TAKEOVER: u32 = 8 << 16;
 
 /// What a scene has beside wishes and faults.
 #[derive(Debug, Clone, Default)]
@@ -53,7 +57,7 @@ pub enum Cue {
     Calm,
     /// Two lose sight of each other.
     Cut(usize, usize),
-    /// A peer tells its ring as if the first range had changed hands.
+    /// A peer tells its ring as if the end of a range, or all of it, had changed hands.
     Lie {
         /// Who.
         from: usize,
@@ -61,6 +65,10 @@ pub enum Cue {
         to: usize,
         /// Whose it is said to be.
         owner: usize,
+        /// From which address on, by its number in the universe.
+        host: u32,
+        /// How many versions later that is.
+        newer: u32,
     },
 }
 
@@ -108,6 +116,12 @@ pub(super) fn all() -> Vec<Scene> {
         user(),
         rival(),
         crossing(),
+        generations(),
+        third_taker(),
+        stale_entry(),
+        stale_cut(),
+        standing(),
+        insisting(),
         vote(),
         hearsay(),
         contest(),
@@ -168,10 +182,7 @@ fn newcomer() -> Scene {
         Calm,
         Ask(Return { peer: 2 }),
         Lose,
-        Ask(TakeOver {
-            peer: 0,
-            of: ABSENT,
-        }),
+        take_over(0),
         Tell(0, 1),
     ];
     let open = [Claim { peer: 0, host: 3 }];
@@ -272,10 +283,7 @@ fn occupant() -> Scene {
 fn exception() -> Scene {
     let opening = [
         Ask(Keep { peer: 1, host: 6 }),
-        Ask(TakeOver {
-            peer: 0,
-            of: ABSENT,
-        }),
+        take_over(0),
         Talk(0, 1),
         Lose,
         Ask(Vanish { peer: 1 }),
@@ -457,9 +465,13 @@ fn user() -> Scene {
     scene
 }
 
+/// A peer removes the one that never runs.
+const fn take_over(peer: usize) -> Cue {
+    Ask(TakeOver { peer, of: ABSENT })
+}
+
 /// Peer 1 took over while it was alone. Peer 0 does the same, and hears 1 before the word of 2 arrives; 1 hears nothing.
 fn rival() -> Scene {
-    let take_over = |peer| Ask(TakeOver { peer, of: ABSENT });
     let opening = [
         Ask(Vanish { peer: 0 }),
         Ask(Vanish { peer: 2 }),
@@ -487,7 +499,6 @@ fn rival() -> Scene {
 
 /// The rings of two takers cross before either has heard 2, which uses an address of what they took.
 fn crossing() -> Scene {
-    let take_over = |peer| Ask(TakeOver { peer, of: ABSENT });
     let opening = [
         Ask(Keep { peer: 2, host: 6 }),
         take_over(0),
@@ -499,6 +510,124 @@ fn crossing() -> Scene {
     ];
     let open = [Claim { peer: 1, host: 6 }];
     staged("crossing", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(0)])
+}
+
+/// The same, but 0 removes one that had taken over before: its generation is the later one.
+fn generations() -> Scene {
+    let of = ABSENT + 1;
+    let opening = [
+        Ask(Keep { peer: 2, host: 6 }),
+        Lose,
+        lie(0, of, 6, BY_TAKEOVER),
+        Tell(2, 0),
+        Lose,
+        Ask(TakeOver { peer: 0, of }),
+        take_over(1),
+        Tell(0, 1),
+        Tell(1, 0),
+        Tell(0, 1),
+        Lose,
+    ];
+    let open = [Claim { peer: 1, host: 6 }];
+    staged("generations", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(0)])
+}
+
+/// The rings of two takers cross when 0 has heard a third, which took over while it was alone and hears nothing.
+fn third_taker() -> Scene {
+    let opening = [
+        Ask(Vanish { peer: 0 }),
+        Ask(Vanish { peer: 1 }),
+        take_over(2),
+        Ask(Vanish { peer: 2 }),
+        Ask(Return { peer: 0 }),
+        Ask(Return { peer: 1 }),
+        Lose,
+        take_over(0),
+        take_over(1),
+        Ask(Return { peer: 2 }),
+        Tell(2, 0),
+        Tell(0, 1),
+        Tell(1, 0),
+        Tell(0, 1),
+        Ask(Claim { peer: 2, host: 6 }),
+        Lose,
+    ];
+    let open = [Claim { peer: 1, host: 6 }];
+    let mut scene =
+        staged("third-taker", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(9)]);
+    scene.staging.unaware = Some(2);
+    // Contests are not on disk.
+    scene.crashes = 0;
+    scene
+}
+
+/// Peer 1 was given the last two addresses, and passed one on to 2. Peer 0 has heard of neither when it takes over, and what 1
+/// said in between is still under way.
+fn after_passing_on(name: &'static str, seeds: &[usize]) -> Scene {
+    let opening = [
+        lie(1, 1, 6, BY_GIFT),
+        Tell(2, 1),
+        Gossip(1),
+        Delay(1, 0),
+        Tell(1, 2),
+        Ask(Claim { peer: 2, host: 6 }),
+        Talk(1, 2),
+        Lose,
+        Cut(1, 2),
+        take_over(0),
+        Tell(0, 1),
+        Lose,
+    ];
+    let open = [Claim { peer: 1, host: 6 }];
+    let mut scene = staged(name, seeds, &opening, &open).promising(&[Kept(0)]);
+    scene.staging.unaware = Some(2);
+    scene
+}
+
+/// They were a whole range.
+fn stale_entry() -> Scene {
+    after_passing_on("stale-entry", &[0, 1, 2, ABSENT])
+}
+
+/// They were cut off a range.
+fn stale_cut() -> Scene {
+    after_passing_on("stale-cut", &[2, ABSENT])
+}
+
+/// Peer 1 owns nothing but a gift that 0 takes over. It objects before 2 has agreed, and goes away.
+fn standing() -> Scene {
+    let opening = [
+        lie(1, 1, 6, BY_GIFT),
+        Tell(2, 1),
+        Ask(Claim { peer: 1, host: 6 }),
+        Lose,
+        take_over(0),
+        Gossip(1),
+        Tell(1, 0),
+        Lose,
+        Ask(Vanish { peer: 1 }),
+        Calm,
+    ];
+    let open = [Claim { peer: 0, host: 6 }, Return { peer: 1 }];
+    let mut scene = staged("standing", &[0, 2, ABSENT], &opening, &open).promising(&[Kept(0)]);
+    scene.staging.unaware = Some(1);
+    scene
+}
+
+/// Peer 1 took over the same as 0, says so again and again, and hears nothing. Their witness is away.
+fn insisting() -> Scene {
+    let round = [Gossip(1), Tell(1, 0), Gossip(0), Lose];
+    let opening = [
+        &[take_over(0), take_over(1), Ask(Vanish { peer: 2 })],
+        &round.repeat(16)[..],
+    ];
+    let scene = staged(
+        "insisting",
+        &[0, 1, 2, ABSENT],
+        &opening.concat(),
+        &[Return { peer: 2 }],
+    );
+    scene.promising(&[Owner { host: 7, peer: 1 }])
 }
 
 /// Peer 1 is heir by a vote. Peer 2, which owns nothing, is cut off before it hears that ring, takes over the same, and uses it.
@@ -523,10 +652,20 @@ fn vote() -> Scene {
     scene
 }
 
+/// Peer 2 tells somebody of a new owner of an address, and of the rest of its range.
+const fn lie(to: usize, owner: usize, host: u32, newer: u32) -> Cue {
+    Lie {
+        from: 2,
+        to,
+        owner,
+        host,
+        newer,
+    }
+}
+
 /// Peer 2 tells somebody that 1 owns the range in which 0 uses an address.
 fn after_lie(name: &'static str, to: usize, open: Wish) -> Scene {
-    let (from, owner) = (2, 1);
-    let opening = [Ask(Claim { peer: 0, host: 3 }), Lie { from, to, owner }];
+    let opening = [Ask(Claim { peer: 0, host: 3 }), lie(to, 1, 0, BY_GIFT)];
     staged(name, &[0, 1, 2], &opening, &[open])
 }
 

@@ -6,7 +6,7 @@ use wire::ipam::{decode_state, encode_state};
 
 use super::{Action, MESSAGES_MAX, World};
 use crate::explore::message::{Kind, Message};
-use crate::explore::scene::{Cue, Scene, name};
+use crate::explore::scene::{Cue, Scene, name, universe};
 
 impl World {
     /// Follows every cue.
@@ -34,8 +34,16 @@ impl World {
                 Cue::Gossip(peer) => self.act(scene, &Action::Timer(peer), 0)?,
                 Cue::Calm => self.calm(scene)?,
                 Cue::Cut(a, b) => self.act(scene, &Action::Cut(a, b), 0)?,
-                Cue::Lie { from, to, owner } => {
-                    let lie = self.lie(from, owner).ok_or("who lies has no ring")?;
+                Cue::Lie {
+                    from,
+                    to,
+                    owner,
+                    host,
+                    newer,
+                } => {
+                    let lie = self
+                        .lie(from, owner, host, newer)
+                        .ok_or("who lies has no ring")?;
                     self.send(scene, from, to, Kind::Neighbour, lie)?;
                 }
             }
@@ -55,13 +63,21 @@ impl World {
         Err("messages never end".to_owned())
     }
 
-    /// The state of a peer, with another owner of the first range.
-    fn lie(&self, liar: usize, owner: usize) -> Option<Vec<u8>> {
+    /// The state of a peer, with another owner from an address on, so many versions later.
+    fn lie(&self, liar: usize, owner: usize, host: u32, newer: u32) -> Option<Vec<u8>> {
         let mut state = decode_state(&self.peers[liar].state()?).ok()?;
-        let first = state.ring.as_mut()?.entries.first_mut()?;
-        first.peer = name(owner);
-        // Later than what its owner says meanwhile, and too little for a takeover.
-        first.version += 9;
+        let entries = &mut state.ring.as_mut()?.entries;
+        let token = universe().base() + host;
+        let mut at = entries.iter().rposition(|entry| entry.token <= token)?;
+        if entries[at].token < token {
+            let (mut cut, rest) = (entries[at], &mut entries[at]);
+            (rest.free, rest.version) = (token - rest.token, rest.version + 1);
+            (cut.token, cut.free) = (token, cut.free - rest.free);
+            at += 1;
+            entries.insert(at, cut);
+        }
+        entries[at].peer = name(owner);
+        entries[at].version += newer;
         Some(encode_state(&state))
     }
 }
