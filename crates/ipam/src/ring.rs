@@ -29,7 +29,7 @@ pub const ENTRIES_MAX: usize = 1 << 18;
 /// changes meanwhile, and so do all cuts in it (the original adds 100, and leaves cuts at 0).
 pub(crate) const GENERATION: u32 = 1 << 16;
 /// What is left to an heir is so many generations later: what its old owner begins anew meanwhile is earlier.
-const HEIR_GENERATIONS: u32 = 4;
+pub(crate) const HEIR_GENERATIONS: u32 = 4;
 /// The same of what an operator has taken over: who comes back and leaves does not know of that, and nor does the heir.
 const TAKEOVER_GENERATIONS: u32 = 8;
 /// The same where a majority voted.

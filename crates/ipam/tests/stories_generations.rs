@@ -310,27 +310,40 @@ fn who_passed_a_cut_on_waits_for_its_receiver_when_a_taker_agrees_to_its_old_rin
     a_gift_is_passed_on_unheard(c);
 }
 
-#[test]
-fn a_ring_that_gives_us_a_range_does_not_give_what_its_teller_says_it_uses_there() {
-    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+/// Peer 1 gives 10.32.0.7 to 3, unheard by 2, which removes 1 and agrees to that cut. Before 3 hears so the address has gone on
+/// to 4, and from there to its user. Then 4 gives way, and tells 3.
+fn a_cut_comes_back_by_way_of_its_receiver(user: u8) {
+    let mut c = Cluster::seeded(5, "10.32.0.0/24");
     c.gossip();
     c.isolate(2);
     acquire(&mut c, 3);
     let of_3 = c.peers[&3].ipam.gossip_state().expect("it has a ring");
-    c.claim(4, "web", "10.32.0.7/24").expect("3 gives it");
+    acquire(&mut c, 4);
+    c.isolate(3);
+    c.claim(user, "web", "10.32.0.7/24").expect("4 gives it");
     c.crash(1);
-    c.isolate(4);
-    take_over(&mut c, 2, 1, &[2, 3, 4]);
+    [4, 5].into_iter().for_each(|n| c.isolate(n));
+    c.know(3, &[2, 3, 4, 5]);
+    take_over(&mut c, 2, 1, &[2, 3, 4, 5]);
     c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
-    // That the taker agreed to the old cut comes to 3 by way of 4, which gave way to it.
     for (from, to) in [(2, 4), (4, 3)] {
         let told = c.peers[&from].ipam.gossip_state().expect("it has a ring");
         c.deliver(to, Delivery::Neighbour(name(from)), &told);
     }
     let early = c.ask(3, claim("new", "10.32.0.7/24"));
-    assert_eq!(c.answer(3, early), None, "4 uses it");
+    assert_eq!(c.answer(3, early), None, "{user} uses it");
     come_back(&mut c, &[]);
-    assert_eq!(c.held(4).len(), 1);
+    assert_eq!(c.held(user).len(), 1);
+}
+
+#[test]
+fn what_comes_in_an_unheard_generation_is_no_gift_of_its_teller_which_may_use_it() {
+    a_cut_comes_back_by_way_of_its_receiver(4);
+}
+
+#[test]
+fn what_comes_in_an_unheard_generation_waits_for_everybody_in_reach() {
+    a_cut_comes_back_by_way_of_its_receiver(5);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use wire::{PeerName, Range};
 use super::Ipam;
 use crate::IpamOutput;
 use crate::address::{merge_ranges, overlaps_any};
-use crate::ring::{Contest, Entry, Gain, Merged, Ring};
+use crate::ring::{Contest, Entry, Gain, HEIR_GENERATIONS, Merged, Ring};
 
 /// Most nicknames kept, of whomever.
 const NICKNAMES_MAX: usize = 16 * 1024;
@@ -227,7 +227,7 @@ impl Ipam {
                 self.mistrust_late_ring(teller, &merged, &others, now);
             }
             // Before this ring ends a contest or opens a fence.
-            self.keep_for_user(teller, used, &merged.gained);
+            self.keep_for_user(teller, used);
             if self.yield_to(theirs, &merged.contests, now) {
                 continue;
             }
@@ -338,6 +338,25 @@ impl Ipam {
         if merged.changed {
             self.ring_changed();
             self.prune_nicknames();
+        }
+        self.mistrust_unheard_generations(teller, &merged.gained, before);
+    }
+
+    /// A taker gives nothing before all in its reach have heard of its generation. So what comes to us in one that is news, and is
+    /// no inheritance, may be a cut of ours that it agreed to while we passed that on. Anybody may use it by now, the teller too.
+    fn mistrust_unheard_generations(&mut self, teller: PeerName, gained: &[Gain], before: &Ring) {
+        let is_unheard = |gain: &&Gain| {
+            let start = gain.range.start;
+            let (was, is) = (before.generation(start), self.ring.generation(start));
+            gain.from.is_some() && is > was && is - was != HEIR_GENERATIONS
+        };
+        let unheard = gained.iter().filter(is_unheard).map(|gain| gain.range);
+        let unheard = merge_ranges(unheard.collect());
+        if !unheard.is_empty() {
+            debug!("what comes in an unheard generation waits for those in reach");
+            let mut witnesses = BTreeSet::clone(&self.mesh.known);
+            witnesses.insert(teller);
+            self.hold_until_confirmed(&unheard, &witnesses, self.config.name);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A host gives way to whoever took its range over, and its ring then agrees. So that this cannot be heard without what it
 //! still uses there, each ring it tells names those addresses (`GossipState::used`). We write them down before we count the
-//! ring as its consent or its gift, and give them to it the moment they are held no more.
+//! ring as its consent, and give them to it the moment they are held no more.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,6 @@ use wire::{PeerName, Range};
 
 use super::Ipam;
 use crate::IpamOutput;
-use crate::address::{merge_ranges, overlaps_any};
-use crate::ring::Gain;
 
 /// Most addresses that are kept for all others together; for one, [`USED_MAX`].
 const KEPT_MAX: usize = 4 * USED_MAX;
@@ -28,19 +26,15 @@ impl Ipam {
         addresses.map(u32::from).take(USED_MAX).collect()
     }
 
-    /// A peer told that it has addresses in use. Of two who say so the first counts: they clash already. `gained`: what the
-    /// ring it told with that gave us, which looks like its gift.
-    pub(super) fn keep_for_user(&mut self, user: PeerName, addresses: &[u32], gained: &[Gain]) {
-        if addresses.is_empty() || self.disputes.refused().contains_key(&user) {
+    /// A peer told that it has addresses in use. Of two who say so the first counts: they clash already.
+    pub(super) fn keep_for_user(&mut self, user: PeerName, addresses: &[u32]) {
+        if addresses.is_empty() {
             return;
         }
         let has = self.occupants.values().filter(|of| **of == user).count();
         let full = KEPT_MAX.min(self.occupants.len() + USED_MAX.saturating_sub(has));
-        let gained = merge_ranges(gained.iter().map(|gain| gain.range).collect());
         for &address in addresses {
-            let is_gained = || overlaps_any(&gained, Range::single(address));
-            let is_held =
-                self.is_unused_of_ours(address) && (is_gained() || !self.space.is_usable(address));
+            let is_held = self.is_unused_of_ours(address) && !self.space.is_usable(address);
             let is_new = !self.occupants.contains_key(&address);
             if is_held && is_new && self.occupants.len() < full {
                 debug!(%user, "an address that is held is kept for who uses it");

@@ -160,7 +160,8 @@ impl Ipam {
                 self.hear_range(from, range);
             }
             Some(Said::Holds(range)) => self.donate_to_holder(from, range, now),
-            Some(Said::Uses(range)) => self.keep_for_user(from, &[range.start], &[]),
+            Some(Said::Uses(_)) if self.disputes.refused().contains_key(&from) => {}
+            Some(Said::Uses(range)) => self.keep_for_user(from, &[range.start]),
             None => match Message::decode(payload) {
                 Some(message) => self.receive_vote(from, message, now),
                 None => debug!(%from, "cannot read a vote"),

@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 49] = [
+const RULES: [(&str, &str); 50] = [
     ("giving space", "space is given to who asks for it"),
     (
         "asking for a part of the donor's own",
@@ -107,6 +107,10 @@ const RULES: [(&str, &str); 49] = [
     (
         "what was taken over waits for those in reach",
         "its taker waits for everybody in reach",
+    ),
+    (
+        "what comes in an unheard generation waits for those in reach",
+        "so does who is told of a range of its own in a generation that is news",
     ),
     (
         "two successors of different generations",

@@ -14,6 +14,7 @@
 //! | removed in two parts of a network | `note_second_taker`, `excuse_equals` |
 //! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
+//! | any of these while one of the two is deaf, like one that is cut off | `has_heard` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |

@@ -119,7 +119,8 @@ pub(super) fn all() -> Vec<Scene> {
         generations(),
         third_taker(),
         stale_entry(),
-        stale_cut(),
+        late_cut(),
+        late_cut_told(),
         standing(),
         insisting(),
         vote(),
@@ -561,9 +562,9 @@ fn third_taker() -> Scene {
     scene
 }
 
-/// Peer 1 was given the last two addresses, and passed one on to 2. Peer 0 has heard of neither when it takes over, and what 1
+/// Peer 1 was given the last range, and passed one on to 2. Peer 0 has heard of neither when it takes over, and what 1
 /// said in between is still under way.
-fn after_passing_on(name: &'static str, seeds: &[usize]) -> Scene {
+fn stale_entry() -> Scene {
     let opening = [
         lie(1, 1, 6, BY_GIFT),
         Tell(2, 1),
@@ -573,25 +574,47 @@ fn after_passing_on(name: &'static str, seeds: &[usize]) -> Scene {
         Ask(Claim { peer: 2, host: 6 }),
         Talk(1, 2),
         Lose,
-        Cut(1, 2),
         take_over(0),
         Tell(0, 1),
         Lose,
     ];
     let open = [Claim { peer: 1, host: 6 }];
-    let mut scene = staged(name, seeds, &opening, &open).promising(&[Kept(0)]);
+    let mut scene =
+        staged("stale-entry", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(0)]);
     scene.staging.unaware = Some(2);
     scene
 }
 
-/// They were a whole range.
-fn stale_entry() -> Scene {
-    after_passing_on("stale-entry", &[0, 1, 2, ABSENT])
+/// Peer 0 has taken over, and agrees to a cut for 1. That one passes an address on to 2 before it hears of either.
+fn after_late_cut(name: &'static str, then: &[Cue]) -> Scene {
+    let opening = [
+        take_over(0),
+        Lose,
+        lie(1, 1, 6, BY_GIFT),
+        Tell(2, 1),
+        Gossip(1),
+        Tell(1, 0),
+        Tell(1, 2),
+        Ask(Claim { peer: 2, host: 6 }),
+        Talk(1, 2),
+        Lose,
+        Gossip(0),
+    ];
+    let opening = [&opening, then, &[Lose]].concat();
+    let open = [Claim { peer: 1, host: 6 }];
+    let mut scene = staged(name, &[2, ABSENT], &opening, &open).promising(&[Kept(1)]);
+    scene.staging.unaware = Some(2);
+    scene
 }
 
-/// They were cut off a range.
-fn stale_cut() -> Scene {
-    after_passing_on("stale-cut", &[2, ABSENT])
+/// It hears of it when 2 is out of its sight.
+fn late_cut() -> Scene {
+    after_late_cut("late-cut", &[Cut(1, 2), Tell(0, 1)])
+}
+
+/// It hears of it from 2.
+fn late_cut_told() -> Scene {
+    after_late_cut("late-cut-told", &[Tell(0, 2), Gossip(2), Tell(2, 1)])
 }
 
 /// Peer 1 owns nothing but a gift that 0 takes over. It objects before 2 has agreed, and goes away.
