@@ -29,8 +29,8 @@ use running::Run;
 /// No test program may take longer; it is ended and counted as one failure.
 const PROGRAM_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// The same for one that gives way to all others.
-const BESIDE_TIME_MAX: Duration = Duration::from_secs(40 * 60);
+/// The same for all together that give way to the others.
+const BESIDE_TIME_MAX: Duration = Duration::from_secs(45 * 60);
 
 /// How many kernel tests run side by side: each has several daemons, on machines of two cores.
 const KERNEL_TEST_THREADS: usize = 3;
@@ -93,9 +93,7 @@ pub(crate) fn run(only: &[&str]) -> ExitCode {
             print,
         ));
     }
-    let (simulations, said) = beside.join().expect("running programs does not panic");
-    print!("{said}");
-    runs.extend(simulations);
+    runs.extend(beside.join().expect("running programs does not panic"));
     println!("\n== summary");
     for line in summary::lines(&runs) {
         println!("{line}");
@@ -139,16 +137,21 @@ fn run_in_turn(programs: &[(Target, PathBuf)]) -> (Vec<Run>, BTreeSet<String>) {
     (runs, untried)
 }
 
-/// Runs programs at the lowest priority. What they say is returned, so that it is not mixed with that of others.
-fn run_beside(programs: &[(Target, PathBuf)]) -> (Vec<Run>, String) {
-    let mut said = String::new();
+/// Runs programs at the lowest priority. What each says is printed in one piece, when it has ended.
+fn run_beside(programs: &[(Target, PathBuf)]) -> Vec<Run> {
+    let watch = Stopwatch::start();
     let runs = with_tests(programs).map(|(target, file, tests)| {
         let mut command = lab::program::in_front_of("nice", &["-n", "19"], &command(target, file));
         command.current_dir(directory(target));
-        let say = |line: &str| said.extend([line, "\n"]);
-        Run::of(&target.name(), command, tests, BESIDE_TIME_MAX, say)
+        let limit = BESIDE_TIME_MAX.saturating_sub(watch.elapsed());
+        let mut said = String::new();
+        let run = Run::of(&target.name(), command, tests, limit, |line| {
+            said.extend([line, "\n"])
+        });
+        print(&said);
+        run
     });
-    (runs.collect(), said)
+    runs.collect()
 }
 
 /// Programs with their tests, but for those that say that they have none.
