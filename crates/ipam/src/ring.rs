@@ -29,7 +29,7 @@ pub const ENTRIES_MAX: usize = 1 << 18;
 /// changes meanwhile, and so do all cuts in it (the original adds 100, and leaves cuts at 0).
 pub(crate) const GENERATION: u32 = 1 << 16;
 /// What is left to an heir is so many generations later: what its old owner begins anew meanwhile is earlier.
-pub(crate) const HEIR_GENERATIONS: u32 = 4;
+const HEIR_GENERATIONS: u32 = 4;
 /// The same of what an operator has taken over: who comes back and leaves does not know of that, and nor does the heir.
 const TAKEOVER_GENERATIONS: u32 = 8;
 /// The same where a majority voted.
@@ -187,6 +187,26 @@ impl Ring {
     pub(crate) fn is_rival_word(&self, address: u32, version: u32) -> bool {
         let generation = first_of_generation(version);
         generation > 0 && generation == self.generation(address)
+    }
+
+    /// Entries that were another's `before` and are ours by the first word of a later generation, but for an inheritance. No gift
+    /// looks like that. A cut of ours does, which a taker agreed to while we passed it on.
+    pub(crate) fn returned_since(&self, before: &Self) -> Vec<Range> {
+        let has_returned = |entry: &Entry| {
+            let was = before.position(entry.token).map(|at| before.entries[at]);
+            was.is_ok_and(|was| {
+                let later = entry
+                    .version
+                    .saturating_sub(first_of_generation(was.version));
+                let is_first = later > 0 && later.is_multiple_of(GENERATION);
+                was.peer != self.us && is_first && later != HEIR_GENERATIONS * GENERATION
+            })
+        };
+        let entries = self.entries.iter().enumerate();
+        let returned = entries.filter(|(_, entry)| entry.peer == self.us && has_returned(entry));
+        returned
+            .map(|(at, entry)| Range::new(entry.token, self.end_of(at)))
+            .collect()
     }
 
     /// What is ours by another ring too, ascending and merged: all of it, and what is of no later generation than that

@@ -347,6 +347,16 @@ fn what_comes_in_an_unheard_generation_waits_for_everybody_in_reach() {
 }
 
 #[test]
+fn an_heir_waits_for_nobody_though_its_generation_is_news() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    c.deaf.insert(3);
+    assert_eq!(c.get(1, Request::Leave), Ok(Answer::Done));
+    assert_eq!(c.shares(2)[&2], 192);
+    assert_eq!(c.status(2).unconfirmed, []);
+}
+
+#[test]
 fn a_second_taker_gets_nothing_back_that_a_third_one_still_takes_for_its_own() {
     let mut c = Cluster::seeded(4, "10.32.0.0/24");
     c.gossip();

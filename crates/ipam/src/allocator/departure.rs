@@ -12,8 +12,9 @@ use crate::address::merge_ranges;
 use crate::refusal::Candidate;
 use crate::{Answer, IpamOutput, Outcome, Refusal, TakeOver};
 
-/// Most pairs of a range and an absent peer whose word about it is awaited after one takeover.
-const HELD_MAX: usize = 1 << 16;
+/// Most pairs of a range and an absent peer whose word about it is awaited after one takeover; and most of all pairs
+/// that rings can bring about by giving us something back.
+pub(super) const HELD_MAX: usize = 1 << 16;
 
 impl Ipam {
     /// A container stopped: its addresses are kept for a while, its requests are not.

@@ -11,9 +11,10 @@ use wire::message::Delivery;
 use wire::{PeerName, Range};
 
 use super::Ipam;
+use super::departure::HELD_MAX;
 use crate::IpamOutput;
 use crate::address::{merge_ranges, overlaps_any};
-use crate::ring::{Contest, Entry, Gain, HEIR_GENERATIONS, Merged, Ring};
+use crate::ring::{Contest, Entry, Gain, Merged, Ring};
 
 /// Most nicknames kept, of whomever.
 const NICKNAMES_MAX: usize = 16 * 1024;
@@ -226,6 +227,9 @@ impl Ipam {
             } else if self.disputes.remembers_nothing() {
                 self.mistrust_late_ring(teller, &merged, &others, now);
             }
+            if !merged.gained.is_empty() {
+                self.mistrust_returned(teller, &before);
+            }
             // Before this ring ends a contest or opens a fence.
             self.keep_for_user(teller, used);
             if self.yield_to(theirs, &merged.contests, now) {
@@ -339,24 +343,18 @@ impl Ipam {
             self.ring_changed();
             self.prune_nicknames();
         }
-        self.mistrust_unheard_generations(teller, &merged.gained, before);
     }
 
-    /// A taker gives nothing before all in its reach have heard of its generation. So what comes to us in one that is news, and is
-    /// no inheritance, may be a cut of ours that it agreed to while we passed that on. Anybody may use it by now, the teller too.
-    fn mistrust_unheard_generations(&mut self, teller: PeerName, gained: &[Gain], before: &Ring) {
-        let is_unheard = |gain: &&Gain| {
-            let start = gain.range.start;
-            let (was, is) = (before.generation(start), self.ring.generation(start));
-            gain.from.is_some() && is > was && is - was != HEIR_GENERATIONS
-        };
-        let unheard = gained.iter().filter(is_unheard).map(|gain| gain.range);
-        let unheard = merge_ranges(unheard.collect());
-        if !unheard.is_empty() {
+    /// Holds [what came back](Ring::returned_since) until all in reach agree. Anybody may use it by now, the teller too.
+    fn mistrust_returned(&mut self, teller: PeerName, before: &Ring) {
+        let mut returned = merge_ranges(self.ring.returned_since(before));
+        let room = HELD_MAX.saturating_sub(self.disputes.fence.len());
+        returned.truncate(room / (self.mesh.known.len() + 1));
+        if !returned.is_empty() {
             debug!("what comes in an unheard generation waits for those in reach");
             let mut witnesses = BTreeSet::clone(&self.mesh.known);
             witnesses.insert(teller);
-            self.hold_until_confirmed(&unheard, &witnesses, self.config.name);
+            self.hold_until_confirmed(&returned, &witnesses, self.config.name);
         }
     }
 
