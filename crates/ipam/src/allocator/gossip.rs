@@ -235,28 +235,35 @@ impl Ipam {
             if self.yield_to(theirs, &merged.contests, now) {
                 continue;
             }
-            for contest in &merged.contests {
-                debug!(%teller, text = contest.text, "contest");
-            }
-            let rivalled = self.rivalled(teller, theirs, &merged.contests);
-            let is_rival = !rivalled.is_empty();
-            if self
-                .disputes
-                .tell(teller, [merged.contests, rivalled].concat())
-            {
-                let count = self.disputes.contested().len();
-                warn!(%teller, count, "contested ranges changed");
-                self.after_blocking_changed();
-                if is_rival {
-                    debug!(%teller, "who took over the same is awaited too");
-                    self.send_ring(teller);
-                }
-            }
+            self.note_contests(teller, theirs, merged.contests);
             break;
         }
         self.hear_consent(teller, theirs);
         if self.disputes.remembers_nothing() {
             self.may_ask_for_space(teller);
+        }
+    }
+
+    /// Replaces what a teller disputes by what the merge of its ring found, and by what it took over as well as we did.
+    fn note_contests(
+        &mut self,
+        teller: PeerName,
+        theirs: &wire::ipam::Ring,
+        contests: Vec<Contest>,
+    ) {
+        for contest in &contests {
+            debug!(%teller, text = contest.text, "contest");
+        }
+        let rivalled = self.rivalled(teller, theirs, &contests);
+        let is_rival = !rivalled.is_empty();
+        if self.disputes.tell(teller, [contests, rivalled].concat()) {
+            let count = self.disputes.contested().len();
+            warn!(%teller, count, "contested ranges changed");
+            self.after_blocking_changed();
+            if is_rival {
+                debug!(%teller, "who took over the same is awaited too");
+                self.send_ring(teller);
+            }
         }
     }
 
