@@ -50,9 +50,9 @@ fn bind(host: &Space, address: &str) -> UdpPair {
     host.run(|| UdpPair::bind(address, 1)).unwrap()
 }
 
-/// Has packets wait for a thread of the kernel, so that it finds several.
+/// Has packets wait 5 ms for others to be merged with, however threads are scheduled.
 fn gather(host: &Space) {
-    host.sh("echo 1 > /sys/class/net/eth0/threaded");
+    host.sh("echo 5000000 > /sys/class/net/eth0/gro_flush_timeout");
 }
 
 /// Receives as many bytes; the largest number of datagrams one call gave.
