@@ -1,7 +1,7 @@
 //! `cargo xtask test`: builds the tests that are asked for, runs them cheapest first, and sums up.
 //!
 //! The test programs are started by us rather than by cargo, so that kernel tests come after the quick
-//! ones and run few at a time. They mostly wait, so simulations run beside them, on what they leave of the processors.
+//! ones and run few at a time. Docker tests mostly wait, so simulations run beside those, on what they leave of the processors.
 //! A kernel test that cannot run writes a line `skipped: <test>: <why>` to the
 //! standard error; it is counted as skipped, not as passed.
 
@@ -30,7 +30,7 @@ use running::Run;
 const PROGRAM_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The same for all together that give way to the others.
-const BESIDE_TIME_MAX: Duration = Duration::from_secs(45 * 60);
+const BESIDE_TIME_MAX: Duration = Duration::from_secs(25 * 60);
 
 /// How many kernel tests run side by side: each has several daemons, on machines of two cores.
 const KERNEL_TEST_THREADS: usize = 3;
@@ -68,14 +68,15 @@ pub(crate) fn run(only: &[&str]) -> ExitCode {
         }
     };
     println!("test programs built: {} in {watch}", programs.len());
-    let has_waits = programs
-        .iter()
-        .any(|(target, _)| target.rung() > Rung::Simulation);
+    let is_late = |(target, _): &(Target, PathBuf)| target.rung() >= Rung::Docker;
+    let (late, early): (Vec<_>, Vec<_>) = programs.into_iter().partition(is_late);
     let is_beside =
-        |(target, _): &(Target, PathBuf)| has_waits && target.rung() == Rung::Simulation;
-    let (beside, in_turn): (Vec<_>, Vec<_>) = programs.into_iter().partition(is_beside);
+        |(target, _): &(Target, PathBuf)| !late.is_empty() && target.rung() == Rung::Simulation;
+    let (beside, early): (Vec<_>, Vec<_>) = early.into_iter().partition(is_beside);
+    let mut untried = BTreeSet::new();
+    let mut runs = run_in_turn(&early, &mut untried);
     let beside = thread::spawn(move || run_beside(&beside));
-    let (mut runs, untried) = run_in_turn(&in_turn);
+    runs.extend(run_in_turn(&late, &mut untried));
     if only.is_empty() {
         let examples = cargo(&[
             "test",
@@ -115,9 +116,9 @@ fn print(line: &str) {
     println!("{line}");
 }
 
-/// Runs programs one after the other. Also returns why some could not be run with a newer engine.
-fn run_in_turn(programs: &[(Target, PathBuf)]) -> (Vec<Run>, BTreeSet<String>) {
-    let (mut runs, mut untried) = (Vec::new(), BTreeSet::new());
+/// Runs programs one after the other. `untried` gets why some could not be run with a newer engine.
+fn run_in_turn(programs: &[(Target, PathBuf)], untried: &mut BTreeSet<String>) -> Vec<Run> {
+    let mut runs = Vec::new();
     for (target, file, tests) in with_tests(programs) {
         let mut run = |(name, command): (String, Command)| {
             runs.push(Run::of(
@@ -134,7 +135,7 @@ fn run_in_turn(programs: &[(Target, PathBuf)]) -> (Vec<Run>, BTreeSet<String>) {
             Err(error) => drop(untried.insert(error)),
         }
     }
-    (runs, untried)
+    runs
 }
 
 /// Runs programs at the lowest priority. What each says is printed in one piece, when it has ended.
