@@ -99,7 +99,6 @@ struct Current {
     /// The last address found to be the peer's.
     source: Option<IpAddr>,
     bytes: usize,
-    has_data: bool,
 }
 
 impl Inbound {
@@ -129,7 +128,6 @@ impl Inbound {
                 from,
                 source: None,
                 bytes: 0,
-                has_data: false,
             });
         }
         let current = self.current.as_mut().ok_or(Refused::NoSession)?;
@@ -143,10 +141,10 @@ impl Inbound {
             settle(table, &current.receiver, from, is_newest, tell);
         }
         current.bytes += message.len();
+        lane.note_heard(!packet.is_empty(), now, tell);
         if packet.is_empty() {
             return Ok(None);
         }
-        current.has_data = true;
         let Some(header) = Packet::read(&message[packet.clone()]) else {
             return Err(Refused::NoPacket);
         };
@@ -160,13 +158,13 @@ impl Inbound {
         Ok(Some(packet.start..packet.start + header.bytes))
     }
 
-    /// Ends a batch: what was received is noted.
+    /// Ends a batch: what was received is counted.
     pub fn flush(&mut self, now: Duration, tell: &mut impl Tell) {
         let Some(current) = self.current.take().filter(|current| current.bytes > 0) else {
             return;
         };
         let Receiver { session, lane } = &current.receiver;
-        lane.note_received(current.bytes, current.has_data, now, tell);
+        lane.note_received(current.bytes, now);
         if session.is_worn(now, REKEY_WHEN_RECEIVING) {
             lane.ask(now, tell);
         }

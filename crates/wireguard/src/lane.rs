@@ -170,11 +170,17 @@ impl Lane {
         }
     }
 
-    /// Authentic messages were received.
+    /// Authentic messages of so many bytes were received. Each was [heard](Self::note_heard) before.
     #[inline]
-    pub fn note_received(&self, bytes: usize, is_data: bool, now: Duration, tell: &mut impl Tell) {
+    pub(crate) fn note_received(&self, bytes: usize, now: Duration) {
         self.received_bytes.fetch_add(bytes as u64, Relaxed);
         self.last.set(Some(now));
+    }
+
+    /// An authentic message came; `is_data`: with a packet, which is not handed on yet, as its answer may be faster than we.
+    /// In a stream this writes nothing.
+    #[inline]
+    pub(crate) fn note_heard(&self, is_data: bool, now: Duration, tell: &mut impl Tell) {
         self.silent.end();
         if is_data && self.owed.begin(now) && !self.ring(now + KEEPALIVE_TIMEOUT, tell) {
             self.owed.end();
@@ -253,10 +259,11 @@ impl Lane {
         self.silent.end();
     }
 
-    /// When a keepalive is due, and when a handshake.
-    pub(crate) fn due(&self) -> (Option<Duration>, Option<Duration>) {
+    /// When a keepalive is due, and when a handshake, which waits `jitter` longer.
+    pub(crate) fn due(&self, jitter: Duration) -> (Option<Duration>, Option<Duration>) {
         let keepalive = self.owed.get().map(|since| since + KEEPALIVE_TIMEOUT);
-        (keepalive, self.silent.get().map(|since| since + SILENCE))
+        let handshake = self.silent.get().map(|since| since + SILENCE + jitter);
+        (keepalive, handshake)
     }
 
     /// When anything last went either way.

@@ -28,7 +28,7 @@ use crate::output::{Notice, Now, Output};
 use crate::session::Session;
 use crate::timestamp::{Timestamp, Timestamps, earlier_by};
 
-/// Handshakes are tried again up to so much later than they might, so that two ends do not keep meeting.
+/// Timers begin handshakes up to so much later than they might, so that two ends do not keep meeting (the paper, 6.1).
 const JITTER_MILLIS_MAX: u64 = 333;
 /// Older sessions that are kept. One is enough, but when both ends renew at once each has two of its own.
 const PREVIOUS_MAX: usize = 3;
@@ -54,6 +54,8 @@ pub(crate) struct Peer {
     begun: Option<Duration>,
     retries: u32,
     retry_at: Option<Duration>,
+    /// What the next timer that begins a handshake waits longer; drawn anew with each handshake.
+    jitter: Duration,
     current: Option<Arc<Session>>,
     /// What is still under way was sealed for these; the oldest first.
     previous: VecDeque<Arc<Session>>,
@@ -83,6 +85,7 @@ impl Peer {
             begun: None,
             retries: 0,
             retry_at: None,
+            jitter: Duration::ZERO,
             current: None,
             previous: VecDeque::new(),
             next: None,
@@ -96,7 +99,7 @@ impl Peer {
 
     /// When something has to be done.
     pub(crate) fn due(&self) -> Option<Duration> {
-        let (keepalive, handshake) = self.lane.due();
+        let (keepalive, handshake) = self.lane.due(self.jitter);
         let all = [
             keepalive,
             handshake,
@@ -123,7 +126,7 @@ impl Peer {
         if is_due(self.retry_at) {
             self.retry(means, now);
         }
-        let (keepalive, handshake) = self.lane.due();
+        let (keepalive, handshake) = self.lane.due(self.jitter);
         if is_due(handshake) {
             // Perhaps we are not where we were.
             self.lane.forget_local();
@@ -155,7 +158,7 @@ impl Peer {
             return;
         }
         let answered = self.taken.filter(|_| self.next.is_some());
-        match answered.map(|at| at + REKEY_TIMEOUT) {
+        match answered.map(|at| at + REKEY_TIMEOUT + self.jitter) {
             Some(later) if now.up < later => self.retry_at = Some(later),
             Some(_) | None => self.ask(means, now),
         }
@@ -189,9 +192,13 @@ impl Peer {
         means.handshakes.insert(index, self.key);
         self.pending = Some((index, Box::new(pending)));
         self.begun = Some(now.up);
-        let jitter = means.chance.random_range(0..=JITTER_MILLIS_MAX);
-        self.retry_at = Some(now.up + REKEY_TIMEOUT + Duration::from_millis(jitter));
+        self.draw_jitter(means);
+        self.retry_at = Some(now.up + REKEY_TIMEOUT + self.jitter);
         self.send(means, endpoint, message.to_vec(), now);
+    }
+
+    fn draw_jitter(&mut self, means: &mut Means) {
+        self.jitter = Duration::from_millis(means.chance.random_range(0..=JITTER_MILLIS_MAX));
     }
 
     fn send(&self, means: &mut Means, to: Endpoint, message: Vec<u8>, now: Now) {
@@ -241,10 +248,11 @@ impl Peer {
             return;
         };
         means.renew();
+        self.draw_jitter(means);
         self.stamp.sign(&mut message, now.up);
         self.lane.set_endpoint(Some(from));
-        self.lane
-            .note_received(INITIATION_BYTES, false, now.up, &mut |_| false);
+        self.lane.note_heard(false, now.up, &mut |_| false);
+        self.lane.note_received(INITIATION_BYTES, now.up);
         let session = Arc::new(Session::new(&keys, (index, remote), false, now.up));
         self.publish(means, &session);
         means.retire(self.next.replace(session));
@@ -273,8 +281,8 @@ impl Peer {
         self.shelve(means, current.into_iter().chain(next), now);
         self.lane.set_endpoint(Some(from));
         self.lane.set_session(Some(session));
-        self.lane
-            .note_received(message.len(), false, now.up, &mut |_| false);
+        self.lane.note_heard(false, now.up, &mut |_| false);
+        self.lane.note_received(message.len(), now.up);
         self.retries = 0;
         self.retry_at = None;
         self.wipe_at = Some(now.up + WIPE_AFTER);

@@ -49,6 +49,36 @@ fn who_only_hears_sends_one_keepalive_after_ten_seconds_and_then_both_are_silent
 }
 
 #[test]
+fn a_packet_that_is_answered_before_its_batch_ends_is_owed_no_keepalive() {
+    let mut scene = Scene::pair();
+    scene.quick = Some(1);
+    scene.say(0, 1, b"question");
+    scene.run(secs(1));
+    assert_eq!(scene.heard(0), [b"answer"]);
+    scene.wire.clear();
+    scene.run(mins(1));
+    let sent: Vec<(usize, usize)> = scene.wire.iter().map(|one| (one.from, one.bytes)).collect();
+    assert_eq!(sent, [(0, KEEPALIVE_BYTES)]);
+}
+
+#[test]
+fn two_who_lose_each_other_at_once_begin_anew_after_fifteen_seconds_and_not_at_once() {
+    let mut scene = Scene::pair();
+    scene.say(0, 1, b"question");
+    scene.run(secs(20));
+    scene.wire.clear();
+    scene.fate = |_, _| Fate::Lost;
+    scene.say(0, 1, b"anybody?");
+    scene.say(1, 0, b"anybody?");
+    scene.run(secs(16));
+    let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+    let waited: Vec<u128> = begun.map(|one| (one.at - secs(20)).as_millis()).collect();
+    assert_eq!(waited.len(), 2);
+    assert!(15_000 < waited[0] && waited[0] < waited[1], "{waited:?}");
+    assert!(waited[1] <= 15_333, "{waited:?}");
+}
+
+#[test]
 fn a_stream_one_way_is_answered_every_ten_seconds() {
     let mut scene = Scene::pair();
     for _ in 0..100 {

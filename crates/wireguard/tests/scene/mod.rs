@@ -69,6 +69,8 @@ pub(crate) struct Scene {
     pub(crate) wire: Vec<Wire>,
     pub(crate) fate: fn(&Wire, Duration) -> Fate,
     pub(crate) is_busy: bool,
+    /// A side whose program answers each packet before the thread that delivered it ends its batch.
+    pub(crate) quick: Option<usize>,
     /// The time since 1970 when all began, as all clocks say.
     pub(crate) unix: Duration,
     /// What operators were told, and on which side.
@@ -110,6 +112,7 @@ impl Scene {
             wire: Vec::new(),
             fate: |_, _| Fate::Arrives,
             is_busy: false,
+            quick: None,
             unix: secs(1_700_000_000),
             notices: Vec::new(),
         };
@@ -332,7 +335,13 @@ impl Scene {
         inbound.begin(table);
         if let Ok(Some(packet)) = inbound.open(table, from, &mut message, now, &mut tell) {
             heard.push(message[packet][HEADER_BYTES..].to_vec());
+            if self.quick == Some(side) {
+                self.say(side, 1 - side, b"answer");
+            }
         }
+        let Side {
+            device, inbound, ..
+        } = &mut self.sides[side];
         inbound.flush(now, &mut tell);
         events
             .into_iter()
