@@ -189,24 +189,19 @@ impl Ring {
         generation > 0 && generation == self.generation(address)
     }
 
-    /// Entries that were another's `before` and are ours by the first word of a later generation, but for an inheritance. No gift
-    /// looks like that. A cut of ours does, which a taker agreed to while we passed it on.
+    /// What was another's `before` and is ours by the first word of a later generation, ascending. So says a taker that agrees to a cut
+    /// of ours, which we may have passed on meanwhile; and it goes for the cuts that were made in that since, heard of or not.
+    /// An entry that its owner gives or [leaves](Self::leave_to) to us has a later word.
     pub(crate) fn returned_since(&self, before: &Self) -> Vec<Range> {
-        let has_returned = |entry: &Entry| {
-            let was = before.position(entry.token).map(|at| before.entries[at]);
-            was.is_ok_and(|was| {
-                let later = entry
-                    .version
-                    .saturating_sub(first_of_generation(was.version));
-                let is_first = later > 0 && later.is_multiple_of(GENERATION);
-                was.peer != self.us && is_first && later != HEIR_GENERATIONS * GENERATION
+        let has_returned = |range: &Range| {
+            let [was, is] = [before, self].map(|ring| around(&ring.entries, range.start));
+            was.zip(is).is_some_and(|(was, is)| {
+                let is_first = is.version == first_of_generation(is.version);
+                is.peer == self.us && was.peer != self.us && is_first && is.version > was.version
             })
         };
-        let entries = self.entries.iter().enumerate();
-        let returned = entries.filter(|(_, entry)| entry.peer == self.us && has_returned(entry));
-        returned
-            .map(|(at, entry)| Range::new(entry.token, self.end_of(at)))
-            .collect()
+        let ranges = self.segments().map(|(range, _)| range);
+        ranges.filter(has_returned).collect()
     }
 
     /// What is ours by another ring too, ascending and merged: all of it, and what is of no later generation than that
@@ -404,26 +399,22 @@ impl Ring {
     /// Makes everything of one peer another's, and says what that was, ascending. All of it counts as free: who
     /// uses some at once has the newer word than somebody else who took over the same and does not.
     pub fn transfer(&mut self, from: PeerName, to: PeerName) -> Vec<Range> {
-        self.pass(from, to, TAKEOVER_GENERATIONS, &[])
+        self.pass(from, to, TAKEOVER_GENERATIONS * GENERATION, &[])
     }
 
-    /// The same, to an heir and of ourselves; but for entries with any of the `held` ranges (ascending).
+    /// The same, to an heir and of ourselves; but for entries with any of the `held` ranges (ascending). It is a gift, so like any
+    /// other it is not the [first word](Self::returned_since) of its generation.
     pub fn leave_to(&mut self, heir: PeerName, held: &[Range]) -> Vec<Range> {
-        self.pass(self.us, heir, HEIR_GENERATIONS, held)
+        self.pass(self.us, heir, HEIR_GENERATIONS * GENERATION + 1, held)
     }
 
     /// The same as a majority decided, which says more than one operator or a peer that leaves: those may be cut off.
     pub fn transfer_by_vote(&mut self, from: PeerName, to: PeerName) -> Vec<Range> {
-        self.pass(from, to, VOTE_GENERATIONS, &[])
+        self.pass(from, to, VOTE_GENERATIONS * GENERATION, &[])
     }
 
-    fn pass(
-        &mut self,
-        from: PeerName,
-        to: PeerName,
-        generations: u32,
-        held: &[Range],
-    ) -> Vec<Range> {
+    /// `step`: by how much the new version of each entry is later than the first of its present generation.
+    fn pass(&mut self, from: PeerName, to: PeerName, step: u32, held: &[Range]) -> Vec<Range> {
         let mut ranges = self.owned_ranges(from);
         let wraps_into_held = overlaps_any(held, self.below_first());
         for index in 0..self.entries.len() {
@@ -435,7 +426,7 @@ impl Ring {
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
                 entry.peer = to;
                 entry.free = free;
-                entry.version = later(entry.version, generations);
+                entry.version = later(entry.version, step);
             }
         }
         ranges.retain(|range| self.owner(range.start) == Some(to));
@@ -490,7 +481,7 @@ impl Ring {
             let Entry { token, peer, .. } = self.entries[index];
             if peer == self.us && is_due(Range::new(token, self.end_of(index))) {
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
-                entry.version = later(entry.version, 1);
+                entry.version = later(entry.version, GENERATION);
                 any = true;
             }
         }
@@ -571,10 +562,9 @@ const fn first_of_generation(version: u32) -> u32 {
     version - version % GENERATION
 }
 
-/// The first version so many generations later. What comes after the last of all has its number.
-fn later(version: u32, generations: u32) -> u32 {
-    let first = first_of_generation(version);
-    first.saturating_add(generations * GENERATION)
+/// The version that is a `step` later than the first of the generation of another one. What comes after the last of all has its number.
+const fn later(version: u32, step: u32) -> u32 {
+    first_of_generation(version).saturating_add(step)
 }
 
 /// How many addresses lie between an entry and the next, around the end of the universe.

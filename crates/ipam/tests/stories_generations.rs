@@ -272,7 +272,12 @@ fn who_was_given_a_range_insists_on_it_also_if_it_is_seldom_heard() {
 
 /// A peer owns 10.32.0.7 from now on, and does not use it.
 fn acquire(c: &mut Cluster, n: u8) {
-    let claimed = c.ask(n, claim("brief", "10.32.0.7/24"));
+    acquire_at(c, n, "10.32.0.7/24");
+}
+
+/// The same of any address.
+fn acquire_at(c: &mut Cluster, n: u8, address: &str) {
+    let claimed = c.ask(n, claim("brief", address));
     c.pass_secs(60);
     assert_eq!(c.answer(n, claimed), Some(&Ok(Answer::Done)));
     let ident = "brief".into();
@@ -310,40 +315,86 @@ fn who_passed_a_cut_on_waits_for_its_receiver_when_a_taker_agrees_to_its_old_rin
     a_gift_is_passed_on_unheard(c);
 }
 
-/// Peer 1 gives 10.32.0.7 to 3, unheard by 2, which removes 1 and agrees to that cut. Before 3 hears so the address has gone on
-/// to 4, and from there to its user. Then 4 gives way, and tells 3.
-fn a_cut_comes_back_by_way_of_its_receiver(user: u8) {
+/// Five peers of which the first owns 10.32.0.7, and the second hears nothing from now on.
+fn five_but_for_the_taker() -> Cluster {
     let mut c = Cluster::seeded(5, "10.32.0.0/24");
     c.gossip();
     c.isolate(2);
+    c
+}
+
+/// Peer 3 is given 10.32.0.7, unheard by 2, which removes 1 and agrees to that cut. Before 3 hears so the address has gone on
+/// to 4, and from there to its user.
+fn a_cut_comes_back_by_way_of_its_receiver(mut c: Cluster, user: u8) {
     acquire(&mut c, 3);
     let of_3 = c.peers[&3].ipam.gossip_state().expect("it has a ring");
     acquire(&mut c, 4);
     c.isolate(3);
-    c.claim(user, "web", "10.32.0.7/24").expect("4 gives it");
+    the_receiver_gives_way(c, &of_3, user, "10.32.0.7/24");
+}
+
+/// An address of 4 gets a user. Then 2 removes 1 and agrees to an old ring of 3; so 4 gives way, and tells 3.
+fn the_receiver_gives_way(mut c: Cluster, of_3: &[u8], user: u8, address: &str) {
+    c.claim(user, "web", address).expect("4 gives it");
+    let held = c.held(user);
     c.crash(1);
     [4, 5].into_iter().for_each(|n| c.isolate(n));
     c.know(3, &[2, 3, 4, 5]);
     take_over(&mut c, 2, 1, &[2, 3, 4, 5]);
-    c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+    c.deliver(2, Delivery::Neighbour(name(3)), of_3);
     for (from, to) in [(2, 4), (4, 3)] {
         let told = c.peers[&from].ipam.gossip_state().expect("it has a ring");
         c.deliver(to, Delivery::Neighbour(name(from)), &told);
     }
-    let early = c.ask(3, claim("new", "10.32.0.7/24"));
+    let early = c.ask(3, claim("new", address));
     assert_eq!(c.answer(3, early), None, "{user} uses it");
     come_back(&mut c, &[]);
-    assert_eq!(c.held(user).len(), 1);
+    assert_eq!(c.held(user), held);
+    assert_eq!(c.held(3), []);
 }
 
 #[test]
 fn what_comes_in_an_unheard_generation_is_no_gift_of_its_teller_which_may_use_it() {
-    a_cut_comes_back_by_way_of_its_receiver(4);
+    a_cut_comes_back_by_way_of_its_receiver(five_but_for_the_taker(), 4);
 }
 
 #[test]
 fn what_comes_in_an_unheard_generation_waits_for_everybody_in_reach() {
-    a_cut_comes_back_by_way_of_its_receiver(5);
+    a_cut_comes_back_by_way_of_its_receiver(five_but_for_the_taker(), 5);
+}
+
+/// The taker's generation is as much later than the heir's as an heir's is than that of who left.
+#[test]
+fn a_cut_of_an_heir_that_a_taker_agrees_to_is_not_taken_for_an_inheritance() {
+    let mut c = five_but_for_the_taker();
+    // So that 5 is the heir.
+    c.know(1, &[1, 5]);
+    assert_eq!(c.get(1, Request::Leave), Ok(Answer::Done));
+    c.gossip();
+    assert!(c.ring(3)[0].starts_with(&format!("10.32.0.0 {}", name(5))));
+    a_cut_comes_back_by_way_of_its_receiver(c, 4);
+}
+
+#[test]
+fn what_comes_back_is_held_also_behind_a_cut_that_its_receiver_made_unheard() {
+    let mut c = five_but_for_the_taker();
+    let get_space = |c: &mut Cluster, n: u8, subnet: &str| {
+        let address = c.get(n, allocate_soon("brief", Some(subnet)));
+        address.expect("there is space");
+        let ident = "brief".into();
+        let deleted = c.get(n, Request::Delete(Delete { ident }));
+        deleted.expect("it is held");
+        c.gossip();
+    };
+    get_space(&mut c, 3, "10.32.0.0/26");
+    let of_3 = c.peers[&3].ipam.gossip_state().expect("it has a ring");
+    acquire_at(&mut c, 4, "10.32.0.32/24");
+    get_space(&mut c, 4, "10.32.0.32/27");
+    c.claim(4, "first", "10.32.0.32/24").expect("it is its own");
+    c.gossip();
+    c.isolate(3);
+    acquire_at(&mut c, 5, "10.32.0.58/24");
+    the_receiver_gives_way(c, &of_3, 4, "10.32.0.60/24");
 }
 
 #[test]

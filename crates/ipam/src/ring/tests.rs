@@ -324,7 +324,7 @@ fn a_majority_has_the_newer_word_than_an_operator_and_both_than_an_owner_that_le
     left.leave_to(B, &[]);
     taken.transfer(A, C);
     voted.transfer_by_vote(A, D);
-    assert_eq!(written(&left), "0 B v262144 f256");
+    assert_eq!(written(&left), "0 B v262145 f256");
     assert_eq!(written(&taken), "0 C v524288 f256");
     assert_eq!(written(&voted), "0 D v786432 f256");
 }
