@@ -14,7 +14,7 @@
 //! | removed in two parts of a network | `note_second_taker`, `excuse_equals` |
 //! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
-//! | any of these while one of the two is deaf, like one that is cut off | `has_heard` |
+//! | any of these while neither of the two hears the other, as both are deaf | `has_heard`, `excuse` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
@@ -78,13 +78,18 @@ impl World<'_> {
         peer.comes_back && !(peer.site.is_original && peer.is_taken_over)
     }
 
-    /// Whether a peer knows another one, as it runs now, for long enough to have its ring.
+    /// Whether a peer knows another one, as it runs now, for long enough to have its ring, and has not been deaf meanwhile.
     fn has_heard(&self, n: usize, other: usize) -> bool {
+        self.has_met(n, other, self.peers[n].deaf_until)
+    }
+
+    /// Whether nothing but its own deafness can have kept the ring of the other from a peer, counting from some time on.
+    fn has_met(&self, n: usize, other: usize, from: Duration) -> bool {
         let peer = &self.peers[n];
         let met = peer.met.get(&other).copied().unwrap_or_default();
         let since = met.max(self.peers[other].started_at);
         // A cut is not known of at once, nor is its end.
-        let since = since.max(self.divided_at).max(peer.deaf_until);
+        let since = since.max(self.divided_at).max(from);
         peer.known.contains(&other) && self.reaches(n, other) && self.now >= since + NEWS_TAKE
     }
 
@@ -173,7 +178,11 @@ impl World<'_> {
     /// before the other one began anew with an empty disk, and there is no way to hear of that: no rule binds it
     /// from now on. Whether that is so.
     pub(in crate::addresses) fn excuse(&mut self, one: usize, two: usize, range: Range) -> bool {
-        if !self.has_cause(range) || (self.has_heard(one, two) && self.has_heard(two, one)) {
+        // Who hears a deaf peer is bound by what that one says.
+        let could_know = |n: usize, other: usize| {
+            self.has_heard(n, other) && self.has_met(other, n, Duration::ZERO)
+        };
+        if !self.has_cause(range) || could_know(one, two) || could_know(two, one) {
             return false;
         }
         let are_overtaken = [one, two].map(|n| self.excuse_overtaken(n, range));
