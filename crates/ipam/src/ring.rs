@@ -191,7 +191,7 @@ impl Ring {
 
     /// What was another's `before` and is ours by the first word of a later generation, ascending. So says a taker that agrees to a cut
     /// of ours, which we may have passed on meanwhile; and it goes for the cuts that were made in that since, heard of or not.
-    /// An entry that its owner gives or [leaves](Self::leave_to) to us has a later word.
+    /// A new cut for us looks the same if its generation is news; a whole entry, given or [left](Self::leave_to), has a later word.
     pub(crate) fn returned_since(&self, before: &Self) -> Vec<Range> {
         let has_returned = |range: &Range| {
             let [was, is] = [before, self].map(|ring| around(&ring.entries, range.start));
@@ -402,8 +402,8 @@ impl Ring {
         self.pass(from, to, TAKEOVER_GENERATIONS * GENERATION, &[])
     }
 
-    /// The same, to an heir and of ourselves; but for entries with any of the `held` ranges (ascending). It is a gift, so like any
-    /// other it is not the [first word](Self::returned_since) of its generation.
+    /// The same, to an heir and of ourselves; but for entries with any of the `held` ranges (ascending). It has the second
+    /// word of its generation, so that it is not taken for [what came back](Self::returned_since).
     pub fn leave_to(&mut self, heir: PeerName, held: &[Range]) -> Vec<Range> {
         self.pass(self.us, heir, HEIR_GENERATIONS * GENERATION + 1, held)
     }

@@ -178,7 +178,7 @@ impl Lane {
     }
 
     /// An authentic message came; `is_data`: with a packet, which is not handed on yet, as its answer may be faster than we.
-    /// In a stream this writes nothing.
+    /// It writes only if something was sent since the last one.
     #[inline]
     pub(crate) fn note_heard(&self, is_data: bool, now: Duration, tell: &mut impl Tell) {
         self.silent.end();

@@ -28,7 +28,7 @@ use crate::output::{Notice, Now, Output};
 use crate::session::Session;
 use crate::timestamp::{Timestamp, Timestamps, earlier_by};
 
-/// Timers begin handshakes up to so much later than they might, so that two ends do not keep meeting (the paper, 6.1).
+/// Timers of handshakes end up to so much later than they might, so that two ends do not keep meeting (the paper, 6.1).
 const JITTER_MILLIS_MAX: u64 = 333;
 /// Older sessions that are kept. One is enough, but when both ends renew at once each has two of its own.
 const PREVIOUS_MAX: usize = 3;
