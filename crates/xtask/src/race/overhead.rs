@@ -46,6 +46,11 @@ pub(super) fn sample(bench: &Bench<'_>, lane: &Lane, daemon: &str) -> Outcome<Ve
     if tally.busy() == 0 {
         return Err("perf saw nothing of the test".to_owned());
     }
+    if tally.of(Work::Cipher) == 0 {
+        return Err(format!(
+            "perf saw no cipher in {daemon}; a stripped binary needs its weft.debug beside it"
+        ));
+    }
     let gbits_per_packet = stream.segment * 8.0 / 1e9;
     // As `perf` counts: with interrupts on idle cores.
     let nanos = stream.cpu_seconds_per_gbit / stream.counted * gbits_per_packet * 1e9;
