@@ -6,7 +6,6 @@
 //!                                    10.9.1.2 ═════ WireGuard ═════ 10.9.1.1
 //! ```
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs;
@@ -47,6 +46,9 @@ const FLOOD_RATE: f64 = 100_000.0;
 const FLOOD_CORES: f64 = 1.25;
 /// How often an end forgets its keys in the long run.
 const NEW_KEYS_EVERY: Duration = Duration::from_secs(5);
+/// How long after an answer the handshake may be shown. The thread that notes it, and that wipes keys, gives way to packets
+/// and to other programs. Shorter than any timer that would begin a handshake by itself.
+const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 
 /// What was asked for on the command line.
 struct Plan {
@@ -396,6 +398,12 @@ impl<'s> Pair<'s> {
         self.stage.ip(HOSTS[end], &["link", "set", name, "up"])
     }
 
+    /// When the first end last shook hands, as `wg` prints it: in whole seconds.
+    fn latest_handshake(&self) -> Outcome<String> {
+        let mut wg = self.stage.command("one", "wg");
+        run(wg.args(["show", &self.names[0], "latest-handshakes"]))
+    }
+
     /// Streams both ways for long, while the ends lose their keys in turn. `is_mixed`: the second is wireguard-go.
     fn endure(&self, minutes: u64, is_mixed: bool) -> Outcome<Vec<Finding>> {
         // Buffers take memory when they are first filled.
@@ -417,7 +425,7 @@ impl<'s> Pair<'s> {
         let memory = || Outcome::Ok([anonymous_mb(pids[0])?, anonymous_mb(pids[1])?]);
         let before = memory()?;
         let mut after = before;
-        let (mut keys, mut longest, mut handshakes) = (0, 0.0_f64, BTreeSet::new());
+        let (mut keys, mut longest, mut missing) = (0, 0.0_f64, 0_u32);
         while client
             .try_wait()
             .map_err(|error| error.to_string())?
@@ -425,15 +433,26 @@ impl<'s> Pair<'s> {
         {
             thread::sleep(NEW_KEYS_EVERY);
             after = memory()?;
-            if keys % 2 == 0 {
+            let old = self.latest_handshake()?;
+            let loss = if keys % 2 == 0 {
                 self.forget(0)?;
+                "the first end was set down"
             } else {
                 self.meet_anew(1, true)?;
-            }
+                "the second end forgot its peer"
+            };
             longest = longest.max(self.answer()?);
             keys += 1;
-            let mut wg = self.stage.command("one", "wg");
-            handshakes.insert(run(wg.args(["show", &self.names[0], "latest-handshakes"]))?);
+            if self.latest_handshake()? == old {
+                let time = Stopwatch::start();
+                let shown = wait_for("a new handshake", SHOWN_WITHIN, || {
+                    let is_new = self.latest_handshake()? != old;
+                    is_new.then_some(()).ok_or_else(|| old.clone())
+                });
+                missing += u32::from(shown.is_err());
+                let what = shown.map_or("no new handshake", |()| "the handshake was shown");
+                println!("loss {keys}, {loss}: {what} after {:.2?}", time.elapsed());
+            }
         }
         finish_started(client, "iperf3")?;
         finish_started(server, "iperf3")?;
@@ -454,7 +473,7 @@ impl<'s> Pair<'s> {
             finding(format!("{what}: more memory"), more, 1.0, "MB"),
             finding(
                 format!("{what}: no new handshake"),
-                (keys - handshakes.len()) as f64,
+                f64::from(missing),
                 0.0,
                 "times",
             ),
