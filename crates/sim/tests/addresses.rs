@@ -40,6 +40,7 @@ fn histories_0_to_1249_are_right_and_full_of_events() {
         ("crash", 500),
         ("leave", 100),
         ("blank", 20),
+        ("blank, with a gift that nobody who runs knows", 1),
         ("takeover", 100),
     ] {
         assert!(total.faults[what] > least, "{what}: {total:?}");
@@ -157,6 +158,10 @@ fn histories_that_once_failed_among_a_million_break_no_rule() {
         (
             6_698_790_387_586,
             "a taker hands a rival what their witness has not agreed to",
+        ),
+        (
+            7_712_271_300_007_039,
+            "a taker's last witness agrees while a deaf rival contests the range",
         ),
     ] {
         let setting = Setting {

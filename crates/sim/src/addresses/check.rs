@@ -235,7 +235,7 @@ impl World<'_> {
             return Ok(());
         }
         for (address, other) in self.users.clashes(n, &addresses) {
-            if !self.peers[other].is_outlaw && !self.excuse(n, other, Range::single(address)) {
+            if !self.excuse(n, other, Range::single(address)) {
                 let address = Ipv4Addr::from(address);
                 return Err(format!("{address} is in use at {n} and {other}"));
             }
@@ -253,21 +253,14 @@ impl World<'_> {
     /// agree.
     pub(super) fn check_owned(&mut self, n: usize) -> Result<(), Violation> {
         self.note_absence();
-        if self.peers[n].is_outlaw {
-            return Ok(());
-        }
         for other in 0..self.peers.len() {
-            let is_bound = |n: usize| !self.peers[n].is_outlaw;
-            if other == n || !is_bound(n) || !is_bound(other) || !self.peers[other].is_running() {
+            if other == n || !self.peers[other].is_running() {
                 continue;
             }
             for both in self.owned_by_both(n, other) {
                 if !self.excuse(n, other, both) {
                     return Err(format!("{n} and {other} both own {both}"));
                 }
-            }
-            if self.peers[n].is_outlaw {
-                return Ok(());
             }
         }
         Ok(())
@@ -281,8 +274,15 @@ impl World<'_> {
             .iter()
             .flat_map(|our| two.owned.iter().map(move |their| (our, their)));
         let both = pairs.filter_map(|(our, their)| our.intersection(*their));
-        both.filter(|both| !one.holds(*both) && !two.holds(*both))
+        both.filter(|both| !self.abstains(one, *both) && !self.abstains(two, *both))
             .collect()
+    }
+
+    /// Whether a peer keeps its hands off a range: it is unconfirmed, or contested before any of it was used.
+    fn abstains(&self, peer: &Peer, range: Range) -> bool {
+        let is_blocked = || peer.blocked().iter().any(|all| all.encloses(range));
+        let mut used = self.users.of(peer.number);
+        peer.holds(range) || is_blocked() && !used.any(|address| range.contains(address))
     }
 
     /// The rules for a cluster that has come to rest.

@@ -227,6 +227,7 @@ impl Plan {
         draw.events(events);
         draw.rumours(StdRng::seed_from_u64(setting.seed ^ 0x0011_ea55));
         draw.deafness(StdRng::seed_from_u64(setting.seed ^ 0x0000_deaf));
+        draw.worst_loss();
         draw.finish();
         for position in &setting.without {
             if let Some((_, event)) = plan.events.get_mut(*position) {
@@ -446,6 +447,38 @@ impl Draw<'_> {
                 self.add(soon + Duration::from_secs(60), Event::Restart(rival));
             }
         }
+    }
+
+    /// In a few histories a disk is lost at the worst moment: cut off from all but one, a peer gives that one space. Then
+    /// both go down, and the giver is back first, knowing nothing, and is asked for addresses.
+    fn worst_loss(&mut self) {
+        let count = self.plan.sites.len();
+        if count < 3 || !self.rng.random_bool(0.04) {
+            return;
+        }
+        let giver = self.rng.random_range(0..count);
+        let receiver = (giver + self.rng.random_range(1..count)) % count;
+        let sides = (0..count).map(|site| u8::from(site == giver || site == receiver));
+        let cut = self.moment();
+        let [asked, lost, back, wanted, late] = [
+            0..4_000,
+            4_000..8_000,
+            8_000..12_000,
+            12_000..30_000,
+            12_000..90_000,
+        ]
+        .map(|millis| cut + Duration::from_millis(self.rng.random_range(millis)));
+        self.add(cut, Event::Split(sides.collect()));
+        for (at, site) in [(asked, receiver), (wanted, giver)] {
+            let asks = (0..BURST_MAX).map(|_| self.ask()).collect();
+            self.add(at, Event::Ask(site, asks));
+        }
+        self.add(lost, Event::Crash(giver, 0));
+        self.add(lost, Event::Wipe(giver));
+        self.add(lost, Event::Crash(receiver, 0));
+        self.add(back, Event::Heal);
+        self.add(back, Event::Restart(giver));
+        self.add(late, Event::Restart(receiver));
     }
 
     /// Puts events in order. Everything becomes calm when the last one is back.

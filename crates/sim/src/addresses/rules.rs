@@ -216,8 +216,9 @@ const REFUSALS: [&str; 19] = [
 ];
 
 /// All that befalls peers, by the names that the world counts it under.
-const FAULTS: [&str; 21] = [
+const FAULTS: [&str; 22] = [
     "blank",
+    "blank, with a gift that nobody who runs knows",
     "bound again",
     "crash",
     "crash among outputs",

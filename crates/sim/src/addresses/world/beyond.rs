@@ -1,8 +1,8 @@
 //! What no protocol can hold, in one place: facts that are lost with every copy that could be reached.
 //!
 //! Some of it is kept from happening, the rest is found when two peers clash, and the one that cannot know better is
-//! bound by no rule from then on ([`Peer::is_outlaw`]) about what others use. It still has to keep what it acknowledged, gives
-//! nothing out twice, and has no excuse at rest.
+//! bound by no rule from then on ([`Peer::is_outlaw`]) about what others use in ranges that something happened to (`note_cause`).
+//! It still shares no other range with anybody, keeps what it acknowledged, gives nothing out twice, and has no excuse at rest.
 //!
 //! All that is left out, by name, and what does it (docs/ipam-safety.md says why):
 //!
@@ -178,6 +178,9 @@ impl World<'_> {
     /// before the other one began anew with an empty disk, and there is no way to hear of that: no rule binds it
     /// from now on. Whether that is so.
     pub(in crate::addresses) fn excuse(&mut self, one: usize, two: usize, range: Range) -> bool {
+        if self.peers[one].is_outlaw || self.peers[two].is_outlaw {
+            return self.has_cause(range);
+        }
         // Who hears a deaf peer is bound by what that one says.
         let could_know = |n: usize, other: usize| {
             self.has_heard(n, other) && self.has_met(other, n, Duration::ZERO)

@@ -8,13 +8,17 @@ use ipam::{Holding, Keep, Request};
 use wire::Range;
 
 use super::World;
-use crate::addresses::peer::Peer;
+use crate::addresses::peer::{Gift, Peer};
 use crate::violation::Violation;
 
 impl World<'_> {
     /// The disk of a peer is lost, and with it who has which address.
     pub(super) fn lose_disk(&mut self, n: usize) {
         self.note_cause(n);
+        if self.has_unheard_gift(n) {
+            let what = "blank, with a gift that nobody who runs knows";
+            self.befell(what, || format!("{n} lost a gift with it"));
+        }
         let peer = &mut self.peers[n];
         let containers = &peer.containers;
         let runs = |ident: &str| containers.get(ident).copied().unwrap_or(false);
@@ -24,6 +28,21 @@ impl World<'_> {
         peer.living.extend(living);
         peer.promises.clear();
         peer.rows.clear();
+    }
+
+    /// Whether a peer gave something away that its receiver has, and that all who run take for the giver's still.
+    fn has_unheard_gift(&self, n: usize) -> bool {
+        let says = |peer: &Peer, gift: &Gift, owner: usize| {
+            let entry = peer.entry_around(gift.range.start);
+            entry.is_some_and(|entry| entry.peer == self.peers[owner].site.name)
+        };
+        self.gifts.iter().any(|gift| {
+            let mut running = self.peers.iter().filter(|peer| peer.is_running());
+            gift.giver == n
+                && says(&self.peers[gift.heir], gift, gift.heir)
+                && running.clone().next().is_some()
+                && running.all(|peer| says(peer, gift, n))
+        })
     }
 
     /// Tells a peer what containers have.
