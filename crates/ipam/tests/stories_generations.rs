@@ -5,7 +5,8 @@ mod cluster;
 
 use cluster::{Cluster, allocate_soon, cidr, claim, config, name};
 use ipam::{Answer, Delete, Keep, Request, TakeOver};
-use wire::ipam::{decode_state, encode_state};
+use wire::Range;
+use wire::ipam::{Unicast, decode_state, encode_state};
 use wire::message::Delivery;
 
 /// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
@@ -395,6 +396,28 @@ fn what_comes_back_is_held_also_behind_a_cut_that_its_receiver_made_unheard() {
     c.isolate(3);
     acquire_at(&mut c, 5, "10.32.0.58/24");
     the_receiver_gives_way(c, &of_3, 4, "10.32.0.60/24");
+}
+
+/// The price of that rule: a new cut cannot be told from an old one that comes back.
+#[test]
+fn a_new_cut_from_a_taker_whose_takeover_was_missed_is_held_until_those_in_reach_agree() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    c.isolate(3);
+    take_over(&mut c, 2, 1, &[2, 4]);
+    c.pass_secs(6);
+    c.know(2, &[2, 3, 4]);
+    c.know(3, &[2, 3, 4]);
+    let first = u32::from(cidr("10.32.0.8/24").address());
+    let wanted = Range::new(first, first + 1);
+    let request = Unicast::SpaceRequest(wanted).encode();
+    c.deliver(2, Delivery::Unicast(name(3)), &request);
+    let of_2 = c.peers[&2].ipam.gossip_state().expect("it has a ring");
+    c.deliver(3, Delivery::Neighbour(name(2)), &of_2);
+    assert_eq!(c.status(3).unconfirmed, [wanted]);
+    come_back(&mut c, &[]);
+    c.claim(3, "web", "10.32.0.8/24").expect("all agree");
 }
 
 #[test]

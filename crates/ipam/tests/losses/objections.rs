@@ -138,6 +138,31 @@ proptest! {
     }
 
     #[test]
+    fn what_comes_back_stays_with_a_user_that_neither_tells_it_nor_is_known_to_have_it(
+        given in addresses(1..32),
+    ) {
+        let mut c = owners(5);
+        c.isolate(2);
+        acquire(&mut c, 3, &given);
+        let of_3 = told_by(&c, 3);
+        acquire(&mut c, 4, &given);
+        c.isolate(3);
+        prop_assert_eq!(grab(&mut c, 5, &given), given.len());
+        c.crash(1);
+        [4, 5].into_iter().for_each(|n| c.isolate(n));
+        c.know(3, &[2, 3, 4, 5]);
+        remove_among(&mut c, 2, 1, &[2, 3, 4, 5]);
+        tell(&mut c, 3, 2, &of_3);
+        for (from, to) in [(2, 4), (4, 3)] {
+            let told = told_by(&c, from);
+            tell(&mut c, from, to, &told);
+        }
+        prop_assert_eq!(grab_within(&mut c, 3, &given, 10), 0);
+        rest(&mut c);
+        prop_assert_eq!(held(&c, 5), given);
+    }
+
+    #[test]
     fn who_owns_nothing_and_objected_once_has_its_range_however_late_the_others_agree(
         used in addresses(1..64),
         seconds in 1_u64..300,
