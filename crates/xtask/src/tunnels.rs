@@ -404,6 +404,23 @@ impl<'s> Pair<'s> {
         run(wg.args(["show", &self.names[0], "latest-handshakes"]))
     }
 
+    /// Whether that is no longer `old`, in time. Says so unless it is at once.
+    fn shows_new_handshake(&self, old: &str, occasion: &str) -> Outcome<bool> {
+        if self.latest_handshake()? != old {
+            return Ok(true);
+        }
+        let time = Stopwatch::start();
+        let shown = wait_for("a new handshake", SHOWN_WITHIN, || {
+            let is_new = self.latest_handshake()? != old;
+            is_new.then_some(()).ok_or_else(|| old.to_owned())
+        });
+        let is_shown = shown.is_ok();
+        let what = if is_shown { "the" } else { "no new" };
+        let after = time.elapsed();
+        println!("{occasion}: {what} handshake was shown after {after:.2?}");
+        Ok(is_shown)
+    }
+
     /// Streams both ways for long, while the ends lose their keys in turn. `is_mixed`: the second is wireguard-go.
     fn endure(&self, minutes: u64, is_mixed: bool) -> Outcome<Vec<Finding>> {
         // Buffers take memory when they are first filled.
@@ -443,15 +460,8 @@ impl<'s> Pair<'s> {
             };
             longest = longest.max(self.answer()?);
             keys += 1;
-            if self.latest_handshake()? == old {
-                let time = Stopwatch::start();
-                let shown = wait_for("a new handshake", SHOWN_WITHIN, || {
-                    let is_new = self.latest_handshake()? != old;
-                    is_new.then_some(()).ok_or_else(|| old.clone())
-                });
-                missing += u32::from(shown.is_err());
-                let what = shown.map_or("no new handshake", |()| "the handshake was shown");
-                println!("loss {keys}, {loss}: {what} after {:.2?}", time.elapsed());
+            if !self.shows_new_handshake(&old, &format!("loss {keys}, {loss}"))? {
+                missing += 1;
             }
         }
         finish_started(client, "iperf3")?;
