@@ -108,62 +108,73 @@ fn the_same_seed_gives_the_same_history_of_addresses() {
     }
 }
 
+/// Seeds that long runs found, and what happens in each.
+const ONCE_FAILED: &[(u64, &str)] = &[
+    (
+        1_724_120_005_188,
+        "a network that is whole for a moment ends no absence",
+    ),
+    (
+        3_486_380_261_364,
+        "who has a forgotten gift comes while the giver waits",
+    ),
+    (
+        3_486_380_697_270,
+        "an original that refuses the ring gets no space",
+    ),
+    (
+        3_486_380_988_317,
+        "a gift that the dead never heard of is taken over twice",
+    ),
+    (
+        8_580_160_033_183,
+        "who lost its disk outbids a gift that it forgot, and leaves",
+    ),
+    (
+        6_824_960_113_120,
+        "one who does not use an address claims it before the one who does",
+    ),
+    (
+        6_824_960_144_291,
+        "who lost its disk needs space while its ring says that it has some",
+    ),
+    (
+        5_215_440_667_107,
+        "a host's consent arrives, and its word about what it uses does not",
+    ),
+    (
+        3_949_420_562_547,
+        "an original believes an old ring after a reset",
+    ),
+    (
+        9_225_750_461_562,
+        "an original waits in two subnets that both hold the whole range",
+    ),
+    (
+        418_750_750_649,
+        "a taker hears a rival that does not hear it, and then its last witness",
+    ),
+    (
+        6_698_790_387_586,
+        "a taker hands a rival what their witness has not agreed to",
+    ),
+    (
+        7_712_271_300_007_039,
+        "a taker's last witness agrees while a deaf rival contests the range",
+    ),
+    (
+        5_334_540_138_342,
+        "a deaf taker gives up on a rival that owns nothing by its ring",
+    ),
+    (
+        5_334_540_218_702,
+        "a seed is voted off and removed before its first start",
+    ),
+];
+
 #[test]
 fn histories_that_once_failed_among_a_million_break_no_rule() {
-    for (seed, story) in [
-        (
-            1_724_120_005_188,
-            "a network that is whole for a moment ends no absence",
-        ),
-        (
-            3_486_380_261_364,
-            "who has a forgotten gift comes while the giver waits",
-        ),
-        (
-            3_486_380_697_270,
-            "an original that refuses the ring gets no space",
-        ),
-        (
-            3_486_380_988_317,
-            "a gift that the dead never heard of is taken over twice",
-        ),
-        (
-            8_580_160_033_183,
-            "who lost its disk outbids a gift that it forgot, and leaves",
-        ),
-        (
-            6_824_960_113_120,
-            "one who does not use an address claims it before the one who does",
-        ),
-        (
-            6_824_960_144_291,
-            "who lost its disk needs space while its ring says that it has some",
-        ),
-        (
-            5_215_440_667_107,
-            "a host's consent arrives, and its word about what it uses does not",
-        ),
-        (
-            3_949_420_562_547,
-            "an original believes an old ring after a reset",
-        ),
-        (
-            9_225_750_461_562,
-            "an original waits in two subnets that both hold the whole range",
-        ),
-        (
-            418_750_750_649,
-            "a taker hears a rival that does not hear it, and then its last witness",
-        ),
-        (
-            6_698_790_387_586,
-            "a taker hands a rival what their witness has not agreed to",
-        ),
-        (
-            7_712_271_300_007_039,
-            "a taker's last witness agrees while a deaf rival contests the range",
-        ),
-    ] {
+    for &(seed, story) in ONCE_FAILED {
         let setting = Setting {
             seed,
             ..Setting::default()

@@ -230,12 +230,13 @@ impl World<'_> {
             }
             addresses.dedup();
         }
+        self.check_uncaused(n, &addresses)?;
         if self.peers[n].is_outlaw && !self.is_back_in_order(n, &addresses) {
             self.users.outlaw(n, addresses);
             return Ok(());
         }
         for (address, other) in self.users.clashes(n, &addresses) {
-            if !self.excuse(n, other, Range::single(address)) {
+            if !self.peers[other].is_outlaw && !self.excuse(n, other, Range::single(address)) {
                 let address = Ipv4Addr::from(address);
                 return Err(format!("{address} is in use at {n} and {other}"));
             }
@@ -249,6 +250,23 @@ impl World<'_> {
         Ok(())
     }
 
+    /// An address that nothing happened to has one user, outlaw or not.
+    fn check_uncaused(&self, n: usize, addresses: &[u32]) -> Result<(), Violation> {
+        let others = self.peers.iter().filter(|other| other.number != n);
+        for other in others.filter(|other| other.is_outlaw || self.peers[n].is_outlaw) {
+            let mut both = self.users.of(other.number).filter(|address| {
+                addresses.binary_search(address).is_ok() && !self.has_cause(Range::single(*address))
+            });
+            if let Some(address) = both.next().map(Ipv4Addr::from) {
+                let other = other.number;
+                return Err(format!(
+                    "{address} is in use at {n} and {other}, without cause"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// No address is owned by two running peers, unless one of them does not use it until others
     /// agree.
     pub(super) fn check_owned(&mut self, n: usize) -> Result<(), Violation> {
@@ -257,8 +275,14 @@ impl World<'_> {
             if other == n || !self.peers[other].is_running() {
                 continue;
             }
+            let has_outlaw = self.peers[n].is_outlaw || self.peers[other].is_outlaw;
             for both in self.owned_by_both(n, other) {
-                if !self.excuse(n, other, both) {
+                let is_excused = if has_outlaw {
+                    self.is_all_caused(both)
+                } else {
+                    self.excuse(n, other, both)
+                };
+                if !is_excused {
                     return Err(format!("{n} and {other} both own {both}"));
                 }
             }

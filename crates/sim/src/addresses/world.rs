@@ -380,11 +380,11 @@ impl<'a> World<'a> {
 
     /// The host burns down, or is cut off so that everybody thinks so.
     fn perish(&mut self, n: usize, back: Option<Duration>) {
-        self.note_cause(n);
         let others = self.peers.iter().filter(|peer| peer.fate == Fate::Here);
         if self.peers[n].fate != Fate::Here || others.count() <= 2 {
             return;
         }
+        self.note_cause(n);
         self.befell("perish", || format!("{n} perishes"));
         self.stop(n);
         let peer = &mut self.peers[n];

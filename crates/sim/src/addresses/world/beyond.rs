@@ -15,6 +15,7 @@
 //! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
 //! | any of these while neither of the two hears the other, as both are deaf | `has_heard`, `excuse` |
+//! | or while the one that begins to use it is deaf, and has given up on the other, which owns nothing by its ring | `awaits`, `excuse` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
@@ -91,6 +92,12 @@ impl World<'_> {
         // A cut is not known of at once, nor is its end.
         let since = since.max(self.divided_at).max(from);
         peer.known.contains(&other) && self.reaches(n, other) && self.now >= since + NEWS_TAKE
+    }
+
+    /// Whether a peer waits for the word of another one however long it hears none: that one owns something by its ring.
+    fn awaits(&self, n: usize, other: usize) -> bool {
+        let name = self.peers[other].site.name;
+        self.peers[n].ring().iter().any(|entry| entry.peer == name)
     }
 
     /// A peer that was removed elsewhere before is taken over, with what it was given and never heard of.
@@ -170,22 +177,26 @@ impl World<'_> {
         }
     }
 
-    fn has_cause(&self, range: Range) -> bool {
+    pub(in crate::addresses) fn has_cause(&self, range: Range) -> bool {
         self.causes.iter().any(|cause| cause.overlaps(range))
     }
 
-    /// Two peers own or use something. That is right if one of them has it from a time before it was taken over, or
+    /// Whether something happened to every address of a range: nowhere else may an outlaw share one.
+    pub(in crate::addresses) fn is_all_caused(&self, range: Range) -> bool {
+        let causes = merge_ranges(self.causes.clone());
+        causes.iter().any(|cause| cause.encloses(range))
+    }
+
+    /// Two peers own or use something, by a step of the first. That is right if one of them has it from a time before it was taken over, or
     /// before the other one began anew with an empty disk, and there is no way to hear of that: no rule binds it
     /// from now on. Whether that is so.
     pub(in crate::addresses) fn excuse(&mut self, one: usize, two: usize, range: Range) -> bool {
-        if self.peers[one].is_outlaw || self.peers[two].is_outlaw {
-            return self.has_cause(range);
-        }
         // Who hears a deaf peer is bound by what that one says.
         let could_know = |n: usize, other: usize| {
             self.has_heard(n, other) && self.has_met(other, n, Duration::ZERO)
         };
-        if !self.has_cause(range) || could_know(one, two) || could_know(two, one) {
+        let is_avoidable = could_know(one, two) || could_know(two, one) && self.awaits(one, two);
+        if !self.has_cause(range) || is_avoidable {
             return false;
         }
         let are_overtaken = [one, two].map(|n| self.excuse_overtaken(n, range));

@@ -112,7 +112,8 @@ impl World<'_> {
             living.get(&address).is_some_and(|ident| ident != who)
         };
         let mut users = (0..self.peers.len()).filter(has_it);
-        match users.find(|user| !self.peers[*user].is_outlaw) {
+        let has_cause = || self.has_cause(Range::single(address));
+        match users.find(|user| !(self.peers[*user].is_outlaw && has_cause())) {
             None => Ok(()),
             Some(user) => {
                 let address = Ipv4Addr::from(address);

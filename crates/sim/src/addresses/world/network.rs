@@ -134,8 +134,7 @@ impl World<'_> {
             peer.absent_since = is_absent.then(|| peer.absent_since.unwrap_or(self.now));
         }
         for n in 0..self.peers.len() {
-            let peer = &self.peers[n];
-            if self.now < peer.missed_until && !peer.is_outlaw && self.is_voted_off(n) {
+            if self.now < self.peers[n].missed_until && self.is_voted_off(n) {
                 self.note_cause(n);
                 self.peers[n].is_outlaw = true;
             }
