@@ -731,3 +731,25 @@ fn who_holds_all_it_has_gets_space_through_originals_a_second_later() {
     c.pass_secs(2);
     assert_eq!(c.held(1).len(), 1);
 }
+
+/// Its giver has a caller for that address, and asks for it right behind the gift. The question comes first.
+#[test]
+fn an_address_that_is_given_to_its_user_does_not_go_on_to_a_request_that_waited_for_that_ring() {
+    let mut c = Cluster::seeded(2, "10.32.0.0/24");
+    c.gossip();
+    c.isolate(2);
+    let (ident, used) = ("web".to_owned(), cidr("10.32.0.5/24"));
+    let keep = Keep {
+        ident: ident.clone(),
+        cidr: used,
+        is_container: true,
+    };
+    assert_eq!(c.get(2, Request::Keep(keep)), Ok(Answer::Done));
+    let request = Unicast::SpaceRequest(Range::single(used.address().into())).encode();
+    c.deliver(1, Delivery::Unicast(name(2)), &request);
+    let gift = c.peers[&1].ipam.gossip_state().expect("it has a ring");
+    c.deliver(2, Delivery::Unicast(name(1)), &request);
+    c.deliver(2, Delivery::Neighbour(name(1)), &gift);
+    assert_eq!(c.shares(2)[&2], 128 + 1);
+    assert_eq!(c.held(2), [(ident, used)]);
+}

@@ -170,6 +170,10 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         5_334_540_218_702,
         "a seed is voted off and removed before its first start",
     ),
+    (
+        4_968_470_036_776,
+        "a request for an address overtakes the ring that gives it to its user",
+    ),
 ];
 
 #[test]

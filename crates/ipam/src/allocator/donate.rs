@@ -49,8 +49,7 @@ impl Ipam {
             debug!(%to, "its ring is another: it would not hear of what we gave it");
             return ranges.iter().for_each(|range| self.deny(to, *range));
         }
-        self.give_to_users();
-        self.give_to_objectors();
+        self.serve_prior_rights();
         let mut donation = self.askers.donation(to, now);
         let mut owned_before = None;
         let mut is_answered = false;

@@ -201,10 +201,16 @@ impl Ipam {
         }
     }
 
-    fn retry_once(&mut self, now: Instant) {
+    /// What has become ours, or is held no more, goes to who has a right to it: its user here, its user elsewhere, who objected.
+    /// Comes before whatever gives out or away, also within the event that brought it.
+    pub(super) fn serve_prior_rights(&mut self) {
         self.recover_owned();
         self.give_to_users();
         self.give_to_objectors();
+    }
+
+    fn retry_once(&mut self, now: Instant) {
+        self.serve_prior_rights();
         self.donate_claimed(now);
         if !self.queues.primes.is_empty() {
             self.establish();
