@@ -174,6 +174,10 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         4_968_470_036_776,
         "a request for an address overtakes the ring that gives it to its user",
     ),
+    (
+        1_119_620_281_677,
+        "a range waits for an original that refuses the ring for good",
+    ),
 ];
 
 #[test]

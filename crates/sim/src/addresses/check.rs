@@ -338,7 +338,8 @@ impl World<'_> {
             // Whoever owns something, is gone and was not removed is waited for.
             let awaits_nobody = status.owners.iter().all(|owner| owner.is_known);
             let is_contested = !status.contested.is_empty() && !self.is_wronged(peer);
-            if is_contested || (awaits_nobody && !status.unconfirmed.is_empty()) {
+            let mut held = status.unconfirmed.iter();
+            if is_contested || awaits_nobody && held.any(|it| !self.is_never_agreed(peer, *it)) {
                 return Err(format!(
                     "{} still has ranges it may not use: {:?} {:?}",
                     peer.number, status.contested, status.unconfirmed

@@ -22,7 +22,7 @@
 //! | who was reset and is back while rings give it something; drawn as a lost disk instead | `return_blank` |
 //! | the tail of a disk: an old snapshot, or writes that were said to be durable | never drawn |
 //! | originals that lose a disk, are removed or take over unheard | `may_lose_disk`, `may_come_back`, `may_take_over`, `may_both_take_over`, `note_outdone`; no vote and no `clean_up` beside them |
-//! | originals that refuse a ring for good | `clings`, `is_wronged` |
+//! | originals that refuse a ring for good, and what waits for their word | `clings`, `is_wronged`, `is_never_agreed` |
 //! | originals that ask the wrong peer, or each other, for space | `is_lured`, `can_be_served` |
 
 use std::collections::BTreeSet;
@@ -427,6 +427,16 @@ impl World<'_> {
             entry.peer != peer.site.name && is_inside && may_be
         };
         self.heeds_the_dead(peer) || self.was_misled(peer) || entries.any(is_refused)
+    }
+
+    /// Whether a range of a peer is another's for an original that [clings](Self::clings) to its ring: if its word is awaited,
+    /// the range is held until it is reset.
+    pub(in crate::addresses) fn is_never_agreed(&self, peer: &Peer, range: Range) -> bool {
+        let mut running = self.peers.iter().filter(|other| other.is_running());
+        running.any(|other| {
+            let entry = other.entry_around(range.start);
+            entry.is_some_and(|entry| entry.peer != peer.site.name) && self.clings(other)
+        })
     }
 
     /// Whether all that a peer contests is with originals that have it from somebody who had lost it and could not know:
