@@ -104,6 +104,11 @@ fn an_entry_forged_with_the_version_of_the_true_one_heals() {
 }
 
 #[test]
+fn a_forged_entry_heals_though_it_keeps_a_ghost_alive() {
+    is_right_among_liars(126_090_000_890, 10);
+}
+
+#[test]
 fn who_first_heard_an_absurd_version_is_told_the_true_one() {
     is_right_among_liars(9_312_520_000_790, 4);
 }

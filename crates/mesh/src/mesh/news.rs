@@ -116,7 +116,8 @@ impl Gossip<'_> {
                     self.topology.peers.compare(teller, &entries, complete, now);
                 if !lacking.is_empty() {
                     self.queue_changes(id, lacking);
-                } else if complete && applied.wanted.is_empty() {
+                }
+                if complete {
                     self.send_checks(id);
                 }
                 self.follow_news(id, applied, now);
@@ -187,8 +188,9 @@ impl Gossip<'_> {
         self.send_news(id, &TopologyNews::Digest(digest));
     }
 
-    /// A neighbour has our versions. If it says so because the digest of these very entries is not its
-    /// own, it holds a twin.
+    /// A neighbour has told its versions. If that is because the digest of these very entries is not its
+    /// own, it may hold a twin. Other differences do not rule that out, and may never end while it does:
+    /// a forged entry keeps ghosts alive there that we forget each time we have asked for them.
     fn send_checks(&mut self, id: LinkId) {
         if self.state.spread.offered.remove(&id) == Some(self.topology.peers.revision()) {
             self.send_news(id, &TopologyNews::Entries(self.topology.peers.checks()));
