@@ -178,6 +178,10 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         1_119_620_281_677,
         "a range waits for an original that refuses the ring for good",
     ),
+    (
+        126_090_370_735,
+        "an original and a Weft remove the same peer, and the Weft dies",
+    ),
 ];
 
 #[test]

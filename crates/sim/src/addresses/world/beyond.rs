@@ -426,7 +426,10 @@ impl World<'_> {
             let may_be = peer.is_outlaw || has_strayed(&entry.peer);
             entry.peer != peer.site.name && is_inside && may_be
         };
-        self.heeds_the_dead(peer) || self.was_misled(peer) || entries.any(is_refused)
+        self.heeds_the_dead(peer)
+            || self.rivals_the_dead(peer)
+            || self.was_misled(peer)
+            || entries.any(is_refused)
     }
 
     /// Whether a range of a peer is another's for an original that [clings](Self::clings) to its ring: if its word is awaited,
@@ -484,6 +487,21 @@ impl World<'_> {
                 .filter(|entry| entry.token != token);
             let owner = around.and_then(|entry| self.by_name.get(&entry.peer).copied());
             owner.is_some_and(|owner| !self.peers[owner].is_running()) && was_given(token)
+        })
+    }
+
+    /// Whether an original keeps what it took over while the others give it to a second taker of the same peer, which is
+    /// gone: only that one, or who removes it in turn, can yield.
+    fn rivals_the_dead(&self, peer: &Peer) -> bool {
+        let took_the_same = |other: usize| {
+            let mut own = self.takers.iter().filter(|(at, _)| *at == peer.number);
+            own.any(|(_, victim)| self.takers.contains(&(other, *victim)))
+        };
+        let others = self.peers.iter().filter(|other| other.is_running());
+        others.flat_map(Peer::ring).any(|entry| {
+            let owner = self.by_name.get(&entry.peer).copied();
+            let is_ours = peer.owned.iter().any(|range| range.contains(entry.token));
+            is_ours && owner.is_some_and(|it| !self.peers[it].is_running() && took_the_same(it))
         })
     }
 
