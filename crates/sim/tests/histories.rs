@@ -109,6 +109,11 @@ fn a_forged_entry_heals_though_it_keeps_a_ghost_alive() {
 }
 
 #[test]
+fn a_forged_version_is_undone_at_every_leaf_of_a_star() {
+    is_right_among_liars(77_120_001_088, 0);
+}
+
+#[test]
 fn who_first_heard_an_absurd_version_is_told_the_true_one() {
     is_right_among_liars(9_312_520_000_790, 4);
 }

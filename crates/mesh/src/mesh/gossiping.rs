@@ -388,6 +388,23 @@ impl Gossip<'_> {
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), Item::State);
             }
         }
+        self.insist(now);
+    }
+
+    /// Entries that won against a greater version, to all who cannot ask by a digest. They believe only what
+    /// is said without a pause, and chance leaves a neighbour out of several rounds in a row.
+    fn insist(&mut self, now: Instant) {
+        let names = self.topology.peers.doubts().overruled(now);
+        if names.is_empty() {
+            return;
+        }
+        let links: Vec<LinkId> = self.links.connections().map(|(_, id)| id).collect();
+        for link in links {
+            if !self.links.understands_news(link) {
+                let names = Item::Names(names.clone());
+                self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
+            }
+        }
     }
 
     /// Our own entry, and those of peers connected since last time, to some neighbours.

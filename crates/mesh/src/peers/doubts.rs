@@ -10,11 +10,12 @@
 //! - What one neighbour goes on saying for long, without a pause, although we hold a greater version
 //!   wins: who is honest and behind takes ours when we answer. Against a version too great for its peer
 //!   to go past, everybody's words count together. The entry that lost is not taken again
-//!   for a while, so that those who still hold it cannot bring it back before they have let go of it too.
+//!   for a while, so that those who still hold it cannot bring it back before they have let go of it too;
+//!   so long they are told in every round what won.
 //! - Of *twins*, entries of one version that say different things, the one wins that the next hop
 //!   towards their peer holds. So the truth spreads from the peer outwards, hop by hop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 use std::time::{Duration, Instant};
 
@@ -177,6 +178,12 @@ impl Doubts {
             let is_above = |ceiling| age(entry.version, entry.uid) >= ceiling;
             refused.ceiling.is_some_and(is_above) || refused.digest == digest(entry)
         })
+    }
+
+    /// The peers of which an entry lost lately. Others may hold it still.
+    pub(crate) fn overruled(&self, now: Instant) -> BTreeSet<PeerName> {
+        let lately = self.refused.iter().filter(|(_, it)| now < it.until);
+        lately.map(|(name, _)| *name).collect()
     }
 
     /// A peer is gone.
