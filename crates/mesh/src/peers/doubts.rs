@@ -11,7 +11,8 @@
 //!   wins: who is honest and behind takes ours when we answer. Against a version too great for its peer
 //!   to go past, everybody's words count together. The entry that lost is not taken again
 //!   for a while, so that those who still hold it cannot bring it back before they have let go of it too;
-//!   so long they are told in every round what won.
+//!   so long neighbours that compare no digests are told in every round what won: at most what complete
+//!   state is, however many entries were forged.
 //! - Of *twins*, entries of one version that say different things, the one wins that the next hop
 //!   towards their peer holds. So the truth spreads from the peer outwards, hop by hop.
 

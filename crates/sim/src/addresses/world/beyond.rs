@@ -500,8 +500,10 @@ impl World<'_> {
         let others = self.peers.iter().filter(|other| other.is_running());
         others.flat_map(Peer::ring).any(|entry| {
             let owner = self.by_name.get(&entry.peer).copied();
-            let is_ours = peer.owned.iter().any(|range| range.contains(entry.token));
-            is_ours && owner.is_some_and(|it| !self.peers[it].is_running() && took_the_same(it))
+            let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(entry.token));
+            is_in(&peer.owned)
+                && is_in(&self.disputed)
+                && owner.is_some_and(|it| !self.peers[it].is_running() && took_the_same(it))
         })
     }
 
