@@ -109,6 +109,17 @@ fn the_space_of_a_dead_peer_is_taken_over_by_nickname_or_name() {
 }
 
 #[test]
+fn what_is_taken_over_among_many_is_usable_without_waiting_for_any_timer() {
+    let mut c = Cluster::seeded(16, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    assert_eq!(c.get(2, take_over("host1")), Ok(Answer::TakenOver(16)));
+    // No time passes here: all that is awaited is one answer of each peer in reach.
+    let request = allocate_soon("a", Some("10.32.0.0/28"));
+    assert!(matches!(c.get(2, request), Ok(Answer::Address(_))));
+}
+
+#[test]
 fn who_is_in_reach_is_taken_over_only_by_force() {
     let mut c = Cluster::seeded(3, "10.32.0.0/24");
     c.allocate(1, "a");
