@@ -363,15 +363,19 @@ impl Switch {
     /// goes by those that can.
     fn health(&self) -> Vec<Health> {
         let mut entries = self.entries.iter();
-        let lost = entries.find_map(|entry| entry.health.blocked.filter(|_| entry.has_worked));
+        let lost = entries.find(|entry| entry.has_worked && entry.health.blocked.is_some());
+        let lost = lost.map(|entry| entry.health);
         let path_mtu_bytes = self.machines().filter_map(Machine::path_mtu_bytes).max();
         let judge = |entry: &Entry| {
             let health = entry.health;
             let Some(machine) = entry.machine.as_ref().filter(|machine| machine.is_blind()) else {
                 return health;
             };
-            // The far end may have ended the other tunnel alone. It is heard by that one too if only our way is lost.
-            let lost = lost.filter(|way| *way == Direction::Outward || !entry.is_heard);
+            // Either end may have ended the other tunnel alone, which then takes nothing back. While that one lives
+            // and only our way is lost, hearing the far end says nothing.
+            let stands = |lost: &Health| lost.working && lost.blocked == Some(Direction::Outward);
+            let lost = lost.filter(|lost| stands(lost) || !entry.is_heard);
+            let lost = lost.and_then(|lost| lost.blocked);
             let is_narrow = path_mtu_bytes < machine.packet_bytes() && path_mtu_bytes.is_some();
             Health {
                 established: health.established && lost.is_none(),

@@ -50,6 +50,11 @@ fn a_host_that_wakes_with_an_old_entry_does_not_undo_the_new_one_for_others() {
 }
 
 #[test]
+fn a_fast_path_carries_on_when_the_sleeve_beside_it_ended_while_blocked() {
+    all_are_right(587_210_006_789..587_210_006_790, None, Some(6));
+}
+
+#[test]
 fn a_pair_and_a_single_peer_are_right() {
     all_are_right(0..20, Some(1), Some(3));
     all_are_right(0..40, Some(2), None);

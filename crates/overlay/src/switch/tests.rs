@@ -313,20 +313,21 @@ fn control_messages_are_those_of_the_vectors() {
     }
 }
 
-/// An original answers by sleeve alone; the kernel's heartbeats would take a minute to tell.
-#[test]
-fn a_tunnel_that_cannot_see_a_loss_goes_by_one_that_can() {
+fn heard_by_kernel() -> LaneEvent {
+    LaneEvent::Fastdp(FastdpEvent::Heard {
+        from: "192.0.2.2:6784".parse().unwrap(),
+        connection_uid: UID,
+    })
+}
+
+/// A connection to an original by both tunnels, whose sleeve has just found that nothing of ours is answered; and the time.
+fn unanswered_beside_fastdp() -> (Switch, Instant) {
     let kinds = [Kind::Fastdp, Kind::Sleeve];
     let mut switch = switch(&kinds, Some("fastdp sleeve")).unwrap();
     let mut now = base();
     switch.confirm(now);
-    let from = "192.0.2.2:6784".parse().unwrap();
     let connection_uid = UID;
-    let by_kernel = FastdpEvent::Heard {
-        from,
-        connection_uid,
-    };
-    switch.handle_event(LaneEvent::Fastdp(by_kernel), now);
+    switch.handle_event(heard_by_kernel(), now);
     switch.handle_event(heard(SpecialKind::Heartbeat { connection_uid }), now);
     switch.handle_control(&control(Some(0), 0), now);
     switch.handle_control(&control(Some(1), 1), now);
@@ -343,6 +344,29 @@ fn a_tunnel_that_cannot_see_a_loss_goes_by_one_that_can() {
     }
     assert!(said.contains(&SwitchOutput::Blocked), "{said:?}");
     assert_eq!(switch.reason(), Reason::BlockedOut);
+    (switch, now)
+}
+
+#[test]
+fn a_tunnel_that_ended_while_it_was_blocked_holds_none_back_that_is_heard() {
+    let (mut switch, mut now) = unanswered_beside_fastdp();
+    let is_dead = |switch: &Switch| !switch.entries[1].health.working;
+    while !is_dead(&switch) {
+        assert_eq!(switch.reason(), Reason::BlockedOut);
+        now += Duration::from_secs(1);
+        switch.handle_event(heard_by_kernel(), now);
+        // Its sleeve is heard, but not its heartbeats.
+        switch.handle_event(heard(SpecialKind::FragmentationTest), now);
+        switch.handle_timeout(now);
+    }
+    assert!(drain(&mut switch).contains(&SwitchOutput::Established));
+    assert_eq!(switch.reason(), Reason::Preferred);
+}
+
+/// An original answers by sleeve alone; the kernel's heartbeats would take a minute to tell.
+#[test]
+fn a_tunnel_that_cannot_see_a_loss_goes_by_one_that_can() {
+    let (mut switch, now) = unanswered_beside_fastdp();
     let answer = OverlayControl {
         body: 1438_u16.to_be_bytes().to_vec(),
         ..control(Some(1), 3)
