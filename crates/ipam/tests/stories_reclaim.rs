@@ -53,6 +53,21 @@ fn half_of_the_peers_reclaim_nothing() {
 }
 
 #[test]
+fn who_was_cut_off_does_not_vote_on_the_others_the_moment_it_is_back() {
+    let mut c = Cluster::with(6, |n| voter(n, 3));
+    c.gossip();
+    c.part(&[1, 2]);
+    // Peer 1 forgets those who own nothing, and takes two of three for a majority.
+    c.crash(1);
+    c.restart(1);
+    c.pass_secs(700);
+    // Peer 2 hears of most others a moment before peer 1 does.
+    c.know(2, &[1, 2, 4, 5, 6]);
+    c.pass_secs(6);
+    assert_eq!(c.shares(1).get(&3), Some(&64));
+}
+
+#[test]
 fn nothing_is_reclaimed_while_somebody_in_reach_does_not_vote() {
     let mut c = voters(4);
     let mute = IpamConfig {

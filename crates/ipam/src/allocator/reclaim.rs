@@ -2,8 +2,9 @@
 //!
 //! An owner the mesh has not reached for the time configured is a *victim*. The first by name of
 //! those in reach calls a ballot on who shall be its heir: one decree of Paxos per victim. A peer
-//! promises and accepts only if it, too, has missed the victim for that long, and makes that durable
-//! before it says so. A ballot counts when **every** peer in reach has answered yes, and they are more
+//! promises and accepts only if it, too, has missed the victim for that long, with a majority in reach all the
+//! while, and makes that durable before it says so.
+//! A ballot counts when **every** peer in reach has answered yes, and they are more
 //! than half of those who owned something or had been in reach lately when the victim went. So two parts of a
 //! cluster never both decide, and nobody decides while a peer is in reach that does not vote, as no
 //! original does. The heir then does what `rmpeer` does.
@@ -70,10 +71,15 @@ impl Ipam {
         for owner in owners.difference(known) {
             if victims.absences.len() < VICTIMS_MAX {
                 victims.absences.entry(*owner).or_insert_with(|| Absence {
-                    since: now,
+                    since: None,
                     members: members.clone(),
                 });
             }
+        }
+        for absence in victims.absences.values_mut() {
+            let is_majority =
+                absence.members.intersection(known).count() > absence.members.len() / 2;
+            absence.since = is_majority.then(|| absence.since.unwrap_or(now));
         }
     }
 
@@ -81,31 +87,22 @@ impl Ipam {
     pub(super) fn reclaim_long_gone(&mut self, now: Instant) {
         let victims: Vec<PeerName> = self.victims.absences.keys().copied().collect();
         for victim in victims {
-            if self.may_reclaim(victim, now) && self.is_first(victim) {
+            if self.is_long_gone(victim, now) && self.is_first(victim) {
                 self.campaign(victim, now);
             }
         }
     }
 
-    /// Whether a peer owns something and has been gone for long enough, as far as we know.
+    /// Whether a peer owns something and has been gone for long enough, while we were not cut off ourselves. Everybody who
+    /// votes looks at that, so one in reach who remembers the others suffices.
     fn is_long_gone(&self, victim: PeerName, now: Instant) -> bool {
         let is_barred = self.event.is_leaving || self.event.namesake.is_some();
         let (Some(after), false) = (self.config.reclaim_after, is_barred) else {
             return false;
         };
         let absence = self.victims.absences.get(&victim);
-        absence.is_some_and(|absence| now >= absence.since + after)
-    }
-
-    /// Whether its ranges may be given to another: not by us who are cut off ourselves. Everybody who
-    /// votes looks at that, so one in reach who remembers the others suffices.
-    fn may_reclaim(&self, victim: PeerName, now: Instant) -> bool {
-        let is_majority = |absence: &Absence| {
-            let here = absence.members.intersection(&self.mesh.known).count();
-            here > absence.members.len() / 2
-        };
-        let absence = self.victims.absences.get(&victim);
-        absence.is_some_and(is_majority) && self.is_long_gone(victim, now)
+        let since = absence.and_then(|absence| absence.since);
+        since.is_some_and(|since| now >= since + after)
     }
 
     /// Whether we are the first of those in reach who have a say.
@@ -201,12 +198,12 @@ impl Ipam {
     /// is told.
     fn vote_in(&mut self, from: PeerName, message: Message, now: Instant) -> Option<&mut Vote> {
         let victim = message.victim;
-        let may_reclaim = self.may_reclaim(victim, now);
+        let is_long_gone = self.is_long_gone(victim, now);
         let known = self.victims.votes.get(&victim);
         let (epoch, highest) = known.map_or((0, 0), |vote| (vote.epoch, vote.promised.round));
         let is_decided = known.is_some_and(|vote| vote.is_decided);
         let is_current = message.epoch > epoch || (message.epoch == epoch && !is_decided);
-        if !may_reclaim || !is_current {
+        if !is_long_gone || !is_current {
             let refused = Message {
                 epoch,
                 round: highest,

@@ -205,18 +205,28 @@ impl Cluster {
 
     /// Cuts a peer off from all others.
     pub fn isolate(&mut self, n: u8) {
-        let others: Vec<u8> = self.peers.keys().copied().filter(|m| *m != n).collect();
-        self.cut
-            .extend(others.into_iter().map(|m| (n.min(m), n.max(m))));
+        self.part(&[n]);
+    }
+
+    /// Cuts some peers off from all others, but not from each other.
+    pub fn part(&mut self, some: &[u8]) {
+        for &m in self.peers.keys().filter(|m| !some.contains(m)) {
+            self.cut.extend(some.iter().map(|&n| (n.min(m), n.max(m))));
+        }
+        self.tell_peers();
+        self.settle();
+    }
+
+    /// Lets everybody reach everybody.
+    pub fn mend(&mut self) {
+        self.cut.clear();
         self.tell_peers();
         self.settle();
     }
 
     /// Lets everybody reach everybody, and say what they know.
     pub fn heal(&mut self) {
-        self.cut.clear();
-        self.tell_peers();
-        self.settle();
+        self.mend();
         self.gossip();
         self.gossip();
     }

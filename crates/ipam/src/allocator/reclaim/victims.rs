@@ -13,7 +13,8 @@ use crate::rows::RestoreError;
 /// A peer that owns something and is out of reach.
 #[derive(Debug, Clone)]
 pub(super) struct Absence {
-    pub(super) since: Instant,
+    /// Since when we miss it with more than half of the members in reach: who is cut off cannot tell who is gone.
+    pub(super) since: Option<Instant>,
     /// Who owned something when it went, or had been in reach lately: more than half of them must
     /// agree.
     pub(super) members: BTreeSet<PeerName>,
