@@ -70,6 +70,26 @@ fn who_uses_what_it_took_over_keeps_it_and_the_other_asks_for_its_addresses() {
 }
 
 #[test]
+fn who_keeps_a_part_that_was_cut_unheard_says_so_at_once() {
+    let mut c = removed_unheard();
+    c.claim(2, "y", "10.32.0.75/24").unwrap();
+    c.mend();
+    c.restart(3);
+    c.gossip_from(3);
+    assert_eq!(c.shares(3)[&3], 64 + 1);
+}
+
+#[test]
+fn who_first_hears_of_both_a_takeover_and_an_unheard_cut_tells_the_taker() {
+    let mut c = removed_unheard();
+    c.claim(2, "y", "10.32.0.75/24").unwrap();
+    c.mend();
+    c.restart(3);
+    c.gossip_from(2);
+    assert_eq!(c.shares(3)[&3], 64 + 1);
+}
+
+#[test]
 fn a_removed_peer_that_returns_and_had_cut_its_range_unheard_agrees_with_who_took_it_over() {
     let mut c = removed_unheard();
     c.claim(2, "y", "10.32.0.9/24").unwrap();

@@ -22,6 +22,8 @@ const NICKNAMES_MAX: usize = 16 * 1024;
 const NICKNAME_MAX: usize = 256;
 /// Most peers that are owed our ring.
 const OWED_MAX: usize = 64;
+/// Most owners that are told of unheard cuts for one ring heard; others hear by periodic gossip.
+const UNAWARE_MAX: usize = 4;
 /// How often a ring is merged again after we yielded to it. Each round gives up whole entries.
 const YIELDS_MAX: usize = 8;
 
@@ -349,6 +351,20 @@ impl Ipam {
         if merged.changed {
             self.ring_changed();
             self.prune_nicknames();
+        }
+        self.hasten_settling(merged);
+    }
+
+    /// An unheard cut has two owners until the one of the later generation has settled it, and who merged it cannot tell it
+    /// from any other. So neither the cut nor the verdict waits for periodic gossip.
+    fn hasten_settling(&mut self, merged: &Merged) {
+        let unaware = merged.unaware.intersection(&self.mesh.known);
+        for owner in unaware.take(UNAWARE_MAX).copied().collect::<Vec<_>>() {
+            debug!(%owner, "an owner is told of a cut that it never heard of");
+            self.send_ring(owner);
+        }
+        if merged.has_overruled {
+            self.effect(IpamOutput::Broadcast);
         }
     }
 

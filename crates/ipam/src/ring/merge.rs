@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -34,6 +34,10 @@ pub struct Merged {
     pub lost: Vec<Range>,
     /// Entries left out because addresses in use here are at stake, ascending by token.
     pub contests: Vec<Contest>,
+    /// Whether we keep a part that was cut unheard and is another's by the ring received, which nobody knows yet.
+    pub has_overruled: bool,
+    /// Others who have to settle a cut that they never heard of, if the ring is another than before.
+    pub unaware: BTreeSet<PeerName>,
 }
 
 /// Addresses that became ours.
@@ -105,7 +109,9 @@ impl Ring {
             return Ok(Merged::default());
         }
         let said = with_remains(&theirs.entries, &self.entries);
-        let (entries, contests) = Walk::new(self, is_free).run(&said);
+        let mut walk = Walk::new(self, is_free);
+        let entries = walk.run(&said);
+        let (contests, has_overruled) = (walk.contests, walk.has_overruled);
         if entries.len() > ENTRIES_MAX {
             return Err(RingError::TooManyEntries(entries.len()));
         }
@@ -122,12 +128,19 @@ impl Ring {
         after.assert_invariants();
         let (gained, lost) = self.difference(&after);
         let changed = *self != after;
+        let unaware = unaware(&said, &self.entries).chain(unaware(&self.entries, &said));
+        let unaware = unaware
+            .take_while(|_| changed)
+            .filter(|peer| *peer != self.us)
+            .collect();
         *self = after;
         Ok(Merged {
             changed,
             gained,
             lost,
             contests,
+            has_overruled,
+            unaware,
         })
     }
 
@@ -198,6 +211,7 @@ struct Walk<'a, F> {
     /// The result so far, descending.
     entries: Vec<Entry>,
     contests: Vec<Contest>,
+    has_overruled: bool,
     /// Where an entry that comes next ends in the result.
     kept: End,
     /// Where it ends by the ring received, entries left out included.
@@ -225,16 +239,17 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             is_free,
             entries: Vec::with_capacity(ring.entries.len()),
             contests: Vec::new(),
+            has_overruled: false,
             kept: end,
             said: end,
             given_up: None,
         }
     }
 
-    fn run(mut self, theirs: &[Entry]) -> (Vec<Entry>, Vec<Contest>) {
+    fn run(&mut self, theirs: &[Entry]) -> Vec<Entry> {
         let ours = &self.ring.entries;
         let (Some(first), Some(last)) = (ours.first(), ours.last()) else {
-            return (theirs.to_vec(), self.contests);
+            return theirs.to_vec();
         };
         // What is below our first token is cut out of our last entry, like what is above its token.
         let below = theirs.partition_point(|e| e.token < first.token);
@@ -270,7 +285,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         self.entries.extend(below);
         self.entries.reverse();
         self.contests.sort_by_key(|c| c.range);
-        (self.entries, self.contests)
+        std::mem::take(&mut self.entries)
     }
 
     /// For each of their entries the generation of what it is cut out of, where that is ours.
@@ -327,6 +342,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             tracing::debug!(%token, peer = %theirs.peer, "we use a range that was cut unheard");
             theirs.peer = self.ring.us;
             theirs.free = 0;
+            self.has_overruled = true;
             return self.keep(theirs);
         }
         if is_used {
@@ -518,6 +534,20 @@ fn remains(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = Entry> {
             free: 0,
         })
     })
+}
+
+/// Who by the `other` ring owns a range in which `one` has a cut for another, of an earlier generation.
+fn unaware(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = PeerName> {
+    let is_any_later = other
+        .iter()
+        .any(|entry| first_of_generation(entry.version) > 0);
+    one.iter()
+        .take_while(move |_| is_any_later)
+        .filter_map(|cut| {
+            let taken = around(other, cut.token)?;
+            let is_earlier = cut.version < first_of_generation(taken.version);
+            (taken.token != cut.token && taken.peer != cut.peer && is_earlier).then_some(taken.peer)
+        })
 }
 
 /// The entry everybody believes in the end.

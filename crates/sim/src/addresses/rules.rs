@@ -12,8 +12,12 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 50] = [
+const RULES: [(&str, &str); 51] = [
     ("giving space", "space is given to who asks for it"),
+    (
+        "an owner is told of a cut that it never heard of",
+        "who hears of an unheard cut tells its owner at once",
+    ),
     (
         "asking for a part of the donor's own",
         "who holds all it has back, and gets no answer, asks for a part of the donor's own",
