@@ -182,6 +182,36 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         126_090_370_735,
         "an original and a Weft remove the same peer, and the Weft dies",
     ),
+    (
+        587_210_458_079,
+        "a removed peer gives away a cut that its taker has kept in silence",
+    ),
+    (
+        587_210_737_360,
+        "a part that was cut off wins a vote as the network heals",
+    ),
+    (
+        587_210_127_330,
+        "who began anew restarts before a forgotten receiver is back",
+    ),
+    (
+        587_210_182_562,
+        "the same, and it gives a third an address of that receiver",
+    ),
+    (
+        587_210_447_847,
+        "the same, while that receiver waits for its second address",
+    ),
+    (587_210_924_970, "the same, beside originals"),
+    (
+        587_210_059_966,
+        "an original has a forgotten gift, and its giver dies",
+    ),
+    (587_210_833_973, "the same, of a whole entry"),
+    (
+        587_210_480_755,
+        "who was deaf is given something by a removed peer that was deaf",
+    ),
 ];
 
 #[test]

@@ -128,6 +128,8 @@ pub struct Peer {
     pub blank_run: u32,
     /// The owners it knew when it last held back what it had before its disk was lost, and did not yet begin it anew.
     pub asked: BTreeSet<PeerName>,
+    /// Whether it began anew in a run that has ended, since its disk was last lost.
+    began_anew: bool,
     /// Whether its holdings may have changed since they were checked.
     pub is_touched: bool,
     /// Whether it uses addresses of other owners, of which it may say at any step that they clash.
@@ -183,6 +185,7 @@ impl Peer {
             left_ring: Vec::new(),
             blank_run: 0,
             asked: BTreeSet::new(),
+            began_anew: false,
             is_touched: false,
             has_displaced: false,
             is_outlaw: false,
@@ -239,6 +242,7 @@ impl Peer {
         if !self.is_running() {
             return;
         }
+        self.began_anew = self.has_begun_anew();
         self.left_ring = self.ring().to_vec();
         self.ipam = None;
         self.armed = None;
@@ -254,6 +258,7 @@ impl Peer {
         self.rows.clear();
         self.blank_run = self.run + 1;
         self.asked.clear();
+        self.began_anew = false;
         if matches!(self.site.init, Init::Seed(_) | Init::Consensus(Some(1))) {
             self.site.init = Init::Observer;
         }
@@ -358,13 +363,13 @@ impl Peer {
         around.map_or(0, |entry| entry.generation())
     }
 
-    /// Whether anything of its own is of a later generation than all that was when it last ended.
+    /// Whether anything of its own is of a later generation than all that was when it last ended, or was so in an earlier run on this disk.
     pub(super) fn has_begun_anew(&self) -> bool {
         let latest = |ring: &[EntryStatus]| {
             let own = ring.iter().filter(|entry| entry.peer == self.site.name);
             own.map(EntryStatus::generation).max()
         };
-        latest(self.ring()) > latest(&self.left_ring).or(Some(0))
+        self.began_anew || latest(self.ring()) > latest(&self.left_ring).or(Some(0))
     }
 
     /// The entry of its ring with this address.

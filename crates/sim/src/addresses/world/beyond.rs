@@ -15,7 +15,7 @@
 //! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
 //! | any of these while neither of the two hears the other, as both are deaf | `has_heard`, `excuse` |
-//! | or while the one that begins to use it is deaf, and has given up on the other, which owns nothing by its ring | `awaits`, `excuse` |
+//! | or while the one that begins to use it is deaf, and has it by an earlier generation, or has given up on the other, which owns nothing by its ring | `awaits`, `excuse` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
@@ -195,7 +195,10 @@ impl World<'_> {
         let could_know = |n: usize, other: usize| {
             self.has_heard(n, other) && self.has_met(other, n, Duration::ZERO)
         };
-        let is_avoidable = could_know(one, two) || could_know(two, one) && self.awaits(one, two);
+        let [first, second] = [one, two].map(|n| self.peers[n].generation(range.start));
+        // Who has the earlier word has taken nothing over, and waits for nobody.
+        let waits = first >= second && self.awaits(one, two);
+        let is_avoidable = could_know(one, two) || could_know(two, one) && waits;
         if !self.has_cause(range) || is_avoidable {
             return false;
         }
@@ -206,8 +209,7 @@ impl World<'_> {
         if self.excuse_heir(one, range) || self.excuse_heir(two, range) {
             return true;
         }
-        let generation = |n: usize| self.peers[n].generation(range.start);
-        let (old, new) = match generation(one).cmp(&generation(two)) {
+        let (old, new) = match first.cmp(&second) {
             std::cmp::Ordering::Less => (one, two),
             std::cmp::Ordering::Equal => return self.excuse_equals(one, two, range),
             std::cmp::Ordering::Greater => (two, one),
@@ -219,7 +221,7 @@ impl World<'_> {
         let is_news = gained_at.is_some_and(|at| self.now < at + NEWS_TAKE);
         let others = (0..self.peers.len()).filter(|other| self.peers[*other].is_running());
         let mut told =
-            others.filter(|other| self.peers[*other].generation(range.start) > generation(old));
+            others.filter(|other| self.peers[*other].generation(range.start) > first.min(second));
         if !is_news && told.any(|other| self.has_heard(old, other)) {
             return false;
         }
@@ -261,8 +263,11 @@ impl World<'_> {
         let is_forgotten = |gift: &Gift| {
             gift.giver == n && gift.run < peer.blank_run && gift.range.overlaps(range)
         };
-        let believes_old_ring = || peer.site.is_original && self.gifts.iter().any(is_forgotten);
-        self.lost_disk(n) && (!self.knows_as_owner(n, heir) || believes_old_ring())
+        // No restart brings a gift to mind again.
+        let has_forgotten = self.gifts.iter().any(is_forgotten);
+        let was_not_asked = !self.knows_as_owner(n, heir);
+        (has_forgotten || self.lost_disk(n)) && was_not_asked
+            || has_forgotten && self.lost_disk(n) && peer.site.is_original
     }
 
     /// Whoever was given a range by one that had lost it, or forgot it since, and cannot know that, is bound by no rule
@@ -340,11 +345,8 @@ impl World<'_> {
 
     /// Who lost its disk asks everybody whom it reaches or knows to own something, as long as it holds its ranges back.
     pub(in crate::addresses) fn note_whom_it_knows(&mut self, n: usize) {
-        if !self.lost_disk(n) {
-            return;
-        }
         let peer = &self.peers[n];
-        if peer.has_begun_anew() {
+        if peer.blank_run == 0 || peer.has_begun_anew() {
             return;
         }
         let status = peer.ipam.as_ref().map(|ipam| ipam.status());
@@ -420,11 +422,18 @@ impl World<'_> {
             let owner = self.by_name.get(owner);
             owner.is_some_and(|owner| self.peers[*owner].has_strayed)
         };
+        // The two never ran together, so neither was outlawed.
+        let died_unaware = |entry: &EntryStatus| {
+            self.by_name.get(&entry.peer).is_some_and(|&giver| {
+                !self.peers[giver].is_running()
+                    && self.has_forgotten(giver, peer.number, Range::single(entry.token))
+            })
+        };
         let is_refused = |entry: &EntryStatus| {
             let mut owned = peer.owned.iter();
             let is_inside = owned.any(|range| range.contains(entry.token));
-            let may_be = peer.is_outlaw || has_strayed(&entry.peer);
-            entry.peer != peer.site.name && is_inside && may_be
+            let may_be = || peer.is_outlaw || has_strayed(&entry.peer) || died_unaware(entry);
+            entry.peer != peer.site.name && is_inside && may_be()
         };
         self.heeds_the_dead(peer)
             || self.rivals_the_dead(peer)
