@@ -176,7 +176,7 @@ fn live(world: &mut World, plan: &Plan, setting: Setting) -> Result<Summary, Vio
         world.run_until(calm_at + OLD_FAULTS_SHOW)?;
         return Ok(summary(world, plan, Duration::ZERO));
     }
-    let components = come_to_rest(world, plan)?;
+    let mut components = come_to_rest(world, plan)?;
     let rest_after = world.now() - calm_at;
     // Routers refused at a limit try again for ever, and are peers for a moment each time.
     let limited = plan
@@ -184,7 +184,7 @@ fn live(world: &mut World, plan: &Plan, setting: Setting) -> Result<Summary, Vio
         .iter()
         .any(|site| site.conn_limit != CONN_LIMIT_DEFAULT);
     if setting.seed.is_multiple_of(STAY_ONE_IN) && !limited {
-        stay_at_rest(world, plan)?;
+        components = stay_at_rest(world, plan)?;
     }
     deliver_frames(world, plan, components)?;
     if plan.universe.is_some() {
@@ -241,17 +241,18 @@ pub fn come_to_rest(world: &mut World, plan: &Plan) -> Result<Vec<Component>, Vi
     }
 }
 
-fn stay_at_rest(world: &mut World, plan: &Plan) -> Result<(), Violation> {
+/// Returns the components, which are others if an old fault has ended a link that nobody dials again.
+fn stay_at_rest(world: &mut World, plan: &Plan) -> Result<Vec<Component>, Violation> {
     world.run_until(world.now() + OLD_FAULTS_SHOW)?;
     come_to_rest(world, plan)?;
     let before = Observer::new(world, plan).links();
     world.run_until(world.now() + STAY_AT_REST)?;
     let observer = Observer::new(world, plan);
-    observer.check()?;
+    let components = observer.check()?;
     if observer.links() != before {
         return Err("connections end although nothing happens".to_owned());
     }
-    Ok(())
+    Ok(components)
 }
 
 /// Sends frames through a quiet mesh. Should a connection end meanwhile that had suffered before the

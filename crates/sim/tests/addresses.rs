@@ -212,6 +212,18 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         587_210_480_755,
         "who was deaf is given something by a removed peer that was deaf",
     ),
+    (
+        5_443_680_039_638,
+        "a vote takes nothing but a gift that its victim never heard of",
+    ),
+    (
+        5_443_680_366_048,
+        "news of one vote reaches both parts of a network that is divided anew",
+    ),
+    (
+        5_443_680_726_059,
+        "a deaf taker has a rival that was out of its reach",
+    ),
 ];
 
 #[test]

@@ -136,6 +136,11 @@ fn histories_that_once_misled_the_checker_break_no_rule() {
             2,
             "a connection comes while routes settle",
         ),
+        (
+            5_443_680_018_920,
+            5,
+            "an old fault ends a link that nobody dials again",
+        ),
     ] {
         let setting = Setting {
             seed,

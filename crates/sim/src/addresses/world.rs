@@ -521,7 +521,7 @@ impl<'a> World<'a> {
                     let before = std::mem::replace(&mut self.peers[n].owned, ranges);
                     self.note_gifts(n, &before);
                     if self.plan.reclaim_after.is_some() {
-                        self.check_votes(n)?;
+                        self.check_votes(n, &before)?;
                     }
                     self.check_owned(n)?;
                 }

@@ -15,7 +15,7 @@
 //! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
 //! | any of these while neither of the two hears the other, as both are deaf | `has_heard`, `excuse` |
-//! | or while the one that begins to use it is deaf, and has it by an earlier generation, or has given up on the other, which owns nothing by its ring | `awaits`, `excuse` |
+//! | or while the one that begins to use it is deaf, and has it by an earlier generation, or the other was out of its reach at the takeover, or owns nothing by its ring | `awaits`, `excuse` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
@@ -94,10 +94,14 @@ impl World<'_> {
         peer.known.contains(&other) && self.reaches(n, other) && self.now >= since + NEWS_TAKE
     }
 
-    /// Whether a peer waits for the word of another one however long it hears none: that one owns something by its ring.
-    fn awaits(&self, n: usize, other: usize) -> bool {
-        let name = self.peers[other].site.name;
-        self.peers[n].ring().iter().any(|entry| entry.peer == name)
+    /// Whether a peer waits for the word of another one about a range however long it hears none: that one owns something by its
+    /// ring, and has not come into reach only after the range was gained.
+    fn awaits(&self, n: usize, other: usize, range: Range) -> bool {
+        let (peer, name) = (&self.peers[n], self.peers[other].site.name);
+        let gained = peer.gained.iter().filter(|(it, _)| it.overlaps(range));
+        let times = gained.map(|(_, at)| at).max().zip(peer.met.get(&other));
+        let is_witness = times.is_none_or(|(gained, met)| met <= gained);
+        is_witness && peer.ring().iter().any(|entry| entry.peer == name)
     }
 
     /// A peer that was removed elsewhere before is taken over, with what it was given and never heard of.
@@ -197,7 +201,7 @@ impl World<'_> {
         };
         let [first, second] = [one, two].map(|n| self.peers[n].generation(range.start));
         // Who has the earlier word has taken nothing over, and waits for nobody.
-        let waits = first >= second && self.awaits(one, two);
+        let waits = first >= second && self.awaits(one, two, range);
         let is_avoidable = could_know(one, two) || could_know(two, one) && waits;
         if !self.has_cause(range) || is_avoidable {
             return false;

@@ -141,34 +141,35 @@ impl World<'_> {
         }
     }
 
-    /// Whether somebody else has by vote what a peer owns by its own ring.
+    /// Whether somebody else has by vote what a peer owns by its own ring, or was given and never heard of.
     fn is_voted_off(&self, n: usize) -> bool {
         let others = (0..self.peers.len()).filter(|other| *other != n);
         let mut others = others.map(|other| self.peers[other].ring());
-        others.any(|ring| self.has_voted(ring, n))
+        let peer = &self.peers[n];
+        let gifts = self.gifts.iter().filter(|gift| gift.heir == n);
+        let unheard = gifts.filter_map(|gift| {
+            let entry = peer.entry_around(gift.range.start)?;
+            (entry.peer == self.peers[gift.giver].site.name)
+                .then_some((gift.range, entry.generation()))
+        });
+        let had: Vec<(Range, u32)> = own_entries(peer).chain(unheard).collect();
+        others.any(|ring| has_voted(ring.iter(), peer, &had))
     }
 
-    /// Whether a ring gives to others by vote what a peer owns by its own.
-    fn has_voted(&self, ring: &[EntryStatus], victim: usize) -> bool {
-        let peer = &self.peers[victim];
-        let own = peer.ring().iter();
-        let mut own = own.filter(|entry| entry.peer == peer.site.name);
-        own.any(|own| {
-            let range = Range::new(own.token, own.token + own.size);
-            ring.iter().any(|entry| {
-                let is_there = Range::new(entry.token, entry.token + entry.size).overlaps(range);
-                let is_vote = entry.generation() >= own.generation() + BY_VOTE;
-                entry.peer != peer.site.name && is_there && is_vote
-            })
-        })
-    }
-
-    /// Two parts of a network never both take by vote what peers in the other part own.
-    pub(super) fn check_votes(&mut self, n: usize) -> Result<(), Violation> {
-        let (side, ring) = (self.peers[n].side, self.peers[n].ring());
+    /// Two parts of a network never both take by vote what peers in the other part own. What counts is what a peer has
+    /// just become the heir of, having owned these ranges `before`: news of earlier votes reaches both.
+    pub(super) fn check_votes(&mut self, n: usize, before: &[Range]) -> Result<(), Violation> {
+        let (heir, side) = (&self.peers[n], self.peers[n].side);
+        let is_new = |entry: &&EntryStatus| {
+            entry.peer == heir.site.name && !before.iter().any(|range| range.contains(entry.token))
+        };
+        let is_victim = |peer: &Peer| {
+            let had: Vec<_> = own_entries(peer).collect();
+            has_voted(heir.ring().iter().filter(is_new), peer, &had)
+        };
         let is_candidate = |peer: &Peer| peer.is_running() && !peer.is_taken_over;
         let others = self.peers.iter().filter(|peer| peer.side != side);
-        let victims = others.filter(|peer| is_candidate(peer) && self.has_voted(ring, peer.number));
+        let victims = others.filter(|peer| is_candidate(peer) && is_victim(peer));
         let victims: Vec<_> = victims.map(|peer| (side, peer.number)).collect();
         self.voted_off.extend(victims);
         let is_ours = |victim: &usize| is_candidate(&self.peers[*victim]);
@@ -375,6 +376,35 @@ impl World<'_> {
         }
         Ok(())
     }
+}
+
+/// What a peer owns by its own ring, entry by entry, each with its generation.
+fn own_entries(peer: &Peer) -> impl Iterator<Item = (Range, u32)> {
+    let own = peer
+        .ring()
+        .iter()
+        .filter(|entry| entry.peer == peer.site.name);
+    own.map(|entry| {
+        (
+            Range::new(entry.token, entry.token + entry.size),
+            entry.generation(),
+        )
+    })
+}
+
+/// Whether some entries give to others by vote what a victim `had`, in these generations.
+fn has_voted<'a>(
+    entries: impl Iterator<Item = &'a EntryStatus>,
+    victim: &Peer,
+    had: &[(Range, u32)],
+) -> bool {
+    let mut others = entries.filter(|entry| entry.peer != victim.site.name);
+    others.any(|entry| {
+        let there = Range::new(entry.token, entry.token + entry.size);
+        had.iter().any(|(range, generation)| {
+            there.overlaps(*range) && entry.generation() >= generation + BY_VOTE
+        })
+    })
 }
 
 /// A state, for people.
