@@ -85,6 +85,8 @@ pub struct World<'a> {
     /// What was taken over together with a removed peer's, as the taker had not heard that it was somebody else's by then: whose,
     /// and what.
     overtaken: Vec<(usize, Range)>,
+    /// Takers, who was out of their reach then, and what they took.
+    unasked: Vec<(usize, usize, Range)>,
     /// What was given away, by whom and to whom.
     gifts: Vec<Gift>,
     /// Who took somebody over, and whom.
@@ -131,6 +133,7 @@ impl<'a> World<'a> {
             voted_off: BTreeSet::new(),
             divided_at: Duration::ZERO,
             overtaken: Vec::new(),
+            unasked: Vec::new(),
             gifts: Vec::new(),
             takers: Vec::new(),
             steps: 0,

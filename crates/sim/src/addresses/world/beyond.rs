@@ -15,7 +15,7 @@
 //! | a gift lost with a disk and all who knew of it, or with the disk of an original | `has_forgotten` |
 //! | a gift of who had lost it and could not know | `excuse_heir` |
 //! | any of these while neither of the two hears the other, as both are deaf | `has_heard`, `excuse` |
-//! | or while the one that begins to use it is deaf, and has it by an earlier generation, or the other was out of its reach at the takeover, or owns nothing by its ring | `awaits`, `excuse` |
+//! | or while the one that begins to use it is deaf, and was given it by who had lost it, or the other was out of its reach at the takeover, or owns nothing by its ring | `awaits`, `excuse` |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
@@ -95,12 +95,11 @@ impl World<'_> {
     }
 
     /// Whether a peer waits for the word of another one about a range however long it hears none: that one owns something by its
-    /// ring, and has not come into reach only after the range was gained.
+    /// ring, and was not out of its reach when it took the range over.
     fn awaits(&self, n: usize, other: usize, range: Range) -> bool {
         let (peer, name) = (&self.peers[n], self.peers[other].site.name);
-        let gained = peer.gained.iter().filter(|(it, _)| it.overlaps(range));
-        let times = gained.map(|(_, at)| at).max().zip(peer.met.get(&other));
-        let is_witness = times.is_none_or(|(gained, met)| met <= gained);
+        let mut unasked = self.unasked.iter();
+        let is_witness = !unasked.any(|it| (it.0, it.1) == (n, other) && it.2.overlaps(range));
         is_witness && peer.ring().iter().any(|entry| entry.peer == name)
     }
 
@@ -121,6 +120,10 @@ impl World<'_> {
     pub(super) fn note_overtaken(&mut self, taker: usize, gained: &[(Range, Duration)]) {
         self.causes.extend(gained.iter().map(|(range, _)| *range));
         for other in (0..self.peers.len()).filter(|other| *other != taker) {
+            if !self.peers[taker].known.contains(&other) {
+                let ranges = gained.iter().map(|(range, _)| (taker, other, *range));
+                self.unasked.extend(ranges);
+            }
             let peer = &self.peers[other];
             // Of who died just as it was given something the ring alone says so.
             let ring = peer.ring().iter();
@@ -200,8 +203,10 @@ impl World<'_> {
             self.has_heard(n, other) && self.has_met(other, n, Duration::ZERO)
         };
         let [first, second] = [one, two].map(|n| self.peers[n].generation(range.start));
-        // Who has the earlier word has taken nothing over, and waits for nobody.
-        let waits = first >= second && self.awaits(one, two, range);
+        // Who was given it by one that had lost it has taken nothing over, and waits for nobody.
+        let is_void = |gift: &Gift| gift.heir == one && gift.was_lost && gift.range.overlaps(range);
+        let is_receiver = first < second && self.gifts.iter().any(is_void);
+        let waits = !is_receiver && self.awaits(one, two, range);
         let is_avoidable = could_know(one, two) || could_know(two, one) && waits;
         if !self.has_cause(range) || is_avoidable {
             return false;
@@ -267,11 +272,16 @@ impl World<'_> {
         let is_forgotten = |gift: &Gift| {
             gift.giver == n && gift.run < peer.blank_run && gift.range.overlaps(range)
         };
-        // No restart brings a gift to mind again.
-        let has_forgotten = self.gifts.iter().any(is_forgotten);
-        let was_not_asked = !self.knows_as_owner(n, heir);
-        (has_forgotten || self.lost_disk(n)) && was_not_asked
-            || has_forgotten && self.lost_disk(n) && peer.site.is_original
+        // Those who have it by such a gift, at first hand or not. No restart brings that to mind again.
+        let mut heirs = BTreeSet::new();
+        for gift in self.gifts.iter().filter(|gift| gift.range.overlaps(range)) {
+            if is_forgotten(gift) || gift.giver != n && heirs.contains(&gift.giver) {
+                heirs.insert(gift.heir);
+            }
+        }
+        let believes_old_ring = || peer.site.is_original && self.gifts.iter().any(is_forgotten);
+        (self.lost_disk(n) || heirs.contains(&heir)) && !self.knows_as_owner(n, heir)
+            || self.lost_disk(n) && believes_old_ring()
     }
 
     /// Whoever was given a range by one that had lost it, or forgot it since, and cannot know that, is bound by no rule

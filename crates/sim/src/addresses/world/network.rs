@@ -13,7 +13,7 @@ use wire::ipam::{Unicast, decode_state};
 use wire::message::Delivery;
 use wire::{PeerName, Range};
 
-use super::super::peer::{NEWS_TAKE, Peer, nickname};
+use super::super::peer::{Gift, NEWS_TAKE, Peer, nickname};
 use super::{Happening, World};
 use crate::violation::Violation;
 
@@ -146,7 +146,14 @@ impl World<'_> {
         let others = (0..self.peers.len()).filter(|other| *other != n);
         let mut others = others.map(|other| self.peers[other].ring());
         let peer = &self.peers[n];
-        let gifts = self.gifts.iter().filter(|gift| gift.heir == n);
+        let is_returned = |gift: &Gift| {
+            let mut own = self.gifts.iter().filter(|own| own.giver == n);
+            own.any(|own| own.heir == gift.giver && own.range.overlaps(gift.range))
+        };
+        let gifts = self
+            .gifts
+            .iter()
+            .filter(|gift| gift.heir == n && !is_returned(gift));
         let unheard = gifts.filter_map(|gift| {
             let entry = peer.entry_around(gift.range.start)?;
             (entry.peer == self.peers[gift.giver].site.name)
