@@ -90,6 +90,18 @@ fn who_first_hears_of_both_a_takeover_and_an_unheard_cut_tells_the_taker() {
 }
 
 #[test]
+fn a_taker_that_is_not_in_reach_yet_is_told_of_an_unheard_cut_when_it_is() {
+    let mut c = removed_unheard();
+    c.claim(2, "y", "10.32.0.75/24").unwrap();
+    c.mend();
+    c.restart(3);
+    c.know(3, &[3]);
+    c.gossip_from(2);
+    c.know(3, &[2, 3]);
+    assert_eq!(c.shares(3)[&3], 64 + 1);
+}
+
+#[test]
 fn a_removed_peer_that_returns_and_had_cut_its_range_unheard_agrees_with_who_took_it_over() {
     let mut c = removed_unheard();
     c.claim(2, "y", "10.32.0.9/24").unwrap();

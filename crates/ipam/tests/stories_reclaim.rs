@@ -68,6 +68,18 @@ fn who_was_cut_off_does_not_vote_on_the_others_the_moment_it_is_back() {
 }
 
 #[test]
+fn a_voter_that_is_cut_off_now_and_then_only_delays_a_vote() {
+    let mut c = voters(5);
+    c.crash(5);
+    for _ in 0..4 {
+        c.pass_secs(200);
+        c.isolate(4);
+        c.heal();
+    }
+    assert_eq!(c.shares(1).get(&5), None);
+}
+
+#[test]
 fn nothing_is_reclaimed_while_somebody_in_reach_does_not_vote() {
     let mut c = voters(4);
     let mute = IpamConfig {

@@ -207,6 +207,7 @@ impl Ipam {
         } else {
             BTreeSet::new()
         };
+        let (mut unaware, mut has_overruled) = (BTreeSet::new(), false);
         for _ in 0..YIELDS_MAX {
             let before = self.ring.clone();
             let space = &self.space;
@@ -224,6 +225,8 @@ impl Ipam {
                     .recall(&before, &theirs.entries, &self.disputes.forgotten());
             }
             self.merged(teller, &merged, &before, now);
+            unaware.extend(&merged.unaware);
+            has_overruled |= merged.has_overruled;
             if had_none {
                 self.mistrust_first_ring(was_electing, teller, &merged, &others);
             } else if self.disputes.remembers_nothing() {
@@ -241,6 +244,8 @@ impl Ipam {
             break;
         }
         self.hear_consent(teller, theirs);
+        // Only now: a ring that is sent reports free addresses, which it must not of what this one has frozen.
+        self.hasten_settling(unaware, has_overruled);
         if self.disputes.remembers_nothing() {
             self.may_ask_for_space(teller);
         }
@@ -352,18 +357,20 @@ impl Ipam {
             self.ring_changed();
             self.prune_nicknames();
         }
-        self.hasten_settling(merged);
     }
 
     /// An unheard cut has two owners until the one of the later generation has settled it, and who merged it cannot tell it
     /// from any other. So neither the cut nor the verdict waits for periodic gossip.
-    fn hasten_settling(&mut self, merged: &Merged) {
-        let unaware = merged.unaware.intersection(&self.mesh.known);
-        for owner in unaware.take(UNAWARE_MAX).copied().collect::<Vec<_>>() {
+    fn hasten_settling(&mut self, unaware: BTreeSet<PeerName>, has_overruled: bool) {
+        for owner in unaware.into_iter().take(UNAWARE_MAX) {
             debug!(%owner, "an owner is told of a cut that it never heard of");
-            self.send_ring(owner);
+            if self.mesh.known.contains(&owner) {
+                self.send_ring(owner);
+            } else {
+                self.owe_ring(owner);
+            }
         }
-        if merged.has_overruled {
+        if has_overruled {
             self.effect(IpamOutput::Broadcast);
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! An owner the mesh has not reached for the time configured is a *victim*. The first by name of
 //! those in reach calls a ballot on who shall be its heir: one decree of Paxos per victim. A peer
-//! promises and accepts only if it, too, has missed the victim for that long, with a majority in reach all the
-//! while, and makes that durable before it says so.
+//! promises and accepts only if it, too, has missed the victim for that long, not counting time in which
+//! it was cut off itself, and makes that durable before it says so.
 //! A ballot counts when **every** peer in reach has answered yes, and they are more
 //! than half of those who owned something or had been in reach lately when the victim went. So two parts of a
 //! cluster never both decide, and nobody decides while a peer is in reach that does not vote, as no
@@ -32,6 +32,8 @@ const VICTIMS_MAX: usize = 1024;
 /// For how long a peer that is out of reach still counts among those of whom more than half must
 /// agree. Longer than a mesh takes to miss everybody behind a cut, so both sides count both sides.
 const MEMBER_MEMORY: Duration = Duration::from_secs(3600);
+/// How long who was cut off is back before it votes: until then others may not have it in reach, nor those it sees.
+const SETTLING: Duration = Duration::from_secs(30);
 /// Most peers counted.
 const MEMBERS_MAX: usize = 16 * 1024;
 
@@ -72,6 +74,7 @@ impl Ipam {
             if victims.absences.len() < VICTIMS_MAX {
                 victims.absences.entry(*owner).or_insert_with(|| Absence {
                     since: None,
+                    earlier: Duration::ZERO,
                     members: members.clone(),
                 });
             }
@@ -79,7 +82,11 @@ impl Ipam {
         for absence in victims.absences.values_mut() {
             let is_majority =
                 absence.members.intersection(known).count() > absence.members.len() / 2;
-            absence.since = is_majority.then(|| absence.since.unwrap_or(now));
+            if is_majority {
+                absence.since.get_or_insert(now);
+            } else if let Some(since) = absence.since.take() {
+                absence.earlier += now.saturating_duration_since(since);
+            }
         }
     }
 
@@ -100,9 +107,12 @@ impl Ipam {
         let (Some(after), false) = (self.config.reclaim_after, is_barred) else {
             return false;
         };
-        let absence = self.victims.absences.get(&victim);
-        let since = absence.and_then(|absence| absence.since);
-        since.is_some_and(|since| now >= since + after)
+        self.victims.absences.get(&victim).is_some_and(|absence| {
+            let left = after
+                .saturating_sub(absence.earlier)
+                .max(after.min(SETTLING));
+            absence.since.is_some_and(|since| now >= since + left)
+        })
     }
 
     /// Whether we are the first of those in reach who have a say.

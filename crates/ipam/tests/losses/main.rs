@@ -670,6 +670,47 @@ proptest! {
     }
 
     #[test]
+    fn an_unheard_cut_is_settled_by_one_ring_of_either_side(
+        subnet in 0_u8..8,
+        host in 9_u8..15,
+        teller in 2_u8..=3,
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &[subnet].into());
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        grab(&mut c, 2, &[cidr(&format!("10.32.0.{}/24", subnet * 16 + host))].into());
+        c.mend();
+        c.restart(3);
+        c.gossip_from(teller);
+        prop_assert_eq!(c.shares(3)[&3], 64 + 1);
+    }
+
+    #[test]
+    fn time_without_a_majority_does_not_count_towards_a_vote(
+        before in 0_u64..25,
+        cut_off in 1_u64..100,
+    ) {
+        let mut c = Cluster::with(3, |n| IpamConfig {
+            init: Init::Seed((1..=3).map(name).collect()),
+            reclaim_after: Some(Duration::from_secs(30)),
+            ..config(n, "10.32.0.0/24")
+        });
+        c.gossip();
+        c.crash(3);
+        c.pass_secs(before);
+        c.isolate(2);
+        c.pass_secs(cut_off);
+        c.heal();
+        c.pass_secs(29);
+        prop_assert!(c.shares(1).contains_key(&3));
+        c.pass_secs(12);
+        prop_assert!(!c.shares(1).contains_key(&3));
+    }
+
+    #[test]
     fn of_two_takers_the_one_that_alone_uses_the_range_keeps_all_of_it(
         used in addresses(1..128),
         user in 2_u8..4,

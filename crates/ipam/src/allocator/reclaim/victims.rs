@@ -1,7 +1,7 @@
 //! Peers that own something and are out of reach: since when, and what was voted about them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use wire::PeerName;
@@ -15,6 +15,8 @@ use crate::rows::RestoreError;
 pub(super) struct Absence {
     /// Since when we miss it with more than half of the members in reach: who is cut off cannot tell who is gone.
     pub(super) since: Option<Instant>,
+    /// How long we did so before we were last cut off.
+    pub(super) earlier: Duration,
     /// Who owned something when it went, or had been in reach lately: more than half of them must
     /// agree.
     pub(super) members: BTreeSet<PeerName>,
