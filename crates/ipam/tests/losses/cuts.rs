@@ -1,0 +1,71 @@
+//! Cuts that who took a range over never heard of: whose they are, and how soon that is known.
+
+use proptest::prelude::*;
+
+use super::cluster::cidr;
+use super::{assert_whole, cluster, gifts, give, grab, held, remove, rest};
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn what_a_removed_peer_kept_behind_unheard_cuts_is_its_takers(
+        subnets in gifts(),
+        is_back_first in any::<bool>(),
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &subnets);
+        let given = c.shares(3)[&3];
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        for n in if is_back_first { [1, 3] } else { [3, 1] } {
+            c.restart(n);
+            rest(&mut c);
+        }
+        assert_whole(&c, 3);
+        prop_assert_eq!(c.shares(1), [(2, 256 - given), (3, given)].into());
+    }
+
+    #[test]
+    fn a_taker_agrees_to_an_unheard_gift_unless_it_uses_some_of_it(
+        subnet in 0_u8..8,
+        used in prop::collection::btree_set(9_u8..15, 0..2),
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &[subnet].into());
+        let (given, whole) = (held(&c, 3), c.shares(3)[&3]);
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        let used = used.iter().map(|host| cidr(&format!("10.32.0.{}/24", subnet * 16 + host)));
+        let used = used.collect();
+        grab(&mut c, 2, &used);
+        c.restart(3);
+        rest(&mut c);
+        prop_assert_eq!(c.ring(2), c.ring(3));
+        prop_assert_eq!(c.shares(2)[&3], if used.is_empty() { whole } else { 64 + 1 });
+        prop_assert_eq!((held(&c, 2), held(&c, 3)), (used, given));
+    }
+
+    #[test]
+    fn an_unheard_cut_is_settled_by_one_ring_of_either_side(
+        subnet in 0_u8..8,
+        host in 9_u8..15,
+        teller in 2_u8..=3,
+    ) {
+        let mut c = cluster();
+        c.isolate(2);
+        give(&mut c, 3, &[subnet].into());
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        grab(&mut c, 2, &[cidr(&format!("10.32.0.{}/24", subnet * 16 + host))].into());
+        c.mend();
+        c.restart(3);
+        c.gossip_from(teller);
+        prop_assert_eq!(c.shares(3)[&3], 64 + 1);
+    }
+}
