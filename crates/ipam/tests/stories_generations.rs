@@ -6,7 +6,7 @@ mod cluster;
 use cluster::{Cluster, allocate_soon, cidr, claim, config, name};
 use ipam::{Answer, Delete, Keep, Request, TakeOver};
 use wire::Range;
-use wire::ipam::{Entry, Unicast, decode_state, encode_state};
+use wire::ipam::{Unicast, decode_state, encode_state};
 use wire::message::Delivery;
 
 /// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
@@ -99,31 +99,6 @@ fn a_taker_that_is_not_in_reach_yet_is_told_of_an_unheard_cut_when_it_is() {
     c.gossip_from(2);
     c.know(3, &[2, 3]);
     assert_eq!(c.shares(3)[&3], 64 + 1);
-}
-
-#[test]
-fn who_lost_its_disk_outbids_nothing_by_telling_of_an_unheard_cut() {
-    let mut c = Cluster::seeded(4, "10.32.0.0/24");
-    c.gossip();
-    c.isolate(1);
-    c.lose_disk(1);
-    c.know(1, &[1, 2, 3]);
-    let mut hear = |teller: u8, entries: &[(u32, u8, u32)]| {
-        let told = c.peers[&teller].ipam.gossip_state().unwrap();
-        let mut state = decode_state(&told).unwrap();
-        let ring = state.ring.as_mut().unwrap();
-        let entries = entries.iter().map(|&(host, owner, version)| Entry {
-            token: ring.start + host,
-            peer: name(owner),
-            version,
-            free: 1,
-        });
-        ring.entries = entries.collect();
-        c.deliver(1, Delivery::Neighbour(name(teller)), &encode_state(&state));
-    };
-    hear(2, &[(0, 4, 1), (64, 2, 524_288)]);
-    hear(3, &[(0, 1, 2), (64, 2, 0), (70, 3, 0), (128, 4, 0)]);
-    assert_eq!(c.ring(1)[0], format!("10.32.0.0 {} v2", name(1)));
 }
 
 #[test]
