@@ -128,11 +128,12 @@ impl Ring {
         after.assert_invariants();
         let (gained, lost) = self.difference(&after);
         let changed = *self != after;
-        let unaware = unaware(&said, &self.entries).chain(unaware(&self.entries, &said));
-        let unaware = unaware
-            .take_while(|_| changed)
-            .filter(|peer| *peer != self.us)
-            .collect();
+        let mut unaware = BTreeSet::new();
+        if changed {
+            unaware.extend(unaware_owners(&said, &self.entries));
+            unaware.extend(unaware_owners(&self.entries, &said));
+            unaware.remove(&self.us);
+        }
         *self = after;
         Ok(Merged {
             changed,
@@ -537,17 +538,12 @@ fn remains(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = Entry> {
 }
 
 /// Who by the `other` ring owns a range in which `one` has a cut for another, of an earlier generation.
-fn unaware(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = PeerName> {
-    let is_any_later = other
-        .iter()
-        .any(|entry| first_of_generation(entry.version) > 0);
-    one.iter()
-        .take_while(move |_| is_any_later)
-        .filter_map(|cut| {
-            let taken = around(other, cut.token)?;
-            let is_earlier = cut.version < first_of_generation(taken.version);
-            (taken.token != cut.token && taken.peer != cut.peer && is_earlier).then_some(taken.peer)
-        })
+fn unaware_owners(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = PeerName> {
+    one.iter().filter_map(|cut| {
+        let taken = around(other, cut.token)?;
+        let is_earlier = cut.version < first_of_generation(taken.version);
+        (taken.token != cut.token && taken.peer != cut.peer && is_earlier).then_some(taken.peer)
+    })
 }
 
 /// The entry everybody believes in the end.
