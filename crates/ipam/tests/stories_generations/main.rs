@@ -1,30 +1,15 @@
 //! Stories of cuts that nobody heard of: in ranges that were taken over, or whose owner lost its disk
 //! (docs/ipam.md, "Generations").
 
+#[path = "../cluster/mod.rs"]
 mod cluster;
+mod unheard;
 
 use cluster::{Cluster, allocate_soon, cidr, claim, config, name};
 use ipam::{Answer, Delete, Keep, Request, TakeOver};
 use wire::Range;
 use wire::ipam::{Unicast, decode_state, encode_state};
 use wire::message::Delivery;
-
-/// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
-fn removed_unheard() -> Cluster {
-    let mut c = Cluster::seeded(3, "10.32.0.0/24");
-    c.gossip();
-    c.isolate(2);
-    let gift = c.get(3, allocate_soon("x", Some("10.32.0.64/28")));
-    assert_eq!(gift, Ok(Answer::Address(cidr("10.32.0.72/28"))));
-    c.crash(1);
-    c.crash(3);
-    c.pass_secs(6);
-    let peer = "host1".into();
-    let is_forced = false;
-    let gained = c.get(2, Request::TakeOver(TakeOver { peer, is_forced }));
-    assert_eq!(gained, Ok(Answer::TakenOver(128)));
-    c
-}
 
 /// Peers come back and tell each other what they know.
 fn come_back(c: &mut Cluster, peers: &[u8]) {
@@ -38,86 +23,6 @@ fn come_back(c: &mut Cluster, peers: &[u8]) {
     }
     assert_eq!(c.status(2).contested, []);
     assert_eq!(c.status(2).unconfirmed, []);
-}
-
-#[test]
-fn who_took_a_range_over_agrees_to_an_unheard_gift_in_it_while_it_uses_nothing_there() {
-    let mut c = removed_unheard();
-    come_back(&mut c, &[3]);
-    assert_eq!(c.status(3).displaced, []);
-    assert_eq!(c.held(3).len(), 1);
-    assert_eq!(c.shares(2)[&3], 64 + 8);
-    // Its own range is shorter now. Originals hear of that by a new version only.
-    let shortened = c
-        .ring(2)
-        .into_iter()
-        .find(|entry| entry.starts_with("10.32.0.0 "));
-    assert_eq!(
-        shortened,
-        Some(format!("10.32.0.0 {} v{}", name(2), 524_288 + 1))
-    );
-}
-
-#[test]
-fn who_uses_what_it_took_over_keeps_it_and_the_other_asks_for_its_addresses() {
-    let mut c = removed_unheard();
-    c.claim(2, "y", "10.32.0.75/24").unwrap();
-    come_back(&mut c, &[3]);
-    assert_eq!(c.held(2).len(), 1);
-    assert_eq!(c.held(3).len(), 1);
-    assert_eq!(c.status(3).displaced, []);
-    assert_eq!(c.shares(2)[&3], 64 + 1);
-}
-
-#[test]
-fn who_keeps_a_part_that_was_cut_unheard_says_so_at_once() {
-    let mut c = removed_unheard();
-    c.claim(2, "y", "10.32.0.75/24").unwrap();
-    c.mend();
-    c.restart(3);
-    c.gossip_from(3);
-    assert_eq!(c.shares(3)[&3], 64 + 1);
-}
-
-#[test]
-fn who_first_hears_of_both_a_takeover_and_an_unheard_cut_tells_the_taker() {
-    let mut c = removed_unheard();
-    c.claim(2, "y", "10.32.0.75/24").unwrap();
-    c.mend();
-    c.restart(3);
-    c.gossip_from(2);
-    assert_eq!(c.shares(3)[&3], 64 + 1);
-}
-
-#[test]
-fn a_taker_that_is_not_in_reach_yet_is_told_of_an_unheard_cut_when_it_is() {
-    let mut c = removed_unheard();
-    c.claim(2, "y", "10.32.0.75/24").unwrap();
-    c.mend();
-    c.restart(3);
-    c.know(3, &[3]);
-    c.gossip_from(2);
-    c.know(3, &[2, 3]);
-    assert_eq!(c.shares(3)[&3], 64 + 1);
-}
-
-#[test]
-fn a_removed_peer_that_returns_and_had_cut_its_range_unheard_agrees_with_who_took_it_over() {
-    let mut c = removed_unheard();
-    c.claim(2, "y", "10.32.0.9/24").unwrap();
-    come_back(&mut c, &[1, 3]);
-    assert_eq!(c.ring(1), c.ring(3));
-    assert_eq!(c.held(2).len(), 1);
-    assert_eq!(c.held(3).len(), 1);
-    assert_eq!(c.status(3).displaced, []);
-}
-
-#[test]
-fn what_a_removed_peer_kept_behind_an_unheard_cut_goes_with_its_range() {
-    let mut c = removed_unheard();
-    come_back(&mut c, &[1, 3]);
-    assert_eq!(c.ring(1), c.ring(2));
-    assert_eq!(c.shares(2).get(&1), None);
 }
 
 #[test]
