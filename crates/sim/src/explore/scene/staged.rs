@@ -11,7 +11,7 @@ use super::Wish::{
     self, Allocate, Claim, Forget, Free, Keep, Leave, Perish, Return, TakeOver, Vanish,
 };
 use super::{PEERS, Scene, everywhere, name};
-use Cue::{Ask, Calm, Cut, Delay, Gossip, Lie, Lose, Talk, Tell, Vote};
+use Cue::{Ask, Calm, Cut, Delay, Gossip, Join, Lie, Lose, Talk, Tell, Vote};
 use Promise::{Kept, Owner, Served};
 
 /// An owner in the first ring that never runs.
@@ -57,6 +57,8 @@ pub enum Cue {
     Calm,
     /// Two lose sight of each other.
     Cut(usize, usize),
+    /// They see each other again.
+    Join(usize, usize),
     /// A peer tells its ring as if the end of a range, or all of it, had changed hands.
     Lie {
         /// Who.
@@ -111,6 +113,7 @@ pub(super) fn all() -> Vec<Scene> {
         recovery(),
         unused_cut(),
         used_cut(),
+        verdict(),
         remains(),
         heir(),
         user(),
@@ -123,6 +126,7 @@ pub(super) fn all() -> Vec<Scene> {
         late_cut_told(),
         standing(),
         insisting(),
+        cut_off(),
         vote(),
         hearsay(),
         contest(),
@@ -414,6 +418,31 @@ fn used_cut() -> Scene {
     after_unheard_cut("used-cut", 6, 1)
 }
 
+/// Peer 1 comes back with an unheard gift that 0 uses by now. It gossips to 2 alone, and nobody else's timer fires.
+fn verdict() -> Scene {
+    let opening = [
+        lie(1, 1, 6, BY_GIFT),
+        Tell(2, 1),
+        Lose,
+        Ask(Vanish { peer: 1 }),
+        take_over(0),
+        Ask(Claim { peer: 0, host: 6 }),
+        Calm,
+        Ask(Return { peer: 1 }),
+        Lose,
+        Gossip(1),
+        Delay(1, 0),
+        Tell(1, 2),
+        Tell(2, 0),
+        Tell(0, 1),
+    ];
+    let open = [Claim { peer: 1, host: 6 }];
+    let mut scene = staged("verdict", &[2, ABSENT], &opening, &open).promising(&[Kept(2)]);
+    // Until the verdict, which ends the opening.
+    scene.staging.unaware = Some(1);
+    scene
+}
+
 /// Peer 0 comes back with what it kept behind a gift to 2, of which its taker never heard.
 fn remains() -> Scene {
     let opening = [
@@ -651,6 +680,19 @@ fn insisting() -> Scene {
         &[Return { peer: 2 }],
     );
     scene.promising(&[Owner { host: 7, peer: 1 }])
+}
+
+/// Each is alone for longer than a vote waits. Peers 1 and 2 meet a moment before 0 is back.
+fn cut_off() -> Scene {
+    let opening = [
+        &[Ask(Vanish { peer: 0 }), Cut(1, 2)],
+        &[Gossip(1), Gossip(2)].repeat(24)[..],
+        &[Join(1, 2), Gossip(1), Talk(1, 2), Ask(Return { peer: 0 })],
+    ];
+    let promises = [Owner { host: 1, peer: 0 }];
+    let mut scene = staged("cut-off", &[0, 1, 2], &opening.concat(), &[]).promising(&promises);
+    scene.staging.reclaim_after = Some(Duration::from_secs(100));
+    scene
 }
 
 /// Peer 1 is heir by a vote. Peer 2, which owns nothing, is cut off before it hears that ring, takes over the same, and uses it.

@@ -34,6 +34,7 @@ impl World {
                 Cue::Gossip(peer) => self.act(scene, &Action::Timer(peer), 0)?,
                 Cue::Calm => self.calm(scene)?,
                 Cue::Cut(a, b) => self.act(scene, &Action::Cut(a, b), 0)?,
+                Cue::Join(a, b) => self.act(scene, &Action::Join(a, b), 0)?,
                 Cue::Lie {
                     from,
                     to,
