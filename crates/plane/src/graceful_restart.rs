@@ -29,6 +29,8 @@ pub(crate) struct GracefulRestart {
     gone: BTreeMap<IpAddr, Instant>,
     /// Those that are back and reached by the daemon first, and until when frames for them go as before.
     back: BTreeMap<IpAddr, Instant>,
+    /// Those that are back, and until when they get the frames for peers that they have not met again yet.
+    relaying: BTreeMap<IpAddr, Instant>,
     /// Short ids that are nobody's any more, and until when they mean who had them.
     ids: BTreeMap<u16, (PeerName, Instant)>,
 }
@@ -90,6 +92,9 @@ impl GracefulRestart {
                 self.keep_behind(*ip, &mut tables);
             }
         }
+        for ip in self.relaying.keys() {
+            self.keep_behind(*ip, &mut tables);
+        }
         // Of what others flood the neighbours that are gone get nothing: somebody else may tell them.
         if !copies.is_empty() {
             let nobody = || (Vec::new(), Rest::Nothing);
@@ -104,6 +109,7 @@ impl GracefulRestart {
     pub(crate) fn next(&self) -> Option<Instant> {
         let ids = self.ids.values().map(|(_, until)| *until);
         let neighbours = self.gone.values().chain(self.back.values());
+        let neighbours = neighbours.chain(self.relaying.values());
         neighbours.copied().chain(ids).min()
     }
 
@@ -116,6 +122,7 @@ impl GracefulRestart {
             parting,
             gone,
             back,
+            relaying,
             ids,
         } = self;
         let way_to = |ip: &IpAddr| {
@@ -143,7 +150,17 @@ impl GracefulRestart {
             if is_by_daemon && said.neighbours.contains_key(ip) && !is_refused(ip) {
                 back.insert(*ip, now + TRIAL);
             }
+            if way.is_some() {
+                relaying.insert(*ip, *until);
+            }
             way.is_none() && *until > now && !is_refused(ip)
+        });
+        relaying.retain(|ip, until| {
+            let is_missed = |(peer, way): (&PeerName, &Way)| {
+                way.vxlan_address() == Some(*ip) && said.ways.get(peer).is_none_or(Way::is_closed)
+            };
+            let is_there = said.neighbours.contains_key(ip) && !is_refused(ip);
+            is_there && *until > now && told.ways.iter().any(is_missed)
         });
         back.retain(|ip, until| {
             let way = way_to(ip);
@@ -155,7 +172,7 @@ impl GracefulRestart {
         ids.retain(|id, (_, until)| !said.short_ids.contains_key(id) && *until > now);
     }
 
-    /// Who was reached by a neighbour that is gone, itself included, and is not reached at all now, goes on to be.
+    /// Who was reached by a neighbour that is or was gone, itself included, and is not reached at all now, goes on to be.
     fn keep_behind(&self, ip: IpAddr, tables: &mut Tables) {
         let is_by_it = |way: &Way| way.vxlan_address() == Some(ip);
         for (peer, way) in self.told.ways.iter().filter(|(_, way)| is_by_it(way)) {
@@ -255,6 +272,23 @@ mod tests {
             both(10).ways
         );
         assert_eq!(graceful_restart.renew(now + TRIAL), untried);
+    }
+
+    #[test]
+    fn who_is_back_gets_frames_for_those_behind_it_until_the_ten_seconds_are_over() {
+        let now = base();
+        let mut near = both(10);
+        near.ways.remove(&BEHIND);
+        near.short_ids.remove(&30);
+        let mut graceful_restart = GracefulRestart::default();
+        graceful_restart.follow(both(10), NOBODY, now);
+        graceful_restart.follow(alone(10), NOBODY, now);
+        let later = now + Duration::from_secs(2);
+        assert_eq!(
+            graceful_restart.follow(near.clone(), NOBODY, later),
+            both(10)
+        );
+        assert_eq!(graceful_restart.renew(now + LASTS), near);
     }
 
     #[test]

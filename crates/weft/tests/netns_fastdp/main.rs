@@ -202,7 +202,7 @@ fn writes_around_multiples_of_the_segment_size_lose_nothing() {
 }
 
 #[test]
-fn a_peer_in_the_middle_hands_frames_on_without_its_daemon() {
+fn a_peer_in_the_middle_hands_frames_on_without_its_daemon_and_when_that_is_killed() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
     hosts[1].launch(&[]);
@@ -220,6 +220,9 @@ fn a_peer_in_the_middle_hands_frames_on_without_its_daemon() {
     assert!(relayed() > before.0 + 100);
     // Heartbeats only.
     assert!(by_daemon() < before.1 + 20);
+    hosts[1].kill_daemon();
+    let pings = ping(&a.namespace, "10.32.0.3", 200, &["-i", "0.02"]);
+    assert_eq!(pings.received, 200, "{}", pings.text);
 }
 
 /// The original's test 130.
