@@ -33,14 +33,17 @@ impl Machine {
             .expect("it is up");
     }
 
-    fn has_got(&self, frame: &[u8]) -> bool {
+    /// Those that wait.
+    fn frames(&self) -> impl Iterator<Item = Vec<u8>> {
         let mut buffer = vec![0; READ_BYTES];
-        while let Ok(bytes) = self.0.read(&mut buffer) {
-            if buffer[PLAIN.len()..bytes] == *frame {
-                return true;
-            }
-        }
-        false
+        std::iter::from_fn(move || {
+            let bytes = self.0.read(&mut buffer).ok()?;
+            Some(buffer[PLAIN.len()..bytes].to_vec())
+        })
+    }
+
+    fn has_got(&self, frame: &[u8]) -> bool {
+        self.frames().any(|got| got == frame)
     }
 
     fn wait_heard_by(&self, other: &Self, frame: &[u8]) {
@@ -89,6 +92,37 @@ fn tagged_frames_arrive_as_they_were_by_the_kernel_and_by_sleeve_behind_it() {
 }
 
 #[test]
+fn probes_and_announcements_of_a_known_address_travel_where_a_question_stays() {
+    const KNOWN: [u8; 4] = [10, 32, 0, 2];
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    let [near, far] = hosts.each_ref().map(|host| Machine::on(host));
+    far.wait_heard_by(&near, &frame(0, 1, &[]));
+    // A request of ARP (RFC 826), as the first from a machine of this number.
+    let request = |number: u8, sender: [u8; 4], target: [u8; 4]| {
+        let mac = [2, 0, 0, 0, 1, number];
+        let kind = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+        [&[0xff; 6][..], &mac, &kind, &mac, &sender, &[0; 6], &target].concat()
+    };
+    let own = [10, 32, 0, 9];
+    near.wait_heard_by(&far, &request(1, own, own));
+    for (number, sender, travels) in [(1, own, false), (2, [0; 4], true), (3, KNOWN, true)] {
+        // Its owner is heard anew: a probe has hosts forget.
+        a.namespace.ip(&["neigh", "flush", "all"]);
+        wait_ping(&a.namespace, "10.32.0.2");
+        let (asked, last) = (request(number, sender, KNOWN), frame(9, 0, &[]));
+        near.send(&asked);
+        near.send(&last);
+        let mut got = Vec::new();
+        wait_until("what was sent last", || {
+            got.extend(far.frames());
+            got.contains(&last)
+        });
+        assert_eq!(got.contains(&asked), travels, "from {sender:?}");
+    }
+}
+
+#[test]
 fn more_machines_than_the_table_holds_keep_nobody_out() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -118,7 +152,9 @@ fn what_a_neighbour_should_not_have_sent_is_counted_against_it() {
     let (hosts, _containers) = pair(&lab);
     let [a, b] = hosts.each_ref().map(|host| short_id(host));
     let socket = socket(&hosts[1], "0.0.0.0");
+    let nobody = (1..).find(|id| ![a, b].contains(id)).expect("there is one");
     for (packet, why) in [
+        (packet(nobody, a), "dropped_unknown_peer"),
         (packet(a, a), "dropped_own_origin"),
         (packet(b, b), "dropped_relay_loop"),
     ] {
@@ -128,6 +164,8 @@ fn what_a_neighbour_should_not_have_sent_is_counted_against_it() {
                 .expect("a route");
             traffic(&hosts[0], why) > 0
         });
+        let status = hosts[0].status("connections");
+        assert!(status.contains(&format!(" {why}=")), "{status}");
     }
 }
 
