@@ -254,11 +254,10 @@ impl Fastdp {
         &self.written
     }
 
-    /// Has the programs forward by these tables.
+    /// Has the programs forward by these tables. If one cannot be written the others still are; the error names the first.
     pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
         let by_number = |(peer, way): (&PeerName, &Way)| (number(peer.to_bytes()), *way);
-        self.ways
-            .write(tables.ways.iter().map(by_number).collect())?;
+        let ways = self.ways.write(tables.ways.iter().map(by_number).collect());
         let own = tables.ways.get(&tables.us).map(|way| way.short_id);
         let short_id = own.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
@@ -270,8 +269,9 @@ impl Fastdp {
         let neighbours = tables.neighbours.iter();
         let neighbours = neighbours.map(|(&ip, peer)| (key_of(ip).1, number(peer.to_bytes())));
         let done = self.neighbours.write(neighbours.collect());
-        done.map_err(|error| failed("neighbours", error))?;
-        self.floods.write(&tables.floods)?;
+        let neighbours = done.map_err(|error| failed("neighbours", error));
+        let floods = self.floods.write(&tables.floods);
+        ways.and(neighbours).and(floods)?;
         self.written = tables;
         Ok(())
     }

@@ -122,6 +122,8 @@ pub enum FastdpEvent {
     },
     /// Frames are sent.
     Busy,
+    /// The kernel's tables are incomplete. No heartbeat goes or comes until they are whole.
+    Suspended,
     /// The kernel does not take the lane.
     Broken,
 }
@@ -248,6 +250,10 @@ impl Fastdp {
             } if connection_uid == self.config.uid => self.handle_heartbeat(from, now),
             FastdpEvent::Heard { .. } => {}
             FastdpEvent::Busy => self.handle_busy(now),
+            FastdpEvent::Suspended => {
+                self.unanswered = UNANSWERED_MAX;
+                self.say_lost();
+            }
             FastdpEvent::Broken => {
                 self.heartbeat_at = None;
                 self.hold_at = None;
@@ -296,10 +302,8 @@ impl Fastdp {
             self.outputs.push_back(TunnelOutput::OnHold);
         }
         if self.heartbeat_at.is_some_and(|at| at <= now) {
-            if self.established && !self.is_blind() && self.unanswered >= UNANSWERED_MAX {
-                self.established = false;
-                let lost = TunnelOutput::Blocked(Direction::Outward);
-                self.outputs.push_back(lost);
+            if !self.is_blind() && self.unanswered >= UNANSWERED_MAX {
+                self.say_lost();
             }
             self.send_heartbeat(now);
         }
@@ -370,8 +374,8 @@ impl Fastdp {
                 tag: TAG_HEARD,
                 body,
             });
-            self.say_established();
         }
+        self.say_established();
         if self.hold_at.replace(now + HEARTBEAT_TIMEOUT).is_none() {
             self.outputs.push_back(TunnelOutput::Released);
         }
@@ -387,6 +391,14 @@ impl Fastdp {
         if works && !self.established {
             self.established = true;
             self.outputs.push_back(TunnelOutput::Established);
+        }
+    }
+
+    /// Says that it does not, if that is news.
+    fn say_lost(&mut self) {
+        if std::mem::take(&mut self.established) {
+            let lost = TunnelOutput::Blocked(Direction::Outward);
+            self.outputs.push_back(lost);
         }
     }
 
@@ -525,6 +537,19 @@ mod tests {
         talk.hears = true;
         talk.run_for(Duration::from_secs(5));
         assert_eq!(talk.said[2..], [TunnelOutput::Established]);
+    }
+
+    #[test]
+    fn a_suspended_tunnel_is_lost_at_once_and_back_with_its_heartbeats() {
+        for is_weft in [true, false] {
+            let mut talk = Talk::new(is_weft);
+            talk.run_for(Duration::from_secs(21));
+            talk.near.handle_event(FastdpEvent::Suspended, talk.now);
+            talk.run_for(Duration::ZERO);
+            assert_eq!(talk.said[1..], [TunnelOutput::Blocked(Direction::Outward)]);
+            talk.run_for(SLOW_HEARTBEAT);
+            assert_eq!(talk.said[2..], [TunnelOutput::Established]);
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use linux::fastdp::{Account, Fastdp, FastdpError, News, Places, Rest, Setup, Tables, Way};
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
@@ -27,6 +27,9 @@ use crate::graceful_restart::GracefulRestart;
 use crate::label::{Address, Label, What};
 use crate::seals::{Seals, needs_seal};
 
+/// After which time tables that the kernel refused are written again.
+const RETRY: Duration = Duration::from_secs(1);
+
 /// The programs and what they were told.
 pub(crate) struct Kernel {
     state: Mutex<State>,
@@ -38,6 +41,14 @@ pub(crate) struct Kernel {
     farewells: Mutex<BTreeMap<PeerName, u64>>,
     /// Connections whose last heartbeat had a wrong checksum.
     garbled: Mutex<BTreeSet<LinkId>>,
+    /// While there is one no heartbeat goes or is heard, so that both ends of each connection use another tunnel.
+    refusal: ArcSwapOption<Refusal>,
+}
+
+/// That the kernel did not take all of the last tables.
+struct Refusal {
+    why: String,
+    retry_at: Instant,
 }
 
 struct State {
@@ -70,19 +81,16 @@ impl Kernel {
             table: ArcSwap::default(),
             farewells: Mutex::default(),
             garbled: Mutex::default(),
+            refusal: ArcSwapOption::empty(),
         };
         Ok((kernel, news))
     }
 
-    /// Publishes a snapshot. Tunnels that the kernel does not take are given up, and others carry their traffic.
+    /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.
     pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
         self.table.store(Arc::clone(table));
-        let mut state = self.informed_state();
         lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
-        // The programs forget a lane before it loses its seal, and hear of one after it got it.
-        if state.follow(table, events) && state.seals.follow(table, events) {
-            state.follow(table, events);
-        }
+        self.renew(events);
     }
 
     /// The short id that the programs have for us.
@@ -94,7 +102,9 @@ impl Kernel {
 
     /// When [`Self::renew`] has something to do.
     pub(crate) fn next(&self) -> Option<Instant> {
-        let next = lock(&self.state).graceful_restart.next()?;
+        let retry_at = self.refusal.load_full().map(|refusal| refusal.retry_at);
+        let next = lock(&self.state).graceful_restart.next();
+        let next = next.into_iter().chain(retry_at).min()?;
         let has_news = !lock(&self.farewells).is_empty();
         Some(if has_news { clock::now() } else { next })
     }
@@ -111,11 +121,30 @@ impl Kernel {
         state
     }
 
-    /// Ends what was kept of neighbours that are gone.
+    /// Writes the last snapshot as of now: what was kept of neighbours that are gone ends, what was refused is tried again.
     pub(crate) fn renew(&self, events: &Sender) {
         let mut state = self.informed_state();
-        let told = state.graceful_restart.renew(clock::now());
-        state.tell(told, events);
+        let table = self.table.load_full();
+        // The programs forget a lane before it loses its seal, and hear of one after it got it.
+        let mut done = state.follow(&table);
+        if done.is_ok() && state.seals.follow(&table, events) {
+            done = state.follow(&table);
+        }
+        let refusal = done.err().map(|error| Refusal {
+            why: format!("the kernel does not take the {error}; that is tried again each second"),
+            retry_at: clock::now() + RETRY,
+        });
+        self.refusal.store(refusal.map(Arc::new));
+        if self.is_suspended() {
+            let neighbours = table.neighbours.values();
+            for neighbour in neighbours.filter(|n| n.lanes.fastdp().is_some()) {
+                events.send(FastdpEvent::Suspended.on(neighbour.link));
+            }
+        }
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.refusal.load().is_some()
     }
 
     /// A heartbeat and what goes in front of it, if there is a tunnel.
@@ -126,7 +155,7 @@ impl Kernel {
     ) -> Option<(Label, VnetHeader, Vec<u8>)> {
         let mut state = lock(&self.state);
         let table = Arc::clone(&state.table);
-        let neighbour = table.neighbour(link)?;
+        let neighbour = table.neighbour(link).filter(|_| !self.is_suspended())?;
         let lane = neighbour.lanes.fastdp()?;
         state.uids.insert(neighbour.remote, probe.connection_uid);
         let label = label(table.us, neighbour)?;
@@ -175,6 +204,9 @@ impl Kernel {
         if let Some(uid) = parse_farewell(frame) {
             lock(&self.farewells).insert(label.envelope.origin, uid);
         }
+        if self.is_suspended() {
+            return None;
+        }
         // It has met no card, if it comes from this machine.
         complete_checksum(header, frame).ok()?;
         let (connection_uid, is_right) =
@@ -202,6 +234,7 @@ impl Kernel {
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
         let own = lock(&self.state).fastdp.trouble();
         own.into_iter()
+            .chain(self.refusal.load_full().map(|refusal| refusal.why.clone()))
             .chain(neighbours.map(|neighbour| garbling(neighbour)))
             .collect()
     }
@@ -283,8 +316,7 @@ impl Drop for Kernel {
 }
 
 impl State {
-    /// Whether the programs took all of it.
-    fn follow(&mut self, table: &Arc<ForwardingTable>, events: &Sender) -> bool {
+    fn follow(&mut self, table: &Arc<ForwardingTable>) -> Result<(), FastdpError> {
         let before = std::mem::replace(&mut self.table, self.seals.safe(table));
         let said = tables(&KernelTable::new(&self.table));
         let others = self
@@ -313,20 +345,8 @@ impl State {
         let told = self
             .graceful_restart
             .follow(said, refused.collect(), clock::now());
-        self.tell(told, events)
-    }
-
-    fn tell(&mut self, tables: Tables, events: &Sender) -> bool {
-        self.uids.retain(|peer, _| tables.ways.contains_key(peer));
-        if let Err(error) = self.fastdp.program(tables) {
-            tracing::error!(%error, "the kernel does not forward as it should");
-            let neighbours = self.table.neighbours.values();
-            for neighbour in neighbours.filter(|n| n.lanes.fastdp().is_some()) {
-                events.send(FastdpEvent::Broken.on(neighbour.link));
-            }
-            return false;
-        }
-        true
+        self.uids.retain(|peer, _| told.ways.contains_key(peer));
+        self.fastdp.program(told)
     }
 }
 

@@ -265,7 +265,7 @@ impl Plane {
         }
     }
 
-    /// Has somebody end what the kernel keeps for a while.
+    /// Has somebody end what the kernel keeps for a while, and write again what it refused.
     fn renew_later(&self, kernel: &Kernel) {
         if kernel.next().is_none() || self.is_renewing.swap(true, Ordering::AcqRel) {
             return;

@@ -62,7 +62,7 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
         })
     }
 
-    /// Writes what is another than last time.
+    /// Writes what is another than last time; where room is short, all that fits.
     pub(super) fn write(&mut self, next: BTreeMap<K, V>) -> Result<(), FastdpError> {
         // First what is gone: it makes room.
         let gone = self.written.keys().filter(|key| !next.contains_key(key));
@@ -72,14 +72,16 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
                 Err(error) => return Err(failed(self.name, error)),
             };
         }
+        let mut done = Ok(());
         for (key, value) in next {
             if self.written.get(&key) != Some(&value) {
-                let done = self.map.insert(key, value, 0);
-                done.map_err(|error| failed(self.name, error))?;
-                self.written.insert(key, value);
+                match self.map.insert(key, value, 0) {
+                    Ok(()) => drop(self.written.insert(key, value)),
+                    Err(error) => done = Err(failed(self.name, error)),
+                }
             }
         }
-        Ok(())
+        done
     }
 }
 

@@ -1,11 +1,12 @@
 //! What others do to the devices and programs of the fast datapath.
 
-use crate::{pair, wait_by};
+use crate::{pair, under_load, wait_by};
+use aya::maps::{Map, MapData, MapInfo, PerCpuHashMap, PerCpuValues};
 use lab::Lab;
 use lab::host::Host;
 use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, wait_ping};
-use lab::troubles::wait_trouble;
+use lab::troubles::{wait_over, wait_trouble};
 
 pub(crate) fn shell(host: &Host, line: &str) -> String {
     host.namespace.run("sh", &["-c", line])
@@ -29,6 +30,52 @@ fn what_somebody_breaks_is_made_again() {
         wait_ping(&a.namespace, "10.32.0.2");
         hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
     }
+}
+
+/// The table of that name which the daemon of a host holds.
+fn table(host: &Host, name: &str) -> MapData {
+    let pid = host.daemon_pid().expect("it runs");
+    let files = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).expect("it has some");
+    let id = |file: std::fs::DirEntry| {
+        let text = std::fs::read_to_string(file.path()).ok()?;
+        let id = text.lines().find_map(|line| line.strip_prefix("map_id:"))?;
+        id.trim().parse().ok()
+    };
+    let is_it = |id: &u32| MapInfo::from_id(*id).is_ok_and(|it| it.name_as_str() == Some(name));
+    let id = files.flatten().filter_map(id).find(is_it);
+    MapData::from_id(id.expect("there is this table")).expect("root may have it")
+}
+
+#[test]
+fn while_a_table_is_full_sleeve_carries_and_afterwards_the_kernel_again() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b", "c"]);
+    hosts[0].launch(&[]);
+    hosts[1].join(&[&hosts[0]]);
+    wait_by(&hosts[0], "fastdp", 1);
+    let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+    let b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
+    let map = Map::PerCpuHashMap(table(&hosts[0], "neighbours"));
+    let mut neighbours = PerCpuHashMap::<_, [u32; 4], [u64; 13]>::try_from(map).expect("its form");
+    let processors = aya::util::nr_cpus().expect("they are counted");
+    let nothing = || PerCpuValues::try_from(vec![[0; 13]; processors]).expect("one for each");
+    let strangers = (1..).map(|number| [0, 0, 1, number]);
+    let strangers: Vec<_> = strangers
+        .take_while(|key| neighbours.insert(key, nothing(), 0).is_ok())
+        .collect();
+    wait_ping(&a.namespace, "10.32.0.2");
+    under_load(&a, &b, || {
+        hosts[2].join(&[&hosts[0]]);
+        let _c = lab.attached(&hosts[2], "c", &["10.32.0.3/24"]);
+        let status = wait_trouble(&hosts[0], "fastdp-hindered");
+        assert!(status.contains("table neighbours "), "{status}");
+        wait_by(&hosts[0], "sleeve", 2);
+        wait_ping(&a.namespace, "10.32.0.3");
+        neighbours.remove(&strangers[0]).expect("it is there");
+        hosts.iter().for_each(|host| wait_by(host, "fastdp", 2));
+        wait_over(&hosts[0], "fastdp-hindered");
+        wait_ping(&a.namespace, "10.32.0.3");
+    });
 }
 
 #[test]
