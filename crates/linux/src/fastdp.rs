@@ -254,7 +254,7 @@ impl Fastdp {
         &self.written
     }
 
-    /// Has the programs forward by these tables. If one cannot be written the others still are; the error names the first.
+    /// Has the programs forward by these tables. If one is full the others are still written; the error names the first.
     pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
         let by_number = |(peer, way): (&PeerName, &Way)| (number(peer.to_bytes()), *way);
         let ways = self.ways.write(tables.ways.iter().map(by_number).collect());

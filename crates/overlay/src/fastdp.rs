@@ -252,6 +252,7 @@ impl Fastdp {
             FastdpEvent::Busy => self.handle_busy(now),
             FastdpEvent::Suspended => {
                 self.unanswered = UNANSWERED_MAX;
+                self.heartbeat_at = self.heartbeat_at.min(Some(now + RETRY_HEARTBEAT));
                 self.say_lost();
             }
             FastdpEvent::Broken => {
@@ -547,7 +548,7 @@ mod tests {
             talk.near.handle_event(FastdpEvent::Suspended, talk.now);
             talk.run_for(Duration::ZERO);
             assert_eq!(talk.said[1..], [TunnelOutput::Blocked(Direction::Outward)]);
-            talk.run_for(SLOW_HEARTBEAT);
+            talk.run_for(RETRY_HEARTBEAT);
             assert_eq!(talk.said[2..], [TunnelOutput::Established]);
         }
     }

@@ -220,9 +220,15 @@ fn a_peer_in_the_middle_hands_frames_on_without_its_daemon_and_when_that_is_kill
     assert!(relayed() > before.0 + 100);
     // Heartbeats only.
     assert!(by_daemon() < before.1 + 20);
-    hosts[1].kill_daemon();
-    let pings = ping(&a.namespace, "10.32.0.3", 200, &["-i", "0.02"]);
-    assert_eq!(pings.received, 200, "{}", pings.text);
+    // Until its next daemon has met both ends again, one after the other.
+    let old = hosts[1].kill_daemon();
+    wait_until("it is back", || {
+        let pings = ping(&a.namespace, "10.32.0.3", 200, &["-i", "0.02"]);
+        assert_eq!(pings.received, 200, "{}", pings.text);
+        let is_new = hosts[1].daemon_pid().is_some_and(|pid| pid != old);
+        let connections = hosts[1].weft(&["status", "connections"]).out;
+        is_new && connections.matches(" established fastdp ").count() == 2
+    });
 }
 
 /// The original's test 130.
