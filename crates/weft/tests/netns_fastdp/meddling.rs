@@ -1,7 +1,9 @@
 //! What others do to the devices and programs of the fast datapath.
 
+use std::io::ErrorKind;
+
 use crate::{pair, under_load, wait_by};
-use aya::maps::{Map, MapData, MapInfo, PerCpuHashMap, PerCpuValues};
+use aya::maps::{Map, MapData, MapError, MapInfo, PerCpuHashMap, PerCpuValues};
 use lab::Lab;
 use lab::host::Host;
 use lab::patience::wait_until;
@@ -59,10 +61,19 @@ fn while_a_table_is_full_sleeve_carries_and_afterwards_the_kernel_again() {
     let mut neighbours = PerCpuHashMap::<_, [u32; 4], [u64; 13]>::try_from(map).expect("its form");
     let processors = aya::util::nr_cpus().expect("they are counted");
     let nothing = || PerCpuValues::try_from(vec![[0; 13]; processors]).expect("one for each");
-    let strangers = (1..).map(|number| [0, 0, 1, number]);
-    let strangers: Vec<_> = strangers
-        .take_while(|key| neighbours.insert(key, nothing(), 0).is_ok())
-        .collect();
+    // Before it is full the kernel may be short of memory for a moment.
+    let mut stranger = [0, 0, 1, 0];
+    wait_until("it is full", || {
+        loop {
+            match neighbours.insert(stranger, nothing(), 0) {
+                Ok(()) => stranger[3] += 1,
+                Err(MapError::SyscallError(error)) => {
+                    break error.io_error.kind() == ErrorKind::ArgumentListTooLong;
+                }
+                Err(error) => panic!("{error}"),
+            }
+        }
+    });
     wait_ping(&a.namespace, "10.32.0.2");
     under_load(&a, &b, || {
         hosts[2].join(&[&hosts[0]]);
@@ -71,7 +82,7 @@ fn while_a_table_is_full_sleeve_carries_and_afterwards_the_kernel_again() {
         assert!(status.contains("table neighbours "), "{status}");
         wait_by(&hosts[0], "sleeve", 2);
         wait_ping(&a.namespace, "10.32.0.3");
-        neighbours.remove(&strangers[0]).expect("it is there");
+        neighbours.remove(&[0, 0, 1, 0]).expect("it is there");
         hosts.iter().for_each(|host| wait_by(host, "fastdp", 2));
         wait_over(&hosts[0], "fastdp-hindered");
         wait_ping(&a.namespace, "10.32.0.3");
