@@ -1,5 +1,5 @@
-//! Stories of cuts that nobody heard of: in ranges that were taken over, or whose owner lost its disk
-//! (docs/ipam.md, "Generations").
+//! Stories of generations: of ranges that were taken over, or whose owner lost its disk (docs/ipam.md, "Generations").
+//! Those of cuts that a taker never heard of are in `unheard`.
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
