@@ -137,6 +137,13 @@ const fn mask(prefix_len: u8) -> u32 {
     }
 }
 
+/// What of some ascending ranges lies within another.
+pub(crate) fn within(ranges: &[Range], bounds: Range) -> impl Iterator<Item = Range> {
+    let first = ranges.partition_point(|range| range.end <= bounds.start);
+    let from_there = ranges[first..].iter();
+    from_there.map_while(move |range| range.intersection(bounds))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

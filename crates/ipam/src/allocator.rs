@@ -25,6 +25,7 @@ mod requests;
 mod store;
 mod strangers;
 mod takeback;
+mod unsettled;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tracing::{debug, info, warn};
+use wire::ipam::Cut;
 use wire::message::Delivery;
 use wire::{Ipv4Cidr, Namesake, PeerName, Range};
 
@@ -80,6 +82,8 @@ pub struct Ipam {
     donors: Donors,
     askers: Askers,
     occupants: Occupants,
+    /// What is told beside the ring of [unsettled] cuts.
+    cuts: Vec<Cut>,
     disputes: Disputes,
     objections: Objections,
     victims: Victims,
@@ -150,6 +154,7 @@ impl Ipam {
             donors: Donors::default(),
             askers: Askers::new(config.universe.size()),
             occupants: Occupants::new(),
+            cuts: Vec::new(),
             disputes: Disputes::default(),
             objections: Objections::default(),
             victims: Victims::default(),
@@ -180,6 +185,7 @@ impl Ipam {
         self.disputes.unknown = saved.unknown;
         self.disputes.fence = saved.fence;
         self.occupants = saved.occupants;
+        self.cuts = saved.cuts;
         if saved.remembers_nothing {
             self.disputes.remember_nothing();
         }
@@ -265,6 +271,7 @@ impl Ipam {
             donors: self.donors.clone(),
             askers: self.askers.clone(),
             occupants: self.occupants.clone(),
+            cuts: self.cuts.clone(),
             objections: self.objections.clone(),
             disputes: self.disputes.clone(),
             victims: self.victims.clone(),
@@ -515,6 +522,7 @@ impl Ipam {
         }
         store.put_fence(&self.disputes.fence);
         store.put_occupants(&self.occupants);
+        store.put_cuts(&self.cuts);
         store.put_unknown(&self.disputes.unknown);
         store.put_blank(self.disputes.remembers_nothing());
         store.put_election(self.election.to_save());

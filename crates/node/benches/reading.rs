@@ -208,6 +208,7 @@ impl Bench {
                 seeds: vec![name(1)],
             }),
             used: Vec::new(),
+            cuts: Vec::new(),
         };
         self.gossip(ipam::CHANNEL, encode_state(&state));
     }

@@ -20,6 +20,8 @@ pub const NODES_MAX: usize = 4096;
 pub const SEEDS_MAX: usize = 4096;
 /// Most addresses that are said to be in use beside one ring.
 pub const USED_MAX: usize = 4096;
+/// Most [`Cut`]s that are told beside one ring.
+pub const CUTS_MAX: usize = 1024;
 
 /// Payload of gossip, periodic and broadcast, and of a ring update.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -36,6 +38,53 @@ pub struct GossipState {
     /// Addresses in use at the sender that the ring gives to others. Only Wefts say them, as a second value behind the
     /// state, where an original does not read: bytes, four for each, big-endian. At most [`USED_MAX`] are read.
     pub used: Vec<u32>,
+    /// Cuts that the ring shows like any other. Only Wefts say them, as a third value: bytes, 21 for each. At most
+    /// [`CUTS_MAX`] are read.
+    pub cuts: Vec<Cut>,
+}
+
+/// A part that was given away out of a range whose present owner did not know of that when the range became its own.
+///
+/// On the wire, big-endian: token (4 bytes), size (4), owner (8), generation (4), and 1 if it is heard, else 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Cut {
+    /// Its first address.
+    pub token: u32,
+    /// How many addresses it has; like an entry it may wrap around the end of the ring.
+    pub size: u32,
+    /// Who owns the range around it.
+    pub owner: PeerName,
+    /// The first version of that owner's generation, which is later than that of the cut.
+    pub generation: u32,
+    /// Whether the owner has it in its own ring by now.
+    pub is_heard: bool,
+}
+
+impl Cut {
+    fn encode(&self) -> Vec<u8> {
+        let fields: [&[u8]; 5] = [
+            &self.token.to_be_bytes(),
+            &self.size.to_be_bytes(),
+            &self.owner.to_u64().to_be_bytes(),
+            &self.generation.to_be_bytes(),
+            &[u8::from(self.is_heard)],
+        ];
+        fields.concat()
+    }
+
+    fn decode(bytes: &[u8; 21]) -> Option<Self> {
+        let (token, rest) = bytes.split_first_chunk()?;
+        let (size, rest) = rest.split_first_chunk()?;
+        let (owner, rest) = rest.split_first_chunk()?;
+        let (generation, is_heard) = rest.split_first_chunk()?;
+        Some(Self {
+            token: u32::from_be_bytes(*token),
+            size: u32::from_be_bytes(*size),
+            owner: PeerName::from_u64(u64::from_be_bytes(*owner)),
+            generation: u32::from_be_bytes(*generation),
+            is_heard: is_heard == [1],
+        })
+    }
 }
 
 /// One voter: a peer, as long as it remembers its promises.
@@ -183,9 +232,13 @@ pub fn encode_state(state: &GossipState) -> Vec<u8> {
         }
     });
     let mut payload = encoder.finish();
-    if !state.used.is_empty() {
+    if !state.used.is_empty() || !state.cuts.is_empty() {
         let used: Vec<u8> = state.used.iter().flat_map(|a| a.to_be_bytes()).collect();
         gob::put_bytes_message(&mut payload, &used);
+    }
+    if !state.cuts.is_empty() {
+        let cuts: Vec<u8> = state.cuts.iter().flat_map(Cut::encode).collect();
+        gob::put_bytes_message(&mut payload, &cuts);
     }
     payload
 }
@@ -218,6 +271,9 @@ pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
     let used = stream.require_bytes("used").unwrap_or_default();
     let used = used.as_chunks().0.iter().take(USED_MAX);
     state.used = used.copied().map(u32::from_be_bytes).collect();
+    let cuts = stream.require_bytes("cuts").unwrap_or_default();
+    let cuts = cuts.as_chunks().0.iter().take(CUTS_MAX);
+    state.cuts = cuts.filter_map(Cut::decode).collect();
     Ok(state)
 }
 

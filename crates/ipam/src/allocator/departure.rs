@@ -125,6 +125,8 @@ impl Ipam {
             self.space.own(range);
             self.disputes.taken.push(range);
         }
+        // Blocked below, with what waits for witnesses.
+        self.hold_unsettled();
         self.ring_changed();
         self.effect(IpamOutput::Broadcast);
         let in_reach = Arc::clone(&self.mesh.known);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::{debug, warn};
-use wire::ipam::{GossipState, Unicast, decode_state, encode_state};
+use wire::ipam::{Cut, GossipState, Unicast, decode_state, encode_state};
 use wire::message::Delivery;
 use wire::{PeerName, Range};
 
@@ -22,8 +22,6 @@ const NICKNAMES_MAX: usize = 16 * 1024;
 const NICKNAME_MAX: usize = 256;
 /// Most peers that are owed our ring.
 const OWED_MAX: usize = 64;
-/// Most owners that are told of unheard cuts for one ring heard; others hear by periodic gossip.
-const UNAWARE_MAX: usize = 4;
 /// How often a ring is merged again after we yielded to it. Each round gives up whole entries.
 const YIELDS_MAX: usize = 8;
 
@@ -47,6 +45,7 @@ impl Ipam {
             } else {
                 Vec::new()
             },
+            cuts: self.cuts.clone(),
         }
     }
 
@@ -84,7 +83,7 @@ impl Ipam {
             } else {
                 &[]
             };
-            self.receive_ring(teller, &theirs, used, now);
+            self.receive_ring(teller, &theirs, (used, &state.cuts), now);
             if theirs.peer == teller {
                 self.donate_to_teller(teller, now);
             }
@@ -187,12 +186,13 @@ impl Ipam {
         }
     }
 
-    /// Merges a ring, and works out what came of it. `used`: what its teller has in use of other peers' ranges.
+    /// Merges a ring, and works out what came of it. `used`: what its teller has in use of other peers' ranges; `cuts`: what
+    /// came with it of [unsettled](super::unsettled) ones.
     fn receive_ring(
         &mut self,
         teller: PeerName,
         theirs: &wire::ipam::Ring,
-        used: &[u32],
+        (used, cuts): (&[u32], &[Cut]),
         now: Instant,
     ) {
         // Rings of different ranges have different seeds too, mostly: the range says more.
@@ -224,8 +224,8 @@ impl Ipam {
                 self.ring
                     .recall(&before, &theirs.entries, &self.disputes.forgotten());
             }
-            self.merged(teller, &merged, &before, now);
-            unaware.extend(&merged.unaware);
+            let is_fence_new = self.hear_cuts(teller, theirs, cuts, &merged, &mut unaware);
+            self.merged(teller, &merged, &before, is_fence_new, now);
             has_overruled |= merged.has_overruled;
             if had_none {
                 self.mistrust_first_ring(was_electing, teller, &merged, &others);
@@ -319,8 +319,14 @@ impl Ipam {
     }
 
     /// Takes what a merge gave and lets go of what it took; `before`: our ring until then.
-    fn merged(&mut self, teller: PeerName, merged: &Merged, before: &Ring, now: Instant) {
-        let mut is_fence_new = false;
+    fn merged(
+        &mut self,
+        teller: PeerName,
+        merged: &Merged,
+        before: &Ring,
+        mut is_fence_new: bool,
+        now: Instant,
+    ) {
         for lost in &merged.lost {
             self.space.disown(*lost);
             is_fence_new |= self.disputes.lose(*lost);
@@ -356,22 +362,6 @@ impl Ipam {
         if merged.changed {
             self.ring_changed();
             self.prune_nicknames();
-        }
-    }
-
-    /// An unheard cut has two owners until the one of the later generation has settled it, and who merged it cannot tell it
-    /// from any other. So neither the cut nor the verdict waits for periodic gossip.
-    fn hasten_settling(&mut self, unaware: BTreeSet<PeerName>, has_overruled: bool) {
-        for owner in unaware.into_iter().take(UNAWARE_MAX) {
-            debug!(%owner, "an owner is told of a cut that it never heard of");
-            if self.mesh.known.contains(&owner) {
-                self.send_ring(owner);
-            } else {
-                self.owe_ring(owner);
-            }
-        }
-        if has_overruled {
-            self.effect(IpamOutput::Broadcast);
         }
     }
 

@@ -14,7 +14,7 @@ use wire::{PeerName, Range};
 use super::Ipam;
 use super::disputes::ASKED_MAX;
 use crate::IpamOutput;
-use crate::address::{merge_ranges, overlaps_any};
+use crate::address::{merge_ranges, overlaps_any, within};
 use crate::ring::Ring;
 
 /// Most ranges of one objection that wait.
@@ -161,11 +161,4 @@ impl Ipam {
         self.effect(IpamOutput::Broadcast);
         self.send_ring(former);
     }
-}
-
-/// What of some ascending ranges lies within another.
-fn within(ranges: &[Range], bounds: Range) -> impl Iterator<Item = Range> {
-    let first = ranges.partition_point(|range| range.end <= bounds.start);
-    let from_there = ranges[first..].iter();
-    from_there.map_while(move |range| range.intersection(bounds))
 }

@@ -10,6 +10,7 @@
 //! | `ipam/fence` | ranges we were given but do not use yet |
 //! | `ipam/unknown` | those of them that begin anew when we may use them |
 //! | `ipam/occupants` | addresses of them that are in use at other hosts, and at which |
+//! | `ipam/cuts` | parts of the ring that the owner around them had not heard of |
 //! | `ipam/blank` | `true` while others may tell us of ranges we had before our disk was lost |
 //! | `ipam/votes` | what we promised and accepted about peers that are gone |
 //!
@@ -20,7 +21,7 @@ use std::net::Ipv4Addr;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use wire::ipam::{AcceptedValue, Entry, NodeClaims, NodeId, ProposalId};
+use wire::ipam::{AcceptedValue, Cut, Entry, NodeClaims, NodeId, ProposalId};
 use wire::{Ipv4Cidr, PeerName, Range};
 
 use crate::address::Subnet;
@@ -36,6 +37,7 @@ const DISPLACED: &str = "ipam/displaced/";
 const PAXOS: &str = "ipam/paxos";
 const FENCE: &str = "ipam/fence";
 const OCCUPANTS: &str = "ipam/occupants";
+const CUTS: &str = "ipam/cuts";
 const UNKNOWN: &str = "ipam/unknown";
 const BLANK: &str = "ipam/blank";
 const VOTES: &str = "ipam/votes";
@@ -70,6 +72,15 @@ struct FenceRow {
     start: Ipv4Addr,
     end: Ipv4Addr,
     former: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct CutRow {
+    token: Ipv4Addr,
+    size: u32,
+    owner: String,
+    generation: u32,
+    is_heard: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -127,6 +138,7 @@ pub(super) struct Saved {
     pub(super) fence: Vec<(Range, PeerName)>,
     pub(super) unknown: Vec<Range>,
     pub(super) occupants: Occupants,
+    pub(super) cuts: Vec<Cut>,
     pub(super) remembers_nothing: bool,
     /// JSON of the votes; their module reads it.
     pub(super) votes: Option<Vec<u8>>,
@@ -156,6 +168,8 @@ pub(super) struct Store {
     fence: Vec<(Range, PeerName)>,
     /// The occupants as they are stored.
     occupants: Occupants,
+    /// The cuts as they are stored.
+    cuts: Vec<Cut>,
     /// The election as it was noted last, once it was.
     election: Option<Option<SavedClaims>>,
     changes: Vec<RowWrite>,
@@ -199,6 +213,7 @@ impl Store {
         store.seeds.clone_from(&saved.seeds);
         store.fence.clone_from(&saved.fence);
         store.occupants.clone_from(&saved.occupants);
+        store.cuts.clone_from(&saved.cuts);
         let others = rows.into_iter().filter(|(name, _)| !name.starts_with(RING));
         store.rows = others.collect();
         Ok((store, Ok(saved)))
@@ -330,6 +345,23 @@ impl Store {
         );
     }
 
+    /// Notes the cuts that the ring does not show to be unheard.
+    pub(super) fn put_cuts(&mut self, cuts: &[Cut]) {
+        if self.cuts == cuts {
+            return;
+        }
+        self.cuts = cuts.to_vec();
+        let rows = cuts.iter().map(|cut| CutRow {
+            token: Ipv4Addr::from_bits(cut.token),
+            size: cut.size,
+            owner: cut.owner.to_string(),
+            generation: cut.generation,
+            is_heard: cut.is_heard,
+        });
+        let rows: Vec<CutRow> = rows.collect();
+        self.put(CUTS.to_owned(), (!rows.is_empty()).then(|| json(&rows)));
+    }
+
     /// Notes the ranges whose history nobody knows.
     pub(super) fn put_unknown(&mut self, unknown: &[Range]) {
         let ends = |range: &Range| [range.start, range.end].map(Ipv4Addr::from_bits);
@@ -408,6 +440,8 @@ fn read(rows: &BTreeMap<String, Vec<u8>>, header: &HeaderRow) -> Result<Saved, R
                 let user = parse_name(OCCUPANTS, &user)?;
                 saved.occupants.insert(address.to_bits(), user);
             }
+        } else if name == CUTS {
+            saved.cuts = read_cuts(value)?;
         } else if name == UNKNOWN {
             let unknown: Vec<[Ipv4Addr; 2]> = parse(UNKNOWN, value)?;
             let ranges = unknown.into_iter().map(|ends| ends.map(Ipv4Addr::to_bits));
@@ -440,6 +474,20 @@ fn read_entry(name: &str, token: &str, value: &[u8]) -> Result<Entry, RestoreErr
         version: row.version,
         free: row.free,
     })
+}
+
+fn read_cuts(value: &[u8]) -> Result<Vec<Cut>, RestoreError> {
+    let read = |row: CutRow| {
+        Ok(Cut {
+            token: row.token.to_bits(),
+            size: row.size,
+            owner: parse_name(CUTS, &row.owner)?,
+            generation: row.generation,
+            is_heard: row.is_heard,
+        })
+    };
+    let rows: Vec<CutRow> = parse(CUTS, value)?;
+    rows.into_iter().map(read).collect()
 }
 
 fn read_holding(name: &str, cidr: &str, value: &[u8]) -> Result<SavedHolding, RestoreError> {

@@ -11,10 +11,11 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use wire::ipam::Cut;
 use wire::{PeerName, Range};
 
 use super::{ENTRIES_MAX, Entry, Ring, RingError, around, check, first_of_generation};
@@ -36,8 +37,8 @@ pub struct Merged {
     pub contests: Vec<Contest>,
     /// Whether we keep a part that was cut unheard and is another's by the ring received, which nobody knows yet.
     pub has_overruled: bool,
-    /// Others who have to settle a cut that they never heard of, if the ring is another than before.
-    pub unaware: BTreeSet<PeerName>,
+    /// Cuts that one of the rings has in a range of a later generation by the other, whose owner has to settle them.
+    pub unheard: Vec<Cut>,
 }
 
 /// Addresses that became ours.
@@ -128,11 +129,10 @@ impl Ring {
         after.assert_invariants();
         let (gained, lost) = self.difference(&after);
         let changed = *self != after;
-        let mut unaware = BTreeSet::new();
-        if changed {
-            unaware.extend(unaware_owners(&said, &self.entries));
-            unaware.extend(unaware_owners(&self.entries, &said));
-            unaware.remove(&self.us);
+        let mut unheard = Vec::new();
+        if matches!(said, Cow::Owned(_)) {
+            unheard.extend(after.unheard_cuts(&said, &self.entries));
+            unheard.extend(after.unheard_cuts(&self.entries, &said));
         }
         *self = after;
         Ok(Merged {
@@ -141,8 +141,38 @@ impl Ring {
             lost,
             contests,
             has_overruled,
-            unaware,
+            unheard,
         })
+    }
+
+    /// Of the two rings that this one was merged from: what `one` has cut out of a range that by the `other` is somebody
+    /// else's, in a later generation. Entries that follow each other in one such range are one cut.
+    fn unheard_cuts(&self, one: &[Entry], other: &[Entry]) -> Vec<Cut> {
+        let (mut cuts, mut last) = (Vec::<Cut>::new(), None);
+        for entry in one {
+            let taken = around(other, entry.token).filter(|taken| {
+                let is_earlier = entry.version < first_of_generation(taken.version);
+                is_earlier && taken.token != entry.token && taken.peer != entry.peer
+            });
+            let found = taken.and_then(|taken| Some((taken, self.position(entry.token).ok()?)));
+            let before = std::mem::replace(&mut last, found.map(|(taken, _)| taken));
+            let Some((taken, index)) = found else {
+                continue;
+            };
+            match cuts.last_mut() {
+                Some(cut) if before == last && cut.token + cut.size == entry.token => {
+                    cut.size += self.distance(index);
+                }
+                _ => cuts.push(Cut {
+                    token: entry.token,
+                    size: self.distance(index),
+                    owner: taken.peer,
+                    generation: first_of_generation(taken.version),
+                    is_heard: false,
+                }),
+            }
+        }
+        cuts
     }
 
     /// What must hold before anything is taken, in the order of spec/ipam.md 2.2.
@@ -501,7 +531,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
     }
 }
 
-/// What others say, with [`remains`] on either side given to who took them over.
+/// What others say, with [`remains`] on either side given to who took them over. Borrowed if both know one generation only.
 fn with_remains<'a>(theirs: &'a [Entry], ours: &[Entry]) -> Cow<'a, [Entry]> {
     let is_first_generation = |entry: &Entry| first_of_generation(entry.version) == 0;
     if theirs.iter().chain(ours).all(is_first_generation) {
@@ -534,15 +564,6 @@ fn remains(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = Entry> {
             version: generation,
             free: 0,
         })
-    })
-}
-
-/// Who by the `other` ring owns a range in which `one` has a cut for another, of an earlier generation.
-fn unaware_owners(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = PeerName> {
-    one.iter().filter_map(|cut| {
-        let taken = around(other, cut.token)?;
-        let is_earlier = cut.version < first_of_generation(taken.version);
-        (taken.token != cut.token && taken.peer != cut.peer && is_earlier).then_some(taken.peer)
     })
 }
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::cluster::cidr;
-use super::{assert_whole, cluster, gifts, give, grab, held, remove, rest};
+use super::{assert_whole, cluster, gifts, give, grab, held, join, remove, rest};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
@@ -67,5 +67,42 @@ proptest! {
         c.restart(3);
         c.gossip_from(teller);
         prop_assert_eq!(c.shares(3)[&3], 64 + 1);
+    }
+
+    #[test]
+    fn nobody_uses_an_unsettled_cut_beside_its_taker(
+        subnet in 0_u8..8,
+        host in 9_u8..15,
+        is_newcomer in any::<bool>(),
+        is_restarted in any::<bool>(),
+    ) {
+        let mut c = cluster();
+        join(&mut c, 4);
+        c.gossip();
+        c.part(&[1, 3]);
+        give(&mut c, 3, &[subnet].into());
+        c.crash(1);
+        c.crash(3);
+        remove(&mut c, 2, 1);
+        let used = [cidr(&format!("10.32.0.{}/24", subnet * 16 + host))].into();
+        prop_assert_eq!(grab(&mut c, 2, &used), 1);
+        c.mend();
+        c.isolate(2);
+        c.restart(3);
+        c.gossip_from(3);
+        let asker = if is_newcomer { 5 } else { 4 };
+        if is_newcomer {
+            join(&mut c, 5);
+            c.isolate(2);
+            c.gossip_from(4);
+        }
+        if is_restarted {
+            c.crash(asker);
+            c.restart(asker);
+        }
+        prop_assert_eq!(grab(&mut c, asker, &used), 0);
+        rest(&mut c);
+        prop_assert_eq!(c.status(asker).unconfirmed, []);
+        prop_assert_eq!(held(&c, 2), used);
     }
 }

@@ -1,10 +1,11 @@
 //! Cuts that who took a range over never heard of: whose they are, and how soon that is known.
 
 use ipam::{Answer, Request, TakeOver};
-use wire::ipam::{Entry, decode_state, encode_state};
+use wire::Range;
+use wire::ipam::{Cut, Entry, decode_state, encode_state};
 use wire::message::Delivery;
 
-use super::cluster::{Cluster, allocate_soon, cidr, name};
+use super::cluster::{Cluster, allocate_soon, cidr, claim, name};
 use super::come_back;
 
 /// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
@@ -127,4 +128,137 @@ fn who_lost_its_disk_outbids_nothing_by_telling_of_an_unheard_cut() {
     hear(2, &[(0, 4, 1), (64, 2, 524_288)]);
     hear(3, &[(0, 1, 2), (64, 2, 0), (70, 3, 0), (128, 4, 0)]);
     assert_eq!(c.ring(1)[0], format!("10.32.0.0 {} v2", name(1)));
+}
+
+/// What 2 uses of the cut below.
+const USED: &str = "10.32.0.27/24";
+
+/// Peer 1 gave 10.32.0.24 to 31 to 3 unheard. Peer 2 removed 1, uses one of these, and is out of reach when 3 is back and tells 4.
+fn unsettled() -> Cluster {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.part(&[1, 3]);
+    let gift = c.get(3, allocate_soon("x", Some("10.32.0.16/28")));
+    assert_eq!(gift, Ok(Answer::Address(cidr("10.32.0.24/28"))));
+    c.crash(1);
+    c.crash(3);
+    let (peer, is_forced) = ("host1".into(), false);
+    let gained = c.get(2, Request::TakeOver(TakeOver { peer, is_forced }));
+    assert_eq!(gained, Ok(Answer::TakenOver(64)));
+    c.claim(2, "y", USED).unwrap();
+    c.mend();
+    c.isolate(2);
+    c.restart(3);
+    c.gossip_from(3);
+    c
+}
+
+fn addresses(first: u32, count: u32) -> Range {
+    let start = cidr("10.32.0.0/24").address().to_bits() + first;
+    Range::new(start, start + count)
+}
+
+#[test]
+fn who_is_given_part_of_an_unsettled_cut_uses_none_before_its_taker_agrees() {
+    let mut c = unsettled();
+    let ticket = c.ask(4, claim("z", USED));
+    assert_eq!(c.status(4).unconfirmed, [addresses(27, 1)]);
+    c.pass_secs(120);
+    assert_eq!(c.answer(4, ticket), None);
+    come_back(&mut c, &[3]);
+    assert_eq!((c.held(2).len(), c.held(4).len()), (1, 0));
+    assert_eq!(c.status(4).unconfirmed, []);
+}
+
+#[test]
+fn a_restart_does_not_settle_a_cut() {
+    let mut c = unsettled();
+    c.crash(4);
+    c.restart(4);
+    c.ask(4, claim("z", USED));
+    assert_eq!(c.status(4).unconfirmed, [addresses(27, 1)]);
+}
+
+#[test]
+fn who_hears_of_a_takeover_by_a_ring_that_has_its_cut_already_is_told_that_it_is_unsettled() {
+    let mut c = unsettled();
+    c.gossip_from(4);
+    assert_eq!(c.status(3).unconfirmed, [addresses(24, 8)]);
+}
+
+#[test]
+fn a_cut_that_its_owner_has_heard_of_is_not_held_again_by_an_old_word() {
+    let mut c = unsettled();
+    let old = c.peers[&4].ipam.gossip_state().unwrap();
+    // It learns of its range and of the cut from one ring, so it has no verdict to give.
+    c.lose_disk(2);
+    c.mend();
+    c.gossip_from(4);
+    c.heal();
+    c.pass_secs(60);
+    c.crash(2);
+    c.deliver(3, Delivery::Neighbour(name(4)), &old);
+    assert_eq!(c.status(3).unconfirmed, []);
+}
+
+#[test]
+fn who_removes_the_holder_of_an_unsettled_cut_waits_for_its_taker_too() {
+    let mut c = unsettled();
+    c.crash(3);
+    let (peer, is_forced) = ("host3".into(), false);
+    let gained = c.get(4, Request::TakeOver(TakeOver { peer, is_forced }));
+    assert_eq!(gained, Ok(Answer::TakenOver(64 + 8)));
+    c.ask(4, claim("z", USED));
+    c.pass_secs(120);
+    assert_eq!(c.status(4).unconfirmed, [addresses(24, 8)]);
+    c.heal();
+    c.pass_secs(6);
+    assert_eq!((c.held(2).len(), c.held(4).len()), (1, 0));
+    assert_eq!(c.status(4).unconfirmed, []);
+}
+
+#[test]
+fn who_hears_a_cut_and_its_takeover_from_an_original_holds_it_once_the_taker_is_heard() {
+    let mut c = unsettled();
+    let told = c.peers[&4].ipam.gossip_state().unwrap();
+    let mut state = decode_state(&told).unwrap();
+    state.cuts.clear();
+    c.deliver(3, Delivery::Neighbour(name(4)), &encode_state(&state));
+    let unaware = c.peers[&2].ipam.gossip_state().unwrap();
+    c.deliver(3, Delivery::Neighbour(name(2)), &unaware);
+    assert_eq!(c.status(3).unconfirmed, [addresses(24, 8)]);
+}
+
+#[test]
+fn a_cut_waits_no_more_for_a_taker_that_is_removed() {
+    let mut c = unsettled();
+    c.gossip_from(4);
+    c.crash(2);
+    let (peer, is_forced) = ("host2".into(), false);
+    c.get(4, Request::TakeOver(TakeOver { peer, is_forced }))
+        .unwrap();
+    c.pass_secs(40);
+    assert_eq!(c.status(3).unconfirmed, []);
+}
+
+#[test]
+fn forged_cuts_of_any_size_hold_a_range_only_until_the_owner_they_name_answers() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/24");
+    c.gossip();
+    let told = c.peers[&3].ipam.gossip_state().unwrap();
+    let mut state = decode_state(&told).unwrap();
+    let ends = [0, 1, addresses(0, 1).start, addresses(9, 1).start, u32::MAX];
+    for (token, size) in ends.iter().flat_map(|a| ends.map(|b| (*a, b))) {
+        state.cuts.push(Cut {
+            token,
+            size,
+            owner: name(2),
+            generation: u32::MAX,
+            is_heard: false,
+        });
+    }
+    c.deliver(1, Delivery::Neighbour(name(3)), &encode_state(&state));
+    c.pass_secs(6);
+    c.gossip();
+    assert_eq!(c.status(1).unconfirmed, []);
 }

@@ -241,6 +241,7 @@ impl Original {
             paxos: None,
             ring: (!self.ring.is_empty()).then(|| self.ring.to_wire()),
             used: Vec::new(),
+            cuts: Vec::new(),
         }
     }
 

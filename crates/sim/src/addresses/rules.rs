@@ -12,11 +12,15 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 51] = [
+const RULES: [(&str, &str); 52] = [
     ("giving space", "space is given to who asks for it"),
     (
         "an owner is told of a cut that it never heard of",
         "who hears of an unheard cut tells its owner at once",
+    ),
+    (
+        "a cut waits for the owner that never heard of it",
+        "and who has some of it uses none until that owner has",
     ),
     (
         "asking for a part of the donor's own",

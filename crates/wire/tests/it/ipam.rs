@@ -96,6 +96,7 @@ fn state(json: &Json) -> GossipState {
             .map(|map| map.iter().map(claims).collect()),
         ring: json.get("ring").map(ring),
         used: Vec::new(),
+        cuts: Vec::new(),
     }
 }
 

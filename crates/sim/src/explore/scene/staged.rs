@@ -114,6 +114,7 @@ pub(super) fn all() -> Vec<Scene> {
         unused_cut(),
         used_cut(),
         verdict(),
+        unsettled(),
         remains(),
         heir(),
         user(),
@@ -418,8 +419,8 @@ fn used_cut() -> Scene {
     after_unheard_cut("used-cut", 6, 1)
 }
 
-/// Peer 1 comes back with an unheard gift that 0 uses by now. It gossips to 2 alone, and nobody else's timer fires.
-fn verdict() -> Scene {
+/// Peer 1 comes back with an unheard gift that 0 uses by now, and gossips to 2 alone. Then somebody asks for that address.
+fn after_return(title: &'static str, then: &[Cue], asker: usize) -> Scene {
     let opening = [
         lie(1, 1, 6, BY_GIFT),
         Tell(2, 1),
@@ -433,14 +434,23 @@ fn verdict() -> Scene {
         Gossip(1),
         Delay(1, 0),
         Tell(1, 2),
-        Tell(2, 0),
-        Tell(0, 1),
     ];
-    let open = [Claim { peer: 1, host: 6 }];
-    let mut scene = staged("verdict", &[2, ABSENT], &opening, &open).promising(&[Kept(2)]);
-    // Until the verdict, which ends the opening.
+    let (opening, peer) = ([&opening, then].concat(), asker);
+    let open = [Claim { peer, host: 6 }];
+    let mut scene = staged(title, &[2, ABSENT], &opening, &open).promising(&[Kept(2)]);
+    // Until the verdict.
     scene.staging.unaware = Some(1);
     scene
+}
+
+/// Nobody else's timer fires, and 1 asks.
+fn verdict() -> Scene {
+    after_return("verdict", &[Tell(2, 0), Tell(0, 1)], 1)
+}
+
+/// The taker hears nothing, and 2 asks.
+fn unsettled() -> Scene {
+    after_return("unsettled", &[Lose], 2)
 }
 
 /// Peer 0 comes back with what it kept behind a gift to 2, of which its taker never heard.

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use wire::ipam::stored::{decode_direct_peers, decode_owned, decode_peer_name, decode_ring};
 use wire::ipam::{
-    AcceptedValue, Entry, GossipState, NodeClaims, NodeId, ProposalId, Ring, Unicast, decode_state,
-    encode_state,
+    AcceptedValue, Cut, Entry, GossipState, NodeClaims, NodeId, ProposalId, Ring, Unicast,
+    decode_state, encode_state,
 };
 use wire::{PeerName, Range};
 
@@ -59,13 +59,24 @@ prop_compose! {
 }
 
 prop_compose! {
+    fn cut()(
+        (token, size, generation) in any::<(u32, u32, u32)>(),
+        owner in name(),
+        is_heard in any::<bool>(),
+    ) -> Cut {
+        Cut { token, size, owner, generation, is_heard }
+    }
+}
+
+prop_compose! {
     fn state()(
         now in any::<i64>(),
         nicknames in btree_map(name(), any::<String>(), 0..4),
         paxos in option::of(btree_map(node(), claims(), 0..4)),
         (ring, used) in (option::of(ring()), vec(any::<u32>(), 0..3)),
+        cuts in vec(cut(), 0..3),
     ) -> GossipState {
-        GossipState { now, nicknames, paxos, ring, used }
+        GossipState { now, nicknames, paxos, ring, used, cuts }
     }
 }
 
