@@ -82,7 +82,7 @@ pub struct Ipam {
     donors: Donors,
     askers: Askers,
     occupants: Occupants,
-    /// What is told beside the ring of [unsettled] cuts.
+    /// What is told beside the ring of [unsettled] cuts: the unheard ones, then those that were heard last.
     cuts: Vec<Cut>,
     disputes: Disputes,
     objections: Objections,

@@ -8,6 +8,7 @@
 //! cut in its own ring, and stays, so that no old word brings the fence back. It goes when the owner owns nothing any more.
 
 use std::cell::LazyCell;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::debug;
@@ -43,8 +44,6 @@ impl Ipam {
         } else {
             BTreeSet::new()
         };
-        // Unheard ones first, if they are too many.
-        self.cuts.sort_by_key(|cut| cut.is_heard);
         self.cuts.truncate(CUTS_MAX);
         unaware.extend(&awaited);
         !awaited.is_empty()
@@ -52,27 +51,33 @@ impl Ipam {
 
     /// Notes cuts beside those we know, a teller's `entries` being merged. Returns those that are news and unheard.
     fn note_cuts(&mut self, told: &[Cut], teller: PeerName, entries: &[Entry]) -> Vec<Cut> {
-        let key = |cut: &Cut| (cut.token, cut.owner, cut.generation);
-        let known: BTreeMap<_, Cut> = self.cuts.iter().map(|cut| (key(cut), *cut)).collect();
-        let mut cuts = known.clone();
-        let ring = &self.ring;
+        let (ring, cuts) = (&self.ring, &mut self.cuts);
+        let known = cuts.iter().map(|cut| (cut.token, cut.owner));
+        let mut places: BTreeMap<(u32, PeerName), usize> = known.zip(0..).collect();
         let owners = LazyCell::new(|| ring.owners());
-        // Of what is in no ring its owner could never hear.
-        let counts = |cut: &&Cut| {
-            known.contains_key(&key(cut))
-                || shows(ring.entries(), cut) && owners.contains(&cut.owner)
-        };
-        for cut in told.iter().filter(counts) {
-            let noted = cuts.entry(key(cut)).or_insert(*cut);
-            noted.size = noted.size.max(cut.size);
-            noted.is_heard |= cut.is_heard || cut.owner == self.config.name;
+        let mut news = BTreeSet::new();
+        for cut in told {
+            let key = (cut.token, cut.owner);
+            if let Some(&place) = places.get(&key) {
+                let joined = join(cuts[place], *cut);
+                if std::mem::replace(&mut cuts[place], joined) != joined {
+                    news.insert(key);
+                }
+            // Of what is in no ring its owner could never hear.
+            } else if shows(ring.entries(), cut) && owners.contains(&cut.owner) {
+                places.insert(key, cuts.len());
+                cuts.push(*cut);
+                news.insert(key);
+            }
         }
-        self.cuts = cuts.into_values().collect();
-        for cut in &mut self.cuts {
-            cut.is_heard |= cut.owner == teller && shows(entries, cut);
+        // Before and after, so that what is heard only now is the last to be left out: others have yet to learn that.
+        cuts.sort_by_key(|cut| cut.is_heard);
+        for cut in cuts.iter_mut() {
+            cut.is_heard |= cut.owner == ring.us() || cut.owner == teller && shows(entries, cut);
         }
-        let is_news = |cut: &&Cut| !cut.is_heard && known.get(&key(cut)) != Some(*cut);
-        self.cuts.iter().filter(is_news).copied().collect()
+        cuts.sort_by_key(|cut| cut.is_heard);
+        let is_news = |cut: &&Cut| !cut.is_heard && news.contains(&(cut.token, cut.owner));
+        cuts.iter().filter(is_news).copied().collect()
     }
 
     /// Fences what is ours of unheard cuts, after these or the ring have changed; returns for which owners that is news.
@@ -84,7 +89,10 @@ impl Ipam {
         let owners = self.ring.owners();
         self.cuts.retain(|cut| owners.contains(&cut.owner));
         let mut unheard: BTreeMap<PeerName, Vec<Range>> = BTreeMap::new();
-        for cut in self.cuts.iter().filter(|cut| !cut.is_heard) {
+        // Whose ring is none of ours has no part in it.
+        let strangers = self.disputes.refused();
+        let is_awaited = |cut: &&Cut| !cut.is_heard && !strangers.contains_key(&cut.owner);
+        for cut in self.cuts.iter().filter(is_awaited) {
             let ranges = unheard.entry(cut.owner).or_default();
             ranges.extend(ranges_of(cut, self.ring.universe()));
         }
@@ -121,6 +129,19 @@ impl Ipam {
         if has_overruled {
             self.effect(IpamOutput::Broadcast);
         }
+    }
+}
+
+/// What two notes about one cut and one owner say together. That owner's later generation knows nothing of an earlier one.
+fn join(one: Cut, other: Cut) -> Cut {
+    match one.generation.cmp(&other.generation) {
+        Ordering::Less => other,
+        Ordering::Greater => one,
+        Ordering::Equal => Cut {
+            size: one.size.max(other.size),
+            is_heard: one.is_heard || other.is_heard,
+            ..one
+        },
     }
 }
 

@@ -2,7 +2,7 @@
 
 use ipam::{Answer, Request, TakeOver};
 use wire::Range;
-use wire::ipam::{Cut, Entry, decode_state, encode_state};
+use wire::ipam::{CUTS_MAX, Cut, Entry, decode_state, encode_state};
 use wire::message::Delivery;
 
 use super::cluster::{Cluster, allocate_soon, cidr, claim, name};
@@ -145,7 +145,7 @@ fn unsettled() -> Cluster {
     let (peer, is_forced) = ("host1".into(), false);
     let gained = c.get(2, Request::TakeOver(TakeOver { peer, is_forced }));
     assert_eq!(gained, Ok(Answer::TakenOver(64)));
-    c.claim(2, "y", USED).unwrap();
+    c.claim(2, "y", USED).expect("it is free there");
     c.mend();
     c.isolate(2);
     c.restart(3);
@@ -261,4 +261,51 @@ fn forged_cuts_of_any_size_hold_a_range_only_until_the_owner_they_name_answers()
     c.pass_secs(6);
     c.gossip();
     assert_eq!(c.status(1).unconfirmed, []);
+}
+
+#[test]
+fn a_cut_does_not_wait_for_a_taker_whose_ring_is_another_by_now() {
+    let mut c = unsettled();
+    c.gossip_from(4);
+    let told = c.peers[&2].ipam.gossip_state().unwrap();
+    let mut state = decode_state(&told).unwrap();
+    state.ring.as_mut().unwrap().seeds = vec![name(2)];
+    c.know(3, &[2, 3, 4]);
+    c.deliver(3, Delivery::Neighbour(name(2)), &encode_state(&state));
+    c.allocate(4, "news");
+    c.gossip_from(4);
+    assert_eq!(c.status(3).unconfirmed, []);
+}
+
+#[test]
+fn an_owner_says_that_it_has_heard_of_a_cut_however_many_it_heard_of_before() {
+    let mut c = Cluster::seeded(3, "10.32.0.0/16");
+    c.gossip();
+    c.isolate(1);
+    let told = c.peers[&3].ipam.gossip_state().unwrap();
+    let mut state = decode_state(&told).unwrap();
+    let entries = &mut state.ring.as_mut().unwrap().entries;
+    let last = entries.pop().unwrap();
+    let tokens = (last.token..).take(CUTS_MAX + 1);
+    entries.extend(tokens.clone().map(|token| Entry {
+        token,
+        free: 1,
+        ..last
+    }));
+    let unheard = |token| Cut {
+        token,
+        size: 1,
+        owner: name(1),
+        generation: 1 << 16,
+        is_heard: false,
+    };
+    let cuts: Vec<Cut> = tokens.map(unheard).collect();
+    for some in cuts.chunks(CUTS_MAX) {
+        state.cuts = some.to_vec();
+        c.deliver(1, Delivery::Neighbour(name(3)), &encode_state(&state));
+    }
+    let told = c.peers[&1].ipam.gossip_state().unwrap();
+    let told = decode_state(&told).unwrap().cuts;
+    let latest = (told[0].token, told[0].is_heard);
+    assert_eq!(latest, (cuts[CUTS_MAX].token, true));
 }

@@ -17,8 +17,9 @@
 //! | any of these while neither of the two hears the other, as both are deaf | `has_heard`, `excuse` |
 //! | or while the one that begins to use it is deaf, and was given it by who had lost it, or the other was out of its reach at the takeover, or owns nothing by its ring | `awaits`, `excuse` |
 //! | two count as hearing each other only `NEWS_TAKE` after they met, one started, or the network was cut or healed | `has_met` |
+//! | a cut and the takeover around it that a Weft has from an original alone, which passes no notes on | as a gift that its taker never heard of |
 //! | an objection or a rival that a taker forgets by a restart, while their peer is out of reach | as a gift that its taker never heard of, or a removal in two parts |
-//! | more addresses in use in others' ranges, or more witnesses, than an allocator keeps | never drawn: histories are too small |
+//! | more addresses in use in others' ranges, or more witnesses or unsettled cuts, than an allocator keeps | never drawn: histories are too small |
 //! | a voter that forgets the first election | `would_divide_again` |
 //! | who may divide the range alone, with an empty disk | `Peer::forget` makes it an observer |
 //! | words from before a disk was lost that arrive after its host is back | `deliver` drops them |
