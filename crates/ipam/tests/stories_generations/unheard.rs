@@ -259,7 +259,8 @@ fn forged_cuts_of_any_size_hold_a_range_only_until_the_owner_they_name_answers()
     }
     c.deliver(1, Delivery::Neighbour(name(3)), &encode_state(&state));
     c.pass_secs(6);
-    c.gossip();
+    c.allocate(3, "news");
+    c.gossip_from(3);
     assert_eq!(c.status(1).unconfirmed, []);
 }
 
