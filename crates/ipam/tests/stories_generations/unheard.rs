@@ -262,6 +262,12 @@ fn forged_cuts_of_any_size_hold_a_range_only_until_the_owner_they_name_answers()
     c.allocate(3, "news");
     c.gossip_from(3);
     assert_eq!(c.status(1).unconfirmed, []);
+    let told = c.peers[&1].ipam.gossip_state().unwrap();
+    assert_eq!(
+        decode_state(&told).unwrap().cuts.len(),
+        1,
+        "one is in the ring"
+    );
 }
 
 #[test]
@@ -309,4 +315,28 @@ fn an_owner_says_that_it_has_heard_of_a_cut_however_many_it_heard_of_before() {
     let told = decode_state(&told).unwrap().cuts;
     let latest = (told[0].token, told[0].is_heard);
     assert_eq!(latest, (cuts[CUTS_MAX].token, true));
+}
+
+#[test]
+fn a_gift_of_an_earlier_generation_waits_for_the_taker_although_others_say_that_it_has_heard() {
+    let mut c = unsettled();
+    let told = c.peers[&4].ipam.gossip_state().unwrap();
+    let mut state = decode_state(&told).unwrap();
+    let ring = state.ring.as_mut().unwrap();
+    let (token, size) = (addresses(8, 1).start, 16);
+    let gift = Entry {
+        token,
+        peer: name(4),
+        version: 0,
+        free: size,
+    };
+    ring.entries[0].free = 8;
+    ring.entries.insert(1, gift);
+    state.cuts = vec![Cut {
+        token,
+        is_heard: true,
+        ..state.cuts[0]
+    }];
+    c.deliver(4, Delivery::Neighbour(name(3)), &encode_state(&state));
+    assert_eq!(c.status(4).unconfirmed, [addresses(8, size)]);
 }
