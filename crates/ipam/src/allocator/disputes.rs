@@ -21,6 +21,9 @@ const SHOWN_MAX: usize = 256;
 /// In how many rounds, 5 s apart, a witness of a takeover is asked for its ring.
 pub(super) const ASKED_MAX: u32 = 6;
 
+/// How often these rounds begin again for a witness that comes into reach.
+const RETURNS_MAX: u32 = 3;
+
 /// After which absence of a former owner nobody is expected to object any more.
 const ABANDONED: Duration = Duration::from_secs(30);
 
@@ -51,6 +54,8 @@ pub(super) struct Disputes {
     heard: Option<BTreeSet<PeerName>>,
     /// In how many rounds the word of peers was asked for that have not answered.
     asked: BTreeMap<PeerName, u32>,
+    /// How often those whose word is awaited came into reach meanwhile.
+    returns: BTreeMap<PeerName, u32>,
     /// Who says that a range is ours but does not know since when, and for how many rounds.
     behind: BTreeMap<PeerName, u32>,
     /// Peers whose ring is none of ours, and why.
@@ -301,6 +306,26 @@ impl Disputes {
         self.asked.remove(&witness);
     }
 
+    /// Who is awaited and comes into reach was silent because it was away. One that only flaps is not waited for without end.
+    pub(super) fn be_patient_with(&mut self, newcomers: &[PeerName]) {
+        for newcomer in newcomers {
+            let Some(rounds) = self.asked.get_mut(newcomer) else {
+                continue;
+            };
+            let returns = self.returns.entry(*newcomer).or_default();
+            if *returns < RETURNS_MAX {
+                tracing::debug!("who is awaited is back, and has its time again");
+                (*returns, *rounds) = (*returns + 1, 0);
+            }
+        }
+    }
+
+    /// Whether something that we took over is still held back.
+    pub(super) fn holds_taken(&self) -> bool {
+        let held = self.unconfirmed();
+        self.taken.iter().any(|taken| overlaps_any(&held, *taken))
+    }
+
     /// Who comes into reach while ranges of unknown history are held may have been given some of them, as well as who was there
     /// before. Owners are waited for wherever they are.
     pub(super) fn await_newcomers(&mut self, newcomers: &[PeerName], ring: &Ring) {
@@ -341,6 +366,7 @@ impl Disputes {
             self.asked.entry(former).or_insert(1);
         }
         self.behind.retain(|peer, _| self.asked.contains_key(peer));
+        self.returns.retain(|peer, _| self.asked.contains_key(peer));
         let asked = &self.asked;
         self.fence
             .retain(|(_, former)| asked[former] <= ASKED_MAX || owners.contains(former));
@@ -363,6 +389,7 @@ impl Disputes {
     /// Somebody's ring came.
     pub(super) fn answered(&mut self, peer: PeerName) {
         self.asked.remove(&peer);
+        self.returns.remove(&peer);
     }
 
     /// Whether the word of a former owner is awaited about part of a range.

@@ -485,6 +485,18 @@ impl Ipam {
         self.hear_objection(&theirs);
     }
 
+    /// Who was out of reach may have taken over what we still hold back. Only its own ring says so, which gossip may not bring.
+    fn ask_possible_rivals(&mut self, newcomers: &[PeerName]) {
+        if !self.disputes.holds_taken() {
+            return;
+        }
+        debug!("who comes into reach may have taken over the same");
+        for &to in newcomers {
+            let payload = Unicast::RingUpdate(GossipState::default()).encode();
+            self.effect(IpamOutput::Unicast { to, payload });
+        }
+    }
+
     /// The mesh reaches others than before.
     pub(super) fn peers_changed(&mut self, known: BTreeMap<PeerName, String>) {
         let us = self.config.name;
@@ -502,7 +514,9 @@ impl Ipam {
             self.after_blocking_changed();
         }
         if !new.is_empty() {
+            self.disputes.be_patient_with(&new);
             self.disputes.await_newcomers(&new, &self.ring);
+            self.ask_possible_rivals(&new);
             self.settle_owed();
             self.donors.forgive();
             for claim in &mut self.queues.claims {

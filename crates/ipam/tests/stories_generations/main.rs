@@ -3,6 +3,7 @@
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
+mod newcomers;
 mod unheard;
 
 use cluster::{Cluster, allocate_soon, cidr, claim, config, name};

@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 52] = [
+const RULES: [(&str, &str); 54] = [
     ("giving space", "space is given to who asks for it"),
     (
         "an owner is told of a cut that it never heard of",
@@ -29,6 +29,14 @@ const RULES: [(&str, &str); 52] = [
     (
         "who comes into reach is awaited too",
         "who comes into reach while a lost disk is asked about is asked too",
+    ),
+    (
+        "who is awaited is back, and has its time again",
+        "who is awaited and comes back has half a minute again",
+    ),
+    (
+        "who comes into reach may have taken over the same",
+        "a taker that still holds back asks who comes into reach for its ring",
     ),
     (
         "who took over the same is awaited too",
