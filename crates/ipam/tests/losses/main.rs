@@ -4,6 +4,7 @@
 #[path = "../cluster/mod.rs"]
 mod cluster;
 mod cuts;
+mod newcomers;
 mod objections;
 
 use std::collections::BTreeSet;

@@ -3,6 +3,8 @@
 //! Most rules matter only after a dozen steps in just the wrong order, which is deeper than a search gets. So
 //! these steps are dictated, as an *opening*, and everything is tried from there.
 
+mod newcomers;
+
 use std::time::Duration;
 
 use ipam::Init;
@@ -119,6 +121,8 @@ pub(super) fn all() -> Vec<Scene> {
         heir(),
         user(),
         rival(),
+        newcomers::met_rival(),
+        newcomers::last_round(),
         crossing(),
         generations(),
         third_taker(),
