@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use rand::seq::IteratorRandom;
 use tracing::debug;
-use wire::ipam::{GossipState, Unicast};
+use wire::ipam::Unicast;
 use wire::{Ipv4Cidr, PeerName, Range};
 
 use super::Ipam;
@@ -135,8 +135,7 @@ impl Ipam {
         if has_to {
             debug!(%donor, "asking for a ring before space");
             self.donors.question(donor, range, now);
-            let payload = Unicast::RingUpdate(GossipState::default()).encode();
-            self.effect(IpamOutput::Unicast { to: donor, payload });
+            self.ask_for_ring(donor);
         }
         has_to
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use tracing::{debug, info, warn};
-use wire::ipam::{GossipState, Unicast};
+use wire::ipam::Unicast;
 use wire::{PeerName, Range};
 
 use super::Ipam;
@@ -94,9 +94,7 @@ impl Ipam {
     fn question(&mut self, to: PeerName, range: Range, now: Instant) {
         self.askers.wait(to, range, now);
         if self.askers.question(to, now) {
-            // A state without a ring is answered with one.
-            let payload = Unicast::RingUpdate(GossipState::default()).encode();
-            self.effect(IpamOutput::Unicast { to, payload });
+            self.ask_for_ring(to);
         }
     }
 

@@ -139,6 +139,12 @@ impl Ipam {
         self.effect(IpamOutput::Unicast { to, payload });
     }
 
+    /// Asks one peer for its ring: a state without one is answered with one.
+    pub(super) fn ask_for_ring(&mut self, to: PeerName) {
+        let payload = Unicast::RingUpdate(GossipState::default()).encode();
+        self.effect(IpamOutput::Unicast { to, payload });
+    }
+
     fn ring_update(&mut self) -> Vec<u8> {
         // The ring may change until this event is over; what is sent must be durable by then, so
         // it is encoded with the free counts that will be stored.
@@ -166,7 +172,7 @@ impl Ipam {
     }
 
     /// Asks for their rings those whose word about fenced ranges we lack, and those who told us of contested ones, as
-    /// they may say otherwise by now. A state without a ring is answered with one. Who is to agree to a takeover is told
+    /// they may say otherwise by now. Who is to agree to a takeover is told
     /// of it first, by the same way: a broadcast may come later than the question.
     pub(super) fn ask_about_disputes(&mut self) {
         let is_less = self.disputes.forget_unreached(&self.mesh.known);
@@ -178,11 +184,10 @@ impl Ipam {
         let mut disputants = self.disputes.disputants();
         disputants.retain(|peer| self.mesh.known.contains(peer));
         for to in disputants {
-            let news = news.clone().filter(|_| witnesses.contains(&to));
-            let question = Unicast::RingUpdate(GossipState::default()).encode();
-            for payload in news.into_iter().chain([question]) {
+            if let Some(payload) = news.clone().filter(|_| witnesses.contains(&to)) {
                 self.effect(IpamOutput::Unicast { to, payload });
             }
+            self.ask_for_ring(to);
         }
     }
 
@@ -492,8 +497,7 @@ impl Ipam {
         }
         debug!("who comes into reach may have taken over the same");
         for &to in newcomers {
-            let payload = Unicast::RingUpdate(GossipState::default()).encode();
-            self.effect(IpamOutput::Unicast { to, payload });
+            self.ask_for_ring(to);
         }
     }
 

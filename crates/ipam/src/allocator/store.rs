@@ -345,7 +345,7 @@ impl Store {
         );
     }
 
-    /// Notes the cuts that the ring does not show to be unheard.
+    /// Notes the unsettled cuts, and those that were heard since.
     pub(super) fn put_cuts(&mut self, cuts: &[Cut]) {
         if self.cuts == cuts {
             return;

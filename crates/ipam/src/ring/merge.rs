@@ -130,7 +130,8 @@ impl Ring {
         let (gained, lost) = self.difference(&after);
         let changed = *self != after;
         let mut unheard = Vec::new();
-        if matches!(said, Cow::Owned(_)) {
+        let has_generations = matches!(said, Cow::Owned(_));
+        if has_generations {
             unheard.extend(after.unheard_cuts(&said, &self.entries));
             unheard.extend(after.unheard_cuts(&self.entries, &said));
         }
