@@ -224,6 +224,14 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         5_443_680_726_059,
         "a deaf taker has a rival that was out of its reach",
     ),
+    (
+        7_341_380_112_882,
+        "a rival comes into reach, and no gossip brings its ring",
+    ),
+    (
+        7_341_380_670_882,
+        "a witness is given up a moment after it came back",
+    ),
 ];
 
 #[test]
