@@ -189,6 +189,12 @@ impl Ring {
         generation > 0 && generation == self.generation(address)
     }
 
+    /// Whether there can be [such a word](Self::is_rival_word) about something of ours among these merged ranges.
+    pub(crate) fn may_have_rival(&self, among: &[Range]) -> bool {
+        let mut ours = self.segments().filter(|(_, owner)| *owner == self.us);
+        ours.any(|(range, _)| overlaps_any(among, range) && self.generation(range.start) > 0)
+    }
+
     /// What was another's `before` and is ours by the first word of a later generation, ascending. So says a taker that agrees to a cut
     /// of ours, which we may have passed on meanwhile; and it goes for the cuts that were made in that since, heard of or not.
     /// A new cut for us looks the same if its generation is news; a whole entry, given or [left](Self::leave_to), has a later word.

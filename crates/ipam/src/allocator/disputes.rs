@@ -320,12 +320,6 @@ impl Disputes {
         }
     }
 
-    /// Whether something that we took over is still held back.
-    pub(super) fn holds_taken(&self) -> bool {
-        let held = self.unconfirmed();
-        self.taken.iter().any(|taken| overlaps_any(&held, *taken))
-    }
-
     /// Who comes into reach while ranges of unknown history are held may have been given some of them, as well as who was there
     /// before. Owners are waited for wherever they are.
     pub(super) fn await_newcomers(&mut self, newcomers: &[PeerName], ring: &Ring) {

@@ -492,7 +492,7 @@ impl Ipam {
 
     /// Who was out of reach may have taken over what we still hold back. Only its own ring says so, which gossip may not bring.
     fn ask_possible_rivals(&mut self, newcomers: &[PeerName]) {
-        if !self.disputes.holds_taken() {
+        if !self.ring.may_have_rival(&self.disputes.unconfirmed()) {
             return;
         }
         debug!("who comes into reach may have taken over the same");

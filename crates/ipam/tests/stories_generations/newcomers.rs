@@ -51,3 +51,15 @@ fn a_taker_that_still_holds_back_hears_a_rival_that_comes_into_reach_without_gos
     c.mend();
     assert_eq!(c.shares(3)[&2], 128 + 64);
 }
+
+#[test]
+fn a_taker_asks_for_a_rivals_word_though_it_has_restarted_since() {
+    let mut c = awaiting();
+    remove(&mut c, 3);
+    c.crash(2);
+    c.restart(2);
+    c.know(2, &[2, 4]);
+    assert_eq!(c.status(2).unconfirmed.len(), 1);
+    c.mend();
+    assert_eq!(c.shares(3)[&2], 128 + 64);
+}
