@@ -266,6 +266,10 @@ fn status_says_that_a_connection_is_encrypted() {
     assert!(status.contains("encrypted   sleeve"), "{status}");
     let summary = hosts[1].weft(&["status"]).ok();
     assert!(summary.contains("Encryption: enabled"), "{summary}");
+    assert_eq!(encrypted_connections(&hosts[1], "sleeve"), ["1", "0"]);
+    let one = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+    let _two = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
+    wait_ping(&one.namespace, "10.32.0.2");
 }
 
 /// F27, F28: whatever each offers, two Wefts agree on what seals their datagrams.

@@ -1,8 +1,11 @@
 //! Questions for addresses: which are answered on the asker's host, and that the answers are right.
 
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 
+use crate::meddling::table;
 use crate::{counter, pair, pair_with, wait_by};
+use aya::maps::{HashMap, Map};
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::patience::wait_until;
@@ -49,6 +52,29 @@ fn a_request_for_a_known_address_stays_on_its_host_unless_that_is_switched_off()
         let travelled = capture.matching(&format!("src 192.168.77.1 and {broadcast_arp}"));
         assert_eq!(travelled.is_empty(), stays, "{travelled}");
         assert_eq!(answers(&hosts[0]) - before, u64::from(stays));
+    }
+}
+
+#[test]
+fn an_address_is_known_for_a_minute_after_it_was_heard() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, b]) = pair(&lab);
+    wait_ping(&a.namespace, "10.32.0.2");
+    let new = newcomer(&lab, &hosts[0], 3);
+    let map = Map::LruHashMap(table(&hosts[0], "bindings"));
+    let mut bindings = HashMap::<_, [u8; 16], [u64; 3]>::try_from(map).expect("its form");
+    let key = |address: Ipv4Addr| address.to_ipv6_mapped().octets();
+    for (last_byte, seconds, is_answered) in [(22, 45, true), (23, 60, false)] {
+        // An address of which nobody speaks, as if its owner had been heard so much earlier than it was.
+        let address = Ipv4Addr::new(10, 32, 0, last_byte);
+        give(&b, &format!("{address}/24"));
+        let heard = bindings.get(&key(Ipv4Addr::new(10, 32, 0, 2)), 0);
+        let [mac, stated, flags] = heard.expect("it has answered");
+        let earlier = [mac, stated.wrapping_sub(seconds * 1000), flags];
+        bindings.insert(key(address), earlier, 0).expect("room");
+        let before = answers(&hosts[0]);
+        assert!(reaches(&new, &address.to_string()));
+        assert_eq!(answers(&hosts[0]) > before, is_answered, "{seconds} s");
     }
 }
 

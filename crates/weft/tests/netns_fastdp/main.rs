@@ -2,6 +2,7 @@
 
 mod answers;
 mod frames;
+mod inherited;
 mod meddling;
 mod shortcuts;
 mod underlay;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::patience::{holds_for, wait_until};
-use lab::traffic::{assert_no_pings, assert_pings, ping, transfer, wait_ping};
+use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 const MEGABYTE: usize = 1_000_000;
 
@@ -229,22 +230,6 @@ fn a_peer_in_the_middle_hands_frames_on_without_its_daemon_and_when_that_is_kill
         let connections = hosts[1].weft(&["status", "connections"]).out;
         is_new && connections.matches(" established fastdp ").count() == 2
     });
-}
-
-/// The original's test 130.
-#[test]
-fn subnets_stay_apart_and_a_host_is_reached_only_while_exposed() {
-    let Some(lab) = Lab::plain() else { return };
-    let (hosts, [a, _b]) = pair(&lab);
-    let _other = lab.attached(&hosts[1], "other", &["10.33.0.2/24"]);
-    wait_ping(&a.namespace, "10.32.0.2");
-    a.namespace.ip(&["route", "add", "default", "dev", "ethwe"]);
-    assert_no_pings(&a.namespace, "10.33.0.2");
-    assert_no_pings(&a.namespace, &hosts[1].address(0));
-    hosts[1].weft(&["expose", "10.32.0.254/24"]).ok();
-    wait_ping(&a.namespace, "10.32.0.254");
-    hosts[1].weft(&["hide", "10.32.0.254/24"]).ok();
-    assert_no_pings(&a.namespace, "10.32.0.254");
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn what_somebody_breaks_is_made_again() {
 }
 
 /// The table of that name which the daemon of a host holds.
-fn table(host: &Host, name: &str) -> MapData {
+pub(crate) fn table(host: &Host, name: &str) -> MapData {
     let pid = host.daemon_pid().expect("it runs");
     let files = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).expect("it has some");
     let id = |file: std::fs::DirEntry| {
