@@ -18,6 +18,7 @@ mod measure;
 pub(crate) mod meter;
 mod network;
 mod overhead;
+mod paced;
 mod plan;
 pub(crate) mod profile;
 mod rates;
@@ -160,11 +161,14 @@ fn measure_part(
 ) -> Outcome<(Table, String)> {
     let floods = floods(bench, lanes, part)?;
     let loads = (part == Part::Fastdp).then(|| Loads::find(bench, &lanes[0]));
-    let loads = loads.transpose()?;
+    let mut loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
     let mut table = Table::new(part.columns(), &names);
     let mut missing = vec![0; lanes.len()];
     for round in 1..=plan.rounds {
+        if let Some(loads) = &mut loads {
+            loads.begin_round(bench, lanes)?;
+        }
         for (at, lane) in lanes.iter().enumerate() {
             println!(
                 "{} round {round} of {}: {}",

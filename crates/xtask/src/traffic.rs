@@ -3,7 +3,7 @@
 //! `receive` and `send` move bytes that both ends can check; `echo` and `pingpong` measure round trips;
 //! `datagrams` and `count` are many small UDP flows; `allocations` asks a daemon for addresses, and
 //! `attachments` to attach namespaces; `asks` asks a resolver, and `stalls` notes
-//! when a core stands still; `strangers` flood an interface of WireGuard.
+//! when a core stands still; `strangers` flood an interface of WireGuard; `pace`, `sink` and `spin` find what a stream costs.
 
 mod allocations;
 mod asks;
@@ -11,6 +11,7 @@ mod attachments;
 mod datagrams;
 mod stalls;
 mod strangers;
+mod turns;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -71,6 +72,11 @@ pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
                 u32::try_from(number(per_second)?).map_err(|e| format!("{per_second}: {e}"))?;
             let time = Duration::from_millis(number(millis)?);
             asks::run(server, &names, per_second, time).map_err(|e| format!("{server}: {e}"))
+        }
+        ["spin"] => turns::spin().map_err(|e| format!("spin: {e}")),
+        ["sink", address] => turns::sink(address).map_err(|e| format!("sink: {e}")),
+        ["pace", address, megabits] => {
+            turns::pace(address, number(megabits)?).map_err(|e| format!("pace to {address}: {e}"))
         }
         ["stalls", millis] => Ok(stalls::run(Duration::from_millis(number(millis)?))),
         ["strangers", to, kind, seconds] => {

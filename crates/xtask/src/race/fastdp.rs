@@ -1,12 +1,15 @@
 //! The fast datapath beside the kernel's own VXLAN: at full speed and at given rates, and whether it is no worse.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::measure::{Bench, Flood};
 use super::network::Lane;
-use super::plan::{CPU_PACED, Comparison, FOUR_STREAMS, LOST_HALF, LOST_STEADY, ONE_STREAM, TRIP};
-use super::rates;
+use super::plan::{
+    CPU_OF_VXLAN, Comparison, FOUR_STREAMS, LOST_HALF, LOST_STEADY, ONE_STREAM, TRIP,
+};
 use super::table::Table;
+use super::{paced, rates};
 use crate::stage::Outcome;
 
 /// The rates that all paths are offered.
@@ -16,6 +19,8 @@ pub(super) struct Loads {
     half: Flood,
     /// Of one TCP stream: a fifth of that, and at least 2.
     paced_gbits: f64,
+    /// What that costs on each path in this round: CPU seconds per gigabit.
+    paced: BTreeMap<&'static str, f64>,
 }
 
 impl Loads {
@@ -35,6 +40,7 @@ impl Loads {
                 ..steady
             },
             paced_gbits: (bench.tcp(raw, 1)?.gbits_per_second / 5.0).max(2.0),
+            paced: BTreeMap::new(),
         })
     }
 
@@ -46,19 +52,24 @@ impl Loads {
         )
     }
 
+    /// Measures what is measured of all lanes together.
+    pub(super) fn begin_round(&mut self, bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<()> {
+        let costs = paced::costs(bench, lanes, self.paced_gbits)?;
+        self.paced = lanes.iter().map(|lane| lane.name).zip(costs).collect();
+        Ok(())
+    }
+
     /// One round of one lane, a value for each column of the part.
     pub(super) fn sample(&self, bench: &Bench<'_>, lane: &Lane) -> Outcome<Vec<f64>> {
-        let paced = bench.tcp_paced(lane, self.paced_gbits)?;
-        let one = bench.tcp(lane, 1)?;
+        let paced = |name| self.paced.get(name).copied().unwrap_or(f64::NAN);
         Ok(vec![
-            one.gbits_per_second,
+            bench.tcp(lane, 1)?.gbits_per_second,
             bench.tcp(lane, 4)?.gbits_per_second,
-            paced.cpu_seconds_per_gbit,
+            paced(lane.name),
+            paced(lane.name) / paced(Comparison::FASTDP.other.name()),
             bench.round_trips(lane)?.median_micros,
             bench.datagrams(lane, self.steady)?.lost * 100.0,
             bench.datagrams(lane, self.half)?.lost * 100.0,
-            // The machine counts by ticks, which a paced stream may hit or miss each time.
-            one.counted,
         ])
     }
 }
@@ -75,10 +86,7 @@ pub(super) fn verdict(table: &Table) -> Option<(String, bool)> {
         ("round trip no worse", is_as_low(&TRIP)?),
         ("loss at 37,000 a second no worse", is_as_low(&LOST_STEADY)?),
         ("loss at half of raw no worse", is_as_low(&LOST_HALF)?),
-        (
-            "less CPU time when paced",
-            table.ratio(&rows, &CPU_PACED)? < 1.0,
-        ),
+        ("less CPU time when paced", ours(&CPU_OF_VXLAN)? < 1.0),
     ];
     let mut text = String::from(
         "Goals, beside the kernel's VXLAN; a median within its spread is no worse:\n\n",

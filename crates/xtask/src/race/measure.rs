@@ -71,11 +71,6 @@ impl Bench<'_> {
         self.streams(lane, &lane.from[..1], ["-P", &streams.to_string()])
     }
 
-    /// One stream from the first sender, of so many gigabits a second.
-    pub(super) fn tcp_paced(&self, lane: &Lane, gbits: f64) -> Outcome<Throughput> {
-        self.streams(lane, &lane.from[..1], ["-b", &format!("{gbits:.1}G")])
-    }
-
     /// TCP from every sender at once, a stream each.
     pub(super) fn tcp_from_all(&self, lane: &Lane) -> Outcome<Throughput> {
         self.streams(lane, &lane.from, ["-P", "1"])
@@ -202,7 +197,7 @@ impl Bench<'_> {
     }
 
     /// A command in a place, on its core, counted for the lane.
-    fn counted(&self, lane: &Lane, place: &Place, words: &[&str]) -> Command {
+    pub(super) fn counted(&self, lane: &Lane, place: &Place, words: &[&str]) -> Command {
         let mut command = self.stage.command(&place.space, "taskset");
         command.args(["-c", &place.cores]).args(words);
         self.meter.inside(lane.name, &place.group(), &command)

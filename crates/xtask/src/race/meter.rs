@@ -112,6 +112,16 @@ impl Meter {
         shell
     }
 
+    /// The command, started so that it runs only while no path wants its core.
+    pub(crate) fn yielding(&self, command: &Command) -> Command {
+        let command = self.inside("yielding", "all", command);
+        for root in &self.roots {
+            // Where groups take no part in scheduling there is no such file, nor need of it.
+            let _ = fs::write(root.join(&self.name).join("yielding/cpu.idle"), "1");
+        }
+        command
+    }
+
     /// The processes counted for `lane` at this moment.
     pub(crate) fn processes(&self, lane: &str) -> Vec<u32> {
         let groups = directories(&self.group(lane));

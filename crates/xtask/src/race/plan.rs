@@ -248,10 +248,10 @@ impl Part {
                 ONE_STREAM,
                 FOUR_STREAMS,
                 CPU_PACED,
+                CPU_OF_VXLAN,
                 TRIP,
                 LOST_STEADY,
                 LOST_HALF,
-                COUNTED,
             ],
             Self::Tcp | Self::Wireguard => &[
                 ONE_STREAM,
@@ -312,7 +312,8 @@ impl Part {
             Self::Fastdp => {
                 "One TCP stream, four, a paced one, round trips and datagrams, from a container on one host to one on the other, \
                  by Weft's fast datapath (`docs/fastdp.md`), and by a VXLAN device and a bridge alone, as other container \
-                 networks have them."
+                 networks have them. The paced streams take turns of 0.1 s, and their CPU time is all that the machine \
+                 does meanwhile, daemons and interrupts included."
             }
             Self::Overhead => {
                 "One TCP stream, whose packets fill the tunnel's MTU, while `perf` samples both cores by the clock. The \
@@ -555,8 +556,8 @@ pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
     .ratio(Ratio::Of("the CPU time per packet besides the cipher"));
 
 /// Of `fastdp` alone.
-pub(super) const CPU_PACED: Column =
-    Column::new("CPU-s per Gbit, paced", 4).ratio(Ratio::Of("the CPU time per gigabit"));
+const CPU_PACED: Column = Column::new("CPU-s per Gbit, paced", 4);
+pub(super) const CPU_OF_VXLAN: Column = Column::new("of kernel VXLAN's in that round", 3);
 pub(super) const LOST_STEADY: Column = Column::new("lost at 37,000/s, %", 2);
 pub(super) const LOST_HALF: Column = Column::new("lost at half of raw, %", 2);
 
