@@ -234,7 +234,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane], part: Part) -> Outcome<Vec<Flood>> 
             .iter()
             .map(|lane| {
                 println!("packets: looking for the best rate of {}", lane.name);
-                Ok(at(PACKETS, rates::fastest(bench, lane, PACKETS)?))
+                Ok(at(PACKETS, rates::fastest(bench, lane, PACKETS)?.rate))
             })
             .collect(),
         Part::Tcp

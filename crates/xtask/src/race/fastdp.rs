@@ -32,7 +32,7 @@ impl Loads {
             per_second: 37_000,
             millis: bench.seconds * 1000,
         };
-        let per_second = rates::fastest(bench, raw, steady)? / 2;
+        let per_second = rates::fastest(bench, raw, steady)?.delivered as u64 / 2;
         Ok(Self {
             steady,
             half: Flood {

@@ -90,8 +90,8 @@ impl Climb {
     }
 }
 
-/// The offered rate at which most arrives, for one path.
-pub(super) fn fastest(bench: &Bench<'_>, lane: &Lane, flood: Flood) -> Outcome<u64> {
+/// At which rate most arrives, for one path.
+pub(super) fn fastest(bench: &Bench<'_>, lane: &Lane, flood: Flood) -> Outcome<Peak> {
     let mut peak = Peak::default();
     for rate in ladder() {
         let delivery = trial(bench, lane, flood, rate)?;
@@ -99,14 +99,16 @@ pub(super) fn fastest(bench: &Bench<'_>, lane: &Lane, flood: Flood) -> Outcome<u
             break;
         }
     }
-    Ok(peak.rate)
+    Ok(peak)
 }
 
 /// The state of the search for the fastest rate.
 #[derive(Default)]
-struct Peak {
-    rate: u64,
-    delivered: f64,
+pub(super) struct Peak {
+    /// What the sender was asked for, a second.
+    pub(super) rate: u64,
+    /// What arrived, which may be far less.
+    pub(super) delivered: f64,
     /// Rates in a row that brought nothing.
     worse: u32,
 }
