@@ -277,15 +277,14 @@ pub(crate) fn render_multicast_guard(
     // To delete the table as the host's would have the kernel wait until no packet is in any chain.
     writeln!(text, "}}\nflush chain {table} input").expect("writing to a string cannot fail");
     let mut add = |rule: std::fmt::Arguments<'_>| {
-        writeln!(text, "add rule {table} input iif {index} {rule}")
-            .expect("writing to a string cannot fail");
+        writeln!(text, "add rule {table} input {rule}").expect("writing to a string cannot fail");
     };
+    // Every packet of the container comes here: most leave after one comparison, however many subnets there are.
+    add(format_args!("ip daddr != 224.0.0.0/4 accept"));
     for subnet in subnets.iter().filter(|s| s.address().is_ipv4()) {
-        add(format_args!(
-            "ip saddr {subnet} ip daddr 224.0.0.0/4 accept"
-        ));
+        add(format_args!("iif {index} ip saddr {subnet} accept"));
     }
-    add(format_args!("ip daddr 224.0.0.0/4 drop"));
+    add(format_args!("iif {index} drop"));
     text
 }
 
