@@ -11,6 +11,7 @@
  */
 
 #include "discovery.h"
+#include "flows.h"
 #include "kernel.h"
 #include "values.h"
 
@@ -487,18 +488,8 @@ INLINE void sample(u32 port)
 		ring_output(&busy_ports, &port, sizeof(port), 0);
 }
 
-/* Whether a frame may go past the bridge. What asks for addresses or answers does not, so the bridge keeps learning. */
-INLINE int has_shortcut(struct __sk_buff *skb, const struct ethernet *ethernet, u32 port, u64 time)
+INLINE int is_leased(const struct ethernet *ethernet, u32 port, u64 time)
 {
-	u8 next;
-	if (skb->vlan_present)
-		return 0;
-	if (ethernet->type[0] == 0x86 && ethernet->type[1] == 0xdd) {
-		if (load_bytes(skb, 20, &next, 1) || next == ICMP6)
-			return 0;
-	} else if (ethernet->type[0] != 8 || ethernet->type[1]) {
-		return 0;
-	}
 	struct lease *lease = lookup(&leases, &port);
 	return lease && time < lease->until && number(ethernet->destination) != lease->bridge;
 }
@@ -507,13 +498,24 @@ INLINE int has_shortcut(struct __sk_buff *skb, const struct ethernet *ethernet, 
 SECTION("classifier")
 int weft_shortcut(struct __sk_buff *skb)
 {
-	struct ethernet ethernet;
+	union header header;
 	u32 zero = 0, nowhere[4] = { 0 };
 
 	struct settings *our = lookup(&settings, &zero);
-	if (!our || load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
+	if (!our || load_bytes(skb, 0, &header, sizeof(header.ethernet)))
 		return PASS;
-	u64 source = number(ethernet.source), destination = number(ethernet.destination);
+	struct flow *flow = slot(&flows_out, skb, &header);
+	if (!flow)
+		return PASS;
+	/* To a neighbour that is forgotten nothing goes from that moment: its seal is about to be taken away. */
+	struct neighbour *neighbour = holds(flow, &header, skb->ifindex) ? lookup(&neighbours, flow->address) : 0;
+	if (__builtin_expect(neighbour && !address(skb, flow->to, flow->how, flow->address, flow->local), 1)) {
+		add(&neighbour->out, skb);
+		count(SHORTCUTS_OUT);
+		count(FRAMES_OUT);
+		return redirect(our->port, 0);
+	}
+	u64 source = number(header.ethernet.source), destination = number(header.ethernet.destination);
 	struct place *to = lookup(&places, &destination);
 	/* What is for another host itself is our firewall's business. */
 	if (!to || to->peer == our->us || to->peer == destination)
@@ -523,30 +525,44 @@ int weft_shortcut(struct __sk_buff *skb)
 	if (!from || from->port != skb->ifindex || is_past(from->bridged, time, PAUSE) || is_past(to->bridged, time, PAUSE))
 		return PASS;
 	struct way *way = lookup(&ways, &peer);
-	if (!way || way->by != BY_VXLAN || !has_shortcut(skb, &ethernet, skb->ifindex, time))
+	if (!way || way->by != BY_VXLAN || !is_leased(&header.ethernet, skb->ifindex, time))
 		return PASS;
+	if (our->short_id != NO_SHORT_ID) {
+		keep(flow, &header, skb->ifindex, tunnel_id(way->short_id, our->short_id));
+		flow->how = way->how;
+		__builtin_memcpy(flow->address, way->address, sizeof(way->address));
+		__builtin_memcpy(flow->local, way->local, sizeof(way->local));
+	}
 	sample(skb->ifindex);
 	count(SHORTCUTS_OUT);
 	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT, time);
 }
 
-/* Has a frame out of a VXLAN packet reach a machine that is here. */
-INLINE int deliver(struct __sk_buff *skb, const struct ethernet *ethernet, struct place *from, const struct place *to, u64 time)
+/* Puts a frame into the container at this port, as a veth would. */
+INLINE int hand_in(struct __sk_buff *skb, u32 port)
 {
-	u32 port = to->port;
 	count(FRAMES_IN);
-	sample(port);
-	if (!from || is_past(to->bridged, time, PORT_LIFE) || !has_shortcut(skb, ethernet, port, time))
-		return PASS;
-	if (is_past(from->reminded, time, REMINDER)) {
-		from->reminded = time;
-		return PASS;
-	}
 	count(SHORTCUTS_IN);
-	/* As a veth would. */
 	skb->mark = 0;
 	change_type(skb, FOR_THIS_HOST);
 	return redirect_peer(port, 0);
+}
+
+/* Has a frame out of a VXLAN packet with this tunnel id reach a machine that is here. */
+INLINE int deliver(struct __sk_buff *skb, const union header *header, u32 id, struct place *from, const struct place *to, u64 time)
+{
+	u32 port = to->port;
+	struct flow *flow = slot(&flows_in, skb, header);
+	sample(port);
+	if (flow && from && !is_past(to->bridged, time, PORT_LIFE) && is_leased(&header->ethernet, port, time)) {
+		if (!is_past(from->reminded, time, REMINDER)) {
+			keep(flow, header, id, port);
+			return hand_in(skb, port);
+		}
+		from->reminded = time;
+	}
+	count(FRAMES_IN);
+	return PASS;
 }
 
 /* A frame out of the bridge. */
@@ -592,13 +608,14 @@ int weft_outward(struct __sk_buff *skb)
 	return flood(skb, our, us, nowhere, AT_OUTWARD);
 }
 
-/* A frame from a peer: on to others, and to the bridge. */
-INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via, u32 hook,
-		  u64 time)
+/* A frame from a peer: on to others, and to the bridge. `id` is that of its tunnel, if it came by one. */
+INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via, u32 id,
+		  u32 hook, u64 time)
 {
-	struct ethernet ethernet;
+	union header header;
+	const struct ethernet *ethernet = &header.ethernet;
 
-	if (load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
+	if (load_bytes(skb, 0, &header, sizeof(*ethernet)))
 		return drop(MALFORMED_FRAME);
 	u64 us = our->us;
 	if (origin == us)
@@ -608,15 +625,15 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 		u16 from_id = from ? from->short_id : NO_SHORT_ID;
 		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook, time);
 	}
-	struct place *source = learn(our, number(ethernet.source), origin, is_announcement(skb, &ethernet), time);
+	struct place *source = learn(our, number(ethernet->source), origin, is_announcement(skb, ethernet), time);
 	struct question question;
 	if (our->answers)
-		overhear(skb, &ethernet, &question, time);
-	u64 to = number(ethernet.destination);
+		overhear(skb, ethernet, &question, time);
+	u64 to = number(ethernet->destination);
 	struct place *place = is_group(to) ? 0 : find(to, time);
 	if (!place || place->peer != us)
 		return flood(skb, our, origin, via, hook);
-	return hook == AT_INWARD ? deliver(skb, &ethernet, source, place, time) : finish(skb, our, origin, 0, hook);
+	return hook == AT_INWARD ? deliver(skb, &header, id, source, place, time) : finish(skb, our, origin, 0, hook);
 }
 
 /* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */
@@ -648,28 +665,33 @@ int weft_inward(struct __sk_buff *skb)
 		/* It would pass for one of IPv4. */
 		return drop(UNKNOWN_SENDER);
 	}
+	union header header;
+	if (load_bytes(skb, 0, &header, sizeof(header.ethernet)))
+		return drop(MALFORMED_FRAME);
+	struct neighbour *neighbour = lookup(&neighbours, key.address);
+	struct flow *flow = slot(&flows_in, skb, &header);
+	if (__builtin_expect(neighbour && holds(flow, &header, key.id), 1)) {
+		add(&neighbour->in, skb);
+		return hand_in(skb, flow->to);
+	}
 	struct settings *our = lookup(&settings, &zero);
 	if (!our)
 		return DROP;
 	u32 from_id = key.id & 0xfff, to_id = key.id >> 12 & 0xfff;
 	u64 *from = lookup(&short_ids, &from_id);
 	u64 *to = lookup(&short_ids, &to_id);
-	u8 header[14];
-	if (load_bytes(skb, 0, header, sizeof(header)))
-		return drop(MALFORMED_FRAME);
-	int is_probe = !number(header) && !number(header + 6);
+	int is_probe = !header.addresses && !header.more_addresses;
 	/* A probe may come before the news of its sender; nobody's frame is lost with it. */
 	if (!from || !to || !*from || !*to)
 		return is_probe ? DROP : drop_from(key.address, UNKNOWN_PEER);
 	u64 origin = *from, destination = *to;
-	struct neighbour *neighbour = lookup(&neighbours, key.address);
 	if (is_probe && (neighbour || admits_stray()))
 		return to_tap(skb, our, PROBE, origin, destination);
 	if (!neighbour)
 		return drop(UNKNOWN_SENDER);
 	add(&neighbour->in, skb);
 	neighbour->heard = now();
-	return arrive(skb, our, origin, destination, key.address, AT_INWARD, neighbour->heard);
+	return arrive(skb, our, origin, destination, key.address, key.id, AT_INWARD, neighbour->heard);
 }
 
 /* A frame from the daemon: out of a datagram of sleeve, a probe to be sent, or one of its inquiries. */
@@ -697,7 +719,7 @@ int from_daemon(struct __sk_buff *skb)
 		return redirect(our->port, 0);
 	}
 	u32 nowhere[4] = { 0 };
-	return arrive(skb, our, origin, destination, nowhere, AT_FROM_DAEMON, now());
+	return arrive(skb, our, origin, destination, nowhere, 0, AT_FROM_DAEMON, now());
 }
 
 /* A frame for the daemon gets its label. */

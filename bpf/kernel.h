@@ -88,5 +88,6 @@ static s64 (*sum_difference)(const void *old, u32 old_bytes, const void *new, u3
 static long (*change_type)(struct __sk_buff *, u32 type) = (void *)32;
 static long (*change_head)(struct __sk_buff *, u32 bytes, u64 flags) = (void *)43;
 static long (*adjust_room)(struct __sk_buff *, s32 bytes, u32 where, u64 flags) = (void *)50;
+static u64 (*ticks)(void) = (void *)118;
 static long (*ring_output)(const void *map, const void *from, u64 bytes, u64 flags) = (void *)130;
 static long (*redirect_peer)(u32 interface, u64 flags) = (void *)155;

@@ -2,11 +2,11 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(unreachable_pub, reason = "a benchmark shares the rig")]
 
+mod flows;
 mod rig;
 #[path = "../support/mod.rs"]
 mod support;
 
-use std::io::Write as _;
 use std::net::Ipv4Addr;
 
 use aya::programs::{SchedClassifier, TcAttachType};
@@ -263,14 +263,21 @@ fn outward_programs() -> Option<Vec<String>> {
         .collect()
 }
 
+/// Says so if not.
+fn has_tcx() -> bool {
+    let has = outward_programs().is_some();
+    if !has {
+        lab::skip("programs by TCX need Linux 6.6");
+    }
+    has
+}
+
 #[test]
 #[expect(unsafe_code, reason = "no library detaches the program of another")]
 fn a_detached_program_is_put_back_in_front_of_another_products() {
     with_rig(|rig| {
-        if outward_programs().is_none() {
-            // Not by the macro, whose words the harness would swallow.
-            let words = b"skipped: programs by TCX: they need Linux 6.6\n";
-            return std::io::stderr().write_all(words).unwrap();
+        if !has_tcx() {
+            return;
         }
         let mut theirs =
             aya::Ebpf::load(aya::include_bytes_aligned!("../../../../bpf/fastdp.o")).unwrap();

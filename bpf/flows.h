@@ -1,0 +1,69 @@
+/* The flow cache: shortcuts that frames have just taken. Until the kernel's next tick, 10 ms at most, their like take them
+ * without a look at other tables. So nobody has to say when those change. */
+
+#pragma once
+
+#include "discovery.h"
+#include "kernel.h"
+#include "values.h"
+
+/* Flows that a processor has at hand, each way. */
+#define FLOWS 64
+
+/* Frames between two Ethernet addresses. */
+struct flow {
+	u64 tick;
+	u64 addresses;
+	u32 more_addresses;
+	u32 from; /* out: the port; in: the tunnel id */
+	u32 to; /* the reverse */
+	u32 how; /* this and the rest: of the way out */
+	u32 address[4];
+	u32 local[4];
+};
+
+MAP(flows_out, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
+MAP(flows_in, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
+
+/* Whether a frame is of a kind that may go past the bridge. What asks for addresses or answers is not, so the bridge keeps
+ * learning. */
+INLINE int is_plain(struct __sk_buff *skb, const struct ethernet *ethernet)
+{
+	u8 next;
+	if (skb->vlan_present)
+		return 0;
+	if (ethernet->type[0] == 8)
+		return !ethernet->type[1];
+	return ethernet->type[0] == 0x86 && ethernet->type[1] == 0xdd && !load_bytes(skb, 20, &next, 1) && next != ICMP6;
+}
+
+/* The start of a frame, as words too. */
+union header {
+	struct ethernet ethernet;
+	struct {
+		u64 addresses;
+		u32 more_addresses;
+	};
+};
+
+/* Where the flow of a frame is kept, if it may have one. */
+INLINE struct flow *slot(const void *flows, struct __sk_buff *skb, const union header *header)
+{
+	u32 at = (header->ethernet.destination[5] * 31 + header->ethernet.source[5]) % FLOWS;
+	return is_plain(skb, &header->ethernet) ? lookup(flows, &at) : 0;
+}
+
+INLINE int holds(const struct flow *flow, const union header *header, u32 from)
+{
+	return flow && flow->tick == ticks() && flow->addresses == header->addresses &&
+	       flow->more_addresses == header->more_addresses && flow->from == from;
+}
+
+INLINE void keep(struct flow *flow, const union header *header, u32 from, u32 to)
+{
+	flow->tick = ticks();
+	flow->addresses = header->addresses;
+	flow->more_addresses = header->more_addresses;
+	flow->from = from;
+	flow->to = to;
+}

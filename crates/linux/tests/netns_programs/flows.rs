@@ -1,0 +1,126 @@
+//! What the flow cache must not change. It holds for a tick, so each case is tried again and again, right behind a frame that fills it.
+
+use std::net::UdpSocket;
+use std::process::Command;
+
+use lab::patience::wait_until;
+use wire::PeerName;
+
+use crate::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};
+use crate::support::Space;
+use crate::{has_tcx, with_rig};
+
+const TRIES: usize = 200;
+
+/// Machine 1, in a container. Machines 2 and 66 are behind neighbours; the cache has one place for flows to both.
+struct Container {
+    socket: UdpSocket,
+    _space: Space,
+}
+
+impl Container {
+    /// Returns when it has shortcuts both ways.
+    fn busy(rig: &mut Rig) -> Self {
+        let space = Space::new("flows");
+        let ip = |words: &str| Command::new("ip").args(words.split(' ')).status().unwrap();
+        ip("link set port mtu 1400");
+        ip(&format!(
+            "link add one mtu 1400 master weave up type veth peer name ethwe mtu 1400 address 02:00:00:00:00:01 netns {}",
+            space.name
+        ));
+        space.sh("echo 1 >/proc/sys/net/ipv6/conf/ethwe/disable_ipv6 && \
+             ip address add 10.9.0.1/24 dev ethwe && ip link set ethwe up && \
+             ip neighbour add 10.9.0.2 lladdr 02:00:00:00:00:02 dev ethwe && \
+             ip neighbour add 10.9.0.66 lladdr 02:00:00:00:00:42 dev ethwe");
+        let container = Self {
+            socket: space.run(|| UdpSocket::bind("10.9.0.1:9").unwrap()),
+            _space: space,
+        };
+        rig.fastdp.program(tables(0, &crowd(2))).unwrap();
+        wait_until("shortcuts are taken", || {
+            for _ in 0..TRIES {
+                rig.cable.send(&packet(crowd(2)[0], &ip_frame(2)));
+                rig.cable.send(&packet(crowd(2)[1], &ip_frame(66)));
+                container.send(2);
+                container.send(66);
+                while rig.cable.waiting().is_some() {}
+            }
+            counter(rig, "kernel_shortcuts_out") > 0 && counter(rig, "kernel_shortcuts_in") > 0
+        });
+        container
+    }
+
+    fn send(&self, machine: u8) {
+        let to = std::net::Ipv4Addr::new(10, 9, 0, machine);
+        self.socket.send_to(&[machine], (to, 9)).unwrap();
+    }
+}
+
+/// For the container, and of a type that has shortcuts.
+fn ip_frame(from: u32) -> Vec<u8> {
+    let mut frame = frame(from, 1);
+    frame[12..14].copy_from_slice(&[8, 0]);
+    frame
+}
+
+fn counter(rig: &Rig, name: &str) -> u64 {
+    let mut counters = rig.fastdp.counters();
+    counters.find(|(is, _)| *is == name).unwrap().1
+}
+
+/// The address to which the next datagram of the container goes, and its byte.
+fn next_out(rig: &Rig) -> ([u8; 4], u8) {
+    loop {
+        let packet = rig.cable.next();
+        if let [_, _, _, _, _, _, _, _, _, 17, .., byte] = packet[OUTER_BYTES + 14..] {
+            return (*packet[16..].first_chunk().unwrap(), byte);
+        }
+    }
+}
+
+fn with_container(test: impl FnOnce(&mut Rig, Container) + Send) {
+    with_rig(|rig| {
+        if has_tcx() {
+            let container = Container::busy(rig);
+            test(rig, container);
+        }
+    });
+}
+
+#[test]
+fn flows_that_share_a_place_in_the_cache_each_go_their_own_way() {
+    with_container(|rig, container| {
+        for _ in 0..TRIES {
+            for (machine, (_, neighbour)) in [2, 66].into_iter().zip(crowd(2)) {
+                container.send(machine);
+                assert_eq!(next_out(rig), (neighbour.octets(), machine));
+            }
+        }
+    });
+}
+
+#[test]
+fn nothing_passes_to_or_from_a_neighbour_from_the_moment_it_is_forgotten() {
+    with_container(|rig, container| {
+        let (first, second) = (crowd(2)[0], crowd(2)[1]);
+        let mut without = tables(0, &crowd(2));
+        without.neighbours.remove(&first.1.into());
+        without.ways.remove(&PeerName::from_u64(1));
+        for (copies, _) in without.floods.values_mut() {
+            copies.remove(0);
+        }
+        for _ in 0..TRIES {
+            rig.fastdp.program(tables(0, &crowd(2))).unwrap();
+            rig.cable.send(&packet(first, &ip_frame(2)));
+            container.send(2);
+            assert_eq!(next_out(rig), (first.1.octets(), 2));
+            rig.fastdp.program(without.clone()).unwrap();
+            let before = counter(rig, "kernel_frames_in");
+            rig.cable.send(&packet(first, &ip_frame(2)));
+            assert_eq!(counter(rig, "kernel_frames_in"), before);
+            // As for any machine whose peer is gone: to all others.
+            container.send(2);
+            assert_eq!(next_out(rig), (second.1.octets(), 2));
+        }
+    });
+}
