@@ -494,12 +494,26 @@ INLINE int is_leased(const struct ethernet *ethernet, u32 port, u64 time)
 	return lease && time < lease->until && number(ethernet->destination) != lease->bridge;
 }
 
-/* A frame out of a container. It goes where the bridge sent the like of it within the last second. */
+/* The peer to which the bridge sent the like of a frame out of this port within the last second; else 0. */
+INLINE u64 peer_past_bridge(const struct settings *our, const struct ethernet *ethernet, u32 port, u64 time)
+{
+	u64 source = number(ethernet->source), destination = number(ethernet->destination);
+	struct place *to = lookup(&places, &destination);
+	/* What is for another host itself is our firewall's business. */
+	if (!to || to->peer == our->us || to->peer == destination)
+		return 0;
+	struct place *from = lookup(&places, &source);
+	if (!from || from->port != port || is_past(from->bridged, time, PAUSE) || is_past(to->bridged, time, PAUSE))
+		return 0;
+	return is_leased(ethernet, port, time) ? to->peer : 0;
+}
+
+/* A frame out of a container. */
 SECTION("classifier")
 int weft_shortcut(struct __sk_buff *skb)
 {
 	union header header;
-	u32 zero = 0, nowhere[4] = { 0 };
+	u32 zero = 0, port = skb->ifindex, nowhere[4] = { 0 };
 
 	struct settings *our = lookup(&settings, &zero);
 	if (!our || load_bytes(skb, 0, &header, sizeof(header.ethernet)))
@@ -507,33 +521,19 @@ int weft_shortcut(struct __sk_buff *skb)
 	struct flow *flow = slot(&flows_out, skb, &header);
 	if (!flow)
 		return PASS;
-	/* To a neighbour that is forgotten nothing goes from that moment: its seal is about to be taken away. */
-	struct neighbour *neighbour = holds(flow, &header, skb->ifindex) ? lookup(&neighbours, flow->address) : 0;
-	if (__builtin_expect(neighbour && !address(skb, flow->to, flow->how, flow->address, flow->local), 1)) {
-		add(&neighbour->out, skb);
-		count(SHORTCUTS_OUT);
-		count(FRAMES_OUT);
-		return redirect(our->port, 0);
+	u64 time = now();
+	if (__builtin_expect(!holds(flow, &header, port), 0)) {
+		u64 peer = peer_past_bridge(our, &header.ethernet, port, time);
+		if (!peer)
+			return PASS;
+		keep(flow, &header, port, peer);
 	}
-	u64 source = number(header.ethernet.source), destination = number(header.ethernet.destination);
-	struct place *to = lookup(&places, &destination);
-	/* What is for another host itself is our firewall's business. */
-	if (!to || to->peer == our->us || to->peer == destination)
-		return PASS;
-	u64 time = now(), peer = to->peer;
-	struct place *from = lookup(&places, &source);
-	if (!from || from->port != skb->ifindex || is_past(from->bridged, time, PAUSE) || is_past(to->bridged, time, PAUSE))
-		return PASS;
+	/* Never from the cache: a way is taken away just before its seal. */
+	u64 peer = flow->to;
 	struct way *way = lookup(&ways, &peer);
-	if (!way || way->by != BY_VXLAN || !is_leased(&header.ethernet, skb->ifindex, time))
+	if (!way || way->by != BY_VXLAN)
 		return PASS;
-	if (our->short_id != NO_SHORT_ID) {
-		keep(flow, &header, skb->ifindex, tunnel_id(way->short_id, our->short_id));
-		flow->how = way->how;
-		__builtin_memcpy(flow->address, way->address, sizeof(way->address));
-		__builtin_memcpy(flow->local, way->local, sizeof(way->local));
-	}
-	sample(skb->ifindex);
+	sample(port);
 	count(SHORTCUTS_OUT);
 	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT, time);
 }
@@ -672,8 +672,12 @@ int weft_inward(struct __sk_buff *skb)
 	struct flow *flow = slot(&flows_in, skb, &header);
 	if (__builtin_expect(neighbour && holds(flow, &header, key.id), 1)) {
 		add(&neighbour->in, skb);
+		sample(flow->to);
 		return hand_in(skb, flow->to);
 	}
+	/* This frame may say that the machine of that flow has moved. */
+	if (flow)
+		flow->tick = 0;
 	struct settings *our = lookup(&settings, &zero);
 	if (!our)
 		return DROP;

@@ -1,5 +1,5 @@
 /* The flow cache: shortcuts that frames have just taken. Until the kernel's next tick, 10 ms at most, their like take them
- * without a look at other tables. So nobody has to say when those change. */
+ * without a look at where machines are, or at leases. So nobody has to say when those change. */
 
 #pragma once
 
@@ -16,10 +16,7 @@ struct flow {
 	u64 addresses;
 	u32 more_addresses;
 	u32 from; /* out: the port; in: the tunnel id */
-	u32 to; /* the reverse */
-	u32 how; /* this and the rest: of the way out */
-	u32 address[4];
-	u32 local[4];
+	u64 to; /* out: the peer; in: the port */
 };
 
 MAP(flows_out, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
@@ -59,7 +56,7 @@ INLINE int holds(const struct flow *flow, const union header *header, u32 from)
 	       flow->more_addresses == header->more_addresses && flow->from == from;
 }
 
-INLINE void keep(struct flow *flow, const union header *header, u32 from, u32 to)
+INLINE void keep(struct flow *flow, const union header *header, u32 from, u64 to)
 {
 	flow->tick = ticks();
 	flow->addresses = header->addresses;

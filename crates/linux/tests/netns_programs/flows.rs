@@ -124,3 +124,19 @@ fn nothing_passes_to_or_from_a_neighbour_from_the_moment_it_is_forgotten() {
         }
     });
 }
+
+#[test]
+fn a_machine_that_is_new_or_has_moved_is_learned_from_its_first_frame() {
+    with_container(|rig, _container| {
+        let (first, second) = (crowd(2)[0], crowd(2)[1]);
+        for alike in (2 + 128..).step_by(64).take(TRIES) {
+            for (neighbour, machine) in [(first, alike), (second, 2)] {
+                // The first may be news; the second is cached.
+                (0..2).for_each(|_| rig.cable.send(&packet(first, &ip_frame(2))));
+                rig.news.arrivals().for_each(drop);
+                rig.cable.send(&packet(neighbour, &ip_frame(machine)));
+                assert_eq!(rig.news.arrivals().count(), 1, "{machine}");
+            }
+        }
+    });
+}

@@ -55,7 +55,7 @@ fn t130_an_exposed_host_forwards_an_address_of_its_own_to_a_container_elsewhere(
 }
 
 #[test]
-fn t190_without_the_fast_datapath_containers_have_the_largest_mtu_and_learn_that_of_the_path() {
+fn t190_without_the_fast_datapath_containers_have_the_largest_mtu_and_tcp_passes() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
     for host in &hosts {
