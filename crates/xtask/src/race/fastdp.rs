@@ -54,7 +54,11 @@ impl Loads {
 
     /// Measures what is measured of all lanes together.
     pub(super) fn begin_round(&mut self, bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<()> {
-        let costs = paced::costs(bench, lanes, self.paced_gbits)?;
+        let costs = || paced::costs(bench, lanes, self.paced_gbits);
+        let costs = costs().or_else(|error| {
+            println!("    NOT COUNTED: {error}");
+            costs()
+        })?;
         self.paced = lanes.iter().map(|lane| lane.name).zip(costs).collect();
         Ok(())
     }
@@ -86,7 +90,10 @@ pub(super) fn verdict(table: &Table) -> Option<(String, bool)> {
         ("round trip no worse", is_as_low(&TRIP)?),
         ("loss at 37,000 a second no worse", is_as_low(&LOST_STEADY)?),
         ("loss at half of raw no worse", is_as_low(&LOST_HALF)?),
-        ("less CPU time when paced", ours(&CPU_OF_VXLAN)? < 1.0),
+        (
+            "less CPU time when paced, by the hundredth that can be told",
+            ours(&CPU_OF_VXLAN)? <= 0.99,
+        ),
     ];
     let mut text = String::from(
         "Goals, beside the kernel's VXLAN; a median within its spread is no worse:\n\n",

@@ -5,6 +5,7 @@
 //! not get is the cost, less what the daemons of other paths took. And as the machine's speed drifts within seconds,
 //! paths take turns of a tenth of one.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread;
@@ -35,9 +36,11 @@ pub(super) fn costs(bench: &Bench<'_>, lanes: &[Lane], gbits: f64) -> Outcome<Ve
         streams.push((pace, sink));
     }
     let mut spinners = Vec::new();
-    for core in 0..thread::available_parallelism().map_or(1, usize::from) {
+    let places = lanes.iter().flat_map(|lane| [&lane.from[0], &lane.to]);
+    let cores: BTreeSet<&str> = places.flat_map(|place| place.cores.split(',')).collect();
+    for core in cores {
         let mut spin = Command::new("taskset");
-        spin.args(["-c", &core.to_string(), "chrt", "--idle", "0"]);
+        spin.args(["-c", core, "chrt", "--idle", "0"]);
         spin.args([&own, "traffic", "spin"]);
         spinners.push(Player::start(bench.meter.yielding(&spin))?);
     }
@@ -51,8 +54,11 @@ pub(super) fn costs(bench: &Bench<'_>, lanes: &[Lane], gbits: f64) -> Outcome<Ve
             };
             let before = others();
             let (seconds, gbits) = turn(&mut streams[at].0, &mut spinners)?;
-            sums[at].0 += seconds - (others() - before);
-            sums[at].1 += gbits;
+            // Of a stream that stalled, some went when nobody measured.
+            if gbits > 0.0 {
+                sums[at].0 += seconds - (others() - before);
+                sums[at].1 += gbits;
+            }
         }
         order.reverse();
     }

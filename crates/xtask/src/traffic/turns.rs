@@ -13,6 +13,8 @@ const PORT: u16 = 7779;
 /// Of each write and read, and between two looks at what is due: both as `iperf3 -b` has them.
 const BLOCK_BYTES: usize = 128 * 1024;
 const TICK: Duration = Duration::from_millis(1);
+/// A sender that ends so much later than it should was held up.
+const LATE: Duration = Duration::from_millis(10);
 /// Reading the clock never takes so long; an interrupt does.
 const GAP: Duration = Duration::from_nanos(600);
 
@@ -41,7 +43,7 @@ pub(super) fn spin() -> io::Result<String> {
     })
 }
 
-/// Sends to a [`sink`] at this rate; says how many gigabits.
+/// Sends to a [`sink`] at this rate; says how many gigabits, or 0 if that took too long.
 pub(super) fn pace(address: &str, megabits_per_second: u64) -> io::Result<String> {
     let mut stream = TcpStream::connect((address, PORT))?;
     stream.set_write_timeout(Some(PATIENCE))?;
@@ -58,7 +60,8 @@ pub(super) fn pace(address: &str, megabits_per_second: u64) -> io::Result<String
                 bits += (BLOCK_BYTES * 8) as f64;
             }
         }
-        Ok(bits / 1e9)
+        let is_late = clock.elapsed() > time + LATE;
+        Ok(if is_late { 0.0 } else { bits / 1e9 })
     })
 }
 
