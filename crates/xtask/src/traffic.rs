@@ -75,9 +75,8 @@ pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
         }
         ["spin"] => turns::spin().map_err(|e| format!("spin: {e}")),
         ["sink", address] => turns::sink(address).map_err(|e| format!("sink: {e}")),
-        ["pace", address, megabits] => {
-            turns::pace(address, number(megabits)?).map_err(|e| format!("pace to {address}: {e}"))
-        }
+        ["pace", address, megabits] => turns::pace(address, number(megabits)?, PATIENCE)
+            .map_err(|e| format!("pace to {address}: {e}")),
         ["stalls", millis] => Ok(stalls::run(Duration::from_millis(number(millis)?))),
         ["strangers", to, kind, seconds] => {
             let (kind, time) = (

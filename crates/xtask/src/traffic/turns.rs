@@ -6,7 +6,6 @@ use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use super::PATIENCE;
 use crate::stopwatch::Stopwatch;
 
 const PORT: u16 = 7779;
@@ -44,9 +43,13 @@ pub(super) fn spin() -> io::Result<String> {
 }
 
 /// Sends to a [`sink`] at this rate; says how many gigabits, or 0 if that took too long.
-pub(super) fn pace(address: &str, megabits_per_second: u64) -> io::Result<String> {
+pub(super) fn pace(
+    address: &str,
+    megabits_per_second: u64,
+    patience: Duration,
+) -> io::Result<String> {
     let mut stream = TcpStream::connect((address, PORT))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(patience))?;
     let block = vec![7; BLOCK_BYTES];
     take_turns(|time| {
         let clock = Stopwatch::start();
