@@ -20,7 +20,7 @@ const MIRROR: &str = "http://deb.debian.org/debian";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Of a kernel's package, what is needed.
-const PARTS: [&str; 11] = [
+const PARTS: [&str; 12] = [
     "*/boot/vmlinuz-*",
     "*/modules.builtin*",
     "*/modules.order",
@@ -28,6 +28,7 @@ const PARTS: [&str; 11] = [
     "*/kernel/crypto/*",
     "*/kernel/lib/*",
     "*/kernel/net/*",
+    "*/kernel/drivers/net/dummy.ko*",
     "*/kernel/drivers/net/tun.ko*",
     "*/kernel/drivers/net/veth.ko*",
     "*/kernel/drivers/net/vxlan*",
