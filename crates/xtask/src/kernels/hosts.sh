@@ -222,10 +222,29 @@ try "traffic after programs were detached" answers one 10.32.0.2
 weft a status | grep -q queueing && fail "a trouble that is none: $(weft a status)"
 works "programs outlive a foreign tc qdisc del, or are attached again"
 
+# The first question of a machine always travels.
+on one ip neighbour flush all
+try "traffic after a question" answers one 10.32.0.2
 weft b attach 10.32.0.3/24 --netns "$NAME-two" >"$HERE/said" 2>&1 || fail "attach: $(cat "$HERE/said")"
 try "an address that was announced" answers one 10.32.0.3
 weft a report | grep -q '"kernel_arp_answers": *[1-9]' || fail "no ARP request was answered"
 works "the kernel answers an ARP request for an address of another host"
+
+# One instruction each: the first hands frames on, at our own priority; the second drops them.
+foreign="dev vethwe-bridge ingress"
+on a tc qdisc replace dev vethwe-bridge clsact &&
+	on a tc filter add $foreign pref 1 handle 9 bpf da bytecode '1,6 0 0 4294967295' &&
+	on a tc filter add $foreign pref 7 bpf da bytecode '1,6 0 0 2' || fail "filters of others"
+is_dropped() { ! answers one 10.32.0.2 >/dev/null; }
+try "a foreign filter has its say" is_dropped
+old=$(daemon a)
+kill -9 "$old"
+is_new() { new=$(daemon a) && [ -n "$new" ] && [ "$new" != "$old" ] && is_fast a; }
+try "another daemon beside foreign filters" is_new
+is_dropped && [ "$(on a tc filter show $foreign | grep -c bytecode)" = 2 ] || fail "foreign filters: $(on a tc filter show $foreign)"
+on a tc filter del $foreign pref 7
+try "traffic past a foreign filter" answers one 10.32.0.2
+works "filters of others have their say behind our programs, and outlive a daemon"
 
 if [ "${ALONE:-}" = yes ]; then
 	for host in a b; do weft $host stop >/dev/null; done

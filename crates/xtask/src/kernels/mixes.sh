@@ -150,6 +150,26 @@ recovers() { # from what, with how many objects
 	echo "ok $1"
 }
 
+block_for_a_while() { # packets, at y, which is between two originals: until sleeve has carried
+	on y nft "add table ip blocked { chain in { type filter hook input priority 0; $1 drop; };
+		chain out { type filter hook output priority 0; $1 drop; }; }"
+	for host in y x z; do try "sleeve takes over" are_fast $host 0; done
+	# An original goes on using the flows it has, whatever it says; it has none for a new machine.
+	ip -n in-x link set ethwe address 02:00:00:00:00:99
+	try "an answer by sleeve" answers in-x 10.32.0.3 56
+	on y nft delete table ip blocked
+}
+
+try_blocked() {
+	block_for_a_while "udp dport 6784"
+	since=$(date +%s)
+	try "by the kernel after it was blocked" are_fast y 2
+	took=$(($(date +%s) - since))
+	for host in x z; do try "by the kernel after it was blocked" are_fast $host 1; done
+	try "an answer after it was blocked" answers in-x 10.32.0.3 1348
+	echo "ok sleeve carries while VXLAN is blocked; we were back after $took s, the originals after $(($(date +%s) - since)) s"
+}
+
 # The original's test 111, and more: y is a Weft between two originals, whose container talks all the time. So does a stranger
 # with the address of x, in clear.
 try_faults() {
@@ -193,14 +213,7 @@ try_faults() {
 	kill -9 "$(daemon)"
 	recovers "what a killed daemon left of IPsec is removed" 5
 
-	on y nft 'add table ip blocked { chain in { type filter hook input priority 0; ip protocol esp drop; };
-		chain out { type filter hook output priority 0; ip protocol esp drop; }; }'
-	try "sleeve takes over" are_fast y 0
-	for host in x z; do try "sleeve takes over" are_fast $host 0; done
-	# An original goes on using the flows it has, whatever it says; it has none for a new machine.
-	ip -n in-x link set ethwe address 02:00:00:00:00:99
-	try "an answer by sleeve" answers in-x 10.32.0.3 56
-	on y nft delete table ip blocked
+	block_for_a_while "ip protocol esp"
 	recovers "sleeve carries while ESP is blocked" 5
 
 	kill -9 $(ip netns pids z)
@@ -270,6 +283,7 @@ run() { # shape, kinds of x, y and z
 	try "a broadcast" is_heard_once in-z
 	[ "$mix" != "line original weft original" ] || try_restart
 	if [ -z "${SEALED:-}" ]; then
+		[ "$mix" != "line original weft original" ] || try_blocked
 		is_tripped || fail "the tripwire sees nothing"
 	else
 		[ "$mix" != "line original weft original" ] || try_faults
