@@ -1,6 +1,7 @@
 //! The table of those whose packets are taken, in which each processor counts for itself what goes to and comes from them.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use aya::maps::{Map, MapData, MapError, PerCpuHashMap, PerCpuValues};
@@ -27,6 +28,11 @@ type Address = [u32; 4];
 type Entry = [u64; HEARD + 2];
 /// Where it says when a frame came last: milliseconds of [`uptime`], 0 for never.
 const HEARD: usize = 1 + COUNTERS.len();
+
+/// An entry comes out of a small reserve that a worker of the kernel refills, and nothing tells when it has: after some
+/// hundred in a row it may be empty. It is given so many pauses of this length for each; ten were the most seen.
+const ROOM_PAUSES: u32 = 200;
+const ROOM_PAUSE: Duration = Duration::from_millis(1);
 
 /// What the programs know of the frames of one neighbour, heartbeats aside.
 #[derive(Debug, Default)]
@@ -67,13 +73,24 @@ impl Neighbours {
         }
         next.retain(|address, peer| self.peers.get(address) != Some(peer));
         for (address, peer) in next {
-            let mut entry = Entry::default();
-            entry[0] = peer;
-            let processors = aya::util::nr_cpus().map_err(|(_, error)| error)?;
-            let each = PerCpuValues::try_from(vec![entry; processors])?;
-            self.map.insert(address, each, 0)?;
-            self.peers.insert(address, peer);
+            let mut pauses = 0..ROOM_PAUSES;
+            while let Err(error) = self.insert(address, peer) {
+                if !lacks_memory(&error) || pauses.next().is_none() {
+                    return Err(error);
+                }
+                std::thread::sleep(ROOM_PAUSE);
+            }
         }
+        Ok(())
+    }
+
+    fn insert(&mut self, address: Address, peer: u64) -> Result<(), MapError> {
+        let mut entry = Entry::default();
+        entry[0] = peer;
+        let processors = aya::util::nr_cpus().map_err(|(_, error)| error)?;
+        let each = PerCpuValues::try_from(vec![entry; processors])?;
+        self.map.insert(address, each, 0)?;
+        self.peers.insert(address, peer);
         Ok(())
     }
 
@@ -90,4 +107,8 @@ impl Neighbours {
             silence: heard.map(|millis| uptime().saturating_sub(Duration::from_millis(millis))),
         }
     }
+}
+
+fn lacks_memory(error: &MapError) -> bool {
+    matches!(error, MapError::SyscallError(call) if call.io_error.kind() == ErrorKind::OutOfMemory)
 }

@@ -8,6 +8,7 @@ mod rig;
 mod support;
 
 use std::net::Ipv4Addr;
+use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use linux::fastdp::Rest;
@@ -183,6 +184,25 @@ fn each_of_up_to_1024_neighbours_gets_one_copy_of_a_flood() {
                 .counters()
                 .any(|count| count == ("kernel_left_to_threads", 0))
         );
+    });
+}
+
+#[test]
+fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
+    with_rig(|rig| {
+        let mut tables = tables(0, &crowd(8000));
+        tables.floods.clear();
+        // The kernel's worker, which makes room, now runs only while we sleep.
+        let us = rustix::thread::gettid().as_raw_nonzero();
+        let hog = format!(
+            "taskset -pc {} {us} && chrt -fp 1 {us}",
+            rustix::thread::sched_getcpu()
+        );
+        let done = Command::new("sh").args(["-c", &hog]).output().unwrap();
+        if !done.status.success() {
+            return lab::skip("needs the right to run in real time");
+        }
+        rig.fastdp.program(tables).unwrap();
     });
 }
 
