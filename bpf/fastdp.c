@@ -30,7 +30,8 @@
 /* Flooded frames that are known again. */
 #define PASSAGES 4096
 #define COUNTERS 32
-/* Ports of the bridge that have shortcuts, and of how many frames one tells the daemon that its port is busy. */
+/* Ports of the bridge that have shortcuts, and of how many frames one tells the daemon that its port is busy; those that
+ * the flow cache serves tell nothing. */
 #define SHORTCUTS 32
 #define SAMPLE 256
 
@@ -521,19 +522,21 @@ int weft_shortcut(struct __sk_buff *skb)
 	struct flow *flow = slot(&flows_out, skb, &header);
 	if (!flow)
 		return PASS;
-	u64 time = now();
+	/* Nothing is due at 0: what goes by the clock is left to the first frame of each tick. */
+	u64 time = 0;
 	if (__builtin_expect(!holds(flow, &header, port), 0)) {
+		time = now();
 		u64 peer = peer_past_bridge(our, &header.ethernet, port, time);
 		if (!peer)
 			return PASS;
 		keep(flow, &header, port, peer);
+		sample(port);
 	}
 	/* Never from the cache: a way is taken away just before its seal. */
 	u64 peer = flow->to;
 	struct way *way = lookup(&ways, &peer);
 	if (!way || way->by != BY_VXLAN)
 		return PASS;
-	sample(port);
 	count(SHORTCUTS_OUT);
 	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT, time);
 }
@@ -672,7 +675,6 @@ int weft_inward(struct __sk_buff *skb)
 	struct flow *flow = slot(&flows_in, skb, &header);
 	if (__builtin_expect(neighbour && holds(flow, &header, key.id), 1)) {
 		add(&neighbour->in, skb);
-		sample(flow->to);
 		return hand_in(skb, flow->to);
 	}
 	/* This frame may say that the machine of that flow has moved. */
