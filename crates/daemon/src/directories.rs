@@ -10,11 +10,12 @@ use crate::control_group::ControlGroup;
 use crate::proxy;
 
 /// Prefixes of the names of files we make in them.
-const OWN_FILES: [&str; 5] = [
+const OWN_FILES: [&str; 6] = [
     "weft.",
     "supervisor.lock",
     "notify.sock",
     "launched",
+    "originals",
     "weave.sock",
 ];
 /// Rights of everybody but the owner.

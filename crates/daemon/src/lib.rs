@@ -32,6 +32,7 @@ pub mod proxy;
 mod random;
 pub mod reset;
 pub mod resolve;
+pub mod restart;
 #[cfg(test)]
 mod scratch;
 pub mod snapshot;

@@ -46,15 +46,13 @@ use crate::peer_name::{self, OwnName};
 use crate::plugin;
 use crate::proxy;
 use crate::reset::BRIDGE;
+use crate::restart::{Originals, forget_launch, is_restart, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
 use crate::{clock, config, random, resolve};
 
 /// Prefix of the names of the records of address allocation.
 const IPAM_ROWS: &str = "ipam/";
-/// File in the run directory that exists while a launch has not been stopped: a daemon that finds
-/// it was restarted after a crash.
-const LAUNCHED: &str = "launched";
 
 /// How long a daemon that ends by itself stays to answer those who wait.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
@@ -62,12 +60,6 @@ const LAST_ANSWERS: Duration = Duration::from_millis(200);
 /// What the operator is told about a launch on this host that works nevertheless.
 pub fn notice() -> Option<String> {
     plane::tap_name().ok().and_then(plane::name_notice)
-}
-
-/// Removes what makes the next start count as a restart.
-pub fn forget_launch(run_dir: &Path) {
-    // Nothing to forget is the normal case.
-    let _ = std::fs::remove_file(run_dir.join(LAUNCHED));
 }
 
 /// Runs a daemon until it is told to end. Blocks.
@@ -165,7 +157,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         clients.services(dns),
         (side.station, mesh.password.clone()),
     ));
-    app.register_present(&store, host.run_dir.join(LAUNCHED).exists())
+    app.register_present(&store, is_restart(&host.run_dir))
         .await;
     let _servers = clients.serve(&app, &host, control_group.as_ref(), &tasks)?;
     host_side::watch(side.host, data_plane, &tasks)?;
@@ -202,7 +194,7 @@ impl Drop for EndOfFastdp {
 
 /// Says that all is there, and goes on until told to stop.
 async fn stay(app: &App, run_dir: &Path, signals: Signals, tasks: &Tasks) -> anyhow::Result<()> {
-    std::fs::write(run_dir.join(LAUNCHED), "").context("marking the launch")?;
+    mark_launch(run_dir).context("marking the launch")?;
     let _troubles = tasks.spawn("troubles", app.watch());
     app.set_ready();
     notify("READY=1");
@@ -395,12 +387,18 @@ fn bring_up(
     let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
     let (plane, events) = started.context("starting the data plane (UDP)")?;
     node_config.mesh.short_id = plane.short_id();
+    let originals;
+    (originals, node_config.mesh.former_neighbours) = Originals::open(&host.run_dir);
     offer_fastdp(&mut node_config, plane.has_fastdp());
     let node = Node::new(node_config, random::bytes()?, clock::now());
     let ports = plane.ports().into_iter();
     host_side.keep_ports(ports.map(|port| port.interface.to_owned()).collect())?;
     let plane = Arc::new(plane);
-    let plane = HostPlane { plane, events };
+    let plane = HostPlane {
+        plane,
+        events,
+        originals,
+    };
     let host_handle = HostHandle::start(host_side, tasks)?;
     plane.plane.reconcile();
     store.put(BRIDGE, &host.bridge)?;
@@ -564,7 +562,7 @@ async fn initial_peers(
     if mesh.resume && !mesh.peers.is_empty() {
         bail!("You must not specify an initial peer list in conjunction with --resume");
     }
-    let resumes = mesh.resume || host.run_dir.join(LAUNCHED).exists();
+    let resumes = mesh.resume || is_restart(&host.run_dir);
     let texts = if resumes {
         let remembered: Vec<String> = store.get(DIRECT_PEERS)?.unwrap_or_default();
         let list = remembered.join(" ");
@@ -768,7 +766,7 @@ mod tests {
 
         let resumed = find(mesh(&[], true)).await.expect("remembered");
         assert_eq!(resumed, remembered);
-        std::fs::write(host.run_dir.join(LAUNCHED), "").expect("marked");
+        mark_launch(&host.run_dir).expect("marked");
         let restarted = find(mesh(&["192.0.2.2"], false)).await.expect("remembered");
         assert_eq!(restarted, remembered);
         forget_launch(&host.run_dir);

@@ -39,6 +39,8 @@ pub struct MeshConfig {
     pub announce_weft: bool,
     /// The short id we had, if packets may still bear it; else one is drawn.
     pub short_id: Option<u16>,
+    /// Where neighbours of the process before us listen at our port. With discovery each is dialled once.
+    pub former_neighbours: Vec<IpAddr>,
 }
 
 impl MeshConfig {
@@ -60,6 +62,7 @@ impl MeshConfig {
             weft_capabilities: Vec::new(),
             announce_weft: true,
             short_id: None,
+            former_neighbours: Vec::new(),
         }
     }
 

@@ -86,7 +86,7 @@ pub(crate) enum Ending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) address: SocketAddr,
-    /// The user asked for it: it may introduce a peer we never heard of.
+    /// The user asked for it, or it was a neighbour before we started: it may introduce a peer we never heard of.
     pub(crate) direct: bool,
 }
 
@@ -183,6 +183,8 @@ pub(crate) struct Maker {
     attempts_max: usize,
     /// By what was typed.
     direct: BTreeMap<String, Vec<SocketAddr>>,
+    /// Neighbours of the process before us that have not been dialled and have not come.
+    former: BTreeSet<SocketAddr>,
     targets: BTreeMap<SocketAddr, Target>,
     connections: BTreeMap<LinkId, SocketAddr>,
     terminations: u64,
@@ -198,10 +200,20 @@ impl Maker {
             discovery,
             attempts_max: attempts_max.clamp(1, ATTEMPTS_MAX),
             direct: BTreeMap::new(),
+            former: BTreeSet::new(),
             targets: BTreeMap::new(),
             connections: BTreeMap::new(),
             terminations: 0,
             looked_at: None,
+        }
+    }
+
+    /// Has each of these dialled once, if we may dial whom the user did not name.
+    pub(crate) fn recall(&mut self, former: &[IpAddr], now: Instant) {
+        for ip in former.iter().filter(|_| self.discovery) {
+            let address = canonical(SocketAddr::new(*ip, self.port));
+            self.former.insert(address);
+            self.targets.insert(address, Target::new(now));
         }
     }
 
@@ -266,6 +278,7 @@ impl Maker {
     /// A connection was added to our peer entry.
     pub(crate) fn connection_created(&mut self, link: LinkId, remote: SocketAddr) {
         self.connections.insert(link, remote);
+        self.former.retain(|former| former.ip() != remote.ip());
         if link.is_outbound()
             && let Some(target) = self.targets.get_mut(&remote)
         {
@@ -368,7 +381,7 @@ impl Maker {
             target.is_urgent = false;
             attempts.push(Attempt {
                 address: *address,
-                direct: direct.contains(address),
+                direct: self.former.remove(address) || direct.contains(address),
             });
         }
         attempts
@@ -519,7 +532,7 @@ impl Maker {
             .iter()
             .filter(|(link, _)| !link.is_outbound());
         let inbound_ips: BTreeSet<IpAddr> = inbound.map(|(_, remote)| remote.ip()).collect();
-        let mut valid = BTreeSet::new();
+        let mut valid = self.former.clone();
         for addresses in self.direct.values() {
             let has_come = |address: &SocketAddr| {
                 address.port() == 0 && inbound_ips.contains(&address.ip())

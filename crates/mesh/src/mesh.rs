@@ -87,12 +87,10 @@ impl Mesh {
         let keys = KeySource::seeded_by(&mut first);
         let mut rng = StdRng::from_rng(&mut first);
         let peers = PeerTable::new(config.name, &config.nickname, uid, short_id);
+        let mut maker = Maker::new(config.port, config.discovery, config.attempts_max);
+        maker.recall(&config.former_neighbours, now);
         Self {
-            dials: Dials::new(Maker::new(
-                config.port,
-                config.discovery,
-                config.attempts_max,
-            )),
+            dials: Dials::new(maker),
             config,
             topology: Topology::new(peers, &mut rng),
             rng,

@@ -88,7 +88,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
     }
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
-    daemon::start::forget_launch(&run_dir);
+    daemon::restart::forget_launch(&run_dir);
     if args.launch.foreground {
         return run_daemon(&options, config);
     }

@@ -119,7 +119,7 @@ fn end_daemon() -> Result<bool, Failure> {
         found = true;
         end_process(pid).map_err(anyhow::Error::from)?;
     }
-    daemon::start::forget_launch(&run_dir());
+    daemon::restart::forget_launch(&run_dir());
     plugin::remove_stale_sockets();
     proxy::remove_stale_socket();
     Ok(found)

@@ -8,6 +8,8 @@ use overlay::mac::MacCorrection;
 use overlay::table::{ForwardingTable, PlaneEvent};
 use plane::{Ended, Events, Plane};
 
+use crate::restart::Originals;
+
 /// A data plane, as the driver sees it.
 pub trait DataPlane: Send {
     /// Publishes a snapshot.
@@ -32,10 +34,13 @@ pub struct HostPlane {
     pub plane: Arc<Plane>,
     /// Its events.
     pub events: Events,
+    /// What the next daemon has to know of its snapshots.
+    pub originals: Originals,
 }
 
 impl DataPlane for HostPlane {
     fn program(&mut self, table: Arc<ForwardingTable>) {
+        self.originals.follow(&table);
         self.plane.program(table);
     }
 

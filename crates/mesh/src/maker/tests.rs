@@ -363,6 +363,31 @@ fn without_discovery_only_direct_peers_are_dialled() {
 }
 
 #[test]
+fn former_neighbours_are_dialled_once_unless_they_come_or_discovery_is_off() {
+    let former = ["10.0.0.2", "10.0.0.3"].map(|ip| ip.parse().unwrap());
+    let mut bench = Bench::new();
+    bench.maker.recall(&former, bench.now);
+    assert_eq!(bench.maker.next_due(), Some(bench.now));
+    let came_from = at("10.0.0.3:50000");
+    bench
+        .maker
+        .connection_created(LinkId::inbound(1), came_from);
+    let attempt = Attempt {
+        address: at("10.0.0.2:6783"),
+        direct: true,
+    };
+    assert_eq!(bench.maker.choose(&bench.peers, bench.now), [attempt]);
+    bench.fail("10.0.0.2:6783");
+    bench.now += INTERVAL_MAX;
+    assert!(bench.choose().is_empty());
+    assert_eq!(bench.maker.next_due(), None);
+
+    bench.maker = Maker::new(6783, false, ATTEMPTS_MAX);
+    bench.maker.recall(&former, bench.now);
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
 fn replace_and_forget_change_what_is_wanted() {
     let mut bench = Bench::new();
     bench.connect(&["10.0.0.2", "10.0.0.3"]);

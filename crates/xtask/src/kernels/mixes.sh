@@ -58,6 +58,18 @@ try() { # what, command: until it succeeds
 	done
 }
 
+millis() { # since the machine started
+	awk '{ printf "%d", $1 * 1000 }' /proc/uptime
+}
+
+within() { # milliseconds, what, command: until it succeeds; sets `took`
+	limit=$1 since=$(millis)
+	shift
+	try "$@"
+	took=$(($(millis) - since))
+	[ $took -le "$limit" ] || fail "$1: after $took ms"
+}
+
 cable() { # host, host, network
 	ip -n "$1" link add "to-$2" type veth peer name "to-$1" netns "$2"
 	ip -n "$1" address add "$3.1/24" dev "to-$2"
@@ -123,10 +135,10 @@ answers() { # from, address, bytes
 	on "$1" ping -q -c 1 -W 1 -M do -s "$3" "$2"
 }
 
-transfer() { # megabytes from x to z, compared at both ends
-	on in-z "$XTASK" traffic receive 10.32.0.3 >"$HERE/received" 2>&1 &
+transfer() { # from, to, its address: megabytes, compared at both ends
+	on "in-$2" "$XTASK" traffic receive "$3" >"$HERE/received" 2>&1 &
 	receiver=$!
-	try "a transfer" on in-x "$XTASK" traffic send 10.32.0.3 3
+	try "a transfer" on "in-$1" "$XTASK" traffic send "$3" 3
 	cp "$HERE/said" "$HERE/sent"
 	wait $receiver || fail "the receiver: $(cat "$HERE/received")"
 	cmp -s "$HERE/sent" "$HERE/received" || fail "$(cat "$HERE/sent") became $(cat "$HERE/received")"
@@ -162,12 +174,10 @@ block_for_a_while() { # packets, at y, which is between two originals: until sle
 
 try_blocked() {
 	block_for_a_while "udp dport 6784"
-	since=$(date +%s)
-	try "by the kernel after it was blocked" are_fast y 2
-	took=$(($(date +%s) - since))
+	within 10000 "by the kernel after it was blocked" are_fast y 2
 	for host in x z; do try "by the kernel after it was blocked" are_fast $host 1; done
 	try "an answer after it was blocked" answers in-x 10.32.0.3 1348
-	echo "ok sleeve carries while VXLAN is blocked; we were back after $took s, the originals after $(($(date +%s) - since)) s"
+	echo "ok sleeve carries while VXLAN is blocked; we were back after $took ms, the originals after $(($(millis) - since)) ms"
 }
 
 # The original's test 111, and more: y is a Weft between two originals, whose container talks all the time. So does a stranger
@@ -231,21 +241,28 @@ try_faults() {
 	echo "ok stop and reset leave nothing of IPsec but what is foreign"
 }
 
-# y is a Weft between two originals. A connection from x to its container goes on when its daemon is killed.
+is_talking() { # whether the container of y gets segments
+	segments() { on in-y awk '/^Tcp: [0-9]/ { print $11 }' /proc/net/snmp; }
+	before=$(segments)
+	sleep 0.2
+	[ "$(segments)" -gt $((before + 2)) ]
+}
+
+# y is a Weft between two originals, of which it was not told. A connection from x to its container goes on when its daemon is killed.
 try_restart() {
 	on in-y "$XTASK" traffic echo 10.32.0.2 >/dev/null 2>&1 &
 	sleep 2
-	on in-x "$XTASK" traffic pingpong 10.32.0.2 20 >"$HERE/talk" 2>&1 &
+	on in-x "$XTASK" traffic pingpong 10.32.0.2 25 >"$HERE/talk" 2>&1 &
 	talker=$!
-	on in-x ping -c 100 -i 0.2 -W 1 10.32.0.2 >"$HERE/pings" 2>&1 &
-	pinger=$!
 	sleep 3
 	kill -9 "$(daemon)"
+	try "another daemon" on y wget -q -O- http://127.0.0.1:6782/status
+	within 5000 "an answer after a restart" answers in-x 10.32.0.2 56
+	passed=$took
+	within 15000 "the open connection" is_talking
 	wait $talker || fail "the open connection: $(cat "$HERE/talk")"
-	wait $pinger
 	try "by the kernel after a restart" are_fast y 2
-	lost=$((100 - $(grep -c 'bytes from' "$HERE/pings")))
-	echo "ok a connection with an original outlives a killed daemon; pings were lost for $((lost * 200)) ms"
+	echo "ok a connection with an original outlives a killed daemon; frames passed $passed ms after the next one was ready, TCP $((passed + took)) ms"
 }
 
 run() { # shape, kinds of x, y and z
@@ -278,7 +295,9 @@ run() { # shape, kinds of x, y and z
 		try "an answer" answers "in-$1" "10.32.0.$2" 56
 		try "an answer of full size" answers "in-$1" "10.32.0.$2" 1348
 	done
-	transfer
+	transfer x z 10.32.0.3
+	transfer z y 10.32.0.2
+	transfer y x 10.32.0.1
 	try "a broadcast" is_heard_once in-x
 	try "a broadcast" is_heard_once in-z
 	[ "$mix" != "line original weft original" ] || try_restart
