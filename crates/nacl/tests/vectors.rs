@@ -310,3 +310,35 @@ fn keys_and_announcements_of_ipsec_are_the_originals() {
         assert_eq!(Announcement::parse(&body[1..]), None);
     }
 }
+
+/// The kernel does this for us: here it shows that keys and sizes are those of what originals sent.
+#[test]
+fn packets_of_ipsec_open_with_a_key_that_we_derive_and_are_as_long_as_we_reckon() {
+    use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+    let file = "../wire/testdata/fastdp_live.json";
+    let derived = load(file, "hkdf");
+    for vector in load(file, "esp-packet") {
+        let secret = &vector["input"]["key_and_salt"];
+        assert!(
+            derived
+                .iter()
+                .any(|of| of["expect"]["key_and_salt"] == *secret)
+        );
+        let (secret, mut packet) = (bytes(secret), bytes(&vector["input"]["ip_packet"]));
+        let packet_bytes = packet.len();
+        // RFC 4106, with extended sequence numbers: SPI, their low half and the IV stand in front.
+        let (head, sealed) = packet[20..].split_at_mut(16);
+        let nonce = [&secret[32..], &head[8..]].concat();
+        let aad = [&head[..4], &[0; 4], &head[4..8]].concat();
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &secret[..32]).unwrap());
+        let nonce = Nonce::try_assume_unique_for_key(&nonce).unwrap();
+        let opened = key.open_in_place(nonce, Aad::from(aad), sealed).unwrap();
+        assert!(opened.starts_with(&bytes(&vector["expect"]["udp_datagram"])));
+        let in_clear = 20 + usize::from(u16::from_be_bytes([opened[4], opened[5]]));
+        let inner = in_clear - wire::fastdp::overhead_bytes(false);
+        assert_eq!(
+            packet_bytes,
+            in_clear + wire::fastdp::esp_overhead_bytes(inner)
+        );
+    }
+}

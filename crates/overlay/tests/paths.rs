@@ -4,6 +4,7 @@
 
 mod support;
 
+use overlay::frame::capture::Left;
 use overlay::frame::counters::DropReason;
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
 use overlay::protection::Protection;
@@ -224,6 +225,32 @@ fn onto_narrow_fast_datapath(frame: Vec<u8>) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
         injected.map(|(_, frame)| frame).collect()
     };
     (frames(b), frames(c))
+}
+
+#[test]
+fn of_a_flood_the_threads_make_the_copies_that_the_kernel_leaves_to_them() {
+    let origin = name(2);
+    for (left, receivers) in [
+        (Left::Some { origin }, vec![name(1)]),
+        (Left::All { origin }, vec![name(1), name(3)]),
+    ] {
+        let (mut host, mut out) = (Host::before_the_fast_datapath(), Buffers::new(true));
+        let (header, mut frame) = (VnetHeader::default(), ip_frame(60, false));
+        frame[..6].fill(0xff);
+        let path = &mut host.capture;
+        path.handle_left(
+            &host.plan,
+            left,
+            &header,
+            &mut frame,
+            &host.counters,
+            &mut out,
+        );
+        path.flush(&host.counters, &mut out);
+        let mut sent: Vec<PeerName> = out.runs.iter().map(|run| run.to).collect();
+        sent.sort();
+        assert_eq!(sent, receivers);
+    }
 }
 
 #[test]

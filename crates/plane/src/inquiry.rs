@@ -114,3 +114,38 @@ impl Inquiry {
         frame
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMER: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+    const HEIR: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
+    const ASKER: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
+
+    #[test]
+    fn an_asker_is_told_within_a_second_of_an_heir_who_answers_the_question_to_all() {
+        let mut answer = Answer {
+            target: [0; 16],
+            mac: FORMER,
+            time_millis: 0,
+            question: std::array::from_fn(|_| 0),
+        };
+        let head = [&[0xff; 6][..], &ASKER.0, &[8, 6]].concat();
+        answer.question[..head.len()].copy_from_slice(&head);
+        // The heir is heard at once, or just before the last look.
+        for silent_looks in 1..LOOKS {
+            let (start, mut sent) = (crate::clock::now(), Vec::new());
+            let mut send = |_, frame: &[u8]| sent.push(frame.to_vec());
+            let mut inquiry = Inquiry::begin(answer, start, &mut send);
+            for _ in 0..silent_looks {
+                assert!(inquiry.look(None, inquiry.due, &mut send));
+            }
+            assert!(inquiry.due < start + Duration::from_secs(1));
+            assert!(!inquiry.look(Some(HEIR), inquiry.due, &mut send));
+            let to: Vec<&[u8]> = sent.iter().map(|frame| &frame[DESTINATION]).collect();
+            assert_eq!(to, [FORMER.0, [0xff; 6], [0xff; 6], ASKER.0]);
+            assert_eq!(sent[3][SENDER_MAC], HEIR.0);
+        }
+    }
+}

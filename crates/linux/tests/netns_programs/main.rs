@@ -11,8 +11,9 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
-use linux::fastdp::Rest;
-use rig::{HERE, OUTER_BYTES, Rig, crowd, frame, packet, tables};
+use linux::fastdp::{Fastdp, Rest, Setup, Way};
+use linux::tap::{Layer, Tap};
+use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
 use serde_json::Value as Json;
 use support::can_run;
 use wire::PeerName;
@@ -202,7 +203,26 @@ fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
         if !done.status.success() {
             return lab::skip("needs the right to run in real time");
         }
+        let taken = rig.fastdp.program(tables);
+        Command::new("chrt")
+            .args(["-op", "0", &us.to_string()])
+            .status()
+            .unwrap();
+        taken.unwrap();
+    });
+}
+
+#[test]
+fn a_frame_for_a_peer_that_cannot_be_reached_is_counted_against_its_sender() {
+    with_rig(|rig| {
+        let mut tables = tables(B, &A_AND_C);
+        let closed = Way::closed(Some(A_AND_C[1].0));
+        tables.ways.insert(PeerName::from_u64(2), closed);
         rig.fastdp.program(tables).unwrap();
+        rig.cable.send(&live("live-relay-1"));
+        assert_eq!(rig.cable.waiting(), None);
+        let account = rig.fastdp.account_of(A_AND_C[0].1.into());
+        assert_eq!(account.counters["dropped_no_route"], 1);
     });
 }
 
@@ -315,6 +335,14 @@ fn a_detached_program_is_put_back_in_front_of_another_products() {
         unsafe { libc::syscall(libc::SYS_bpf, 9, words.as_ptr(), size_of_val(&words)) };
         assert_eq!(outward_programs().unwrap(), ["to_daemon"]);
         assert!(rig.fastdp.reconcile().unwrap());
+        assert_eq!(outward_programs().unwrap(), ["weft_outward", "to_daemon"]);
+        // A daemon that takes over leaves it there.
+        let _tap = Tap::create("next", Layer::Frames).unwrap();
+        let _next = Fastdp::start(&Setup {
+            tap: "next",
+            ..SETUP
+        })
+        .unwrap();
         assert_eq!(outward_programs().unwrap(), ["weft_outward", "to_daemon"]);
     });
 }

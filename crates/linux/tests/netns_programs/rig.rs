@@ -22,6 +22,13 @@ pub const OUTER_BYTES: usize = 36;
 /// The address of the rig.
 pub const HERE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 2);
 const US: PeerName = PeerName::from_u64(1 << 40);
+pub const SETUP: Setup<'_> = Setup {
+    port: "port",
+    tap: "daemon",
+    udp_port: 6784,
+    us: US,
+    has_arp_answers: false,
+};
 
 #[allow(dead_code, reason = "the benchmark needs less than the tests")]
 pub struct Rig {
@@ -38,9 +45,8 @@ impl Rig {
         let space = Space::new("programs");
         space.sh("echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6");
         space.run(|| {
-            let setup = Setup { port: "port", tap: "daemon", udp_port: 6784, us: US, has_arp_answers: false };
             let daemon = End(Tap::create("daemon", Layer::Frames).unwrap());
-            let (fastdp, news) = Fastdp::start(&setup).unwrap();
+            let (fastdp, news) = Fastdp::start(&SETUP).unwrap();
             let mut rig = Self {
                 fastdp,
                 news,

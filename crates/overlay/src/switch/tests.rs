@@ -375,3 +375,27 @@ fn a_tunnel_that_cannot_see_a_loss_goes_by_one_that_can() {
     assert!(drain(&mut switch).contains(&SwitchOutput::Established));
     assert_eq!(switch.best(), Some(Kind::Fastdp));
 }
+
+#[test]
+fn a_heartbeat_of_the_fast_datapath_is_answered_as_originals_do() {
+    let file: serde_json::Value =
+        serde_json::from_str(include_str!("../../../wire/testdata/fastdp.json")).unwrap();
+    let mut vectors = file["vectors"].as_array().unwrap().iter();
+    let vector = vectors.find(|v| v["id"] == "fastdp-ctl-ack").unwrap();
+    let mut switch = switch(&[Kind::Fastdp, Kind::Sleeve], Some("fastdp sleeve")).unwrap();
+    let now = base();
+    switch.confirm(now);
+    let heard = FastdpEvent::Heard {
+        from: "192.0.2.2:50000".parse().unwrap(),
+        connection_uid: UID,
+    };
+    switch.handle_event(LaneEvent::Fastdp(heard), now);
+    let mut said = String::new();
+    for output in drain(&mut switch) {
+        if let SwitchOutput::Control(control) = output {
+            let bytes = wire::message::Message::Overlay(control).encode();
+            said.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
+        }
+    }
+    assert_eq!(said, vector["expect"]);
+}

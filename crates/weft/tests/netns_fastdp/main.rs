@@ -171,6 +171,10 @@ fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
         hosts[1].peer_name()
     );
     assert!(metrics.contains(&sent), "{metrics}");
+    assert!(
+        metrics.contains("weft_peer_packets_total{direction=\"out\""),
+        "{metrics}"
+    );
     let tunnel = ",reason=\"preferred\",type=\"fastdp\"} 1376\n";
     assert!(metrics.contains(tunnel), "{metrics}");
     let flows = metrics
@@ -491,9 +495,8 @@ fn where_everything_is_encrypted_the_kernel_forwards_nothing() {
     });
 }
 
-/// Only one of the two is in a subnet that both trust.
 #[test]
-fn the_kernel_forwards_to_trusted_peers_alone() {
+fn trust_that_is_not_returned_lets_nothing_pass_in_clear_whatever_becomes_of_the_daemon() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
     hosts[0].launch(&["--trusted-subnets=192.168.77.0/24"]);
@@ -511,4 +514,33 @@ fn the_kernel_forwards_to_trusted_peers_alone() {
         hosts[0].weft(words);
         ping(&a.namespace, "10.32.0.2", 1, &[]);
     }
+}
+
+#[test]
+fn the_kernel_forwards_to_trusted_peers_alone_also_after_a_crash() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "trusted", "other"]);
+    for host in &hosts {
+        host.set_password(Some(lab::PASSWORD));
+    }
+    let capture = lab.capture();
+    let trust = "--trusted-subnets=192.168.77.0/24";
+    hosts[0].launch(&[trust]);
+    hosts[1].launch(&[trust, "--no-discovery", "192.168.77.1"]);
+    hosts[2].launch(&["--no-discovery", "192.168.77.1"]);
+    hosts[0].wait_established(2);
+    hosts[0].wait_status("connections", |status| status.contains(" fastdp "));
+    let containers =
+        [1, 2, 3].map(|n| lab.attached(&hosts[n - 1], "c", &[&format!("10.32.0.{n}/24")]));
+    let near = &containers[..2];
+    for container in near {
+        wait_ping(&container.namespace, "10.32.0.3");
+    }
+    hosts[0].kill_everything();
+    assert_pings(&near[0].namespace, "10.32.0.2");
+    for container in near {
+        ping(&container.namespace, "10.32.0.3", 1, &[]);
+        ping(&container.namespace, "10.32.0.255", 1, &["-b"]);
+    }
+    assert_eq!(capture.matching("udp port 6784 and host 192.168.77.3"), "");
 }

@@ -7,7 +7,7 @@ use crate::{MEGABYTE, counter, pair};
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::patience::wait_until;
-use lab::traffic::{ping, transfer, wait_ping};
+use lab::traffic::{assert_no_pings, ping, transfer, wait_ping};
 
 /// Whether the kernel has TCX; says so if not.
 fn has_shortcuts() -> bool {
@@ -71,6 +71,20 @@ fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
             shell(host, &deed);
             wait_shortcuts(host, &containers, are_taken, &deed);
         }
+    }
+}
+
+#[test]
+fn a_container_with_a_shortcut_reaches_neither_other_subnets_nor_hosts() {
+    let Some((lab, hosts, containers)) = busy_pair() else {
+        return;
+    };
+    let _other = lab.attached(&hosts[1], "other", &["10.33.0.2/24"]);
+    let a = &containers[0].namespace;
+    a.ip(&["route", "add", "default", "dev", "ethwe"]);
+    for address in ["10.33.0.2", &hosts[0].address(0), &hosts[1].address(0)] {
+        wait_shortcuts(&hosts[0], &containers, true, address);
+        assert_no_pings(a, address);
     }
 }
 
