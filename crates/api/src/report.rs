@@ -144,6 +144,9 @@ pub struct Router {
     pub protocol_min_version: u8,
     /// Highest protocol version accepted.
     pub protocol_max_version: u8,
+    /// Whether older versions than 3 are accepted, though no peer needs them; Weft only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protocol_may_be_raised: bool,
     /// Whether a password is set.
     pub encryption: bool,
     /// Whether peers are discovered through other peers.

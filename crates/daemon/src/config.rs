@@ -49,9 +49,9 @@ pub struct MeshOptions {
     pub listen: Option<IpAddr>,
     /// TCP and UDP port.
     pub port: u16,
-    /// Lowest protocol version accepted, 1 or 2.
+    /// Lowest protocol version accepted: 1, 2, or with a password 3.
     pub min_protocol_version: u8,
-    /// Highest protocol version spoken: 2, or 1 to rehearse the old one.
+    /// Highest protocol version spoken: 3, or less to rehearse an old one.
     pub max_protocol_version: u8,
     /// Name given by the user.
     pub name: Option<PeerName>,

@@ -149,6 +149,7 @@ fn router(status: &NodeStatus, facts: &Facts) -> Router {
         protocol: "weave".to_owned(),
         protocol_min_version: mesh.protocol_versions.0,
         protocol_max_version: mesh.protocol_versions.1,
+        protocol_may_be_raised: mesh.all_speak_3 && mesh.protocol_versions.0 < 3,
         encryption: mesh.encryption,
         peer_discovery: mesh.discovery,
         name: mesh.name.to_string(),

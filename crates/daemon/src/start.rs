@@ -16,7 +16,7 @@ use ipam::{Ipam, IpamConfig};
 use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
 use linux::kernel::Ports;
 use linux::netlink::Netlink;
-use mesh::{DirectPeer, MeshConfig};
+use mesh::{Credentials, DirectPeer, MeshConfig};
 use names::NamesConfig;
 use node::Node;
 use overlay::capabilities::{Capabilities, Capability};
@@ -625,7 +625,7 @@ impl Drop for UndoBridge {
 
 fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     let mut config = MeshConfig::new(name, mesh.nickname.clone());
-    config.password = mesh.password.clone();
+    config.password = mesh.password.clone().map(Credentials::stretch);
     config.port = mesh.port;
     config.min_protocol_version = mesh.min_protocol_version;
     config.max_protocol_version = mesh.max_protocol_version;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mesh::status::TargetCounts;
-use mesh::{DirectPeer, LinkSeed, MeshConfig, Password};
+use mesh::{Credentials, DirectPeer, LinkSeed, MeshConfig};
 use node::{Command, Config, Connect, Input, Node, NodeStatus, Output, RequestId};
 use overlay::table::ForwardingTable;
 use wire::handshake::Features;
@@ -95,7 +95,7 @@ impl Shell {
         let mut mesh = MeshConfig::new(US, "ours");
         mesh.password = setting
             .has_password
-            .then(|| Password::new(PASSWORD))
+            .then(|| Credentials::simulated(PASSWORD))
             .flatten();
         mesh.conn_limit = setting.conn_limit;
         mesh.min_protocol_version = 1;

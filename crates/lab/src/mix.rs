@@ -61,7 +61,7 @@ impl<'a> Recipe<'a> {
             shape,
             is_encrypted,
             trusted: (None, None),
-            weft_speaks: "2",
+            weft_speaks: "3",
             weft_password: if is_encrypted { Some(PASSWORD) } else { None },
             has_names: false,
         }
@@ -182,7 +182,7 @@ impl Mix {
                 }
                 let name = peer_name(index + 1);
                 command.args(["launch", "--nickname", host.name(), "--name", &name]);
-                command.args(["--min-protocol-version", &self.weft_speaks]);
+                command.args(["--min-protocol-version", self.weft_speaks.as_str().min("2")]);
                 let output = run(command.args(arguments));
                 assert!(output.status.success(), "{output:?}{}", host.story());
             }

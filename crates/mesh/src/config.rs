@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use nacl::hybrid::Stretched;
 use sha2::{Digest, Sha256};
+use wire::handshake::VersionRange;
 use wire::{Cidr, PeerName};
 use zeroize::Zeroizing;
 
@@ -16,12 +18,12 @@ pub struct MeshConfig {
     /// Our nickname, the host name by default.
     pub nickname: String,
     /// Passphrase; `None` means links in clear.
-    pub password: Option<Password>,
+    pub password: Option<Credentials>,
     /// Our TCP port; completes peers given without a port.
     pub port: u16,
-    /// Lowest protocol version we accept: 1 or 2.
+    /// Lowest protocol version we accept: 1, 2, or with a password 3.
     pub min_protocol_version: u8,
-    /// Highest protocol version we speak: 2, or 1 in tests of the old one.
+    /// Highest protocol version we speak: 3, or less in tests of old ones. Only Wefts with a password offer 3.
     pub max_protocol_version: u8,
     /// Subnets whose peers need no encryption of the data plane; those of IPv4 written as such.
     pub trusted_subnets: Vec<Cidr>,
@@ -35,7 +37,7 @@ pub struct MeshConfig {
     pub overlays: Vec<String>,
     /// Capability words we announce as a Weft.
     pub weft_capabilities: Vec<String>,
-    /// Whether to announce ourselves as a Weft at all.
+    /// Whether to announce ourselves as a Weft at all. Tests play originals without; those seal first.
     pub announce_weft: bool,
     /// The short id we had, if packets may still bear it; else one is drawn.
     pub short_id: Option<u16>,
@@ -53,7 +55,7 @@ impl MeshConfig {
             password: None,
             port: 6783,
             min_protocol_version: 2,
-            max_protocol_version: 2,
+            max_protocol_version: 3,
             trusted_subnets: Vec::new(),
             conn_limit: 200,
             discovery: true,
@@ -63,6 +65,15 @@ impl MeshConfig {
             announce_weft: true,
             short_id: None,
             former_neighbours: Vec::new(),
+        }
+    }
+
+    /// The protocol versions that we offer.
+    pub(crate) fn versions(&self) -> VersionRange {
+        let has_3 = self.password.is_some() && self.announce_weft;
+        VersionRange {
+            min: self.min_protocol_version,
+            max: self.max_protocol_version.min(if has_3 { 3 } else { 2 }),
         }
     }
 
@@ -86,6 +97,40 @@ pub struct Dialect {
     /// The capability word of those who understand it; we announce it too
     /// ([`MeshConfig::weft_capabilities`]).
     pub word: &'static str,
+}
+
+/// The passphrase in the forms that links need. Never printed.
+#[derive(Clone)]
+pub struct Credentials {
+    password: Password,
+    stretched: Arc<Stretched>,
+}
+
+impl Credentials {
+    /// Takes 32 MiB for about a tenth of a second: for the shell, once.
+    pub fn stretch(password: Password) -> Self {
+        let stretched = Arc::new(Stretched::new(password.expose().as_bytes()));
+        Self {
+            password,
+            stretched,
+        }
+    }
+
+    /// In no time, for simulations: in version 3 they fit no real peer's. An empty passphrase is none.
+    pub fn simulated(text: &str) -> Option<Self> {
+        Some(Self {
+            password: Password::new(text)?,
+            stretched: Arc::new(Stretched::simulated(text.as_bytes())),
+        })
+    }
+
+    pub(crate) const fn password(&self) -> &Password {
+        &self.password
+    }
+
+    pub(crate) fn stretched(&self) -> &Stretched {
+        &self.stretched
+    }
 }
 
 /// The passphrase. Never printed; clones share one place in memory, which is wiped with the last of them.

@@ -26,7 +26,7 @@ mod routes;
 pub mod status;
 
 pub use bucket::TokenBucket;
-pub use config::{Dialect, MeshConfig, Password};
+pub use config::{Credentials, Dialect, MeshConfig, Password};
 pub use keys::LinkSeed;
 pub use link::DEATH_KNOWN_MAX;
 pub use maker::DirectPeer;

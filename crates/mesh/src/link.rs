@@ -21,6 +21,8 @@ use session::{Session, SessionError};
 
 /// Within this the other end's header must be here.
 pub(crate) const HEADER_DEADLINE: Duration = Duration::from_secs(10);
+/// Within this of the keys, an original must have proved the password.
+pub(crate) const PROOF_DEADLINE: Duration = Duration::from_secs(5);
 /// Within this of the one before the next message must be here.
 pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(60);
 /// Within this of the death of a peer that had no time to say so, all who are in reach of each other

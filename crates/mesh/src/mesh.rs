@@ -74,10 +74,10 @@ impl Mesh {
     /// A mesh without connections. The seed feeds every random choice and, with the seed of each link,
     /// every ephemeral key, so it must be secret and used once.
     pub fn new(config: MeshConfig, seed: [u8; 32], now: Instant) -> Self {
-        let versions = config.min_protocol_version..=config.max_protocol_version;
+        let versions = config.versions();
         assert!(
-            !versions.is_empty() && (1..=2).contains(versions.end()),
-            "versions are 1 and 2"
+            (1..=versions.max).contains(&versions.min) && versions.max <= 3,
+            "versions are 1, 2, and with a password 3"
         );
         let mut first = StdRng::from_seed(seed);
         let uid = first.random_range(1..=u64::MAX);

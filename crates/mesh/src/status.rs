@@ -18,6 +18,8 @@ pub struct MeshStatus {
     pub uid: u64,
     /// Lowest and highest protocol version we accept.
     pub protocol_versions: (u8, u8),
+    /// Whether there are other peers, and we are linked to each by version 3.
+    pub all_speak_3: bool,
     /// Whether a password is set.
     pub encryption: bool,
     /// Whether discovery is on.

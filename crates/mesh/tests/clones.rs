@@ -113,6 +113,7 @@ fn old_peer(called: usize) -> MeshConfig {
     MeshConfig {
         name: name(called),
         max_protocol_version: 1,
+        announce_weft: false,
         ..encrypted(2)
     }
 }

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use mesh::status::TargetState;
 use mesh::{DirectPeer, MeshConfig};
-use net::{Net, config, direct, encrypted, ip, name, secs};
+use net::{Net, config, direct, encrypted, ip, name, original, secs};
 use wire::{Cidr, PeerName};
 
-fn versions(max: u8, config: MeshConfig) -> MeshConfig {
-    MeshConfig {
-        max_protocol_version: max,
-        ..config
+/// A Weft, or an original of this version.
+fn speaking(version: u8, config: MeshConfig) -> MeshConfig {
+    if version == 3 {
+        config
+    } else {
+        original(version, config)
     }
 }
 
@@ -42,18 +44,30 @@ fn check_pair(mut net: Net, version: u8, is_encrypted: bool) {
         |connection: &mesh::Connection| connection.data_key.as_ref().map(|k| *k.expose_bytes());
     assert_eq!(key(one), key(other));
     assert_eq!(key(one).is_some(), is_encrypted);
-    assert_eq!(one.features.weft.is_some(), version == 2);
+    assert!(
+        status
+            .iter()
+            .all(|status| status.all_speak_3 == (version == 3))
+    );
     net.assert_agreement();
     net.run(secs(600));
     assert_eq!(net.seen[0].added, 1, "the link lives on heartbeats");
 }
 
 #[test]
-fn two_peers_connect_in_both_versions_with_and_without_encryption() {
-    for (version, ours, theirs) in [(2, 2, 2), (1, 1, 2), (1, 2, 1), (1, 1, 1)] {
-        let plain = vec![versions(ours, config(0)), versions(theirs, config(1))];
-        check_pair(Net::new(plain), version, false);
-        let secret = vec![versions(ours, encrypted(0)), versions(theirs, encrypted(1))];
+fn two_peers_connect_in_all_versions_with_and_without_encryption() {
+    for (version, ours, theirs) in [
+        (3, 3, 3),
+        (2, 3, 2),
+        (2, 2, 3),
+        (2, 2, 2),
+        (1, 1, 3),
+        (1, 3, 1),
+        (1, 1, 1),
+    ] {
+        let plain = vec![speaking(ours, config(0)), speaking(theirs, config(1))];
+        check_pair(Net::new(plain), version.min(2), false);
+        let secret = vec![speaking(ours, encrypted(0)), speaking(theirs, encrypted(1))];
         check_pair(Net::new(secret), version, true);
     }
 }
@@ -61,8 +75,8 @@ fn two_peers_connect_in_both_versions_with_and_without_encryption() {
 #[test]
 fn it_does_not_matter_how_the_byte_stream_is_cut() {
     for chunk in (1..64).chain([100, 200, 333]) {
-        for version in [1, 2] {
-            let configs = vec![versions(version, encrypted(0)), encrypted(1)];
+        for version in [1, 2, 3] {
+            let configs = vec![speaking(version, encrypted(0)), encrypted(1)];
             let mut net = Net::new(configs);
             net.chunk = Some(chunk);
             check_pair(net, version, true);
@@ -72,17 +86,19 @@ fn it_does_not_matter_how_the_byte_stream_is_cut() {
 
 #[test]
 fn different_passwords_do_not_connect() {
-    for version in [1, 2] {
-        let mut theirs = versions(version, encrypted(1));
-        theirs.password = mesh::Password::new("other");
+    for version in [1, 2, 3] {
+        let mut theirs = speaking(version, encrypted(1));
+        theirs.password = mesh::Credentials::simulated("other");
         let mut net = Net::new(vec![encrypted(0), theirs]);
         net.connect(0, 1);
         net.run(secs(60));
         assert_eq!(net.seen[0].added + net.seen[1].added, 0);
-        assert_eq!(
-            target_error(&net, 0),
+        let error = if version == 3 {
             "EOF in answer to what we sealed: probably another passphrase"
-        );
+        } else {
+            "Unable to decrypt TCP msg: wrong passphrase; both peers need the same one"
+        };
+        assert_eq!(target_error(&net, 0), error);
         assert_eq!(
             net.meshes[0].status(net.now).peers[0].version,
             0,
@@ -336,7 +352,7 @@ fn only_trust_on_both_sides_leaves_the_data_plane_in_clear() {
         (vec![trusting(0), trusting(1)], true),
         (vec![trusting(0), encrypted(1)], false),
         (vec![encrypted(0), trusting(1)], false),
-        (vec![versions(1, trusting(0)), trusting(1)], false),
+        (vec![speaking(1, trusting(0)), trusting(1)], false),
     ] {
         let mut net = Net::new(configs);
         net.connect(0, 1);
@@ -440,9 +456,46 @@ fn sixteen_peers_agree_after_a_while() {
 #[test]
 fn a_peer_that_speaks_version_1_only_is_refused_with_the_flag_that_lets_it_in() {
     let ours = MeshConfig::new(name(0), "ours");
-    let mut net = Net::new(vec![ours, versions(1, config(1))]);
+    let mut net = Net::new(vec![ours, speaking(1, config(1))]);
     net.connect(0, 1);
     net.run(secs(10));
     let error = target_error(&net, 0);
     assert!(error.contains("--min-protocol-version 1 "), "{error}");
+}
+
+#[test]
+fn wefts_that_have_only_older_versions_in_common_give_up_after_five_seconds_and_say_why() {
+    for max_protocol_version in [1, 2] {
+        let theirs = MeshConfig {
+            max_protocol_version,
+            ..encrypted(1)
+        };
+        let mut net = Net::new(vec![encrypted(0), theirs]);
+        net.connect(0, 1);
+        net.run(secs(4));
+        assert_eq!(target_error(&net, 0), "");
+        net.run(secs(2));
+        let error = target_error(&net, 0);
+        assert!(
+            error.contains("a Weft without protocol version 3"),
+            "{error}"
+        );
+        assert!(error.contains("changes the versions"), "{error}");
+        assert_eq!(net.seen[0].added + net.seen[1].added, 0);
+    }
+}
+
+#[test]
+fn who_asks_for_version_3_keeps_originals_and_peers_without_a_passphrase_out() {
+    for theirs in [original(2, encrypted(1)), config(1)] {
+        let ours = MeshConfig {
+            min_protocol_version: 3,
+            ..encrypted(0)
+        };
+        let mut net = Net::new(vec![ours, theirs]);
+        net.connect(0, 1);
+        net.run(secs(10));
+        let error = target_error(&net, 0);
+        assert!(error.contains("--min-protocol-version 3 "), "{error}");
+    }
 }

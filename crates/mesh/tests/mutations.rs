@@ -169,6 +169,8 @@ impl MeshSettings {
         };
         MeshConfig {
             max_protocol_version: self.version,
+            // Wefts would wait for each other.
+            announce_weft: !self.is_encrypted || n == 0,
             ..base
         }
     }

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use mesh::{MeshConfig, Password};
+use mesh::{Credentials, MeshConfig};
 use net::{Net, SPEAKER, config, direct, name, secs};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -98,7 +98,7 @@ fn obey(net: &mut Net, command: &str) -> String {
 fn with_options(mut config: MeshConfig, options: &[&str]) -> MeshConfig {
     for option in options {
         match option.split_once('=').unwrap() {
-            ("password", password) => config.password = Password::new(password),
+            ("password", password) => config.password = Credentials::simulated(password),
             ("limit", limit) => config.conn_limit = limit.parse().unwrap(),
             ("version", version) => config.max_protocol_version = version.parse().unwrap(),
             ("named", n) => config.name = name(n.parse().unwrap()),

@@ -46,11 +46,7 @@ fn settings(n: usize, is_encrypted: bool) -> MeshConfig {
     } else {
         config(n)
     };
-    let max_protocol_version = if n == 3 { 1 } else { 2 };
-    MeshConfig {
-        max_protocol_version,
-        ..base
-    }
+    if n == 3 { net::original(1, base) } else { base }
 }
 
 fn obey(net: &mut Net, act: &Act, is_encrypted: bool) {

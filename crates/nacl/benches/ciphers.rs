@@ -3,6 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use nacl::hybrid::{Dialler, Stretched, Terms, accept};
 use nacl::{DirectionKey, GcmKeys, SessionKey, TAG_BYTES};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
@@ -80,5 +81,28 @@ fn measure(
     }
 }
 
-criterion_group!(benches, secretbox, gcm, chacha20poly1305);
+/// What a link of version 3 costs each end, and a daemon once.
+fn agreement(criterion: &mut Criterion) {
+    let stretched = Stretched::new(b"correct horse");
+    let terms = Terms {
+        stretched: &stretched,
+        headers: b"weave\x02\x03weave\x02\x03",
+        seed: &[7; 32],
+    };
+    let offer = *Dialler::new(terms).offer();
+    let (answer, _) = accept(terms, &offer).expect("an honest offer");
+    let mut group = criterion.benchmark_group("agreement");
+    group.bench_function("dial", |bencher| {
+        bencher.iter(|| Dialler::new(black_box(terms)).finish(&answer));
+    });
+    group.bench_function("accept", |bencher| {
+        bencher.iter(|| accept(black_box(terms), &offer))
+    });
+    group.sample_size(10).bench_function("stretch", |bencher| {
+        bencher.iter(|| Stretched::new(black_box(b"correct horse")));
+    });
+    group.finish();
+}
+
+criterion_group!(benches, secretbox, gcm, chacha20poly1305, agreement);
 criterion_main!(benches);

@@ -1,6 +1,6 @@
 //! Keys of IPsec, by which the kernel seals the fast datapath towards originals (spec/fastdp.md 4.1).
 
-use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
+use ring::hkdf::{HKDF_SHA256, Salt};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::key::SessionKey;
@@ -36,19 +36,7 @@ impl EspKey {
     }
 }
 
-struct Length(usize);
-
-impl KeyType for Length {
-    fn len(&self) -> usize {
-        self.0
-    }
-}
-
 fn expand(session: &SessionKey, salt: &[u8], receiver: [u8; 6], out: &mut [u8; 36]) {
     let secret = Salt::new(HKDF_SHA256, salt).extract(session.expose_bytes());
-    let name = [&[0, 0][..], &receiver];
-    let done = secret
-        .expand(&name, Length(out.len()))
-        .and_then(|bytes| bytes.fill(out));
-    done.expect("HKDF gives far more than that");
+    crate::derive::expand(&secret, &[&[0, 0], &receiver], out);
 }

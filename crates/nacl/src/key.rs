@@ -13,9 +13,9 @@ pub struct KeyPair {
     public: PublicKey,
 }
 
-/// The other end's public key leads to a shared secret everybody knows.
+/// The other end's public key leads to a shared secret everybody knows, or is no key at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("peer sent a public key of low order")]
+#[error("peer sent a public key of low order, or none")]
 pub struct WeakKeyError;
 
 impl KeyPair {

@@ -1,8 +1,8 @@
 //! NaCl as Weave Net uses it: X25519 box precomputation, the SHA-256 session key, and secretbox
-//! (XSalsa20-Poly1305) sealed and opened in place; and the cipher that takes secretbox's place for
-//! datagrams between Wefts. The only crate that names a cipher library.
+//! (XSalsa20-Poly1305) sealed and opened in place; and what Wefts use among themselves: another
+//! key agreement ([`hybrid`]), and another cipher for datagrams. The only crate that names a cipher library.
 //!
-//! Formats: spec/mesh.md 4.2-4.3, spec/sleeve.md 3, docs/sleeve-cipher.md. Nothing here allocates per packet or panics on
+//! Formats: spec/mesh.md 4.2-4.3, spec/sleeve.md 3, docs/link.md, docs/sleeve-cipher.md. Nothing here allocates per packet or panics on
 //! input from the network.
 //!
 //! Secretbox is dryoc's, the fastest maintained one that builds on stable. It must have its `std`
@@ -21,11 +21,16 @@
 
 #![forbid(unsafe_code)]
 
+mod cpace;
+mod derive;
 mod esp;
 mod gcm;
+pub mod hybrid;
 mod key;
 mod lengths;
 mod secretbox;
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod wiped;
 

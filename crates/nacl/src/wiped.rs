@@ -8,7 +8,8 @@ use std::os::unix::fs::FileExt;
 use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 
 use crate::gcm::EpochKey;
-use crate::{DirectionKey, KEY_BYTES, KeyPair, NONCE_PREFIX_BYTES, SessionKey};
+use crate::hybrid::Stretched;
+use crate::{DirectionKey, KEY_BYTES, KeyPair, NONCE_PREFIX_BYTES, SessionKey, cpace};
 
 const SECRET: [u8; KEY_BYTES] = [0x5a; KEY_BYTES];
 const ANOTHER: [u8; KEY_BYTES] = [0xc3; KEY_BYTES];
@@ -59,6 +60,16 @@ fn keys_are_wiped_when_dropped() {
         EpochKey(LessSafeKey::new(key))
     };
     assert_wiped("a key of AES-256-GCM", epoch, &[]);
+    assert_wiped(
+        "a stretched passphrase",
+        |secret| Stretched::simulated(&secret),
+        &[],
+    );
+    assert_wiped(
+        "a scalar of CPace",
+        |secret| cpace::Secret::new(&secret),
+        &[],
+    );
     let public = KeyPair::from_seed_bytes(SECRET).public();
     assert_wiped("a private key", KeyPair::from_seed_bytes, &public);
 }

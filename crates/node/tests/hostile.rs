@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use mesh::{DirectPeer, LinkSeed, MeshConfig, Password};
+use mesh::{Credentials, DirectPeer, LinkSeed, MeshConfig};
 use node::{Command, Config, Connect, Forget, Input, Node, Output, RequestId};
 use overlay::kind::TunnelEvent;
 use overlay::sleeve::lane::{SleeveEvent, SpecialKind};
@@ -32,7 +32,7 @@ fn base() -> Instant {
 fn node(n: u8, password: &str, now: Instant) -> Node {
     let name = PeerName::from_u64(0x0200_0000_0000 + u64::from(n));
     let mut mesh = MeshConfig::new(name, format!("host-{n}"));
-    mesh.password = Password::new(password);
+    mesh.password = Credentials::simulated(password);
     Node::new(Config::new(mesh), [n; 32], now)
 }
 

@@ -251,6 +251,8 @@ fn versions(router: &Router) -> String {
     let (low, high) = (router.protocol_min_version, router.protocol_max_version);
     if low == high {
         low.to_string()
+    } else if router.protocol_may_be_raised {
+        format!("{low}..{high} (all peers are Wefts: launch with --min-protocol-version 3)")
     } else {
         format!("{low}..{high}")
     }

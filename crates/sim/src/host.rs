@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ipam::address::Subnet;
 use ipam::rows::RowWrite;
 use ipam::{Ipam, IpamConfig, Request};
-use mesh::{DirectPeer, MeshConfig, Password};
+use mesh::{Credentials, DirectPeer, MeshConfig};
 use names::{Hostname, NamesConfig};
 use node::{Command, Config, Input, Node, RequestId};
 use overlay::capabilities::Capability;
@@ -257,13 +257,13 @@ impl Host {
     fn config(&self) -> Config {
         let site = &self.site;
         let mut mesh = MeshConfig::new(site.name, format!("host-{}", site.ip));
-        mesh.password = site.password.and_then(Password::new);
+        mesh.password = site.password.and_then(Credentials::simulated);
         mesh.min_protocol_version = site.versions.0;
         mesh.max_protocol_version = site.versions.1;
         mesh.trusted_subnets = site.trusted.clone();
         mesh.conn_limit = site.conn_limit;
         mesh.discovery = site.discovery;
-        mesh.announce_weft = site.weft;
+        mesh.announce_weft = site.is_weft();
         let mut config = Config::new(mesh);
         config.tunnels = site.tunnels.clone();
         config.capabilities = Capability::ALL.into_iter().collect();

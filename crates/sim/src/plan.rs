@@ -94,16 +94,23 @@ impl Site {
         self.negotiated(other).is_some() && self.password == other.password
     }
 
+    /// Whether it behaves as a Weft on links: no Weft knows version 1 alone.
+    pub const fn is_weft(&self) -> bool {
+        self.weft && self.versions.1 > 1
+    }
+
     /// The protocol version two routers use.
     pub fn negotiated(&self, other: &Self) -> Option<u8> {
-        let version = self.versions.1.min(other.versions.1);
+        let has_3 = |site: &Self| site.is_weft() && site.password.is_some();
+        let highest = if has_3(self) && has_3(other) { 3 } else { 2 };
+        let version = self.versions.1.min(other.versions.1).min(highest);
         (version >= self.versions.0.max(other.versions.0)).then_some(version)
     }
 
     /// Whether the data plane between two compatible routers has to be encrypted.
     pub fn encrypts(&self, other: &Self) -> bool {
         let trusts = |a: &Self, b: &Self| a.trusted.iter().any(|subnet| subnet.contains(b.ip));
-        let can_say = self.negotiated(other) == Some(2);
+        let can_say = self.negotiated(other) >= Some(2);
         self.password.is_some() && !(can_say && trusts(self, other) && trusts(other, self))
     }
 }
@@ -234,7 +241,7 @@ impl Plan {
             name: PeerName::from_u64(0x0200_0000_0001 + n as u64),
             ip: ip(n, false),
             password: None,
-            versions: (1, 2),
+            versions: (1, 3),
             discovery: true,
             trusted: Vec::new(),
             hidden: false,
@@ -525,8 +532,8 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
         },
         versions: match rng.random_range(0..10) {
             0 | 1 if old_ones => (1, 1),
-            2 if old_ones => (2, 2),
-            _ => (1, 2),
+            2 if old_ones => (2, 3),
+            _ => (1, 3),
         },
         discovery: discovery && rng.random_bool(0.95),
         trusted: draw_trust(rng, trusting, ipv6),

@@ -101,12 +101,7 @@ impl<'a> Options<'a> {
     fn mesh(&self, password: Option<&Password>) -> Result<MeshOptions, Failure> {
         let flags = &self.args.mesh;
         let min_protocol_version = flags.min_protocol_version;
-        if !(1..=2).contains(&min_protocol_version) {
-            return Err(Failure::exit(
-                1,
-                "--min-protocol-version must be in range [1,2]",
-            ));
-        }
+        check_min_protocol_version(min_protocol_version, password.is_some())?;
         let port = flags.port;
         let port = u16::try_from(port)
             .ok()
@@ -255,16 +250,28 @@ fn nickname(flags: &MeshFlags) -> String {
     }
 }
 
+fn check_min_protocol_version(version: u32, has_password: bool) -> Result<(), Failure> {
+    let wrong = match version {
+        3 if !has_password => {
+            "--min-protocol-version 3 needs a passphrase: without one links are of version 2"
+        }
+        1..=3 => return Ok(()),
+        _ => "--min-protocol-version must be in range [1,3]",
+    };
+    Err(Failure::exit(1, wrong))
+}
+
 /// The highest protocol version to speak: the newest, unless the environment holds it down so that
 /// what peers of old get can be tried.
 fn max_protocol_version(lowest: u32) -> Result<u8, Failure> {
     match variables::MAX_PROTOCOL_VERSION.read().as_deref() {
-        None | Some("2") => Ok(2),
+        None | Some("3") => Ok(3),
+        Some("2") if lowest <= 2 => Ok(2),
         Some("1") if lowest == 1 => Ok(1),
         Some(text) => Err(Failure::exit(
             1,
             format!(
-                "invalid WEFT_MAX_PROTOCOL_VERSION {text:?}: use 1 or 2, not below --min-protocol-version"
+                "invalid WEFT_MAX_PROTOCOL_VERSION {text:?}: use 1, 2 or 3, not below --min-protocol-version"
             ),
         )),
     }
@@ -394,7 +401,7 @@ mod tests {
         let (code, text) = refusal(&["--min-protocol-version", "7"]);
         assert_eq!(
             (code, text.as_str()),
-            (1, "--min-protocol-version must be in range [1,2]")
+            (1, "--min-protocol-version must be in range [1,3]")
         );
         assert_eq!(
             refusal(&["--name=bogus"]),

@@ -220,7 +220,8 @@ fn a_launch_that_cannot_work_says_why_and_leaves_nothing() {
             &["--name", "bogus"][..],
             "invalid peer name format: \"bogus\"",
         ),
-        (&["--min-protocol-version", "7"], "must be in range [1,2]"),
+        (&["--min-protocol-version", "3"], "3 needs a passphrase"),
+        (&["--min-protocol-version", "7"], "must be in range [1,3]"),
         (&["--trusted-subnets", "nonsense"], "trusted subnets"),
     ] {
         let answer = host.try_launch(arguments);

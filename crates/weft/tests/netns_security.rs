@@ -40,6 +40,30 @@ fn assert_apart(lab: &Lab, hosts: &[Rc<Host>; 2]) {
     assert_no_pings(&containers[1].namespace, "10.32.0.1");
 }
 
+#[test]
+fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    hosts[0].launch(&[]);
+    let protocol = |host: &Host, line: &str| {
+        let status = host.weft(&["status"]).ok();
+        assert!(
+            status.contains(&format!("Protocol: weave {line}\n")),
+            "{status}"
+        );
+    };
+    protocol(&hosts[0], "2..3");
+    hosts[1].launch(&["--min-protocol-version", "3", &hosts[0].address(0)]);
+    hosts.iter().for_each(|host| host.wait_established(1));
+    protocol(
+        &hosts[0],
+        "2..3 (all peers are Wefts: launch with --min-protocol-version 3)",
+    );
+    protocol(&hosts[1], "3");
+    let log = log_of(&hosts[0]);
+    assert!(log.contains("using protocol version 3"), "{log}");
+}
+
 /// F22, F33, F40: another password, another key; the log says why.
 #[test]
 fn a_peer_with_another_password_is_kept_out() {

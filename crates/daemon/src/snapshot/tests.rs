@@ -32,6 +32,7 @@ fn status(encryption: bool) -> NodeStatus {
             nickname: "host1".to_owned(),
             uid: 7,
             protocol_versions: (1, 2),
+            all_speak_3: false,
             encryption,
             discovery: true,
             peers: vec![

@@ -1,21 +1,25 @@
 //! The introduction of two peers, as a state machine over bytes (spec/mesh.md 3.1 to 3.4).
 //!
 //! ```text
-//!           header            flag 00, or            features
-//! Header ───────────► Flag ── 01 and key ─► Features ─────────► Introduced
-//!           └────────────── version 1 ────────▲
+//!           ┌─ version 3 ─► Agreement ────────────────┐
+//!           │                                         ▼      features
+//! Header ───┼─ version 2 ─► Flag ── 00, or 01 key ─► Features ─────────► Introduced
+//!           └─ version 1 ─────────────────────────────▲
 //! ```
 //! Version 1 sends the features in clear, so with a password a stage `Proof` follows: the first
 //! message must open, and is a heartbeat of ours.
 //!
-//! Whatever is sealed lets its receiver test guesses of the password at leisure. So with a password the
-//! acceptor seals nothing before an introduction of the dialler has opened, and then answers at once,
-//! whatever it thinks of it: who knows the password shall know whom it reached. The dialler sends as soon as it
-//! has the key. Everything else is sent without waiting for more than the header.
+//! Whatever is sealed in versions 1 and 2 lets its receiver test guesses of the password at leisure. So there a Weft seals
+//! nothing, whoever has dialled, before something of the other end's has opened; originals do not wait. Then it answers
+//! at once, whatever it thinks of that: who knows the password shall know whom it reached. Two Wefts speak version 3, and if
+//! somebody has talked them out of that, both wait in vain (docs/link.md).
+
+mod agreement;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use nacl::hybrid::Terms;
 use nacl::{KeyPair, SessionKey};
 use wire::handshake::{
     FEATURES_BYTES_MAX, FLAG_ENCRYPTED, FLAG_PLAIN, Features, HEADER_BYTES, HandshakeError,
@@ -26,18 +30,35 @@ use wire::message::Message;
 use zeroize::Zeroizing;
 
 use super::session::{Session, SessionError};
-use crate::config::Password;
+use crate::config::Credentials;
 use crate::peers::{NICKNAME_BYTES_MAX, truncated};
+use agreement::{Agreement, Disagreement};
+
+/// The capability word of those who offer version 3. Unlike their header it is sealed.
+pub(crate) const VERSION_3: &str = "link-3";
 
 /// What one end brings to an introduction.
 pub(crate) struct Offer {
     pub(crate) versions: VersionRange,
     /// As sent in version 2; version 1 leaves some out.
     pub(crate) features: Features,
-    pub(crate) password: Option<Password>,
+    pub(crate) password: Option<Credentials>,
     /// Private key of this link; fresh for each.
     pub(crate) key_seed: Zeroizing<[u8; 32]>,
     pub(crate) outbound: bool,
+}
+
+impl Offer {
+    fn terms<'a>(&'a self, headers: &'a [u8]) -> Terms<'a> {
+        let password = self.password.as_ref();
+        Terms {
+            stretched: password
+                .expect("version 3 is offered only with one")
+                .stretched(),
+            headers,
+            seed: &self.key_seed,
+        }
+    }
 }
 
 /// Why an introduction failed.
@@ -55,6 +76,19 @@ pub(crate) enum IntroductionError {
     /// The reserved name.
     #[error("peer has the reserved name {0}")]
     ReservedName(wire::PeerName),
+    /// Both ends say under seal that they offered more.
+    #[error("both ends speak protocol version 3, but somebody on the way has made it 2")]
+    TalkedDown,
+}
+
+impl From<Disagreement> for IntroductionError {
+    fn from(why: Disagreement) -> Self {
+        match why {
+            Disagreement::WeakKey(error) => error.into(),
+            // Users know these words for another passphrase.
+            Disagreement::Unconfirmed => SessionError::Undecryptable.into(),
+        }
+    }
 }
 
 impl IntroductionError {
@@ -71,9 +105,15 @@ impl IntroductionError {
         let Self::Handshake(HandshakeError::Incompatible { ours, theirs }) = self else {
             return None;
         };
-        (ours.min == 2 && theirs.max == 1).then_some(
-            "--min-protocol-version 1 allows it, and with it names that are not protected",
-        )
+        match (ours.min, theirs.max) {
+            (2, 1) => {
+                Some("--min-protocol-version 1 allows it, and with it names that are not protected")
+            }
+            (3, 1 | 2) => Some(
+                "it is no Weft, an older one, or has no passphrase; --min-protocol-version 3 keeps those out",
+            ),
+            _ => None,
+        }
     }
 }
 
@@ -86,6 +126,7 @@ pub(crate) struct Introduction {
     pub(crate) our_features: Features,
     /// Carries on with what was received behind the features.
     pub(crate) session: Session,
+    /// What tunnels are keyed by; before version 3 the session is too.
     pub(crate) key: Option<Arc<SessionKey>>,
 }
 
@@ -93,7 +134,7 @@ pub(crate) struct Introduction {
 pub(crate) struct Handshake {
     offer: Offer,
     stage: Stage,
-    /// Bytes of the header, flag and key stages.
+    /// Bytes of the stages before there is a session.
     received: Vec<u8>,
     /// What is to be sent.
     output: Vec<u8>,
@@ -102,6 +143,11 @@ pub(crate) struct Handshake {
 enum Stage {
     Header,
     Flag,
+    Agreement {
+        agreement: Agreement,
+        /// The dialler's and the acceptor's.
+        headers: Vec<u8>,
+    },
     Features {
         version: u8,
         session: Box<Session>,
@@ -138,7 +184,9 @@ impl Handshake {
         match &self.stage {
             Stage::Features { session, .. } => session.buffered_bytes(),
             Stage::Proof(introduction) => introduction.session.buffered_bytes(),
-            Stage::Header | Stage::Flag | Stage::Over => self.received.len(),
+            Stage::Header | Stage::Flag | Stage::Agreement { .. } | Stage::Over => {
+                self.received.len()
+            }
         }
     }
 
@@ -147,20 +195,26 @@ impl Handshake {
         matches!(self.stage, Stage::Header)
     }
 
-    /// Whether the other end has what we sealed, and nothing it sealed has come.
-    const fn awaits_answer(&self) -> bool {
-        let is_sealed = match &self.stage {
-            Stage::Features { key, .. } => key.is_some(),
+    /// Whether an original would have sealed something by now, and we wait for that.
+    pub(crate) const fn awaits_proof(&self) -> bool {
+        let is_due = match &self.stage {
+            Stage::Features { version, .. } => *version == 2,
             Stage::Proof(_) => true,
-            Stage::Header | Stage::Flag | Stage::Over => false,
+            Stage::Header | Stage::Flag | Stage::Agreement { .. } | Stage::Over => false,
         };
-        is_sealed && self.offer.outbound
+        is_due && self.waits_for_proof()
     }
 
     /// The reason to log when the link ended with `error`.
     pub(crate) fn cut_short(&self, error: &str) -> String {
-        if self.awaits_answer() {
+        if matches!(&self.stage, Stage::Agreement { agreement, .. } if agreement.has_confirmed()) {
             return format!("{error} in answer to what we sealed: probably another passphrase");
+        }
+        if self.awaits_proof() {
+            return format!(
+                "{error} before the other end had proved the passphrase, as Weave Net does at once: it is a Weft \
+                 without protocol version 3 (upgrade it, or have it dial us), or somebody on the way changes the versions"
+            );
         }
         if !self.awaits_header() {
             return error.to_owned();
@@ -176,26 +230,30 @@ impl Handshake {
         match &mut self.stage {
             Stage::Features { session, .. } => session.push(bytes),
             Stage::Proof(introduction) => introduction.session.push(bytes),
-            Stage::Header | Stage::Flag | Stage::Over => self.received.extend_from_slice(bytes),
+            Stage::Header | Stage::Flag | Stage::Agreement { .. } | Stage::Over => {
+                self.received.extend_from_slice(bytes)
+            }
         }
         if let Stage::Header = self.stage
             && let Some((header, rest)) = self.received.split_first_chunk::<HEADER_BYTES>()
         {
-            let version = negotiate(self.offer.versions, parse_header(header)?)?;
+            let header = *header;
+            let version = negotiate(self.offer.versions, parse_header(&header)?)?;
             self.received = rest.to_vec();
-            if version == 1 {
-                self.start_v1()
-            } else {
-                self.start_v2()
+            match version {
+                1 => self.start_v1(),
+                2 => self.start_v2(),
+                _ => self.start_v3(header),
             }
         }
+        self.read_agreement()?;
         if let Stage::Flag = self.stage {
             self.read_flag()?;
         }
         if let Stage::Features { .. } = self.stage
             && let Some(introduction) = self.read_features()?
         {
-            if introduction.version == 2 || introduction.key.is_none() {
+            if introduction.version > 1 || introduction.key.is_none() {
                 return Ok(Some(introduction));
             }
             self.start_proof(introduction)?;
@@ -234,6 +292,39 @@ impl Handshake {
         self.stage = Stage::Flag;
     }
 
+    fn start_v3(&mut self, theirs: [u8; HEADER_BYTES]) {
+        let Offer {
+            versions, outbound, ..
+        } = self.offer;
+        let mut headers = [encode_header(versions.min, versions.max), theirs];
+        if !outbound {
+            headers.reverse();
+        }
+        let headers = headers.concat();
+        let agreement = Agreement::new(self.offer.terms(&headers), outbound, &mut self.output);
+        self.stage = Stage::Agreement { agreement, headers };
+    }
+
+    fn read_agreement(&mut self) -> Result<(), IntroductionError> {
+        let Stage::Agreement { agreement, headers } = &mut self.stage else {
+            return Ok(());
+        };
+        let terms = self.offer.terms(headers);
+        let Some(keys) = agreement.read(terms, &mut self.received, &mut self.output)? else {
+            return Ok(());
+        };
+        let mut session = Box::new(Session::new(3));
+        session.encrypt(&keys.link, self.offer.outbound);
+        session.push(&std::mem::take(&mut self.received));
+        self.seal_features(&mut session)?;
+        self.stage = Stage::Features {
+            version: 3,
+            session,
+            key: Some(Arc::new(keys.data)),
+        };
+        Ok(())
+    }
+
     fn read_flag(&mut self) -> Result<(), IntroductionError> {
         let Some((flag, rest)) = self.received.split_first() else {
             return Ok(());
@@ -264,9 +355,10 @@ impl Handshake {
         Ok(())
     }
 
-    /// Whether the other end has to show that it knows the password before we seal anything.
+    /// Whether in versions 1 and 2 the other end has to show that it knows the password before we seal anything. Who plays
+    /// an original, as only tests do, does not wait.
     const fn waits_for_proof(&self) -> bool {
-        self.offer.password.is_some() && !self.offer.outbound
+        self.offer.password.is_some() && self.offer.features.weft.is_some()
     }
 
     fn seal_features(&mut self, session: &mut Session) -> Result<(), SessionError> {
@@ -285,7 +377,7 @@ impl Handshake {
         Ok(Arc::new(SessionKey::from_dh(
             &self.key_pair(),
             public,
-            password.expose().as_bytes(),
+            password.password().expose().as_bytes(),
         )?))
     }
 
@@ -309,8 +401,8 @@ impl Handshake {
                     // Frames can be made that open under many keys, each of another password, but none
                     // that makes sense under two. So nonsense is no proof.
                     let features = Features::decode_v2(&message)?;
-                    if self.waits_for_proof() {
-                        self.seal_features(&mut session)?;
+                    if version == 2 {
+                        self.answer_v2(&features, &mut session)?;
                     }
                     Some(features)
                 }
@@ -343,6 +435,26 @@ impl Handshake {
             session: *session,
             key,
         }))
+    }
+
+    fn answer_v2(
+        &mut self,
+        theirs: &Features,
+        session: &mut Session,
+    ) -> Result<(), IntroductionError> {
+        let offers_3 = |features: &Features| {
+            features
+                .weft
+                .as_ref()
+                .is_some_and(|weft| weft.has(VERSION_3))
+        };
+        if offers_3(theirs) && offers_3(&self.offer.features) {
+            return Err(IntroductionError::TalkedDown);
+        }
+        if self.waits_for_proof() {
+            self.seal_features(session)?;
+        }
+        Ok(())
     }
 
     fn start_proof(&mut self, mut introduction: Introduction) -> Result<(), IntroductionError> {

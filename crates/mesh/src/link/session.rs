@@ -2,7 +2,6 @@
 //! (spec/mesh.md 3.3 and 4).
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
 use nacl::{DirectionKey, NONCE_PREFIX_BYTES, SessionKey, TAG_BYTES};
 use wire::gob::{GobError, StreamReader};
@@ -63,7 +62,7 @@ impl Session {
     }
 
     /// Seals what is sent and opens what is received from now on.
-    pub(crate) fn encrypt(&mut self, key: &Arc<SessionKey>, outbound: bool) {
+    pub(crate) fn encrypt(&mut self, key: &SessionKey, outbound: bool) {
         assert!(self.keys.is_none(), "a session gets its key once");
         let direction = |outbound: bool| {
             let mut prefix = [0; NONCE_PREFIX_BYTES];

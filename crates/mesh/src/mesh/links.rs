@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use tracing::{debug, info};
-use wire::handshake::{Features, VersionRange, WeftFeature};
+use wire::handshake::{Features, WeftFeature};
 use wire::message::Message;
 use wire::quote::{printable, quote};
 use wire::{LinkId, Namesake, Trace, canonical};
@@ -17,8 +17,8 @@ use super::outputs::Outputs;
 use super::table::LinkTable;
 use super::topology::Topology;
 use crate::keys::{KeySource, LinkSeed};
-use crate::link::handshake::{Handshake, Introduction, Offer};
-use crate::link::{DELTA, Farewell, Introduced, Link, Phase, READ_DEADLINE};
+use crate::link::handshake::{Handshake, Introduction, Offer, VERSION_3};
+use crate::link::{DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE};
 use crate::maker::Ending;
 use crate::peers::{Adjacency, PEERS_MAX, peer_label};
 use crate::{Connection, MeshConfig, MeshOutput};
@@ -245,12 +245,16 @@ impl Links<'_> {
             }
             Phase::Handshake(handshake) => handshake,
         };
-        let awaited_header = handshake.awaits_header();
+        let (awaited_header, awaited_proof) = (handshake.awaits_header(), handshake.awaits_proof());
         let progress = handshake.push(bytes);
         let output = handshake.take_output();
         if awaited_header && !handshake.awaits_header() {
             self.dials.stop_awaiting(id);
             link.deadline = now + READ_DEADLINE;
+        }
+        if !awaited_proof && handshake.awaits_proof() {
+            link.deadline = now + PROOF_DEADLINE;
+            self.table.due_at(now + PROOF_DEADLINE);
         }
         self.table.send(id, output, self.outputs);
         match progress {
@@ -296,6 +300,8 @@ impl Links<'_> {
         let own = self.topology.peers.own();
         let mut capabilities = config.weft_capabilities.clone();
         capabilities.push(DELTA.to_owned());
+        let versions = config.versions();
+        capabilities.extend((versions.max == 3).then(|| VERSION_3.to_owned()));
         capabilities.sort_unstable();
         let weft = WeftFeature {
             version: WEFT_FEATURE_VERSION,
@@ -303,10 +309,7 @@ impl Links<'_> {
         };
         let (key_seed, conn_id) = self.keys.draw(seed);
         Offer {
-            versions: VersionRange {
-                min: config.min_protocol_version,
-                max: config.max_protocol_version,
-            },
+            versions,
             features: Features {
                 name: config.name,
                 nickname: own.nickname.clone(),

@@ -134,7 +134,7 @@ impl Mesh {
         let connections = self.table.connections();
         MeshSnapshot {
             name: config.name,
-            protocol_versions: (config.min_protocol_version, config.max_protocol_version),
+            protocol_versions: (config.versions().min, config.versions().max),
             encryption: config.password.is_some(),
             discovery: config.discovery,
             peers: self.topology.peers.snapshot(),

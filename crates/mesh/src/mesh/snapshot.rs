@@ -68,11 +68,15 @@ impl MeshSnapshot {
     pub fn own_status(&self, now: Instant) -> MeshStatus {
         let own = self.own();
         let connections = self.connections.iter();
+        let by_3 = connections
+            .clone()
+            .filter(|link| link.protocol_version == 3);
         MeshStatus {
             name: self.name,
             nickname: own.nickname.clone(),
             uid: own.uid,
             protocol_versions: self.protocol_versions,
+            all_speak_3: self.peers.len() > 1 && by_3.count() == self.peers.len() - 1,
             encryption: self.encryption,
             discovery: self.discovery,
             peers: Vec::new(),

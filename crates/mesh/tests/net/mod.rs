@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use mesh::{Connection, DirectPeer, LinkSeed, Mesh, MeshConfig, MeshOutput, Password};
+use mesh::{Connection, Credentials, DirectPeer, LinkSeed, Mesh, MeshConfig, MeshOutput};
 use wire::handshake::{FLAG_PLAIN, Features, encode_header};
 use wire::message::{Delivery, Message, OverlayControl, encode_frame};
 use wire::quote::printable;
@@ -58,8 +58,17 @@ pub(crate) fn config(n: usize) -> MeshConfig {
 /// The same with a passphrase.
 pub(crate) fn encrypted(n: usize) -> MeshConfig {
     MeshConfig {
-        password: Password::new("wfvlwt7sn"),
+        password: Credentials::simulated("wfvlwt7sn"),
         ..config(n)
+    }
+}
+
+/// The same as an original that speaks no later version than this one.
+pub(crate) fn original(max_protocol_version: u8, config: MeshConfig) -> MeshConfig {
+    MeshConfig {
+        max_protocol_version,
+        announce_weft: false,
+        ..config
     }
 }
 

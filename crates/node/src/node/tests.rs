@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh::{DirectPeer, GossipContent, LinkSeed, Password};
+use mesh::{Credentials, DirectPeer, GossipContent, LinkSeed};
 use overlay::capabilities::Capability;
 use overlay::kind::Probe;
 use overlay::mac::{MacCorrection, Sighting};
@@ -34,7 +34,7 @@ fn address(n: u8) -> SocketAddr {
 fn config(n: u8, password: &str) -> Config {
     let name = PeerName::from_u64(0x0200_0000_0000 + u64::from(n));
     let mut mesh = MeshConfig::new(name, format!("host-{n}"));
-    mesh.password = Password::new(password);
+    mesh.password = Credentials::simulated(password);
     Config::new(mesh)
 }
 
@@ -354,6 +354,7 @@ fn protocol_version_1_uses_the_cipher_of_the_original() {
         config.mesh.min_protocol_version = 1;
     }
     configs[1].mesh.max_protocol_version = 1;
+    configs[1].mesh.announce_weft = false;
     let mut pair = Pair::new(configs);
     pair.run_for(Duration::from_secs(3));
     for n in 0..2 {

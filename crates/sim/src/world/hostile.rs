@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use mesh::{DirectPeer, GossipContent, Mesh, MeshConfig, MeshOutput, Password};
+use mesh::{Credentials, DirectPeer, GossipContent, Mesh, MeshConfig, MeshOutput};
 use node::Input;
 use overlay::kind::{Kind, LaneEvent};
 use overlay::tunnel::Signal;
@@ -118,7 +118,7 @@ impl World {
         let number = u64::try_from(self.liars.len()).expect("few liars");
         let name = PeerName::from_u64(0x0200_0000_ff00 + number);
         let mut config = MeshConfig::new(name, "a liar");
-        config.password = host.site.password.and_then(Password::new);
+        config.password = host.site.password.and_then(Credentials::simulated);
         (config.min_protocol_version, config.max_protocol_version) = host.site.versions;
         config.discovery = false;
         config.announce_weft = self.rng.random();

@@ -67,7 +67,7 @@ pub(crate) struct MeshFlags {
     /// Mesh port, TCP and UDP.
     #[arg(long, env = "WEAVE_PORT", default_value_t = u32::from(DEFAULT_PORT))]
     pub(crate) port: u32,
-    /// Refuse peers that speak only older versions, 1 or 2; version 1 does not protect names.
+    /// Refuse peers that speak only older versions: 1 does not protect names, 3 is for Wefts with a passphrase alone.
     #[arg(long, value_name = "VERSION", default_value_t = 2)]
     pub(crate) min_protocol_version: u32,
     /// Name of this peer, written like a MAC address.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use nacl::KeyPair;
+use nacl::hybrid::{CONFIRMATION_BYTES, Dialler, OFFER_BYTES, Stretched, Terms};
 use wire::gob::{Stream, StreamReader, Value};
 use wire::handshake::{FLAG_ENCRYPTED, HEADER_BYTES, PUBLIC_KEY_BYTES, encode_header};
 
@@ -16,7 +16,13 @@ use crate::middle::{Middle, Way};
 use lab::patience::{LONG, holds_for, wait_for};
 use lab::{Lab, PASSWORD};
 
-/// Where the public key is in what an encrypted side says first.
+/// Where the highest version is in what a side says first.
+const VERSION: std::ops::Range<usize> = HEADER_BYTES - 1..HEADER_BYTES;
+/// Where its share of CPace is in version 3.
+const SHARE: std::ops::Range<usize> = HEADER_BYTES..HEADER_BYTES + 32;
+/// Where the dialler's sealed words begin then.
+const SEALED: usize = HEADER_BYTES + OFFER_BYTES + CONFIRMATION_BYTES;
+/// Where the public key is in version 2.
 const KEY: std::ops::Range<usize> = HEADER_BYTES + 1..HEADER_BYTES + 1 + PUBLIC_KEY_BYTES;
 /// How long hosts are watched that must not come together.
 const WATCHED: Duration = Duration::from_secs(4);
@@ -54,13 +60,22 @@ fn replace(range: std::ops::Range<usize>, new: &[u8], carried: usize, bytes: &mu
     }
 }
 
+/// One of an attacker who guesses.
+fn own_share() -> Vec<u8> {
+    let terms = Terms {
+        stretched: &Stretched::simulated(b"a guess"),
+        headers: &[],
+        seed: &[0x66; 32],
+    };
+    Dialler::new(terms).offer()[..SHARE.len()].to_vec()
+}
+
 /// F34, F40: an attacker in the middle who puts keys of his own in place of theirs is left with
 /// nothing, and the log says so.
 #[test]
 fn swapped_public_keys_end_the_connection() {
     let swap = |_: Way, carried: usize, bytes: &mut [u8]| {
-        let own = KeyPair::from_seed_bytes([0x66; 32]).public();
-        replace(KEY, &own, carried, bytes);
+        replace(SHARE, &own_share(), carried, bytes);
     };
     assert_refused(swap, [UNDECRYPTABLE; 2]);
 }
@@ -70,8 +85,7 @@ fn swapped_public_keys_end_the_connection() {
 fn one_swapped_public_key_ends_the_connection() {
     let swap = |way: Way, carried: usize, bytes: &mut [u8]| {
         if way == Way::Back {
-            let own = KeyPair::from_seed_bytes([0x66; 32]).public();
-            replace(KEY, &own, carried, bytes);
+            replace(SHARE, &own_share(), carried, bytes);
         }
     };
     assert_refused(swap, [UNDECRYPTABLE; 2]);
@@ -81,7 +95,7 @@ fn one_swapped_public_key_ends_the_connection() {
 #[test]
 fn a_public_key_of_low_order_is_refused() {
     let swap = |_: Way, carried: usize, bytes: &mut [u8]| {
-        replace(KEY, &[0; 32], carried, bytes);
+        replace(SHARE, &[0; 32], carried, bytes);
     };
     assert_refused(swap, ["public key of low order"; 2]);
 }
@@ -92,17 +106,26 @@ fn a_public_key_of_low_order_is_refused() {
 fn a_stripped_public_key_ends_the_connection() {
     let refused = "password specified, but peer requested an unencrypted connection";
     let strip = |way: Way, carried: usize, bytes: &mut [u8]| {
+        replace(VERSION, &[2], carried, bytes);
         if way == Way::There {
             replace(HEADER_BYTES..HEADER_BYTES + 1, &[0], carried, bytes);
         }
     };
     assert_refused(strip, [refused; 2]);
     let strip = |way: Way, carried: usize, bytes: &mut [u8]| {
+        replace(VERSION, &[2], carried, bytes);
         if way == Way::Back {
             replace(HEADER_BYTES..HEADER_BYTES + 1, &[0], carried, bytes);
         }
     };
     assert_refused(strip, [refused; 2]);
+}
+
+/// F38, F40: each takes the other for an original, and waits for it to seal first.
+#[test]
+fn wefts_that_are_talked_down_to_version_2_do_not_link_and_say_why() {
+    let lower = |_: Way, carried: usize, bytes: &mut [u8]| replace(VERSION, &[2], carried, bytes);
+    assert_refused(lower, ["somebody on the way changes the versions"; 2]);
 }
 
 /// F26: one changed bit in what a link carries ends it; the peers connect again.
@@ -125,7 +148,7 @@ fn a_changed_bit_ends_the_link_and_it_comes_back() {
         if !is_fresh.load(Ordering::Relaxed) {
             return;
         }
-        let place = [KEY.end + 30, KEY.end + 600].get(done);
+        let place = [SEALED + 30, SEALED + 600].get(done);
         let Some(place) = place.filter(|_| way == Way::There) else {
             return;
         };
@@ -162,8 +185,8 @@ fn only_what_the_documentation_lists_is_in_clear() {
         let peer = Impostor::join(namespace, "192.168.77.1:6783", &about, password);
         let peer = peer.expect("an introduction");
         let (header, rest) = peer.heard_in_clear.split_at(HEADER_BYTES);
-        assert_eq!(header, encode_header(2, 2));
         let encrypted = password.is_some();
+        assert_eq!(header, encode_header(2, 2 + u8::from(encrypted)));
         let key_bytes = if encrypted { PUBLIC_KEY_BYTES } else { 0 };
         assert_eq!((rest[0], rest.len()), (u8::from(encrypted), 1 + key_bytes));
         let wanted = [

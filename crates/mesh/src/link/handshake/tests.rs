@@ -1,7 +1,10 @@
 //! Introductions against the golden bytes, in one piece and in every two.
 
+mod version_3;
+
 use serde_json::Value;
 use wire::PeerName;
+use wire::handshake::WeftFeature;
 
 use super::*;
 use crate::testing::{hex, number, vectors};
@@ -40,10 +43,20 @@ fn offer(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Offer {
     Offer {
         versions: VersionRange { min: 1, max },
         features: features(PeerName::from_u64(1), "us"),
-        password: Password::new(password),
+        password: Credentials::simulated(password),
         key_seed: Zeroizing::new(key_seed),
         outbound,
     }
+}
+
+/// The same of a Weft.
+fn weft(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Offer {
+    let mut offer = offer(max, password, key_seed, outbound);
+    offer.features.weft = Some(WeftFeature {
+        version: 1,
+        capabilities: Vec::from_iter((max == 3).then(|| VERSION_3.to_owned())),
+    });
+    offer
 }
 
 /// All of one introduction's golden bytes, with what an end needs to read them.
@@ -157,34 +170,31 @@ fn our_encrypted_introduction_opens_with_the_golden_session_key() {
 
 /// F38: a connection is worth one guess, and nothing to test others with.
 #[test]
-fn who_accepts_seals_nothing_before_the_dialler_has_shown_that_it_knows_the_password() {
-    for version in [1, 2] {
-        let start = |password, seed, outbound| {
-            Handshake::new(offer(version, password, [seed; 32], outbound))
-        };
-        // What an acceptor says that has heard everything a dialler with a password says, and how that ends.
-        let accepted = |password| {
-            let (mut dialler, mut acceptor) = (start(password, 8, true), start("secret", 9, false));
-            let (mut said, mut ending) = (Vec::new(), Ok(None));
+fn a_weft_seals_nothing_before_an_original_has_shown_that_it_knows_the_password() {
+    for (version, outbound) in [(1, false), (1, true), (2, false), (2, true)] {
+        let start = || Handshake::new(weft(3, "secret", [9; 32], outbound));
+        // What a Weft says that has heard everything an original with a password says, and how that ends.
+        let met = |password| {
+            let mut original = Handshake::new(offer(version, password, [8; 32], !outbound));
+            let (mut weft, mut said, mut ending) = (start(), Vec::new(), Ok(None));
             for _ in 0..4 {
-                let ours = acceptor.take_output();
+                let ours = weft.take_output();
                 said.extend_from_slice(&ours);
                 // Who guesses does not open what there is to open.
-                let _ = dialler.push(&ours);
+                let _ = original.push(&ours);
                 if matches!(ending, Ok(None)) {
-                    ending = acceptor.push(&dialler.take_output());
+                    ending = weft.push(&original.take_output());
                 }
             }
             (said, ending.map(|introduction| introduction.is_some()))
         };
-        let (said, ending) = accepted("guess");
+        let (said, ending) = met("guess");
         assert_eq!(ending.unwrap_err().to_string(), "Unable to decrypt TCP msg");
-        let mut clear = Handshake::new(offer(version, "secret", [9; 32], false));
-        let mut in_clear = clear.take_output();
+        let mut clear = start();
         clear.push(&encode_header(1, version)).unwrap();
-        in_clear.extend(clear.take_output());
-        assert_eq!(said, in_clear, "version {version}");
-        let (said, ending) = accepted("secret");
+        let in_clear = clear.take_output();
+        assert_eq!(said, in_clear, "version {version}, dialled: {outbound}");
+        let (said, ending) = met("secret");
         assert!(ending.unwrap());
         assert!(said.len() > in_clear.len());
     }
@@ -192,7 +202,7 @@ fn who_accepts_seals_nothing_before_the_dialler_has_shown_that_it_knows_the_pass
 
 #[test]
 fn what_opens_and_means_nothing_proves_no_password() {
-    let mut acceptor = Handshake::new(offer(2, "secret", [9; 32], false));
+    let mut acceptor = Handshake::new(weft(2, "secret", [9; 32], false));
     let pair = KeyPair::from_seed_bytes([8; 32]);
     let in_clear = [&encode_header(2, 2)[..], &[FLAG_ENCRYPTED], &pair.public()].concat();
     acceptor.push(&in_clear).unwrap();
@@ -226,7 +236,7 @@ fn in_version_1_a_heartbeat_or_gossip_proves_the_password_and_nonsense_does_not(
         (vec![7; 300], false),
         (vec![99; 300], false),
     ] {
-        let mut acceptor = Handshake::new(offer(1, "secret", [9; 32], false));
+        let mut acceptor = Handshake::new(weft(1, "secret", [9; 32], false));
         let pair = KeyPair::from_seed_bytes([8; 32]);
         let mut features = features(PeerName::from_u64(2), "them");
         features.public_key = Some(pair.public());
@@ -245,7 +255,7 @@ fn in_version_1_a_heartbeat_or_gossip_proves_the_password_and_nonsense_does_not(
 
 #[test]
 fn who_knows_the_password_hears_whom_it_reached_though_it_is_refused() {
-    let mut acceptor = Handshake::new(offer(2, "secret", [9; 32], false));
+    let mut acceptor = Handshake::new(weft(2, "secret", [9; 32], false));
     let mut dialler = offer(2, "secret", [8; 32], true);
     dialler.features.name = PeerName::UNKNOWN;
     let mut dialler = Handshake::new(dialler);
@@ -323,7 +333,10 @@ fn version_1_refuses_a_peer_that_differs_in_encryption() {
 /// F33, F39: also in the old protocol nobody is introduced without the password.
 #[test]
 fn version_1_asks_for_proof_of_the_password() {
-    let start = |password, seed, outbound| Handshake::new(offer(1, password, [seed; 32], outbound));
+    let start = |password, seed, outbound| {
+        let kind = if outbound { offer } else { weft };
+        Handshake::new(kind(1, password, [seed; 32], outbound))
+    };
     let exchange = |one: &mut Handshake, other: &mut Handshake| {
         for _ in 0..2 {
             let sent = (one.take_output(), other.take_output());

@@ -1,0 +1,107 @@
+//! The key agreement of version 3 as a conversation (docs/link.md): the dialler confirms first, and nothing is sealed for an
+//! end that has not.
+//!
+//! ```text
+//! dialler:   sends the offer ─► Answer ── confirms ──► Confirmation ─────────────────► keys
+//! acceptor:                     Offer ─── answers ───► Confirmation ── confirms ─────► keys
+//! ```
+
+use nacl::WeakKeyError;
+use nacl::hybrid::{self, Dialler, Keys, Terms};
+
+/// What is waited for.
+pub(super) enum Agreement {
+    Offer,
+    Answer(Box<Dialler>),
+    Confirmation {
+        keys: Box<hybrid::Agreement>,
+        has_confirmed: bool,
+    },
+}
+
+/// Why there are no keys.
+pub(super) enum Disagreement {
+    /// A share or key is none.
+    WeakKey(WeakKeyError),
+    /// Another passphrase, or something was changed on the way.
+    Unconfirmed,
+}
+
+impl Agreement {
+    /// Adds to `output` what a dialler begins with.
+    pub(super) fn new(terms: Terms<'_>, outbound: bool, output: &mut Vec<u8>) -> Self {
+        if !outbound {
+            return Self::Offer;
+        }
+        let dialler = Dialler::new(terms);
+        output.extend(dialler.offer());
+        Self::Answer(dialler)
+    }
+
+    /// Whether the other end has our confirmation, and we wait for its own.
+    pub(super) const fn has_confirmed(&self) -> bool {
+        matches!(
+            self,
+            Self::Confirmation {
+                has_confirmed: true,
+                ..
+            }
+        )
+    }
+
+    /// Takes whole messages off the front of `received`, and adds what answers them to `output`.
+    pub(super) fn read(
+        &mut self,
+        terms: Terms<'_>,
+        received: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) -> Result<Option<Keys>, Disagreement> {
+        loop {
+            let (keys, has_confirmed) = match self {
+                Self::Offer => {
+                    let Some(offer) = take(received) else {
+                        return Ok(None);
+                    };
+                    let accepted = hybrid::accept(terms, &offer);
+                    let (answer, keys) = accepted.map_err(Disagreement::WeakKey)?;
+                    output.extend(answer);
+                    (keys, false)
+                }
+                Self::Answer(dialler) => {
+                    let Some(answer) = take(received) else {
+                        return Ok(None);
+                    };
+                    let keys = dialler.finish(&answer).map_err(Disagreement::WeakKey)?;
+                    output.extend(keys.confirmation());
+                    (keys, true)
+                }
+                Self::Confirmation {
+                    keys,
+                    has_confirmed,
+                } => {
+                    let Some(theirs) = take(received) else {
+                        return Ok(None);
+                    };
+                    let confirmed = keys
+                        .confirmed_by(&theirs)
+                        .ok_or(Disagreement::Unconfirmed)?;
+                    if !*has_confirmed {
+                        output.extend(keys.confirmation());
+                    }
+                    return Ok(Some(confirmed));
+                }
+            };
+            let keys = Box::new(keys);
+            *self = Self::Confirmation {
+                keys,
+                has_confirmed,
+            };
+        }
+    }
+}
+
+fn take<const N: usize>(received: &mut Vec<u8>) -> Option<[u8; N]> {
+    let message = *received.first_chunk()?;
+    received.drain(..N);
+    Some(message)
+}
