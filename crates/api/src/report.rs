@@ -291,6 +291,12 @@ pub struct Attrs {
     /// What seals datagrams, if anything does; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cipher: Option<String>,
+    /// How often the keys were renewed, where they are; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_renewals: Option<u64>,
+    /// How long ago that was last, or the connection began; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_age_secs: Option<u64>,
     /// Why this overlay was chosen; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

@@ -213,3 +213,14 @@ pub struct Failure {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
+
+/// Answer to `POST /v1/rotate-keys`: the peers of encrypted connections, by what became of their keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// There are new ones.
+    pub renewed: Vec<String>,
+    /// The peer has not answered yet.
+    pub pending: Vec<String>,
+    /// They last as long as the link: the peer is an original, or an older Weft.
+    pub fixed: Vec<String>,
+}

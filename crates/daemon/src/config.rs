@@ -13,6 +13,8 @@ use wire::{Cidr, PeerName};
 
 pub use crate::control_group::{ControlGroup, GroupError};
 
+pub use overlay::renewal::{INTERVAL_MAX as RENEWAL_INTERVAL_MAX, OVERLAP as RENEWAL_OVERLAP};
+
 /// Directory of durable state unless `WEFT_STATE_DIR` says otherwise.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
 /// Directory of sockets and run files unless `WEFT_RUN_DIR` says otherwise.
@@ -61,6 +63,8 @@ pub struct MeshOptions {
     pub password: Option<Password>,
     /// What may seal datagrams between Wefts.
     pub sleeve_cipher: SleeveCipher,
+    /// How often keys are renewed between Wefts, if not as usual.
+    pub renewal_interval: Option<Duration>,
     /// Subnets in which connections are not encrypted.
     pub trusted_subnets: Vec<Cidr>,
     /// Whether to dial peers learned from others.

@@ -67,6 +67,8 @@ pub struct Driver {
     names: NamesReader,
     /// Of the time of day.
     course: Course,
+    /// When the node is next given fresh bytes, if it is awake then.
+    stir_at: Instant,
     requests: mpsc::Receiver<Request>,
     shared: Arc<Shared>,
     replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
@@ -118,6 +120,7 @@ impl Driver {
             plane,
             names,
             course: Course::new(clock::unix_time(), clock::now()),
+            stir_at: clock::now(),
             requests,
             shared: handle.shared(),
             replies: BTreeMap::new(),
@@ -146,7 +149,9 @@ impl Driver {
 
     /// Waits for something to happen, and does what comes of it and of all that waits with it.
     async fn turn(&mut self) -> Result<ControlFlow<()>, DriverError> {
-        match self.wait().await {
+        let wake = self.wait().await;
+        self.stir();
+        match wake {
             Wake::Link(event) => self.handle_link(event),
             Wake::Plane(event) => self.handle_plane(event?),
             Wake::Request(request) => self.handle_request(request),
@@ -169,6 +174,17 @@ impl Driver {
             () = self.shared.cancelled() => Wake::Cancelled,
             () = self.shared.view_wanted() => Wake::ViewWanted,
             () = sleep_until(timeout) => Wake::Timeout,
+        }
+    }
+
+    /// So whatever the node draws comes of bytes that the system gave within the last second.
+    fn stir(&mut self) {
+        let now = clock::now();
+        if self.stir_at <= now
+            && let Ok(fresh) = random::link_seed()
+        {
+            self.node.stir(&fresh);
+            self.stir_at = now + std::time::Duration::from_secs(1);
         }
     }
 

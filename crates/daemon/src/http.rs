@@ -11,6 +11,7 @@ pub mod listen;
 mod origin;
 mod ping;
 mod reading;
+mod rotation;
 mod unsent;
 mod v1;
 

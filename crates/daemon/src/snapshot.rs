@@ -288,6 +288,7 @@ fn live_connection(
     let probed = probed.map(|(now, at)| now.saturating_duration_since(at));
     let framed = facts.silences.get(&connection.link).copied();
     let silence = probed.into_iter().chain(framed).min();
+    let keys = tunnel.and_then(|tunnel| tunnel.keys);
     let attrs = Attrs {
         encrypted: tunnel
             .is_some_and(|tunnel| tunnel.cipher.is_some())
@@ -299,6 +300,10 @@ fn live_connection(
         cipher: tunnel
             .and_then(|tunnel| tunnel.cipher)
             .map(|cipher| cipher.name().to_owned()),
+        key_renewals: keys.map(|keys| keys.renewals),
+        key_age_secs: keys
+            .zip(facts.now)
+            .map(|(keys, now)| now.saturating_duration_since(keys.since).as_secs()),
         reason: tunnel.map(|tunnel| tunnel.reason.to_string()),
         batches: tunnel
             .filter(|tunnel| tunnel.refuses_batches)

@@ -643,6 +643,7 @@ fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     let offered = mesh.sleeve_cipher.offers_aes_gcm();
     let offered = offered.then_some(Capability::AesGcm).into_iter();
     config.capabilities = offered.collect();
+    config.renewal_interval = mesh.renewal_interval.unwrap_or(config.renewal_interval);
     config
 }
 
@@ -703,6 +704,7 @@ mod tests {
             nickname: "a".to_owned(),
             password: None,
             sleeve_cipher: SleeveCipher::Auto,
+            renewal_interval: None,
             trusted_subnets: Vec::new(),
             discovery: true,
             conn_limit: 0,

@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use nacl::hybrid::{Dialler, Stretched, Terms, accept};
-use nacl::{DirectionKey, GcmKeys, SessionKey, TAG_BYTES};
+use nacl::{DirectionKey, GcmKey, SessionKey, TAG_BYTES};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
 const PAYLOAD_BYTES: [usize; 2] = [64, 1420];
@@ -20,7 +20,7 @@ fn secretbox(criterion: &mut Criterion) {
 }
 
 fn gcm(criterion: &mut Criterion) {
-    let key = GcmKeys::new(&SessionKey::from_bytes([7; 32]), true);
+    let key = GcmKey::new(&SessionKey::from_bytes([7; 32]), true);
     measure(
         criterion,
         "gcm",

@@ -17,7 +17,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::KEY_BYTES;
 use crate::cpace::{Inputs, SHARE_BYTES, Secret};
-use crate::derive::expand;
+use crate::derive::{expand, joined, parted};
 use crate::key::{SessionKey, WeakKeyError};
 
 /// What the dialler sends, bytes.
@@ -239,20 +239,6 @@ pub struct Keys {
     pub link: SessionKey,
     /// Of the tunnels that belong to it.
     pub data: SessionKey,
-}
-
-fn joined<const N: usize>(head: &[u8], rest: &[u8]) -> [u8; N] {
-    let mut both = [0; N];
-    let (first, second) = both.split_at_mut(head.len());
-    first.copy_from_slice(head);
-    second.copy_from_slice(rest);
-    both
-}
-
-/// The share of an offer or an answer, and the rest.
-fn parted<const N: usize>(message: &[u8]) -> (&[u8; SHARE_BYTES], &[u8; N]) {
-    let parts = message.first_chunk().zip(message.last_chunk());
-    parts.expect("a message consists of these")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! NaCl as Weave Net uses it: X25519 box precomputation, the SHA-256 session key, and secretbox
 //! (XSalsa20-Poly1305) sealed and opened in place; and what Wefts use among themselves: another
-//! key agreement ([`hybrid`]), and another cipher for datagrams. The only crate that names a cipher library.
+//! key agreement ([`hybrid`]), keys that are renewed ([`pair`]), and another cipher for datagrams. The only crate that names a cipher library.
 //!
 //! Formats: spec/mesh.md 4.2-4.3, spec/sleeve.md 3, docs/link.md, docs/sleeve-cipher.md. Nothing here allocates per packet or panics on
 //! input from the network.
@@ -28,6 +28,7 @@ mod gcm;
 pub mod hybrid;
 mod key;
 mod lengths;
+pub mod pair;
 mod secretbox;
 #[cfg(test)]
 mod testing;
@@ -35,7 +36,7 @@ mod testing;
 mod wiped;
 
 pub use esp::EspKey;
-pub use gcm::GcmKeys;
+pub use gcm::GcmKey;
 pub use key::{KeyPair, SessionKey, WeakKeyError};
 pub use lengths::{KEY_BYTES, NONCE_BYTES, NONCE_PREFIX_BYTES, TAG_BYTES};
 pub use secretbox::{DirectionKey, OpenError, open_in_place, seal};

@@ -5,11 +5,9 @@ use std::fs::File;
 use std::hint::black_box;
 use std::os::unix::fs::FileExt;
 
-use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
-
-use crate::gcm::EpochKey;
 use crate::hybrid::Stretched;
-use crate::{DirectionKey, KEY_BYTES, KeyPair, NONCE_PREFIX_BYTES, SessionKey, cpace};
+use crate::pair::{Entropy, PairSecret};
+use crate::{DirectionKey, GcmKey, KEY_BYTES, KeyPair, NONCE_PREFIX_BYTES, SessionKey, cpace};
 
 const SECRET: [u8; KEY_BYTES] = [0x5a; KEY_BYTES];
 const ANOTHER: [u8; KEY_BYTES] = [0xc3; KEY_BYTES];
@@ -55,11 +53,8 @@ fn keys_are_wiped_when_dropped() {
     assert_wiped("a session key", session, &[]);
     let direction = |secret| DirectionKey::new(&session(secret), [0; NONCE_PREFIX_BYTES]);
     assert_wiped("the key of a direction", direction, &[]);
-    let epoch = |secret: [u8; KEY_BYTES]| {
-        let key = UnboundKey::new(&AES_256_GCM, &secret).unwrap();
-        EpochKey(LessSafeKey::new(key))
-    };
-    assert_wiped("a key of AES-256-GCM", epoch, &[]);
+    let gcm = |secret| GcmKey::new(&session(secret), true);
+    assert_wiped("a key of AES-256-GCM", gcm, &[]);
     assert_wiped(
         "a stretched passphrase",
         |secret| Stretched::simulated(&secret),
@@ -68,6 +63,16 @@ fn keys_are_wiped_when_dropped() {
     assert_wiped(
         "a scalar of CPace",
         |secret| cpace::Secret::new(&secret),
+        &[],
+    );
+    assert_wiped(
+        "a pair's secret",
+        |secret| PairSecret::first(&session(secret)),
+        &[],
+    );
+    assert_wiped(
+        "the source of renewals",
+        |secret| Entropy::new(&secret),
         &[],
     );
     let public = KeyPair::from_seed_bytes(SECRET).public();

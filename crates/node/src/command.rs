@@ -71,6 +71,10 @@ pub struct Register(pub names::Add);
 #[derive(Debug)]
 pub struct TestTunnel(pub LinkId);
 
+/// Has the keys of all connections between Wefts renewed. The reply comes at once; the tunnels' status says when they are.
+#[derive(Debug)]
+pub struct RotateKeys;
+
 /// Any command.
 #[derive(Debug)]
 pub enum Command {
@@ -94,6 +98,8 @@ pub enum Command {
     RemoveNames(names::Remove),
     /// See [`TestTunnel`].
     TestTunnel(LinkId),
+    /// See [`RotateKeys`].
+    RotateKeys,
 }
 
 /// Any reply.
@@ -201,6 +207,18 @@ impl Ask for TestTunnel {
 
     fn command(self) -> Command {
         Command::TestTunnel(self.0)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        reply.done()
+    }
+}
+
+impl Ask for RotateKeys {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::RotateKeys
     }
 
     fn read(reply: Reply) -> Option<()> {

@@ -22,7 +22,7 @@ mod turn;
 
 pub use command::{
     Addresses, Ask, Command, Connect, Container, Forget, Readdress, Register, Reply, RequestId,
-    Running, TestTunnel,
+    RotateKeys, Running, TestTunnel,
 };
 pub use input::Input;
 pub use node::{Config, Node};

@@ -4,14 +4,14 @@
 //! them and the data plane).
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ipam::{ContainerEvent, Ipam, Refusal};
-use mesh::{Mesh, MeshConfig, MeshOutput};
+use mesh::{LinkSeed, Mesh, MeshConfig, MeshOutput};
 use names::{CAPABILITY, ENTRIES_MAX, NamesConfig, PEER_ENTRIES_MAX, Registry};
-use overlay::Overlay;
-use overlay::capabilities::Capabilities;
+use overlay::capabilities::{Capabilities, Capability};
 use overlay::kind::Kind;
+use overlay::{Keying, Overlay, renewal};
 use tracing::debug;
 use wire::PeerName;
 use wire::message::Delivery;
@@ -47,6 +47,8 @@ pub struct Config {
     pub has_ipsec: bool,
     /// What we offer to do where the other end offers it too, if we are announced as a Weft at all.
     pub capabilities: Capabilities,
+    /// How often the keys of connections between Wefts are renewed, at least; up to [`renewal::INTERVAL_MAX`].
+    pub renewal_interval: Duration,
     /// Address allocation, as the shell restored it. Without, what others say about addresses is
     /// only passed on.
     pub ipam: Option<Ipam>,
@@ -64,6 +66,7 @@ impl Config {
             mtu_bytes: MTU_BYTES,
             has_ipsec: false,
             capabilities: Capabilities::default(),
+            renewal_interval: renewal::INTERVAL,
             ipam: None,
             names: None,
         }
@@ -80,7 +83,7 @@ impl Config {
 /// records durable, and do the outputs it gives out for that **in order**, each one finished before the
 /// next is begun where that can be seen from outside:
 ///
-/// - a `Program` is what the data plane forwards by before a `Probe` behind it is sent; at most one
+/// - a `Program` is what the data plane forwards by before a `Probe` or `Send` behind it is done; at most one
 ///   `Program` comes out of one input, and only if something in it changed;
 /// - a `Close` discards what is queued on the link, and no later input may name the link;
 /// - a `Reply` comes after everything its command caused. That to `Command::Ipam` may come out of any
@@ -112,15 +115,29 @@ impl Node {
             mtu_bytes,
             has_ipsec,
             capabilities,
+            renewal_interval,
             ipam,
             names,
         } = config;
+        let renews = mesh_config
+            .password
+            .is_some()
+            .then_some(Capability::Renewal);
+        let capabilities = capabilities.with(&renews.into_iter().collect());
         mesh_config.overlays = Overlay::announced(&kinds);
         mesh_config.weft_capabilities = capabilities.words();
         let of_names = names.iter().map(|_| CAPABILITY.to_owned());
         mesh_config.weft_capabilities.extend(of_names);
         let us = mesh_config.name;
-        let tunnels = Tunnels::new(kinds, capabilities, mtu_bytes, has_ipsec, &mesh_config);
+        let keying = Keying::new(us, renewal_interval, &seed);
+        let tunnels = Tunnels::new(
+            kinds,
+            capabilities,
+            mtu_bytes,
+            has_ipsec,
+            keying,
+            &mesh_config,
+        );
         let mut mesh = Mesh::new(mesh_config, seed, now);
         let allocation = ipam.map(|ipam| Allocation::new(ipam, &mut mesh));
         let names = names.map(|config| Names::new(config, &mut mesh, now));
@@ -177,6 +194,12 @@ impl Node {
             }
         }
         self.settle();
+    }
+
+    /// Fresh bytes of the system, now and then: with them, who has read our memory cannot tell the keys of later renewals.
+    /// Nothing comes of it.
+    pub fn stir(&mut self, fresh: &LinkSeed) {
+        self.tunnels.overlay().stir(&fresh.0);
     }
 
     /// Does what is due.
@@ -337,6 +360,10 @@ impl Node {
                 self.tunnels.test(link, now);
                 Some(Reply::Done)
             }
+            Command::RotateKeys => {
+                self.tunnels.rotate_keys(now);
+                Some(Reply::Done)
+            }
             Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),
             Command::AddName(add) | Command::Register(add) => {
                 let names = self.names.as_mut().ok_or(names::Refusal::Disabled);
@@ -366,6 +393,9 @@ impl Node {
         self.tunnels.settle();
         let overlay = self.tunnels.overlay();
         self.forwarding.publish(&self.mesh, overlay, &mut self.turn);
+        if self.tunnels.release(&mut self.mesh) {
+            self.settle();
+        }
     }
 
     fn follow_allocation(&mut self) -> bool {

@@ -7,7 +7,7 @@ use mesh::{Connection, Mesh, MeshConfig};
 use overlay::capabilities::Capabilities;
 use overlay::kind::{Kind, TunnelEvent};
 use overlay::tunnel::Local;
-use overlay::{ConnectionParams, Overlay, OverlayOutput, TunnelStatus};
+use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput, TunnelStatus};
 use wire::message::OverlayControl;
 use wire::{Cidr, LinkId, PeerName};
 
@@ -21,6 +21,8 @@ pub(crate) struct Tunnels {
     due: Option<(Instant, &'static str)>,
     /// Whether that may be outdated.
     is_touched: bool,
+    /// Control messages that wait until the data plane has what they speak of.
+    held: Vec<(LinkId, OverlayControl)>,
     encrypts: bool,
     /// Our name, if the kernel has IPsec.
     ipsec_as: Option<PeerName>,
@@ -35,6 +37,7 @@ impl Tunnels {
         capabilities: Capabilities,
         mtu_bytes: usize,
         has_ipsec: bool,
+        keying: Keying,
         mesh: &MeshConfig,
     ) -> Self {
         let local = Local {
@@ -47,7 +50,8 @@ impl Tunnels {
             Capabilities::default()
         };
         Self {
-            overlay: Overlay::new(kinds, announced, local),
+            overlay: Overlay::new(kinds, announced, local, keying),
+            held: Vec::new(),
             due: None,
             is_touched: true,
             encrypts: mesh.password.is_some(),
@@ -98,6 +102,20 @@ impl Tunnels {
     /// Somebody wants to know whether one works now.
     pub(crate) fn test(&mut self, link: LinkId, now: Instant) {
         self.touch().test(link, now);
+    }
+
+    /// Somebody wants fresh keys.
+    pub(crate) fn rotate_keys(&mut self, now: Instant) {
+        self.touch().rotate_keys(now);
+    }
+
+    /// All is published: sends what waited for that; whether there was any.
+    pub(crate) fn release(&mut self, mesh: &mut Mesh) -> bool {
+        let was_any = !self.held.is_empty();
+        for (link, control) in self.held.drain(..) {
+            mesh.send_overlay_control(link, control);
+        }
+        was_any
     }
 
     /// The other end says something about a tunnel.
@@ -152,6 +170,7 @@ impl Tunnels {
             OverlayOutput::SendControl { link, control } => {
                 mesh.send_overlay_control(link, control);
             }
+            OverlayOutput::SendControlLater { link, control } => self.held.push((link, control)),
             OverlayOutput::Established { link } => mesh.connection_established(link, now),
             OverlayOutput::Blocked { link } => mesh.connection_blocked(link, now),
             OverlayOutput::Failed { link, error } => {

@@ -3,16 +3,15 @@
 //! mesh has some, later Wefts will) mean nothing here.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use nacl::SessionKey;
-
-use crate::protection::{Cipher, Protection};
+use crate::protection::Cipher;
 
 /// Something that both ends must announce before either does it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capability {
-    /// Datagrams may be sealed by AES-256-GCM (docs/sleeve-cipher.md).
+    /// Keys are renewed, and datagrams name theirs (docs/link.md).
+    Renewal,
+    /// Datagrams whose keys are renewed may be sealed by AES-256-GCM (docs/sleeve-cipher.md).
     AesGcm,
     /// The fast datapath also goes over IPv6, and its packets have UDP checksums (docs/fastdp.md).
     Fastdp,
@@ -20,12 +19,13 @@ pub enum Capability {
 
 impl Capability {
     /// All of them.
-    pub const ALL: [Self; 2] = [Self::AesGcm, Self::Fastdp];
+    pub const ALL: [Self; 3] = [Self::Renewal, Self::AesGcm, Self::Fastdp];
 
     /// The word announced for it.
     pub const fn word(self) -> &'static str {
         match self {
-            Self::AesGcm => "aes-gcm",
+            Self::Renewal => "renewal",
+            Self::AesGcm => "aes-gcm-2",
             Self::Fastdp => "fastdp",
         }
     }
@@ -63,14 +63,13 @@ impl Capabilities {
         self.0.contains(&capability)
     }
 
-    /// How a connection with these in common is protected, if it has a key.
-    pub fn protection(&self, key: Option<Arc<SessionKey>>) -> Protection {
-        let cipher = if self.contains(Capability::AesGcm) {
+    /// What seals datagrams under renewed keys where these are in common.
+    pub fn cipher(&self) -> Cipher {
+        if self.contains(Capability::AesGcm) {
             Cipher::AesGcm
         } else {
             Cipher::Secretbox
-        };
-        key.map_or(Protection::Clear, |key| Protection::Sealed(key, cipher))
+        }
     }
 }
 
@@ -88,26 +87,18 @@ mod tests {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn agreed(ours: &str, theirs: &str) -> Option<Cipher> {
+    fn agreed(ours: &str, theirs: &str) -> Cipher {
         let ours = Capabilities::of_words(&words(ours));
-        let common = ours.common(&Capabilities::of_words(&words(theirs)));
-        let key = Arc::new(SessionKey::from_bytes([7; 32]));
-        common.protection(Some(key)).cipher()
+        ours.common(&Capabilities::of_words(&words(theirs)))
+            .cipher()
     }
 
     #[test]
     fn the_cipher_is_the_originals_unless_both_ends_offer_another() {
-        let original = Some(Cipher::Secretbox);
-        assert_eq!(agreed("aes-gcm", "delta aes-gcm"), Some(Cipher::AesGcm));
-        assert_eq!(agreed("aes-gcm", "delta"), original);
-        assert_eq!(agreed("", "aes-gcm"), original);
-        assert_eq!(agreed("aes-gcm", "aes-gcm2 AES-GCM"), original);
-    }
-
-    #[test]
-    fn without_a_key_the_data_plane_is_in_clear_whatever_was_offered() {
-        let all: Capabilities = Capability::ALL.into_iter().collect();
-        assert_eq!(all.protection(None), Protection::Clear);
+        assert_eq!(agreed("aes-gcm-2", "delta aes-gcm-2"), Cipher::AesGcm);
+        assert_eq!(agreed("aes-gcm-2", "delta"), Cipher::Secretbox);
+        assert_eq!(agreed("", "aes-gcm-2"), Cipher::Secretbox);
+        assert_eq!(agreed("aes-gcm-2", "aes-gcm AES-GCM-2"), Cipher::Secretbox);
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl FastdpLane {
     pub const fn overhead_bytes(&self) -> usize {
         let sealing = match self.protection {
             Protection::Clear => 0,
-            Protection::Sealed(..) => esp_overhead_bytes(self.mtu_bytes),
+            Protection::Sealed(..) | Protection::Renewed(..) => esp_overhead_bytes(self.mtu_bytes),
         };
         overhead_bytes(self.remote_address.is_ipv6()) + sealing
     }

@@ -54,7 +54,7 @@ pub fn ways_of(table: &ForwardingTable) -> Ways {
 /// What the threads of sleeve forward by.
 pub type SleevePlan = Plan<SleeveFraming>;
 
-/// Makes plans of tables, so that a tunnel keeps its keys and numbers for life.
+/// Makes plans of tables, so that a tunnel keeps its numbers for life.
 #[derive(Default)]
 pub struct Compiler {
     /// The neighbours of the newest table, each with its tunnel once it needs one.
@@ -103,6 +103,7 @@ impl Compiler {
             if let Some(lane) = neighbour.lanes.sleeve() {
                 let tunnel = tunnel
                     .get_or_insert_with(|| (Arc::new(SleeveTunnel::new(lane)), Arc::default()));
+                tunnel.0 = tunnel.0.following(lane);
                 hops.push(hop(neighbour, lane, tunnel));
             }
             self.tunnels.insert(neighbour.link, tunnel);

@@ -25,6 +25,7 @@ pub mod machine;
 pub mod overlay;
 pub mod protection;
 pub mod pulse;
+pub mod renewal;
 pub mod routes;
 pub mod sleeve;
 pub mod survey;
@@ -34,4 +35,4 @@ pub mod table;
 mod testing;
 pub mod tunnel;
 
-pub use overlay::{ConnectionParams, Overlay, OverlayOutput, TunnelStatus};
+pub use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput, TunnelStatus};

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::fastdp::Fastdp;
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe};
+use crate::protection::Protection;
 use crate::pulse::Pulse;
 use crate::sleeve::Sleeve;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
@@ -69,6 +70,15 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => sleeve.test(now),
             Self::Fastdp(fastdp) => fastdp.test(now),
+        }
+    }
+
+    /// The connection has other keys.
+    pub fn rekey(&mut self, protection: &Protection) {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.rekey(protection.clone()),
+            // It seals only towards originals, whose keys stay.
+            Self::Fastdp(_) => {}
         }
     }
 

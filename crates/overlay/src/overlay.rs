@@ -4,18 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nacl::SessionKey;
+use nacl::pair::Entropy;
 use tracing::debug;
 use wire::message::OverlayControl;
 use wire::{LinkId, PeerName};
 
-use crate::capabilities::Capabilities;
+use crate::capabilities::{Capabilities, Capability};
 use crate::kind::{Kind, Lane, Probe, TunnelEvent};
-use crate::protection::Cipher;
+use crate::protection::{Cipher, Protection};
 use crate::pulse::Pulse;
-use crate::switch::{Reason, Switch, SwitchError, SwitchOutput};
+use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
+use crate::switch::{KEYS_INDEX, Reason, Switch, SwitchError, SwitchOutput};
 use crate::table::Neighbour;
 use crate::tunnel::{Local, TunnelConfig};
 
@@ -46,11 +48,37 @@ pub struct ConnectionParams {
     pub overlays: Option<Vec<String>>,
 }
 
+/// How keys are renewed here.
+pub struct Keying {
+    us: PeerName,
+    interval: Duration,
+    entropy: Entropy,
+}
+
+impl Keying {
+    /// For the peer of this name, at least so often, with private keys out of a secret seed.
+    pub fn new(us: PeerName, interval: Duration, seed: &[u8; 32]) -> Self {
+        let entropy = Entropy::new(seed);
+        Self {
+            us,
+            interval,
+            entropy,
+        }
+    }
+}
+
 /// What the caller must do or know, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OverlayOutput {
     /// Send on the connection's link.
     SendControl {
+        /// The connection.
+        link: LinkId,
+        /// The message.
+        control: OverlayControl,
+    },
+    /// The same, but only after earlier changes were published.
+    SendControlLater {
         /// The connection.
         link: LinkId,
         /// The message.
@@ -90,6 +118,8 @@ pub struct TunnelStatus {
     pub name: &'static str,
     /// What seals the data plane; `None`: in clear.
     pub cipher: Option<Cipher>,
+    /// How its keys were renewed, if they are.
+    pub keys: Option<KeyStatus>,
     /// Overlay MTU, bytes; 0 if there is no tunnel.
     pub mtu_bytes: usize,
     /// Why this overlay; shown as a stable word.
@@ -107,6 +137,8 @@ struct Connection {
     serial: u64,
     remote: PeerName,
     switch: Switch,
+    /// Between Wefts that encrypt.
+    renewal: Option<Renewal>,
     /// What was published last.
     published: Option<Arc<Neighbour>>,
     /// When it wants to be called, as noted in the overlay's timetable.
@@ -124,6 +156,7 @@ pub struct Overlay {
     kinds: Vec<Kind>,
     capabilities: Capabilities,
     local: Local,
+    keying: Keying,
     connections: BTreeMap<LinkId, Connection>,
     registered: BTreeMap<PeerName, LinkId>,
     /// How many connections were ever registered.
@@ -137,11 +170,12 @@ impl Overlay {
     /// No connections yet. `kinds` is our list in order of preference; what it leaves out is never
     /// used, except [`Kind::COMPATIBLE`]: towards peers that announce no list, and towards everybody
     /// if ours is empty. `capabilities` is what we announced.
-    pub fn new(kinds: Vec<Kind>, capabilities: Capabilities, local: Local) -> Self {
+    pub fn new(kinds: Vec<Kind>, capabilities: Capabilities, local: Local, keying: Keying) -> Self {
         Self {
             kinds,
             capabilities,
             local,
+            keying,
             connections: BTreeMap::new(),
             timetable: BTreeSet::new(),
             registered: BTreeMap::new(),
@@ -160,13 +194,19 @@ impl Overlay {
     pub fn handle_connection_added(&mut self, params: ConnectionParams, now: Instant) {
         let link = params.link;
         let common = self.capabilities.common(&params.capabilities);
+        let renewal = self.renewal(&params, &common, now);
+        let protection = match (&renewal, params.key) {
+            (Some(renewal), _) => renewal.protection(),
+            (None, Some(key)) => Protection::Sealed(key, Cipher::Secretbox),
+            (None, None) => Protection::Clear,
+        };
         let config = TunnelConfig {
             remote_label: params.remote_label,
             remote_address: params.remote_address,
             local_ip: params.local_ip,
             outbound: params.outbound,
             uid: params.uid,
-            protection: common.protection(params.key),
+            protection,
             ipsec_as: params.ipsec_as,
             local: self.local,
             capabilities: common,
@@ -187,6 +227,7 @@ impl Overlay {
             serial: self.serials,
             remote: params.remote,
             switch,
+            renewal,
             published: None,
             due: None,
         };
@@ -195,6 +236,46 @@ impl Overlay {
         assert!(earlier.is_none(), "a connection is added once");
         self.outputs.push_back(OverlayOutput::NeighboursChanged);
         self.drain(link);
+    }
+
+    /// Of a connection that has a key, if both ends renew it and have indices for their messages.
+    fn renewal(
+        &self,
+        params: &ConnectionParams,
+        common: &Capabilities,
+        now: Instant,
+    ) -> Option<Renewal> {
+        let has_indices = params.overlays.is_some() && !self.kinds.is_empty();
+        let key = params.key.as_ref();
+        let key = key.filter(|_| has_indices && common.contains(Capability::Renewal))?;
+        let mut names = [self.keying.us, params.remote].map(PeerName::to_bytes);
+        if !params.outbound {
+            names.reverse();
+        }
+        let config = RenewalConfig {
+            names,
+            outbound: params.outbound,
+            cipher: common.cipher(),
+            interval: self.keying.interval,
+            uid: params.uid,
+        };
+        Some(Renewal::new(config, key, now))
+    }
+
+    /// Has the keys of all connections renewed that can be; their status will tell.
+    pub fn rotate_keys(&mut self, now: Instant) {
+        for link in Vec::from_iter(self.connections.keys().copied()) {
+            let connection = self.connections.get_mut(&link).expect("collected just now");
+            if let Some(renewal) = &mut connection.renewal {
+                renewal.want(now);
+                self.drain(link);
+            }
+        }
+    }
+
+    /// Fresh bytes of the system: whoever has read our memory cannot tell the keys of later renewals.
+    pub fn stir(&mut self, fresh: &[u8; 32]) {
+        self.keying.entropy.stir(fresh);
     }
 
     /// A connection was removed. Unknown ones are ignored (its overlay may have failed at once).
@@ -214,7 +295,17 @@ impl Overlay {
     /// A control message arrived on a connection's link.
     pub fn handle_control(&mut self, link: LinkId, control: &OverlayControl, now: Instant) {
         if let Some(connection) = self.connections.get_mut(&link) {
-            connection.switch.handle_control(control, now);
+            match &mut connection.renewal {
+                Some(renewal) if control.index == Some(KEYS_INDEX) => {
+                    renewal.handle_control(
+                        control.tag,
+                        &control.body,
+                        &mut self.keying.entropy,
+                        now,
+                    );
+                }
+                Some(_) | None => connection.switch.handle_control(control, now),
+            }
             self.drain(link);
         }
     }
@@ -250,6 +341,9 @@ impl Overlay {
         for link in due {
             let connection = self.connections.get_mut(&link).expect("collected just now");
             connection.switch.handle_timeout(now);
+            if let Some(renewal) = &mut connection.renewal {
+                renewal.handle_timeout(&mut self.keying.entropy, now);
+            }
             self.drain(link);
         }
     }
@@ -306,6 +400,22 @@ impl Overlay {
         let Some(connection) = self.connections.get_mut(&link) else {
             return;
         };
+        while let Some(output) = connection.renewal.as_mut().and_then(Renewal::poll_output) {
+            match output {
+                RenewalOutput::Keys(protection) => connection.switch.rekey(&protection),
+                RenewalOutput::Control { tag, body } => {
+                    let index = Some(KEYS_INDEX);
+                    let control = OverlayControl { index, tag, body };
+                    self.outputs
+                        .push_back(OverlayOutput::SendControlLater { link, control });
+                }
+                RenewalOutput::Failed(error) => {
+                    let error = error.into();
+                    self.outputs
+                        .push_back(OverlayOutput::Failed { link, error });
+                }
+            }
+        }
         while let Some(output) = connection.switch.poll_output() {
             let output = match output {
                 SwitchOutput::Control(control) => OverlayOutput::SendControl { link, control },
@@ -320,7 +430,13 @@ impl Overlay {
             };
             self.outputs.push_back(output);
         }
-        let due = connection.switch.poll_timeout();
+        let of_keys = connection.renewal.as_ref().and_then(Renewal::poll_timeout);
+        let due = connection
+            .switch
+            .poll_timeout()
+            .into_iter()
+            .chain(of_keys)
+            .min();
         let before = std::mem::replace(&mut connection.due, due);
         if before != due {
             if let Some((at, why)) = before {
@@ -353,6 +469,7 @@ impl Connection {
             remote: self.remote,
             name: self.switch.best().map_or("none", Kind::name),
             cipher: carrier.as_ref().and_then(|lane| lane.protection().cipher()),
+            keys: self.renewal.as_ref().map(Renewal::status),
             mtu_bytes: carrier.as_ref().map_or(0, Lane::mtu_bytes),
             reason: self.switch.reason(),
             refuses_batches: self.switch.refuses_batches(),
@@ -395,7 +512,8 @@ mod tests {
             port: 6783,
             mtu_bytes: 1376,
         };
-        Overlay::new(vec![Kind::Sleeve], Capabilities::default(), local)
+        let keying = Keying::new(PeerName::from_u64(1), crate::renewal::INTERVAL, &[1; 32]);
+        Overlay::new(vec![Kind::Sleeve], Capabilities::default(), local, keying)
     }
 
     fn drain(overlay: &mut Overlay) -> Vec<OverlayOutput> {

@@ -32,6 +32,25 @@ pub enum Protection {
     Clear,
     /// Sealed under this key.
     Sealed(Arc<SessionKey>, Cipher),
+    /// Sealed under keys that are renewed, of which each datagram names its own.
+    Renewed(Arc<KeyRing>, Cipher),
+}
+
+/// The keys that a connection has at one moment.
+pub struct KeyRing {
+    /// Of what is sent.
+    pub sealing: NamedKey,
+    /// Of what may arrive, the newest first.
+    pub opening: Vec<NamedKey>,
+}
+
+/// One of them.
+#[derive(Clone)]
+pub struct NamedKey {
+    /// By which datagrams name it: the number of its renewal, modulo 256.
+    pub id: u8,
+    /// The key.
+    pub key: Arc<SessionKey>,
 }
 
 impl Protection {
@@ -39,15 +58,28 @@ impl Protection {
     pub const fn cipher(&self) -> Option<Cipher> {
         match self {
             Self::Clear => None,
-            Self::Sealed(_, cipher) => Some(*cipher),
+            Self::Sealed(_, cipher) | Self::Renewed(_, cipher) => Some(*cipher),
         }
     }
 
     /// The key they are sealed under, if they are.
-    pub const fn key(&self) -> Option<&Arc<SessionKey>> {
+    pub fn key(&self) -> Option<&Arc<SessionKey>> {
         match self {
             Self::Clear => None,
             Self::Sealed(key, _) => Some(key),
+            Self::Renewed(ring, _) => Some(&ring.sealing.key),
+        }
+    }
+
+    /// Whether what the other end sent under a key, or in clear, is taken. For models: it compares at leisure.
+    pub fn opens(&self, theirs: Option<&Arc<SessionKey>>) -> bool {
+        let theirs = theirs.map(|key| key.expose_bytes());
+        match self {
+            Self::Clear | Self::Sealed(..) => self.key().map(|key| key.expose_bytes()) == theirs,
+            Self::Renewed(ring, _) => ring
+                .opening
+                .iter()
+                .any(|ours| Some(ours.key.expose_bytes()) == theirs),
         }
     }
 }
@@ -60,7 +92,10 @@ impl PartialEq for Protection {
             (Self::Sealed(key, cipher), Self::Sealed(other_key, other_cipher)) => {
                 Arc::ptr_eq(key, other_key) && cipher == other_cipher
             }
-            (Self::Clear, Self::Sealed(..)) | (Self::Sealed(..), Self::Clear) => false,
+            (Self::Renewed(ring, cipher), Self::Renewed(other_ring, other_cipher)) => {
+                Arc::ptr_eq(ring, other_ring) && cipher == other_cipher
+            }
+            (Self::Clear | Self::Sealed(..) | Self::Renewed(..), _) => false,
         }
     }
 }

@@ -29,6 +29,7 @@ use tracing::{debug, info, warn};
 use wire::canonical;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 
+use crate::protection::Protection;
 use crate::pulse::{Pulse, Stopwatch};
 use crate::sleeve::batches::{BatchTest, Batches};
 use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe, SpecialKind};
@@ -279,6 +280,12 @@ impl Sleeve {
             let frame_bytes = size + ETHERNET_BYTES;
             self.send_probe(SleeveProbe::MtuTest { frame_bytes });
         }
+    }
+
+    /// The connection has other keys.
+    pub fn rekey(&mut self, protection: Protection) {
+        self.config.protection = protection;
+        self.outputs.push_back(SleeveOutput::Changed);
     }
 
     /// What is known of the far end's life.

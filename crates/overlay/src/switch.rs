@@ -13,11 +13,15 @@ use wire::message::OverlayControl;
 
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe, Lanes};
 use crate::machine::{Machine, MachineOutput};
+use crate::protection::Protection;
 use crate::pulse::Pulse;
+use crate::renewal::RenewalError;
 use crate::tunnel::{Direction, TunnelConfig};
 
-/// Entries of a common list that an index byte can name.
-const COMMON_LIST_MAX: usize = 256;
+/// The index of control messages that are about the keys of all tunnels.
+pub(crate) const KEYS_INDEX: u8 = 255;
+/// Entries of a common list that the other indices can name.
+const COMMON_LIST_MAX: usize = KEYS_INDEX as usize;
 
 /// Why a connection has no tunnel (any more).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +35,9 @@ pub enum SwitchError {
     /// Compatibility mode: the error of the one tunnel itself.
     #[error("{0}")]
     OnlyTunnel(String),
+    /// There are no keys for any.
+    #[error(transparent)]
+    Keys(#[from] RenewalError),
 }
 
 /// What one tunnel of a connection says about itself.
@@ -272,6 +279,11 @@ impl Switch {
             machine.test(now);
         }
         self.drain_machines();
+    }
+
+    /// The connection has other keys.
+    pub fn rekey(&mut self, protection: &Protection) {
+        self.each_machine(|machine| machine.rekey(protection));
     }
 
     /// When the far end was heard by any tunnel, and how it answers by the one that carries traffic. Until that has timed

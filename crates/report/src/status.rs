@@ -218,6 +218,9 @@ fn attributes(attrs: &Attrs) -> String {
         name.starts_with("bytes") || (**count > 0 && !name.starts_with("buffers"))
     });
     words.extend(shown.map(|(name, count)| format!("{name}={count}")));
+    if let Some(secs) = attrs.key_age_secs {
+        words.push(format!("key_age={secs}s"));
+    }
     if let Some(micros) = attrs.rtt_us {
         words.push(format!("rtt={}", crate::ping::millis(micros)));
     }

@@ -154,8 +154,7 @@ impl Forwarder {
         let Some(lane) = neighbour.lanes.get(datagram.kind) else {
             return Arrival::Dropped;
         };
-        let bytes = |key: Option<&Arc<SessionKey>>| key.map(|key| *key.expose_bytes());
-        if bytes(lane.protection().key()) != bytes(datagram.key.as_ref()) {
+        if !lane.protection().opens(datagram.key.as_ref()) {
             return Arrival::Dropped;
         }
         match datagram.body {

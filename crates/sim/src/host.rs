@@ -267,6 +267,8 @@ impl Host {
         let mut config = Config::new(mesh);
         config.tunnels = site.tunnels.clone();
         config.capabilities = Capability::ALL.into_iter().collect();
+        // Often enough to meet faults, and sooner at some than at others.
+        config.renewal_interval = Duration::from_secs(60 + site.name.to_u64() % 60);
         config.names = site.names.map(|ahead_secs| NamesConfig {
             domain: Hostname::parse(DOMAIN).expect("a domain"),
             unix_time: Duration::from_secs((NOON + ahead_secs).cast_unsigned()),

@@ -146,6 +146,8 @@ pub(crate) enum Verb {
     Connect(ConnectArgs),
     /// Stop trying to connect to peers.
     Forget(PeersArgs),
+    /// Renew the keys of encrypted connections to other Wefts now.
+    RotateKeys,
     /// Join a container to the network.
     #[command(after_help = format!("{ADDRESSES}\n\n{ATTACH_EXAMPLES}"))]
     Attach(AttachArgs),

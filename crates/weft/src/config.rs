@@ -10,11 +10,12 @@ use std::io::{self, Read};
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use daemon::config::{
     Config, ControlGroup, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES, MeshOptions,
-    PluginOptions, ProxyOptions, SleeveCipher,
+    PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
 };
 use linux::bridge::{DEFAULT_BRIDGE, DEFAULT_MTU_BYTES};
 use mesh::Password;
@@ -77,12 +78,24 @@ impl<'a> Options<'a> {
 
     /// The complete configuration.
     pub(crate) fn config(&self, password: Option<&Password>) -> Result<Config, Failure> {
+        let mut config = self.config_without_password()?;
+        if config.mesh.min_protocol_version == 3 && password.is_none() {
+            let wrong =
+                "--min-protocol-version 3 needs a passphrase: without one links are of version 2";
+            return Err(Failure::exit(1, wrong));
+        }
+        config.mesh.password = password.cloned();
+        Ok(config)
+    }
+
+    /// All that can be said before the passphrase is read.
+    pub(crate) fn config_without_password(&self) -> Result<Config, Failure> {
         let args = self.args;
         if args.host.awsvpc {
             return Err(Failure::exit(1, "--awsvpc is not supported"));
         }
         Ok(Config {
-            mesh: self.mesh(password)?,
+            mesh: self.mesh()?,
             host: self.host()?,
             http: HttpOptions {
                 control: unless_empty(&args.api.http_addr),
@@ -98,10 +111,15 @@ impl<'a> Options<'a> {
         })
     }
 
-    fn mesh(&self, password: Option<&Password>) -> Result<MeshOptions, Failure> {
+    fn mesh(&self) -> Result<MeshOptions, Failure> {
         let flags = &self.args.mesh;
         let min_protocol_version = flags.min_protocol_version;
-        check_min_protocol_version(min_protocol_version, password.is_some())?;
+        if !(1..=3).contains(&min_protocol_version) {
+            return Err(Failure::exit(
+                1,
+                "--min-protocol-version must be in range [1,3]",
+            ));
+        }
         let port = flags.port;
         let port = u16::try_from(port)
             .ok()
@@ -131,8 +149,13 @@ impl<'a> Options<'a> {
             max_protocol_version: max_protocol_version(min_protocol_version)?,
             name,
             nickname: nickname(flags),
-            password: password.cloned(),
+            password: None,
             sleeve_cipher: sleeve_cipher()?,
+            renewal_interval: flags
+                .rotate_keys_every
+                .as_deref()
+                .map(renewal_interval)
+                .transpose()?,
             trusted_subnets: trusted_subnets(&self.args.encryption.trusted_subnets)?,
             discovery: !flags.no_discovery,
             conn_limit: flags.conn_limit as usize,
@@ -250,15 +273,32 @@ fn nickname(flags: &MeshFlags) -> String {
     }
 }
 
-fn check_min_protocol_version(version: u32, has_password: bool) -> Result<(), Failure> {
-    let wrong = match version {
-        3 if !has_password => {
-            "--min-protocol-version 3 needs a passphrase: without one links are of version 2"
-        }
-        1..=3 => return Ok(()),
-        _ => "--min-protocol-version must be in range [1,3]",
+/// `90s`, `10m`, `12h`, `7d`.
+fn duration_of(text: &str, least: Duration) -> Result<Duration, String> {
+    let usage = || format!("{text:?}: give a duration such as 10m, 12h or 7d");
+    let unit = text.chars().last().ok_or_else(usage)?;
+    let secs = match unit {
+        's' => 1,
+        'm' => 60,
+        'h' => 3_600,
+        'd' => 86_400,
+        _ => return Err(usage()),
     };
-    Err(Failure::exit(1, wrong))
+    let count: u32 = text[..text.len() - 1].parse().map_err(|_| usage())?;
+    let duration = Duration::from_secs(u64::from(count) * secs);
+    if duration < least {
+        return Err(format!("{text:?}: shorter than {}s", least.as_secs()));
+    }
+    Ok(duration)
+}
+
+fn renewal_interval(text: &str) -> Result<Duration, Failure> {
+    let interval = duration_of(text, RENEWAL_OVERLAP).and_then(|interval| {
+        let fits = interval <= RENEWAL_INTERVAL_MAX;
+        fits.then_some(interval)
+            .ok_or_else(|| format!("{text:?}: longer than 15m"))
+    });
+    interval.map_err(|error| Failure::exit(1, format!("invalid --rotate-keys-every: {error}")))
 }
 
 /// The highest protocol version to speak: the newest, unless the environment holds it down so that

@@ -102,7 +102,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
 
 /// What is wrong with the command line alone is said before anybody is asked anything, or started.
 fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Outcome {
-    options.config(None)?;
+    options.config_without_password()?;
     daemon::log::check(&options.log_filter()).map_err(anyhow::Error::from)?;
     for peer in &args.peers {
         daemon::resolve::split(peer).map_err(anyhow::Error::from)?;
@@ -226,7 +226,7 @@ fn answers_at_once(
         return Ok(true);
     }
     if args.instead.print_peer_name {
-        let config = options.config(None)?;
+        let config = options.config_without_password()?;
         let name = daemon::peer_name::derive(&config)?.to_string();
         client.say(&serde_json::json!({ "name": name }), &format!("{name}\n"))?;
         return Ok(true);

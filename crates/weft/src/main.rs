@@ -101,6 +101,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Reset(args) => stop::reset(&client, &args),
         Verb::Connect(args) => verbs::connect(&client, &args),
         Verb::Forget(args) => verbs::forget(&client, &args),
+        Verb::RotateKeys => verbs::rotate_keys(&client),
         Verb::Attach(args) => attach::attach(&client, args),
         Verb::Detach(args) => attach::detach(&client, args),
         Verb::Claim(args) => attach::claim(&client, args),

@@ -250,6 +250,7 @@ fn a_daemon_that_is_away_is_exit_status_7() {
         &["hide"],
         &["ps"],
         &["prime"],
+        &["rotate-keys"],
         &["rmpeer", "a", "b"],
         &["status", "ipam"],
     ] {

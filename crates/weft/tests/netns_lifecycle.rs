@@ -220,6 +220,7 @@ fn a_launch_that_cannot_work_says_why_and_leaves_nothing() {
             &["--name", "bogus"][..],
             "invalid peer name format: \"bogus\"",
         ),
+        (&["--rotate-keys-every", "1h"], "longer than 15m"),
         (&["--min-protocol-version", "3"], "3 needs a passphrase"),
         (&["--min-protocol-version", "7"], "must be in range [1,3]"),
         (&["--trusted-subnets", "nonsense"], "trusted subnets"),

@@ -6,14 +6,15 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::client::Endpoint;
 use daemon::config::SleeveCipher;
 use lab::host::Host;
 use lab::namespace::run;
-use lab::patience::holds_for;
-use lab::traffic::{assert_no_pings, assert_pings, transfer, wait_ping};
+use lab::patience::{holds_for, wait_until};
+use lab::traffic::{assert_no_pings, assert_pings, stream, transfer, wait_ping};
 use lab::{Lab, PASSWORD};
 
 /// How long two hosts are watched that must not come together.
@@ -62,6 +63,64 @@ fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
     protocol(&hosts[1], "3");
     let log = log_of(&hosts[0]);
     assert!(log.contains("using protocol version 3"), "{log}");
+}
+
+#[test]
+fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost() {
+    for cipher in ["auto", "secretbox"] {
+        let Some(lab) = Lab::encrypted() else { return };
+        let hosts = lab.hosts(["a", "b"]);
+        hosts[0].set_environment("WEFT_SLEEVE_CIPHER", cipher);
+        hosts[0].launch(&["--rotate-keys-every", "10s"]);
+        hosts[1].join(&[&hosts[0]]);
+        hosts.iter().for_each(|host| host.wait_established(1));
+        let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+        let b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
+        let (a, b) = (&a.namespace, &b.namespace);
+        wait_ping(a, "10.32.0.2");
+        let report = |host: &Host| -> serde_json::Value {
+            serde_json::from_str(&host.weft(&["report"]).ok()).expect("JSON")
+        };
+        let renewals =
+            || report(&hosts[0])["Router"]["Connections"][0]["Attrs"]["key_renewals"].as_u64();
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    stream(a, b, "10.32.0.2", 20);
+                }
+            });
+            let _end = Finally(&is_over);
+            for (asker, other) in [(0, 1), (1, 0), (0, 1), (1, 0)] {
+                let said = hosts[asker].weft(&["rotate-keys"]).ok();
+                assert_eq!(said, format!("{}: renewed\n", hosts[other].peer_name()));
+            }
+            let so_far = renewals();
+            assert!(so_far >= Some(4));
+            if cipher == "auto" {
+                wait_until("they are renewed unasked", || renewals() > so_far);
+            }
+        });
+        for host in &hosts {
+            let report = report(host);
+            let router = &report["Router"];
+            assert_eq!(router["TerminationCount"], 0);
+            assert_eq!(
+                router["CaptureStats"]["dropped_undecryptable"], 0,
+                "{report}"
+            );
+            assert!(host.status("connections").contains(" key_age="));
+        }
+    }
+}
+
+/// Sets a flag, also after a panic.
+struct Finally<'a>(&'a AtomicBool);
+
+impl Drop for Finally<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 /// F22, F33, F40: another password, another key; the log says why.

@@ -99,6 +99,10 @@ pub struct Tunnel {
     pub encrypted: bool,
     /// By what.
     pub cipher: Option<String>,
+    /// How often the keys were renewed, where they are.
+    pub key_renewals: Option<u64>,
+    /// How long ago that was last, or the connection began.
+    pub key_age_secs: Option<u64>,
     /// Largest packet, once known.
     pub mtu_bytes: Option<usize>,
     /// Whether datagrams get through one by one, but not in batches.
@@ -216,6 +220,8 @@ impl From<Attrs> for Tunnel {
             reason: attrs.reason,
             encrypted: attrs.cipher.is_some(),
             cipher: attrs.cipher,
+            key_renewals: attrs.key_renewals,
+            key_age_secs: attrs.key_age_secs,
             mtu_bytes: attrs.mtu,
             batches_dropped: attrs.batches.is_some(),
             rtt_us: attrs.rtt_us,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::ping::{Ping, PingRequest};
 use api::v1::{
     Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, Failure,
-    Guests, HideRequest, PassphraseFound, PassphraseProof, Pulse, Status, Target,
+    Guests, HideRequest, PassphraseFound, PassphraseProof, Pulse, Rotation, Status, Target,
 };
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Query, State};
@@ -186,6 +186,7 @@ pub(super) fn routes() -> Router<Arc<App>> {
         .route("/pulse", get(pulse))
         .route("/ps", get(ps))
         .route("/ping", post(ping))
+        .route("/rotate-keys", post(rotate_keys))
         .route("/attach", post(attach))
         .route("/detach", post(detach))
         .route("/claim", post(claim))
@@ -219,6 +220,13 @@ impl App {
     fn on(&self, interface: Option<&str>) -> Attachments {
         self.attachments.on(interface.unwrap_or(DEFAULT_INTERFACE))
     }
+}
+
+async fn rotate_keys(State(app): Shared) -> Answer<Rotation> {
+    let rotation = super::rotation::rotate(&app.driver).await;
+    rotation
+        .map(Json)
+        .map_err(|error| Refusal::stopping(&error))
 }
 
 async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {

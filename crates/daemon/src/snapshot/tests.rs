@@ -69,6 +69,7 @@ fn status(encryption: bool) -> NodeStatus {
             remote: two,
             name: "sleeve",
             cipher: encryption.then_some(Cipher::Secretbox),
+            keys: None,
             mtu_bytes: if encryption { 1414 } else { 1438 },
             reason: Reason::OnlyCommon,
             refuses_batches: false,

@@ -377,6 +377,50 @@ fn a_weft_that_is_not_announced_uses_the_cipher_of_the_original() {
 }
 
 #[test]
+fn nobody_speaks_of_a_new_key_before_its_data_plane_has_it() {
+    let mut pair = Pair::new([config(1, "secret"), config(2, "secret")]);
+    pair.run_for(Duration::from_secs(3));
+    let keys = |pair: &Pair, n| pair.lane(n).unwrap().protection;
+    let (before, id, command) = (keys(&pair, 0), RequestId(2), Command::RotateKeys);
+    pair.nodes[0].handle_input(Input::Command { id, command }, pair.now);
+    pair.nodes[0].handle_timeout(pair.now);
+    let mut turns = 0;
+    while let Some(n) = (0..2).find(|n| !pair.nodes[*n].turn().is_empty()) {
+        let outputs = drain(&mut pair.nodes[n]);
+        let program = outputs
+            .iter()
+            .position(|output| matches!(output, Output::Program(_)));
+        let send = outputs
+            .iter()
+            .position(|output| matches!(output, Output::Send { .. }));
+        if program.is_some() && send.is_some() {
+            assert!(program < send);
+            turns += 1;
+        }
+        for output in outputs {
+            pair.follow(n, output);
+            assert!((0..2).all(|n| keys(&pair, n).opens(keys(&pair, 1 - n).key())));
+        }
+    }
+    assert_eq!(turns, 3);
+    assert!(!before.opens(keys(&pair, 1).key()));
+}
+
+#[test]
+fn a_connection_with_an_original_keeps_its_key() {
+    let mut configs = [config(1, "secret"), config(2, "secret")];
+    configs[1].mesh.announce_weft = false;
+    let mut pair = Pair::new(configs);
+    pair.run_for(Duration::from_secs(3));
+    let before = pair.lane(0).unwrap().protection;
+    let (id, command) = (RequestId(2), Command::RotateKeys);
+    pair.input(0, Input::Command { id, command });
+    pair.run_for(2 * renewal::KEY_LIFE);
+    assert_eq!(pair.lane(0).unwrap().protection, before);
+    assert_eq!(pair.nodes[0].status(pair.now).tunnels[0].keys, None);
+}
+
+#[test]
 fn only_mutual_trust_leaves_the_data_plane_in_clear() {
     for (trusting, expected) in [([true, true], false), ([true, false], true)] {
         let mut n = 0;

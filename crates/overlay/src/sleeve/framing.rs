@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use nacl::{DirectionKey, GcmKeys, OpenError, SessionKey};
+use nacl::{DirectionKey, GcmKey, OpenError, SessionKey};
 use wire::PeerName;
 use wire::sleeve::{
     COUNTER_DF_BIT, DatagramError, FRAME_HEADER_BYTES, FrameClass, Frames, HEARTBEAT_BYTES,
@@ -16,7 +16,7 @@ use wire::sleeve::{
 use crate::frame::framing::{Framing, Layout, Part};
 use crate::frame::replay::ReplayWindow;
 use crate::frame::ways::{Class, Envelope, NextHop, Ways};
-use crate::protection::{Cipher, Protection};
+use crate::protection::{Cipher, NamedKey, Protection};
 use crate::sleeve::lane::{SleeveLane, SpecialKind};
 
 /// Frames packed into one datagram at most.
@@ -24,27 +24,74 @@ const FRAMES_MAX: usize = 100;
 /// Numbers under secretbox, and in clear, stop here, far below the bit that tells the spaces apart.
 pub const COUNTER_MAX: u64 = (1 << 63) - (1 << 32);
 
-/// What all datagrams of one sleeve tunnel share, in both directions and on all threads.
+/// Where keys are renewed, the eight bits of the counter field below that of DF name the key (docs/link.md).
+const KEY_ID_SHIFT: u32 = 55;
+const KEY_ID_BITS: u64 = 0xff << KEY_ID_SHIFT;
+/// Numbers stop below those.
+const NAMED_COUNTER_MAX: u64 = (1 << KEY_ID_SHIFT) - (1 << 32);
+/// Numbers of each of the two spaces that such a key seals.
+pub const NUMBERS_PER_KEY: u64 = GcmKey::MESSAGES_MAX / 2;
+
+/// What all datagrams of one sleeve tunnel share, in both directions and on all threads, for as long as its keys stay.
 ///
-/// Invariant: no number of a sequence space is handed out twice while the tunnel lives.
+/// Invariant: no number of a sequence space is handed out twice while the tunnel lives, whatever the key.
 pub struct SleeveTunnel {
+    /// What it was made of.
+    protection: Protection,
+    outbound: bool,
     keys: Option<Keys>,
-    counter_max: u64,
-    df_counter: AtomicU64,
-    non_df_counter: AtomicU64,
+    /// Where the numbers of the key that seals end: without DF, and with.
+    ends: [u64; 2],
+    numbers: Arc<Numbers>,
+    /// The same with the next keys. A thread that began its batch before there were those may meet a datagram of theirs.
+    successor: OnceLock<Arc<Self>>,
+}
+
+/// What goes on from key to key.
+#[derive(Default)]
+struct Numbers {
+    /// Without DF, and with.
+    next: [AtomicU64; 2],
     /// Used by the receiving thread only; the lock is never contended.
     replay: Mutex<ReplayWindow>,
 }
 
+/// Each with its name as it stands in the counter field.
 struct Keys {
-    seal: PacketKey,
-    open: PacketKey,
+    /// The bits that name a key; none in the original's format.
+    id_bits: u64,
+    seal: (u64, PacketKey),
+    open: Vec<(u64, PacketKey)>,
+}
+
+impl Keys {
+    fn of(protection: &Protection, outbound: bool) -> Option<Self> {
+        let cipher = protection.cipher()?;
+        let only = [NamedKey {
+            id: 0,
+            key: Arc::clone(protection.key()?),
+        }];
+        let (sealing, opening) = match protection {
+            Protection::Renewed(ring, _) => (&ring.sealing, &ring.opening[..]),
+            Protection::Clear | Protection::Sealed(..) => (&only[0], &only[..]),
+        };
+        let make = |named: &NamedKey, from_dialler| {
+            let key = PacketKey::new(cipher, &named.key, from_dialler);
+            (u64::from(named.id) << KEY_ID_SHIFT, key)
+        };
+        let is_originals = matches!(protection, Protection::Sealed(_, Cipher::Secretbox));
+        Some(Self {
+            id_bits: if is_originals { 0 } else { KEY_ID_BITS },
+            seal: make(sealing, outbound),
+            open: opening.iter().map(|named| make(named, !outbound)).collect(),
+        })
+    }
 }
 
 /// Seals or opens one direction.
 enum PacketKey {
     Secretbox(DirectionKey),
-    AesGcm(GcmKeys),
+    AesGcm(Box<GcmKey>),
 }
 
 impl PacketKey {
@@ -54,7 +101,7 @@ impl PacketKey {
                 let prefix = nonce_prefix(from_dialler, false);
                 Self::Secretbox(DirectionKey::new(session, prefix))
             }
-            Cipher::AesGcm => Self::AesGcm(GcmKeys::new(session, from_dialler)),
+            Cipher::AesGcm => Self::AesGcm(Box::new(GcmKey::new(session, from_dialler))),
         }
     }
 
@@ -78,31 +125,48 @@ impl PacketKey {
 impl SleeveTunnel {
     /// A fresh tunnel: counters at zero, nothing received.
     pub fn new(lane: &SleeveLane) -> Self {
-        let keys = match &lane.protection {
-            Protection::Clear => None,
-            Protection::Sealed(key, cipher) => Some(Keys {
-                seal: PacketKey::new(*cipher, key, lane.outbound),
-                open: PacketKey::new(*cipher, key, !lane.outbound),
-            }),
-        };
-        let counter_max = match lane.protection.cipher() {
-            Some(Cipher::AesGcm) => GcmKeys::NUMBERS,
-            Some(Cipher::Secretbox) | None => COUNTER_MAX,
+        Self::going_on(Arc::default(), &lane.protection, lane.outbound)
+    }
+
+    fn going_on(numbers: Arc<Numbers>, protection: &Protection, outbound: bool) -> Self {
+        let keys = Keys::of(protection, outbound);
+        let end = |next: &AtomicU64| match &keys {
+            Some(keys) if keys.id_bits != 0 => {
+                NAMED_COUNTER_MAX.min(next.load(Relaxed) + NUMBERS_PER_KEY)
+            }
+            Some(_) | None => COUNTER_MAX,
         };
         Self {
+            protection: protection.clone(),
+            outbound,
+            ends: numbers.next.each_ref().map(end),
             keys,
-            counter_max,
-            df_counter: AtomicU64::new(0),
-            non_df_counter: AtomicU64::new(0),
-            replay: Mutex::new(ReplayWindow::new()),
+            numbers,
+            successor: OnceLock::new(),
         }
+    }
+
+    /// The tunnel with the keys of this lane: itself, or one that goes on with its numbers and takes its place.
+    pub fn following(self: &Arc<Self>, lane: &SleeveLane) -> Arc<Self> {
+        if self.protection == lane.protection {
+            return Arc::clone(self);
+        }
+        let mut next = Self::going_on(Arc::clone(&self.numbers), &lane.protection, self.outbound);
+        if self.protection.key().map(Arc::as_ptr) == lane.protection.key().map(Arc::as_ptr) {
+            next.ends = self.ends;
+        }
+        let next = Arc::new(next);
+        let is_first = self.successor.set(Arc::clone(&next)).is_ok();
+        assert!(is_first, "only the newest tunnel is followed");
+        next
     }
 
     /// The same, with both counters further on; for tests of their end.
     #[must_use]
     pub fn with_counters_at(self, next: u64) -> Self {
-        self.df_counter.store(next, Relaxed);
-        self.non_df_counter.store(next, Relaxed);
+        for counter in &self.numbers.next {
+            counter.store(next, Relaxed);
+        }
         self
     }
 
@@ -120,20 +184,16 @@ impl SleeveTunnel {
         }
     }
 
-    /// All numbers are below this.
-    pub const fn numbers_end(&self) -> u64 {
-        self.counter_max
+    /// All numbers that its key seals are below this.
+    pub fn numbers_end(&self) -> u64 {
+        self.ends[0].max(self.ends[1])
     }
 
-    /// Takes the next number of one space. `None`: the space is used up.
+    /// Takes the next number of one space. `None`: the space, or the key, is used up.
     pub fn next_number(&self, is_df: bool) -> Option<u64> {
-        let counter = if is_df {
-            &self.df_counter
-        } else {
-            &self.non_df_counter
-        };
-        let number = counter.fetch_add(1, Relaxed);
-        (number < self.counter_max).then_some(number)
+        let space = usize::from(is_df);
+        let number = self.numbers.next[space].fetch_add(1, Relaxed);
+        (number < self.ends[space]).then_some(number)
     }
 
     /// Completes a datagram whose frames are in place behind `header_bytes()` of room: writes the
@@ -141,12 +201,13 @@ impl SleeveTunnel {
     pub fn seal(&self, us: PeerName, is_df: bool, number: u64, datagram: &mut [u8]) {
         datagram[..PLAIN_HEADER_BYTES].copy_from_slice(&us.to_bytes());
         let Some(keys) = &self.keys else { return };
-        let field = number | if is_df { COUNTER_DF_BIT } else { 0 };
+        let (id, key) = &keys.seal;
+        let field = number | id | if is_df { COUNTER_DF_BIT } else { 0 };
         let (counter, sealed) = datagram[PLAIN_HEADER_BYTES..]
             .split_first_chunk_mut()
             .expect("a datagram has room for its header");
         *counter = field.to_be_bytes();
-        keys.seal.seal_in_place(field, sealed);
+        key.seal_in_place(field, sealed);
     }
 
     /// Opens a whole datagram in place; its frames are then at `header_bytes()..`. `Ok(false)`: it
@@ -159,11 +220,27 @@ impl SleeveTunnel {
             .get_mut(PLAIN_HEADER_BYTES..)
             .ok_or(DatagramError::NoSender)?;
         let (field, sealed) = parse_sealed_body(body)?;
-        keys.open
-            .open_in_place(field, sealed)
-            .map_err(|_| DatagramError::Undecryptable)?;
-        let mut window = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(window.accept(field))
+        let key = self.opener(field & keys.id_bits);
+        key.and_then(|key| key.open_in_place(field, sealed).ok())
+            .ok_or(DatagramError::Undecryptable)?;
+        let mut window = self
+            .numbers
+            .replay
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        Ok(window.accept(field & !keys.id_bits))
+    }
+
+    #[inline]
+    fn opener(&self, id: u64) -> Option<&PacketKey> {
+        let mut tunnel = self;
+        loop {
+            let mut keys = tunnel.keys.iter().flat_map(|keys| &keys.open);
+            if let Some((_, key)) = keys.find(|(named, _)| *named == id) {
+                return Some(key);
+            }
+            tunnel = tunnel.successor.get()?;
+        }
     }
 }
 

@@ -70,6 +70,9 @@ pub(crate) struct MeshFlags {
     /// Refuse peers that speak only older versions: 1 does not protect names, 3 is for Wefts with a passphrase alone.
     #[arg(long, value_name = "VERSION", default_value_t = 2)]
     pub(crate) min_protocol_version: u32,
+    /// Renew the keys of connections to other Wefts at least so often, 10s to 15m [default: 10m].
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) rotate_keys_every: Option<String>,
     /// Name of this peer, written like a MAC address.
     #[arg(long)]
     pub(crate) name: Option<String>,

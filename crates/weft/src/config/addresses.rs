@@ -49,7 +49,7 @@ pub(crate) fn options(flags: &AddressFlags) -> Result<Option<IpamOptions>, Failu
     let reclaim_after = flags.reclaim_after.as_deref();
     let reclaim_after = reclaim_after
         .filter(|text| !matches!(*text, "" | "0" | "never"))
-        .map(reclaim_after_of)
+        .map(|text| super::duration_of(text, RECLAIM_MIN))
         .transpose()
         .map_err(|error| fatal(format!("invalid --reclaim-after: {error}")))?;
     Ok(Some(IpamOptions {
@@ -92,25 +92,6 @@ fn seeds(names: &str) -> Result<Vec<PeerName>, String> {
     seeds.sort_unstable();
     seeds.dedup();
     Ok(seeds)
-}
-
-/// `90s`, `10m`, `12h`, `7d`.
-fn reclaim_after_of(text: &str) -> Result<Duration, String> {
-    let usage = || format!("{text:?}: give a duration such as 10m, 12h or 7d");
-    let unit = text.chars().last().ok_or_else(usage)?;
-    let secs = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return Err(usage()),
-    };
-    let count: u32 = text[..text.len() - 1].parse().map_err(|_| usage())?;
-    let duration = Duration::from_secs(u64::from(count) * secs);
-    if duration < RECLAIM_MIN {
-        return Err(format!("{text:?}: shorter than {}s", RECLAIM_MIN.as_secs()));
-    }
-    Ok(duration)
 }
 
 /// Looks for routes of this host that lead to addresses of the range. One that nobody chose is

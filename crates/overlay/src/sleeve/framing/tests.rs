@@ -13,6 +13,7 @@ use wire::sleeve::Frames;
 use super::*;
 use crate::frame::plan::UdpPath;
 use crate::frame::train::{FrameTooBig, Train};
+use crate::protection::KeyRing;
 use crate::testing::{sleeve_vectors, unhex, vectors};
 
 const US: PeerName = PeerName::from_u64(0x0200_0000_0a01);
@@ -289,19 +290,44 @@ fn gcm_lane(key: &Arc<SessionKey>, outbound: bool) -> SleeveLane {
     }
 }
 
-/// F28, F47: the vectors were made by another implementation of AES-GCM and HKDF (docs/sleeve-cipher.md).
+/// A lane that seals by the first of these keys and opens by all; each has its name for bytes.
+fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveLane {
+    let named = |id: &u8| NamedKey {
+        id: *id,
+        key: Arc::new(SessionKey::from_bytes([*id; 32])),
+    };
+    let ring = KeyRing {
+        sealing: named(&ids[0]),
+        opening: ids.iter().map(named).collect(),
+    };
+    SleeveLane {
+        protection: Protection::Renewed(Arc::new(ring), cipher),
+        ..lane(None, outbound)
+    }
+}
+
+fn next_datagram(tunnel: &SleeveTunnel) -> [u8; 100] {
+    let mut datagram = [0; 100];
+    assert!(FRAMING.seal(tunnel, true, &mut datagram));
+    datagram
+}
+
+/// F28, F47: the vectors were made by other implementations of the ciphers and HKDF (docs/sleeve-cipher.md).
 #[test]
 fn datagrams_between_wefts_are_built_and_opened_as_recorded() {
     let vectors: Vec<serde_json::Value> =
-        serde_json::from_str(include_str!("../../../testdata/sleeve-aes-gcm.json")).unwrap();
-    assert_eq!(vectors.len(), 5);
+        serde_json::from_str(include_str!("../../../testdata/sleeve-renewed.json")).unwrap();
+    assert_eq!(vectors.len(), 8);
     for vector in vectors {
-        let key = key(vector["key"].as_str().unwrap());
+        let ids = [u8::try_from(vector["key_id"].as_u64().unwrap()).unwrap()];
+        let is_gcm = vector["cipher"] == Cipher::AesGcm.name();
+        let cipher = [Cipher::Secretbox, Cipher::AesGcm][usize::from(is_gcm)];
         let outbound = vector["dialler"].as_bool().unwrap();
         let is_df = vector["df"].as_bool().unwrap();
-        let sender = gcm_lane(&key, outbound);
+        let sender = renewed_lane(&ids, cipher, outbound);
         let number = vector["number"].as_u64().unwrap();
-        let tunnel = Arc::new(tunnel_of(&sender).with_counters_at(number));
+        let earlier = tunnel_of(&gcm_lane(&key(&"42".repeat(32)), outbound));
+        let tunnel = Arc::new(earlier.with_counters_at(number)).following(&sender);
         let mut train = Train::new();
         train.begin(&FRAMING, &tunnel, path(&sender), is_df);
         let frame = unhex(vector["frame"].as_str().unwrap());
@@ -309,13 +335,7 @@ fn datagrams_between_wefts_are_built_and_opened_as_recorded() {
         let (mut datagrams, _) = flush(&mut train);
         let expected = unhex(vector["datagram"].as_str().unwrap());
         assert_eq!(datagrams, [expected], "{vector}");
-        let receiver = tunnel_of(&gcm_lane(&key, !outbound));
-        if number >> 36 > 1 {
-            // Nobody has heard of the keys in between.
-            let refused = Err(DatagramError::Undecryptable);
-            assert_eq!(receiver.open(&mut datagrams[0]), refused);
-            continue;
-        }
+        let receiver = tunnel_of(&renewed_lane(&ids, cipher, !outbound));
         assert_eq!(receiver.open(&mut datagrams[0]), Ok(true));
         let body = &datagrams[0][receiver.header_bytes()..];
         let frames: Vec<_> = Frames::new(body).map(|f| f.unwrap().frame).collect();
@@ -354,23 +374,36 @@ fn datagrams_between_wefts_open_once_whole_and_in_their_direction() {
     assert_eq!(receiver.open(&mut fresh()), Ok(false));
 }
 
-/// F48: a receiver follows its sender from key to key, and no stranger's claims.
+/// F42, F48.
 #[test]
-fn keys_follow_one_another_without_a_word() {
-    let key = key(&"42".repeat(32));
-    let receiver = tunnel_of(&gcm_lane(&key, false));
-    for epoch in [0, 1, 2, 3, 1023] {
-        let lane = gcm_lane(&key, true);
-        let tunnel = Arc::new(tunnel_of(&lane).with_counters_at(epoch << 36));
-        let mut train = Train::new();
-        train.begin(&FRAMING, &tunnel, path(&lane), epoch % 2 == 0);
-        append(&mut train, &[7; 100]).unwrap();
-        let (mut datagrams, _) = flush(&mut train);
-        let expected = match epoch {
-            1023 => Err(DatagramError::Undecryptable),
-            _ => Ok(true),
-        };
-        assert_eq!(receiver.open(&mut datagrams[0]), expected, "{epoch}");
+fn numbers_and_what_was_seen_go_on_from_key_to_key() {
+    for cipher in [Cipher::Secretbox, Cipher::AesGcm] {
+        let [sender, receiver] =
+            [true, false].map(|end| Arc::new(tunnel_of(&renewed_lane(&[255], cipher, end))));
+        let [mut seen, mut late, mut too_late] = [(); 3].map(|()| next_datagram(&sender));
+        assert_eq!(receiver.open(&mut seen.clone()), Ok(true));
+        let sender = sender.following(&renewed_lane(&[0, 255], cipher, true));
+        let mut new = next_datagram(&sender);
+        assert_eq!(new[6..14], (COUNTER_DF_BIT | 3).to_be_bytes());
+        assert_eq!(
+            receiver.open(&mut new.clone()),
+            Err(DatagramError::Undecryptable)
+        );
+        let both = receiver.following(&renewed_lane(&[0, 255], cipher, false));
+        assert_eq!(
+            receiver.open(&mut new.clone()),
+            Ok(true),
+            "by a thread that has the old plan"
+        );
+        assert_eq!(
+            [&mut new, &mut seen, &mut late].map(|datagram| both.open(datagram)),
+            [Ok(false), Ok(false), Ok(true)]
+        );
+        let only_new = both.following(&renewed_lane(&[0], cipher, false));
+        assert_eq!(
+            only_new.open(&mut too_late),
+            Err(DatagramError::Undecryptable)
+        );
     }
 }
 
@@ -423,26 +456,28 @@ fn numbers_of_two_threads_never_meet() {
     }
 }
 
-/// F48, F49: keys change long before AES-GCM wears off, and end before the space does.
+/// F48, F49: long before AES-GCM wears off; that other keys open too does not prolong it.
 #[test]
-fn numbers_under_aes_gcm_end_with_the_last_key() {
-    let lane = gcm_lane(&key(&"42".repeat(32)), true);
-    let tunnel = tunnel_of(&lane).with_counters_at(GcmKeys::NUMBERS - 1);
-    for is_df in [true, false] {
-        assert_eq!(tunnel.next_number(is_df), Some(GcmKeys::NUMBERS - 1));
-        assert_eq!(tunnel.next_number(is_df), None);
-    }
-    let seconds_per_year = 365 * 24 * 3600;
-    assert!(GcmKeys::NUMBERS / 1_500_000 / seconds_per_year >= 1);
-    for number in [GcmKeys::NUMBERS, COUNTER_MAX, u64::MAX >> 1] {
-        for field in [number, number | COUNTER_DF_BIT] {
-            let mut datagram = [0; 100];
-            datagram[6..14].copy_from_slice(&field.to_be_bytes());
-            assert_eq!(
-                tunnel.open(&mut datagram),
-                Err(DatagramError::Undecryptable)
-            );
+fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
+    for cipher in [Cipher::Secretbox, Cipher::AesGcm] {
+        let first = renewed_lane(&[0], cipher, true);
+        let tunnel = Arc::new(tunnel_of(&first).with_counters_at(NUMBERS_PER_KEY - 1));
+        let sealing = NamedKey {
+            id: 0,
+            key: Arc::clone(first.protection.key().unwrap()),
+        };
+        let opening = Vec::new();
+        let protection = Protection::Renewed(Arc::new(KeyRing { sealing, opening }), cipher);
+        let same = tunnel.following(&SleeveLane {
+            protection,
+            ..first
+        });
+        for is_df in [true, false] {
+            assert_eq!(same.next_number(is_df), Some(NUMBERS_PER_KEY - 1));
+            assert_eq!(same.next_number(is_df), None);
         }
+        let next = same.following(&renewed_lane(&[1], cipher, true));
+        assert_eq!(next.next_number(true), Some(NUMBERS_PER_KEY + 1));
     }
 }
 
@@ -451,27 +486,23 @@ fn numbers_under_aes_gcm_end_with_the_last_key() {
 #[test]
 fn numbers_last_longer_than_any_session() {
     const PARTS: u64 = 1024;
+    let years = |numbers: u64| numbers / 1_500_000 / (365 * 24 * 3600);
+    assert!(years(COUNTER_MAX) >= 190_000 && years(NAMED_COUNTER_MAX) >= 700);
+    assert!(NUMBERS_PER_KEY / 1_500_000 > 10 * crate::renewal::KEY_LIFE.as_secs());
     let key = key(&"42".repeat(32));
-    let ends = |make: &dyn Fn(bool) -> SleeveLane| [true, false].map(|end| tunnel_of(&make(end)));
-    let secretbox = ends(&|end| lane(Some(Arc::clone(&key)), end));
-    let aes_gcm = ends(&|end| gcm_lane(&key, end));
-    for ([mut sender, receiver], years_min) in [(secretbox, 190_000), (aes_gcm, 1)] {
-        let end = sender.numbers_end();
-        let years = end / 1_500_000 / (365 * 24 * 3600);
-        assert!(years >= years_min, "{years} years");
-        for number in (0..PARTS).map(|part| end / PARTS * part).chain([end - 1]) {
-            if number > 0 {
-                sender = sender.with_counters_at(number);
-            }
-            for is_df in [true, false] {
-                assert_eq!(sender.next_number(is_df), Some(number));
-                let mut datagram = [0; 100];
-                sender.seal(REMOTE, is_df, number, &mut datagram);
-                assert_eq!(receiver.open(&mut datagram), Ok(true), "{number}");
-            }
+    let [mut sender, receiver] =
+        [true, false].map(|end| tunnel_of(&lane(Some(Arc::clone(&key)), end)));
+    let end = sender.numbers_end();
+    for number in (0..PARTS).map(|part| end / PARTS * part).chain([end - 1]) {
+        sender = sender.with_counters_at(number);
+        for is_df in [true, false] {
+            assert_eq!(sender.next_number(is_df), Some(number));
+            let mut datagram = [0; 100];
+            sender.seal(REMOTE, is_df, number, &mut datagram);
+            assert_eq!(receiver.open(&mut datagram), Ok(true), "{number}");
         }
-        assert_eq!(sender.next_number(true), None);
     }
+    assert_eq!(sender.next_number(true), None);
 }
 
 /// F48: what both ends seal under one number, with the "don't fragment" bit and without, has four nonces.

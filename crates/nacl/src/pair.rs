@@ -1,0 +1,225 @@
+//! The secret that two Wefts key their tunnels by, and its renewal from fresh X25519 and ML-KEM-768 shares (docs/link.md,
+//! "Renewal"). It travels inside the link, which vouches for it.
+
+use dryoc::classic::crypto_kem_mlkem768 as kem;
+use ring::hkdf::{HKDF_SHA512, Salt};
+use x25519_dalek::{PublicKey, StaticSecret};
+use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
+
+use crate::KEY_BYTES;
+use crate::derive::{expand, joined, parted};
+use crate::hybrid::{ANSWER_BYTES, OFFER_BYTES};
+use crate::key::{SessionKey, WeakKeyError};
+
+/// Stands in front of every label.
+const PROTOCOL: &[u8] = b"weft pair ";
+
+/// The names of the dialler and of the acceptor.
+pub type Names = [[u8; 6]; 2];
+
+/// What two peers have in common for some minutes. Never printed.
+#[derive(Zeroize, ZeroizeOnDrop)]
+pub struct PairSecret([u8; KEY_BYTES]);
+
+impl PairSecret {
+    /// The first of a link: what its handshake made for tunnels.
+    pub const fn first(of_link: &SessionKey) -> Self {
+        Self(*of_link.expose_bytes())
+    }
+
+    /// The key for one purpose; it leads neither to the secret nor to that of another.
+    pub fn key(&self, purpose: &str) -> SessionKey {
+        let mut key = Zeroizing::new([0; KEY_BYTES]);
+        let secret = Salt::new(HKDF_SHA512, PROTOCOL).extract(&self.0);
+        expand(&secret, &[PROTOCOL, purpose.as_bytes()], &mut *key);
+        SessionKey::from_bytes(*key)
+    }
+
+    /// The acceptor's part of a renewal: what to answer, and the next secret. An error if a key of the offer is none.
+    pub fn answer(
+        &self,
+        names: Names,
+        offer: &[u8; OFFER_BYTES],
+        entropy: &mut Entropy,
+    ) -> Result<([u8; ANSWER_BYTES], Self), WeakKeyError> {
+        let private = StaticSecret::from(*entropy.draw());
+        let mut ciphertext = [0; size_of::<kem::Ciphertext>()];
+        let mut encapsulated = Zeroizing::new([0; KEY_BYTES]);
+        let (theirs, key) = parted(offer);
+        kem::crypto_kem_mlkem768_enc_deterministic(
+            &mut ciphertext,
+            &mut encapsulated,
+            key,
+            &entropy.draw(),
+        )
+        .map_err(|_| WeakKeyError)?;
+        let answer = joined(PublicKey::from(&private).as_bytes(), &ciphertext);
+        let next = self.next((&private, theirs), &encapsulated, names, [offer, &answer])?;
+        Ok((answer, next))
+    }
+
+    fn next(
+        &self,
+        (private, public): (&StaticSecret, &[u8; KEY_BYTES]),
+        encapsulated: &[u8; KEY_BYTES],
+        names: Names,
+        [offer, answer]: [&[u8]; 2],
+    ) -> Result<Self, WeakKeyError> {
+        let shared = private.diffie_hellman(&PublicKey::from(*public));
+        if !shared.was_contributory() {
+            return Err(WeakKeyError);
+        }
+        let both: Zeroizing<[u8; 2 * KEY_BYTES]> =
+            Zeroizing::new(joined(shared.as_bytes(), encapsulated));
+        let secret = Salt::new(HKDF_SHA512, &self.0).extract(&*both);
+        let mut next = Self([0; KEY_BYTES]);
+        expand(
+            &secret,
+            &[PROTOCOL, b"next", names.as_flattened(), offer, answer],
+            &mut next.0,
+        );
+        Ok(next)
+    }
+}
+
+/// A dialler's renewal that waits for the answer. Never printed; wiped when dropped.
+pub struct Offer {
+    private: StaticSecret,
+    decapsulation_key: Zeroizing<kem::SecretKey>,
+    bytes: [u8; OFFER_BYTES],
+}
+
+impl Offer {
+    /// With fresh keys.
+    pub fn new(entropy: &mut Entropy) -> Box<Self> {
+        let private = StaticSecret::from(*entropy.draw());
+        let mut key = [0; size_of::<kem::PublicKey>()];
+        let mut decapsulation_key = Zeroizing::new([0; size_of::<kem::SecretKey>()]);
+        kem::crypto_kem_mlkem768_seed_keypair_inplace(
+            &mut key,
+            &mut decapsulation_key,
+            &entropy.draw(),
+        );
+        Box::new(Self {
+            bytes: joined(PublicKey::from(&private).as_bytes(), &key),
+            private,
+            decapsulation_key,
+        })
+    }
+
+    /// What to send: a public key of X25519 (32), an encapsulation key (1184).
+    pub const fn bytes(&self) -> &[u8; OFFER_BYTES] {
+        &self.bytes
+    }
+
+    /// The secret after `last`. The answer has a public key (32) and a ciphertext (1088); an error if that key is none.
+    pub fn finish(
+        &self,
+        last: &PairSecret,
+        names: Names,
+        answer: &[u8; ANSWER_BYTES],
+    ) -> Result<PairSecret, WeakKeyError> {
+        let (theirs, ciphertext) = parted(answer);
+        let mut encapsulated = Zeroizing::new([0; KEY_BYTES]);
+        kem::crypto_kem_mlkem768_dec(&mut encapsulated, ciphertext, &self.decapsulation_key);
+        last.next(
+            (&self.private, theirs),
+            &encapsulated,
+            names,
+            [&self.bytes, answer],
+        )
+    }
+}
+
+/// Where the private keys of renewals come from. Its state leads to nothing that was drawn before, and once it is stirred, an
+/// earlier state leads to nothing that is drawn later. Never printed.
+#[derive(Zeroize, ZeroizeOnDrop)]
+pub struct Entropy([u8; KEY_BYTES]);
+
+impl Entropy {
+    /// Out of a secret seed, which may have other uses.
+    pub fn new(seed: &[u8; KEY_BYTES]) -> Self {
+        let mut entropy = Self([0; KEY_BYTES]);
+        entropy.stir(seed);
+        entropy
+    }
+
+    /// Mixes in fresh bytes of the system.
+    pub fn stir(&mut self, fresh: &[u8; KEY_BYTES]) {
+        let both = Salt::new(HKDF_SHA512, &self.0).extract(fresh);
+        expand(&both, &[PROTOCOL, b"stirred"], &mut self.0);
+    }
+
+    fn draw<const N: usize>(&mut self) -> Zeroizing<[u8; N]> {
+        let state = Salt::new(HKDF_SHA512, PROTOCOL).extract(&self.0);
+        let mut drawn = Zeroizing::new([0; N]);
+        expand(&state, &[PROTOCOL, b"drawn"], &mut *drawn);
+        expand(&state, &[PROTOCOL, b"left"], &mut self.0);
+        drawn
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{array, vectors};
+
+    const NAMES: Names = [[1; 6], [2; 6]];
+
+    fn first() -> PairSecret {
+        PairSecret([7; KEY_BYTES])
+    }
+
+    #[test]
+    fn a_renewal_is_that_of_a_second_implementation() {
+        let vector = &vectors()["renewal"];
+        let offer = Offer::new(&mut Entropy::new(&[3; 32]));
+        let answered = first().answer(NAMES, offer.bytes(), &mut Entropy::new(&[4; 32]));
+        let (answer, theirs) = answered.unwrap();
+        let ours = offer.finish(&first(), NAMES, &answer).unwrap();
+        assert_eq!([ours.0, theirs.0], [array(&vector["next"]); 2]);
+        let key = ours.key("sleeve aes-256-gcm");
+        assert_eq!(*key.expose_bytes(), array(&vector["sleeve_key"]));
+    }
+
+    #[test]
+    fn the_next_secret_needs_the_last_one_the_names_and_both_private_keys() {
+        let offer = |seed| Offer::new(&mut Entropy::new(&[seed; 32]));
+        let answered = first().answer(NAMES, offer(3).bytes(), &mut Entropy::new(&[4; 32]));
+        let (answer, next) = answered.unwrap();
+        let (mut without_x25519, mut without_ml_kem) = (offer(3), offer(3));
+        without_x25519.private = offer(5).private;
+        without_ml_kem.decapsulation_key = offer(5).decapsulation_key;
+        for (offer, last, names) in [
+            (offer(3), PairSecret([8; KEY_BYTES]), NAMES),
+            (offer(3), first(), [NAMES[1], NAMES[0]]),
+            (without_x25519, first(), NAMES),
+            (without_ml_kem, first(), NAMES),
+        ] {
+            assert_ne!(offer.finish(&last, names, &answer).unwrap().0, next.0);
+        }
+    }
+
+    #[test]
+    fn a_public_key_of_low_order_renews_nothing() {
+        let mut entropy = Entropy::new(&[3; 32]);
+        assert!(
+            first()
+                .answer(NAMES, &[0; OFFER_BYTES], &mut entropy)
+                .is_err()
+        );
+        let offer = Offer::new(&mut entropy);
+        assert!(offer.finish(&first(), NAMES, &[0; ANSWER_BYTES]).is_err());
+    }
+
+    #[test]
+    fn nothing_is_drawn_twice_and_a_copy_that_is_not_stirred_draws_other_bytes() {
+        let (mut one, mut copy) = (Entropy::new(&[3; 32]), Entropy::new(&[3; 32]));
+        let drawn = one.draw::<32>();
+        assert_eq!(drawn, copy.draw());
+        assert_ne!(one.0, *drawn);
+        one.stir(&[9; 32]);
+        let next = copy.draw();
+        assert!(drawn != next && one.draw() != next);
+    }
+}

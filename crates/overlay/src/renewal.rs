@@ -1,0 +1,317 @@
+//! The keys of a connection between Wefts, renewed inside its link without losing a datagram (docs/link.md, "Renewal").
+//!
+//! ```text
+//! dialler                                               acceptor
+//!                      ◄── request, if it wants one ──
+//!                      ─── offer ────────────────────►  opens by the new key too
+//! opens and seals by   ◄── answer ────────────────────
+//! the new key          ─── switched ─────────────────►  seals by it; the old one opens for 10 s more
+//! the same             ◄── switched ──────────────────
+//! ```
+//!
+//! Nobody seals by a key before the other end has said that it opens by it, and nobody says so before its data plane does.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nacl::pair::{Entropy, Names, Offer, PairSecret};
+use nacl::{SessionKey, WeakKeyError};
+
+use crate::protection::{Cipher, KeyRing, NamedKey, Protection};
+
+/// How often keys are renewed unless the operator says otherwise.
+pub const INTERVAL: Duration = Duration::from_secs(600);
+/// The longest that he may say: half of a key's life.
+pub const INTERVAL_MAX: Duration = Duration::from_secs(900);
+/// A connection ends whose keys were not renewed for so long.
+pub const KEY_LIFE: Duration = Duration::from_secs(1800);
+/// For how long a key opens once the other end has stopped sealing by it.
+pub const OVERLAP: Duration = Duration::from_secs(10);
+/// Least time from one renewal to the next offer, however often one is asked for.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Old keys that still open: more than a dialler that pauses can bring about.
+const OLD_KEYS_MAX: usize = 16;
+
+const TAG_REQUEST: u8 = 0;
+const TAG_OFFER: u8 = 1;
+const TAG_ANSWER: u8 = 2;
+const TAG_SWITCHED: u8 = 3;
+
+/// Why a connection has no keys any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RenewalError {
+    /// The other end does not go along.
+    #[error("the keys were not renewed for 30 minutes")]
+    Expired,
+    /// It says something that has no place now, or not that length.
+    #[error("message {0} does not fit the renewal of keys")]
+    Unexpected(u8),
+    /// It sends a key that is none.
+    #[error(transparent)]
+    WeakKey(#[from] WeakKeyError),
+}
+
+/// What is to be done, in order.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum RenewalOutput {
+    /// Tunnels have these keys from now on.
+    Keys(Protection),
+    /// Send to the other end's machine, after the data plane has the keys.
+    Control { tag: u8, body: Vec<u8> },
+    /// Nothing follows.
+    Failed(RenewalError),
+}
+
+/// What is known of a connection's keys, for status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyStatus {
+    /// Renewals that both ends have completed.
+    pub renewals: u64,
+    /// That many there will be when those are complete that are under way or asked for.
+    pub awaited: u64,
+    /// When the last was, or the link began.
+    pub since: Instant,
+}
+
+/// What a renewal is told about its connection.
+pub(crate) struct RenewalConfig {
+    pub(crate) names: Names,
+    pub(crate) outbound: bool,
+    pub(crate) cipher: Cipher,
+    pub(crate) interval: Duration,
+    /// Connection UID: connections that began together do not renew together.
+    pub(crate) uid: u64,
+}
+
+/// What is waited for.
+enum Stage {
+    Nothing,
+    Answer(Box<Offer>),
+    /// With the key that the other end may still seal by.
+    Switched(NamedKey),
+    Failed,
+}
+
+/// The keys of one connection.
+pub(crate) struct Renewal {
+    config: RenewalConfig,
+    /// The newest, and the key made of it.
+    secret: PairSecret,
+    newest: NamedKey,
+    stage: Stage,
+    /// Keys that open until then, the oldest first.
+    old: VecDeque<(Instant, NamedKey)>,
+    status: KeyStatus,
+    /// When the next is offered or asked for; `None` while it is waited for.
+    due: Option<Instant>,
+    outputs: VecDeque<RenewalOutput>,
+}
+
+impl Renewal {
+    /// With the secret that the link's handshake made for tunnels.
+    pub(crate) fn new(config: RenewalConfig, of_link: &SessionKey, now: Instant) -> Self {
+        let secret = PairSecret::first(of_link);
+        Self {
+            newest: key_of(&secret, 0, config.cipher),
+            secret,
+            stage: Stage::Nothing,
+            old: VecDeque::new(),
+            status: KeyStatus {
+                renewals: 0,
+                awaited: 0,
+                since: now,
+            },
+            due: Some(now + config.wait()),
+            outputs: VecDeque::new(),
+            config,
+        }
+    }
+
+    /// The keys as they are now.
+    pub(crate) fn protection(&self) -> Protection {
+        let last = match &self.stage {
+            Stage::Switched(last) => Some(last),
+            Stage::Nothing | Stage::Answer(_) | Stage::Failed => None,
+        };
+        let sealing = last
+            .filter(|_| !self.config.outbound)
+            .unwrap_or(&self.newest);
+        let old = self.old.iter().rev().map(|(_, key)| key);
+        let ring = KeyRing {
+            sealing: sealing.clone(),
+            opening: [&self.newest]
+                .into_iter()
+                .chain(last)
+                .chain(old)
+                .cloned()
+                .collect(),
+        };
+        Protection::Renewed(Arc::new(ring), self.config.cipher)
+    }
+
+    pub(crate) const fn status(&self) -> KeyStatus {
+        self.status
+    }
+
+    /// Somebody wants keys of shares that are not drawn yet.
+    pub(crate) fn want(&mut self, now: Instant) {
+        let is_under_way = !matches!(self.stage, Stage::Nothing);
+        self.status.awaited = self.status.renewals + 1 + u64::from(is_under_way);
+        if !is_under_way {
+            self.due = Some(self.soonest(now));
+        }
+    }
+
+    /// A message of the other end's machine.
+    pub(crate) fn handle_control(
+        &mut self,
+        tag: u8,
+        body: &[u8],
+        entropy: &mut Entropy,
+        now: Instant,
+    ) {
+        if !matches!(self.stage, Stage::Failed)
+            && let Err(error) = self.read(tag, body, entropy, now)
+        {
+            self.fail(error);
+        }
+    }
+
+    fn read(
+        &mut self,
+        tag: u8,
+        body: &[u8],
+        entropy: &mut Entropy,
+        now: Instant,
+    ) -> Result<(), RenewalError> {
+        let unexpected = RenewalError::Unexpected(tag);
+        let names = self.config.names;
+        match (tag, &self.stage, self.config.outbound) {
+            (TAG_REQUEST, _, true) => self.want(now),
+            (TAG_OFFER, Stage::Nothing, false) => {
+                let offer = body.try_into().map_err(|_| unexpected)?;
+                let (answer, next) = self.secret.answer(names, offer, entropy)?;
+                self.advance(next);
+                self.send(TAG_ANSWER, &answer);
+            }
+            (TAG_ANSWER, Stage::Answer(offer), _) => {
+                let answer = body.try_into().map_err(|_| unexpected)?;
+                self.advance(offer.finish(&self.secret, names, answer)?);
+                self.send(TAG_SWITCHED, &[]);
+            }
+            (TAG_SWITCHED, Stage::Switched(last), outbound) => {
+                self.complete(last.clone(), now);
+                if !outbound {
+                    self.outputs
+                        .push_back(RenewalOutput::Keys(self.protection()));
+                    self.send(TAG_SWITCHED, &[]);
+                }
+            }
+            _ => return Err(unexpected),
+        }
+        Ok(())
+    }
+
+    /// Does what is due.
+    pub(crate) fn handle_timeout(&mut self, entropy: &mut Entropy, now: Instant) {
+        if matches!(self.stage, Stage::Failed) {
+            return;
+        }
+        if self.status.since + KEY_LIFE <= now {
+            return self.fail(RenewalError::Expired);
+        }
+        let before = self.old.len();
+        self.old.retain(|(until, _)| now < *until);
+        if self.old.len() < before {
+            self.outputs
+                .push_back(RenewalOutput::Keys(self.protection()));
+        }
+        if self.due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        if self.config.outbound {
+            let offer = Offer::new(entropy);
+            self.send(TAG_OFFER, offer.bytes());
+            self.stage = Stage::Answer(offer);
+        } else {
+            self.send(TAG_REQUEST, &[]);
+        }
+    }
+
+    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        let timers = [
+            Some((self.status.since + KEY_LIFE, "end of keys")),
+            self.due.map(|at| (at, "renewal of keys")),
+            self.old
+                .front()
+                .map(|(until, _)| (*until, "end of an old key")),
+        ];
+        let next = timers.into_iter().flatten().min();
+        next.filter(|_| !matches!(self.stage, Stage::Failed))
+    }
+
+    /// The next thing to do.
+    pub(crate) fn poll_output(&mut self) -> Option<RenewalOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// There is a new secret; the last is gone.
+    fn advance(&mut self, next: PairSecret) {
+        let key = key_of(&next, self.newest.id.wrapping_add(1), self.config.cipher);
+        self.secret = next;
+        self.stage = Stage::Switched(std::mem::replace(&mut self.newest, key));
+        self.due = None;
+        self.outputs
+            .push_back(RenewalOutput::Keys(self.protection()));
+    }
+
+    /// The other end seals by the newest key.
+    fn complete(&mut self, last: NamedKey, now: Instant) {
+        self.stage = Stage::Nothing;
+        if self.old.len() == OLD_KEYS_MAX {
+            self.old.pop_front();
+        }
+        self.old.push_back((now + OVERLAP, last));
+        self.status.renewals += 1;
+        self.status.since = now;
+        let is_wanted = self.status.awaited > self.status.renewals;
+        self.due = Some(if is_wanted {
+            self.soonest(now)
+        } else {
+            now + self.config.wait()
+        });
+    }
+
+    fn soonest(&self, now: Instant) -> Instant {
+        now.max(self.status.since + PAUSE)
+    }
+
+    fn send(&mut self, tag: u8, body: &[u8]) {
+        let body = body.to_vec();
+        self.outputs.push_back(RenewalOutput::Control { tag, body });
+    }
+
+    fn fail(&mut self, error: RenewalError) {
+        self.stage = Stage::Failed;
+        self.outputs.push_back(RenewalOutput::Failed(error));
+    }
+}
+
+impl RenewalConfig {
+    /// From one renewal to the next. A dialler is up to an eighth early, so an acceptor asks only if its own interval is shorter.
+    fn wait(&self) -> Duration {
+        let part = u32::from(self.uid.to_le_bytes()[0]);
+        let early = self.interval / 4096 * (257 + part);
+        self.interval - if self.outbound { early } else { Duration::ZERO }
+    }
+}
+
+fn key_of(secret: &PairSecret, id: u8, cipher: Cipher) -> NamedKey {
+    let key = Arc::new(secret.key(&format!("sleeve {}", cipher.name())));
+    NamedKey { id, key }
+}
+
+#[cfg(test)]
+mod tests;
