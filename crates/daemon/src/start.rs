@@ -360,16 +360,7 @@ fn bring_up(
         bridge: host.bridge.clone(),
         armed: Netlink::open()?.link(&host.bridge)?.is_none(),
     };
-    let host_config = HostConfig {
-        bridge: host::Bridge {
-            name: host.bridge.clone(),
-            mac: MacAddr(name.to_bytes()),
-            mtu_bytes: host.mtu_bytes,
-            gso_max_bytes: gso_max_bytes(mesh, host),
-        },
-        ports,
-    };
-    let mut host_side = Host::new(host_config, store.clone())?;
+    let mut host_side = Host::new(host_config(mesh, host, name, ports), store.clone())?;
     let no_ipsec = probe_ipsec(mesh, host);
     let fastdp = fastdp_config(mesh, host, no_ipsec.is_none());
     node_config.has_ipsec = fastdp.as_ref().is_some_and(|of| of.ipsec_outside.is_some());
@@ -410,6 +401,18 @@ fn bring_up(
         host: host_handle,
         station,
     })
+}
+
+fn host_config(mesh: &MeshOptions, host: &HostOptions, name: PeerName, ports: Ports) -> HostConfig {
+    HostConfig {
+        bridge: host::Bridge {
+            name: host.bridge.clone(),
+            mac: MacAddr(name.to_bytes()),
+            mtu_bytes: host.mtu_bytes,
+            gso_max_bytes: gso_max_bytes(mesh, host),
+        },
+        ports,
+    }
 }
 
 /// How large containers build segments: as suits what carries them as a rule.

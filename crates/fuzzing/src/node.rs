@@ -121,11 +121,12 @@ impl World {
     }
 
     fn speak_as_stranger(&mut self, input: &mut Unstructured<'_>) -> Result<()> {
-        const OPENINGS: [&[u8]; 4] = [
+        const OPENINGS: [&[u8]; 5] = [
             b"",
             b"weave\x01\x01",
             b"weave\x01\x02\x00",
             b"weave\x01\x02\x01",
+            b"weave\x02\x03",
         ];
         let opening = *input.choose(&OPENINGS)?;
         let said = [opening, some_bytes(input)?].concat();

@@ -7,7 +7,7 @@
 //!
 //! Twice the lines that were planned, because each of three jobs is done twice: topology is gossiped
 //! whole with originals and as differences between Wefts (`peers`, `mesh/news.rs`), links are spoken in
-//! two protocol versions (`link`), and beside the protocol stand the rules that heal what liars, clones
+//! the original's protocol versions and in ours (`link`), and beside the protocol stand the rules that heal what liars, clones
 //! and dead links do to it (`peers/doubts.rs`, `mesh/clones.rs`, `mesh/duplicates.rs`). None of the
 //! three can be had without the table of peers and the links, so none is a crate of its own.
 

@@ -78,6 +78,8 @@ pub(crate) struct Introduced {
     pub(crate) session: Session,
     pub(crate) version: u8,
     pub(crate) features: Arc<Features>,
+    pub(crate) is_sealed: bool,
+    /// Of tunnels, until they are given it: what they renew must not stay here.
     pub(crate) key: Option<Arc<SessionKey>>,
     /// XOR of both connection ids.
     pub(crate) uid: u64,
@@ -107,6 +109,7 @@ impl Introduced {
         Self {
             session,
             version,
+            is_sealed: key.is_some(),
             key,
             uid: our_features.conn_id ^ features.conn_id,
             // Version 1 cannot say so, whatever we think of them.
@@ -139,7 +142,7 @@ impl Introduced {
 
     /// Whether the data plane of this connection is encrypted.
     pub(crate) fn encrypts_data(&self) -> bool {
-        self.key.is_some() && !self.mutually_trusted
+        self.is_sealed && !self.mutually_trusted
     }
 }
 

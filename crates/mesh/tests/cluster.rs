@@ -44,6 +44,11 @@ fn check_pair(mut net: Net, version: u8, is_encrypted: bool) {
         |connection: &mesh::Connection| connection.data_key.as_ref().map(|k| *k.expose_bytes());
     assert_eq!(key(one), key(other));
     assert_eq!(key(one).is_some(), is_encrypted);
+    let holders = one
+        .data_key
+        .as_ref()
+        .map_or(1, std::sync::Arc::strong_count);
+    assert_eq!(holders, 1, "the mesh keeps no key of tunnels");
     assert!(
         status
             .iter()

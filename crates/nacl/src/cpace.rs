@@ -115,6 +115,7 @@ mod tests {
     use super::*;
     use crate::testing::{array, bytes, vectors};
 
+    /// F28.
     #[test]
     fn the_exchange_of_the_draft_gives_its_shares_and_its_key() {
         let vector = &vectors()["cpace"];

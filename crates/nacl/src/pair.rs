@@ -182,6 +182,7 @@ mod tests {
         assert_eq!(*key.expose_bytes(), array(&vector["sleeve_key"]));
     }
 
+    /// F36.
     #[test]
     fn the_next_secret_needs_the_last_one_the_names_and_both_private_keys() {
         let offer = |seed| Offer::new(&mut Entropy::new(&[seed; 32]));

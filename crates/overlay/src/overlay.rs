@@ -238,7 +238,8 @@ impl Overlay {
         self.drain(link);
     }
 
-    /// Of a connection that has a key, if both ends renew it and have indices for their messages.
+    /// Of a connection that has a key, if both ends renew it and have indices for their messages. Wefts that know of
+    /// renewal link by version 3 or not at all.
     fn renewal(
         &self,
         params: &ConnectionParams,

@@ -30,8 +30,6 @@ pub const KEY_LIFE: Duration = Duration::from_secs(1800);
 pub const OVERLAP: Duration = Duration::from_secs(10);
 /// Least time from one renewal to the next offer, however often one is asked for.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Old keys that still open: more than a dialler that pauses can bring about.
-const OLD_KEYS_MAX: usize = 16;
 
 const TAG_REQUEST: u8 = 0;
 const TAG_OFFER: u8 = 1;
@@ -154,7 +152,7 @@ impl Renewal {
         self.status
     }
 
-    /// Somebody wants keys of shares that are not drawn yet.
+    /// Somebody wants keys of which our share is not drawn yet.
     pub(crate) fn want(&mut self, now: Instant) {
         let is_under_way = !matches!(self.stage, Stage::Nothing);
         self.status.awaited = self.status.renewals + 1 + u64::from(is_under_way);
@@ -187,9 +185,11 @@ impl Renewal {
     ) -> Result<(), RenewalError> {
         let unexpected = RenewalError::Unexpected(tag);
         let names = self.config.names;
+        // A dialler counts from later than we do. This bounds what it can make us compute and keep.
+        let has_paused = self.status.renewals == 0 || self.status.since + PAUSE / 2 <= now;
         match (tag, &self.stage, self.config.outbound) {
             (TAG_REQUEST, _, true) => self.want(now),
-            (TAG_OFFER, Stage::Nothing, false) => {
+            (TAG_OFFER, Stage::Nothing, false) if has_paused => {
                 let offer = body.try_into().map_err(|_| unexpected)?;
                 let (answer, next) = self.secret.answer(names, offer, entropy)?;
                 self.advance(next);
@@ -270,9 +270,6 @@ impl Renewal {
     /// The other end seals by the newest key.
     fn complete(&mut self, last: NamedKey, now: Instant) {
         self.stage = Stage::Nothing;
-        if self.old.len() == OLD_KEYS_MAX {
-            self.old.pop_front();
-        }
         self.old.push_back((now + OVERLAP, last));
         self.status.renewals += 1;
         self.status.since = now;

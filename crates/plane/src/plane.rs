@@ -36,7 +36,7 @@ use overlay::frame::train::Train;
 use overlay::frame::ways::Envelope;
 use overlay::kind::{Kind, LaneProbe, Probe};
 use overlay::mac::{MacCorrection, MacTable};
-use overlay::protection::Cipher;
+use overlay::protection::{Cipher, Protection};
 use overlay::sleeve::framing::SleeveFraming;
 use overlay::sleeve::lane::{SleeveEvent, SleeveProbe};
 use overlay::table::ForwardingTable;
@@ -256,7 +256,8 @@ impl Plane {
             .neighbours
             .values()
             .filter_map(|neighbour| neighbour.carrier());
-        let has_secretbox = lanes.any(|lane| lane.protection().cipher() == Some(Cipher::Secretbox));
+        let has_secretbox =
+            lanes.any(|lane| matches!(lane.protection(), Protection::Sealed(_, Cipher::Secretbox)));
         self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
         if let Some(kernel) = &self.shared.kernel {
             kernel.program(&table, &self.shared.events);

@@ -255,7 +255,9 @@ fn versions(router: &Router) -> String {
     if low == high {
         low.to_string()
     } else if router.protocol_may_be_raised {
-        format!("{low}..{high} (all peers are Wefts: launch with --min-protocol-version 3)")
+        format!(
+            "{low}..{high} (all peers in reach are Wefts: once no original is left, launch with a new passphrase and --min-protocol-version 3)"
+        )
     } else {
         format!("{low}..{high}")
     }

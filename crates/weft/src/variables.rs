@@ -36,7 +36,7 @@ pub(crate) const DEBUG: Variable = Variable {
 /// Holds the protocol version down, so that what peers of old get can be tried.
 pub(crate) const MAX_PROTOCOL_VERSION: Variable = Variable {
     name: "WEFT_MAX_PROTOCOL_VERSION",
-    help: "for trials: 1 or 2 speaks only the protocol of older peers (3)",
+    help: "for trials: 1 or 2 speaks only older protocols, with a passphrase to no Weft (3)",
 };
 /// To rehearse, between Wefts, what they do with originals. Nothing a user has to choose.
 pub(crate) const SLEEVE_CIPHER: Variable = Variable {

@@ -68,7 +68,7 @@ fn connections_outlive_quiet_minutes() {
             .collect();
         let words = lines.iter().flat_map(|line| line.split_whitespace());
         let words = words.filter(|word| {
-            !["_in=", "_out=", "rtt=", "heard="]
+            !["_in=", "_out=", "key_age=", "rtt=", "heard="]
                 .iter()
                 .any(|key| word.contains(key))
         });

@@ -58,13 +58,14 @@ fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
     hosts.iter().for_each(|host| host.wait_established(1));
     protocol(
         &hosts[0],
-        "2..3 (all peers are Wefts: launch with --min-protocol-version 3)",
+        "2..3 (all peers in reach are Wefts: once no original is left, launch with a new passphrase and --min-protocol-version 3)",
     );
     protocol(&hosts[1], "3");
     let log = log_of(&hosts[0]);
     assert!(log.contains("using protocol version 3"), "{log}");
 }
 
+/// F36.
 #[test]
 fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost() {
     for cipher in ["auto", "secretbox"] {

@@ -498,7 +498,7 @@ fn an_idle_connection_stays_established() {
     let without_counts = || {
         let status = hosts[1].status("connections");
         let words = status.split_whitespace().filter(|word| {
-            !["_in=", "_out=", "rtt=", "heard="]
+            !["_in=", "_out=", "key_age=", "rtt=", "heard="]
                 .iter()
                 .any(|key| word.contains(key))
         });

@@ -40,7 +40,8 @@ const SYNC_MAY_NOT_USE: [&str; 10] = [
 ];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 15] = [
+const PURE_MAY_USE: [&str; 17] = [
+    "curve25519-dalek",
     "domain",
     "dryoc",
     "httparse",
@@ -51,6 +52,7 @@ const PURE_MAY_USE: [&str; 15] = [
     "serde",
     "serde_json",
     "sha2",
+    "subtle",
     "thiserror",
     "tracing",
     "x25519-dalek",

@@ -8,11 +8,14 @@ use wire::topology::{ConnectionSummary, PeerSummary};
 
 use super::*;
 
-/// Two peers with one connection, and one target that cannot be reached.
-fn status(encryption: bool) -> NodeStatus {
-    let one = PeerName::from_u64(1);
-    let two = PeerName::from_u64(2);
-    let peer = |name, nickname: &str, remote, address: &str, outbound| PeerSummary {
+fn peer(
+    name: PeerName,
+    nickname: &str,
+    remote: PeerName,
+    address: &str,
+    outbound: bool,
+) -> PeerSummary {
+    PeerSummary {
         name,
         nickname: nickname.to_owned(),
         uid: 7,
@@ -24,7 +27,13 @@ fn status(encryption: bool) -> NodeStatus {
             outbound,
             established: true,
         }],
-    };
+    }
+}
+
+/// Two peers with one connection, and one target that cannot be reached.
+fn status(encryption: bool) -> NodeStatus {
+    let one = PeerName::from_u64(1);
+    let two = PeerName::from_u64(2);
     let no_route = "dial tcp :0->192.168.70.9:6783: connect: no route to host";
     NodeStatus {
         mesh: MeshStatus {

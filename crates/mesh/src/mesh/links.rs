@@ -526,7 +526,10 @@ impl Links<'_> {
         in_common.then_some(()).ok_or_else(error)
     }
 
-    fn describe(&self, id: LinkId) -> Connection {
+    /// What the overlay is told, once.
+    fn describe(&mut self, id: LinkId) -> Connection {
+        let introduced = self.table.get_mut(id).and_then(Link::introduced_mut);
+        let key = introduced.and_then(|introduced| introduced.key.take());
         let link = self.table.get(id).expect("only called for live links");
         let introduced = self.table.introduced(id);
         Connection {
@@ -536,11 +539,8 @@ impl Links<'_> {
             local_address: link.local,
             remote_address: link.remote,
             uid: introduced.uid,
-            data_key: introduced
-                .key
-                .clone()
-                .filter(|_| introduced.encrypts_data()),
-            link_encrypted: introduced.key.is_some(),
+            data_key: key.filter(|_| introduced.encrypts_data()),
+            link_encrypted: introduced.is_sealed,
             features: Features::clone(&introduced.features),
         }
     }

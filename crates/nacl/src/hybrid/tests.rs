@@ -19,6 +19,7 @@ fn confirmed(dialler: &Agreement, acceptor: &Agreement) -> [bool; 2] {
         .map(|(one, other)| one.confirmed_by(other.confirmation()).is_some())
 }
 
+/// F28.
 #[test]
 fn ml_kem_gives_the_known_answers_of_fips_203() {
     let vectors = vectors();
@@ -39,6 +40,7 @@ fn ml_kem_gives_the_known_answers_of_fips_203() {
     );
 }
 
+/// F32.
 #[test]
 fn every_byte_and_key_is_that_of_a_second_implementation() {
     let vector = &vectors()["link"];
@@ -86,7 +88,7 @@ fn neither_end_is_content_if_passphrases_or_headers_differ() {
     }
 }
 
-/// A quantum computer finds the scalars of a recording, for each guess. It does not find what was encapsulated.
+/// F35: a quantum computer finds the scalars of a recording, for each guess. It does not find what was encapsulated.
 #[test]
 fn who_knows_all_of_cpace_and_not_what_was_encapsulated_can_test_no_confirmation() {
     let stretched = Stretched::simulated(b"right");

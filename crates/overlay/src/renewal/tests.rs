@@ -183,6 +183,21 @@ fn a_message_out_of_place_or_of_another_length_ends_the_connection() {
     }
 }
 
+#[test]
+fn a_dialler_that_does_not_pause_loses_its_connection() {
+    let mut pair = Pair::new([INTERVAL; 2]);
+    pair.ends[DIALLER].want(pair.now);
+    pair.run(PAUSE, true);
+    let offer = Offer::new(&mut pair.entropy).bytes().to_vec();
+    pair.wires[ACCEPTOR].push_back((TAG_OFFER, offer));
+    pair.deliver(ACCEPTOR);
+    assert_eq!(pair.renewals(), [1, 1]);
+    assert_eq!(
+        pair.failures[ACCEPTOR],
+        Some(RenewalError::Unexpected(TAG_OFFER))
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 

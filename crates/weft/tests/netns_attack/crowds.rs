@@ -80,11 +80,18 @@ fn connect() -> Option<TcpStream> {
 /// What strangers say first: nothing of use, in many ways.
 fn bad_introduction(number: usize) -> Vec<u8> {
     let header = encode_header(1, 2);
-    match number % 6 {
+    match number % 7 {
         0 => Vec::new(),
         1 => b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
         2 => encode_header(7, 9).to_vec(),
         3 => [&header[..], &[0]].concat(),
+        // The most that it can be made to compute: an offer of version 3, and a wrong confirmation.
+        5 => [
+            &encode_header(2, 3)[..],
+            &crate::links::guessed_offer(),
+            &[3; 32],
+        ]
+        .concat(),
         // A key, and features sealed with another.
         4 => [
             &header[..],

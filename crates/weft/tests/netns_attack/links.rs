@@ -61,13 +61,13 @@ fn replace(range: std::ops::Range<usize>, new: &[u8], carried: usize, bytes: &mu
 }
 
 /// One of an attacker who guesses.
-fn own_share() -> Vec<u8> {
+pub(crate) fn guessed_offer() -> [u8; OFFER_BYTES] {
     let terms = Terms {
         stretched: &Stretched::simulated(b"a guess"),
         headers: &[],
         seed: &[0x66; 32],
     };
-    Dialler::new(terms).offer()[..SHARE.len()].to_vec()
+    *Dialler::new(terms).offer()
 }
 
 /// F34, F40: an attacker in the middle who puts keys of his own in place of theirs is left with
@@ -75,7 +75,7 @@ fn own_share() -> Vec<u8> {
 #[test]
 fn swapped_public_keys_end_the_connection() {
     let swap = |_: Way, carried: usize, bytes: &mut [u8]| {
-        replace(SHARE, &own_share(), carried, bytes);
+        replace(SHARE, &guessed_offer(), carried, bytes);
     };
     assert_refused(swap, [UNDECRYPTABLE; 2]);
 }
@@ -85,7 +85,7 @@ fn swapped_public_keys_end_the_connection() {
 fn one_swapped_public_key_ends_the_connection() {
     let swap = |way: Way, carried: usize, bytes: &mut [u8]| {
         if way == Way::Back {
-            replace(SHARE, &own_share(), carried, bytes);
+            replace(SHARE, &guessed_offer(), carried, bytes);
         }
     };
     assert_refused(swap, [UNDECRYPTABLE; 2]);

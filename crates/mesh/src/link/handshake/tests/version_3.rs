@@ -81,6 +81,17 @@ fn names_travel_sealed_and_the_key_of_tunnels_does_not_open_them() {
     }
 }
 
+/// F31.
+#[test]
+fn no_two_links_have_a_share_a_key_or_a_ciphertext_in_common() {
+    let [one, other] = [10, 20].map(|seed| Talk::untouched(wefts(seed)).said);
+    for who in [DIALLER, ACCEPTOR] {
+        for part in &parts(who)[1..] {
+            assert_ne!(one[who][part.clone()], other[who][part.clone()]);
+        }
+    }
+}
+
 /// F33, F38.
 #[test]
 fn who_guesses_wrong_gets_at_most_a_confirmation_that_is_good_for_that_guess() {
