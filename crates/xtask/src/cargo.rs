@@ -37,9 +37,20 @@ pub(crate) fn build_release() -> Outcome<PathBuf> {
 
 /// Builds the binary, with cargo saying what it is at, and says where it is.
 pub(crate) fn build_weft(profile: &str) -> Outcome<PathBuf> {
-    let output = cargo(&["build", "--profile", profile, "--package", "weft"])
+    // Functions that came out the same are kept once: a hundredth of the size. Only on x86-64 Rust brings a linker that can.
+    let words: [&[&str]; 2] = if profile == "release" && cfg!(target_arch = "x86_64") {
+        [
+            &["rustc", "--bin", "weft"],
+            &["--", "-Clink-arg=-Wl,--icf=all"],
+        ]
+    } else {
+        [&["build"], &[]]
+    };
+    let output = cargo(words[0])
+        .args(["--profile", profile, "--package", "weft"])
         // What is wrong is for people, on standard error.
         .arg("--message-format=json-render-diagnostics")
+        .args(words[1])
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;
