@@ -174,7 +174,8 @@ block_for_a_while() { # packets, at y, which is between two originals: until sle
 
 try_blocked() {
 	block_for_a_while "udp dport 6784"
-	within 10000 "by the kernel after it was blocked" are_fast y 2
+	# By the original's next heartbeat, of which there is one in ten seconds; a look takes one or two here.
+	within 12000 "by the kernel after it was blocked" are_fast y 2
 	for host in x z; do try "by the kernel after it was blocked" are_fast $host 1; done
 	try "an answer after it was blocked" answers in-x 10.32.0.3 1348
 	echo "ok sleeve carries while VXLAN is blocked; we were back after $took ms, the originals after $(($(millis) - since)) ms"
