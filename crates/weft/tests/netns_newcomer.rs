@@ -383,6 +383,7 @@ const CONNECTED: &str = r#"
 status | 0 | /connections/0/nickname | "b"
 status connections | 0 | /0/tunnel/kind | "sleeve"
 status ipam | 0 | /ring/0/peer/nickname | "a"
+rotate-keys | 0 | /pending | []
 ping nobody | 1 | /error
 forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
 const LEFT: &str = r#"
