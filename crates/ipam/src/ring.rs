@@ -182,11 +182,11 @@ impl Ring {
         entry.map_or(0, |entry| first_of_generation(entry.version))
     }
 
-    /// Whether a word of this version about an address is of the same generation as ours, and that is not the first: as when
+    /// Whether a word of this version about an address is of our generation or an earlier one, but not of the first: as when
     /// two took the same over.
     pub(crate) fn is_rival_word(&self, address: u32, version: u32) -> bool {
         let generation = first_of_generation(version);
-        generation > 0 && generation == self.generation(address)
+        generation > 0 && generation <= self.generation(address)
     }
 
     /// Whether there can be [such a word](Self::is_rival_word) about something of ours among these merged ranges.

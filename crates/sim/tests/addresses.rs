@@ -232,6 +232,14 @@ const ONCE_FAILED: &[(u64, &str)] = &[
         7_341_380_670_882,
         "a witness is given up a moment after it came back",
     ),
+    (
+        1_265_310_143_187,
+        "two of three owners vote on the third, whose larger part of the network they never met",
+    ),
+    (
+        77_006_829,
+        "an original asks for ever who owns only the first address of a subnet",
+    ),
 ];
 
 #[test]

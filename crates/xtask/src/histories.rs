@@ -1,7 +1,7 @@
 //! `cargo xtask histories`: simulated histories from a seed that nobody has tried yet.
 //!
 //! Of addresses alone, of whole meshes, and of meshes among liars. Those that break a rule are printed
-//! with what repeats them, shortened, and end none of the others.
+//! with what repeats them, shortened, and end none of the others until there are a hundred.
 
 use std::io::{BufRead, BufReader};
 use std::process::{ExitCode, Stdio};

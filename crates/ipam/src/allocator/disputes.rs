@@ -56,6 +56,8 @@ pub(super) struct Disputes {
     asked: BTreeMap<PeerName, u32>,
     /// How often those whose word is awaited came into reach meanwhile.
     returns: BTreeMap<PeerName, u32>,
+    /// Who came into reach while we held back what it may have taken over too, and has told no ring since.
+    pub(super) possible_rivals: BTreeSet<PeerName>,
     /// Who says that a range is ours but does not know since when, and for how many rounds.
     behind: BTreeMap<PeerName, u32>,
     /// Peers whose ring is none of ours, and why.
@@ -93,6 +95,7 @@ impl Disputes {
     pub(super) fn disputants(&self) -> BTreeSet<PeerName> {
         let formers = self.fence.iter().map(|(_, former)| *former);
         let mut disputants: BTreeSet<PeerName> = formers.collect();
+        disputants.extend(&self.possible_rivals);
         for (teller, told) in &self.contests {
             if told.rounds.is_power_of_two() {
                 disputants.insert(*teller);
@@ -217,6 +220,7 @@ impl Disputes {
         let before = self.contests.len();
         self.contests.retain(|teller, _| known.contains(teller));
         self.refused.retain(|teller, _| known.contains(teller));
+        self.possible_rivals.retain(|peer| known.contains(peer));
         before != self.contests.len()
     }
 

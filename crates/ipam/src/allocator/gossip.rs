@@ -179,6 +179,9 @@ impl Ipam {
         if self.disputes.ask_again(&self.ring.owners()) || is_less {
             self.after_blocking_changed();
         }
+        if !self.disputes.possible_rivals.is_empty() && !self.may_have_rival() {
+            self.disputes.possible_rivals.clear();
+        }
         let witnesses = self.disputes.witnesses();
         let news = (!witnesses.is_empty()).then(|| self.ring_update());
         let mut disputants = self.disputes.disputants();
@@ -200,6 +203,7 @@ impl Ipam {
         (used, cuts): (&[u32], &[Cut]),
         now: Instant,
     ) {
+        self.disputes.possible_rivals.remove(&teller);
         // Rings of different ranges have different seeds too, mostly: the range says more.
         if self.hear_range(teller, Range::new(theirs.start, theirs.end)) {
             return;
@@ -241,7 +245,11 @@ impl Ipam {
                 self.mistrust_returned(teller, &before);
             }
             // Before this ring ends a contest or opens a fence.
+            let kept = self.occupants.len();
             self.keep_for_user(teller, used);
+            if self.occupants.len() > kept {
+                debug!(%teller, "a ring names held addresses that its teller uses");
+            }
             if self.yield_to(theirs, &merged.contests, now) {
                 continue;
             }
@@ -490,15 +498,21 @@ impl Ipam {
         self.hear_objection(&theirs);
     }
 
-    /// Who was out of reach may have taken over what we still hold back. Only its own ring says so, which gossip may not bring.
+    /// Who was out of reach may have taken over what we still hold back. Only its own ring says so, which gossip may not bring:
+    /// it is asked now, and in every round until it answers.
     fn ask_possible_rivals(&mut self, newcomers: &[PeerName]) {
-        if !self.ring.may_have_rival(&self.disputes.unconfirmed()) {
+        if !self.may_have_rival() {
             return;
         }
         debug!("who comes into reach may have taken over the same");
         for &to in newcomers {
+            self.disputes.possible_rivals.insert(to);
             self.ask_for_ring(to);
         }
+    }
+
+    fn may_have_rival(&self) -> bool {
+        self.ring.may_have_rival(&self.disputes.unconfirmed())
     }
 
     /// The mesh reaches others than before.

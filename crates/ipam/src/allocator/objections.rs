@@ -72,9 +72,21 @@ impl Ipam {
             self.objections.forget(former);
             due.extend(early);
         } else {
-            debug!(%former, "a rival gets nothing that others have not agreed to");
+            self.say_why_objection_waits(theirs, &early);
         }
         self.give_back(former, due);
+    }
+
+    fn say_why_objection_waits(&self, theirs: &Ring, ranges: &[Range]) {
+        let former = theirs.us();
+        debug!(%former, "a rival gets nothing that others have not agreed to");
+        let contested = merge_ranges(self.disputes.contested_by_others(former).collect());
+        if ranges.iter().any(|it| overlaps_any(&contested, *it)) {
+            debug!(%former, "what is objected to is contested by a third");
+        }
+        if ranges.iter().any(|it| theirs.generation(it.start) == 0) {
+            debug!(%former, "who objects may have passed it on");
+        }
     }
 
     /// Notes an objection that waits; returns whether it has been made for half a minute. Then its peer refuses our ring,

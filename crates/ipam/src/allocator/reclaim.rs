@@ -6,7 +6,7 @@
 //! it was cut off itself, and makes that durable before it says so.
 //! A ballot counts when **every** peer in reach has answered yes, and they are more
 //! than half of those who owned something or had been in reach lately when the victim went. So two parts of a
-//! cluster never both decide, and nobody decides while a peer is in reach that does not vote, as no
+//! cluster that count the same peers never both decide, and nobody decides while a peer is in reach that does not vote, as no
 //! original does. The heir then does what `rmpeer` does.
 //!
 //! What no vote can know is what containers of a victim that is cut off, not dead, go on using.
@@ -85,6 +85,7 @@ impl Ipam {
             if is_majority {
                 absence.since.get_or_insert(now);
             } else if let Some(since) = absence.since.take() {
+                debug!("cut off from most: an absence counts no further");
                 absence.earlier += now.saturating_duration_since(since);
             }
         }

@@ -72,7 +72,7 @@ pub struct Contest {
 }
 
 impl Ring {
-    /// Entries of ours that by the entries a peer told, once they are merged, are its own in the same generation, and not the
+    /// Entries of ours that by the entries a peer told, once they are merged, are its own in the same or an earlier generation, but not the
     /// first: both took the range over, and our word stands.
     pub(crate) fn rivalled_by(&self, rival: PeerName, theirs: &[Entry]) -> Vec<Contest> {
         let ours = self.segments().filter(|(_, owner)| *owner == self.us);

@@ -462,12 +462,14 @@ impl World<'_> {
         let Request::Allocate(Allocate { subnet, .. }) = request else {
             return false;
         };
-        let hosts = subnet.unwrap_or(self.plan.default_subnet).host_range();
+        let subnet = subnet.unwrap_or(self.plan.default_subnet);
+        // It asks for the first and the last address of a subnet too, which no host can have.
+        let (hosts, asked) = (subnet.host_range(), subnet.range());
         let others = self.peers.iter().filter(|peer| peer.number != asker.number);
         let running = others.filter(|peer| peer.is_running());
         let mut useless = running.filter(|peer| !self.has_free(peer, hosts));
         useless.any(|peer| {
-            let mut near = peer.owned.iter().filter(|range| range.overlaps(hosts));
+            let mut near = peer.owned.iter().filter(|range| range.overlaps(asked));
             near.any(|range| range.size() as usize > self.users.count_in(*range))
         })
     }

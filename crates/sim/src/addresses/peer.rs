@@ -363,13 +363,24 @@ impl Peer {
         around.map_or(0, |entry| entry.generation())
     }
 
-    /// Whether anything of its own is of a later generation than all that was when it last ended, or was so in an earlier run on this disk.
+    /// Whether anything of its own is of a later generation than all that was when it last ended, or than it was itself; or was so in an earlier run on this disk.
     pub(super) fn has_begun_anew(&self) -> bool {
         let latest = |ring: &[EntryStatus]| {
             let own = ring.iter().filter(|entry| entry.peer == self.site.name);
             own.map(EntryStatus::generation).max()
         };
-        self.began_anew || latest(self.ring()) > latest(&self.left_ring).or(Some(0))
+        // The latest of all may have been lost with the disk, unheard.
+        let is_later = |entry: &EntryStatus| {
+            let mut before = self.left_ring.iter();
+            let was = before.rfind(|was| was.token <= entry.token);
+            was.is_some_and(|was| {
+                let is_own = [was, entry].iter().all(|it| it.peer == self.site.name);
+                is_own && entry.generation() > was.generation()
+            })
+        };
+        self.began_anew
+            || latest(self.ring()) > latest(&self.left_ring).or(Some(0))
+            || self.ring().iter().any(is_later)
     }
 
     /// The entry of its ring with this address.

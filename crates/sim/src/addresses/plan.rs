@@ -227,6 +227,7 @@ impl Plan {
         draw.events(events);
         draw.rumours(StdRng::seed_from_u64(setting.seed ^ 0x0011_ea55));
         draw.deafness(StdRng::seed_from_u64(setting.seed ^ 0x0000_deaf));
+        draw.three_takers(StdRng::seed_from_u64(setting.seed ^ 0x0003_7a4e));
         draw.worst_loss();
         draw.finish();
         for position in &setting.without {
@@ -447,6 +448,37 @@ impl Draw<'_> {
                 self.add(soon + Duration::from_secs(60), Event::Restart(rival));
             }
         }
+    }
+
+    /// In a few histories a peer is removed at three others, one of them cut off. None hears a ring until the network is whole,
+    /// and then the first hears the other two before they hear it.
+    fn three_takers(&mut self, mut rng: StdRng) {
+        let mut sites = Vec::from_iter(0..self.plan.sites.len());
+        sites.shuffle(&mut rng);
+        let is_drawn = !self.plan.has_originals() && rng.random_bool(0.01);
+        let (true, &[victim, first, second, apart, ..]) = (is_drawn, &sites[..]) else {
+            return;
+        };
+        let span = u64::try_from(self.span.as_millis()).expect("minutes");
+        let mut millis = |range| Duration::from_millis(rng.random_range(range));
+        let cut = millis(0..span);
+        let removed = cut + millis(3_000..8_000);
+        let sides = (0..sites.len()).map(|site| u8::from(site == apart));
+        self.add(cut, Event::Perish(victim, None));
+        self.add(cut, Event::Split(sides.collect()));
+        self.add(removed, Event::Deaf(first, millis(8_000..12_000)));
+        for rival in [second, apart] {
+            self.add(removed, Event::Deaf(rival, millis(15_000..40_000)));
+        }
+        for (at, also_at) in [(first, Some(second)), (apart, None)] {
+            let take_over = Event::TakeOver {
+                at,
+                also_at,
+                victim,
+            };
+            self.add(removed, take_over);
+        }
+        self.add(removed + millis(4_000..8_000), Event::Heal);
     }
 
     /// In a few histories a disk is lost at the worst moment: cut off from all but one, a peer gives that one space. Then

@@ -12,7 +12,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
-const RULES: [(&str, &str); 54] = [
+const RULES: [(&str, &str); 58] = [
     ("giving space", "space is given to who asks for it"),
     (
         "an owner is told of a cut that it never heard of",
@@ -45,6 +45,14 @@ const RULES: [(&str, &str); 54] = [
     (
         "a rival gets nothing that others have not agreed to",
         "and gives it nothing while others are awaited",
+    ),
+    (
+        "what is objected to is contested by a third",
+        "nor while a third contests it",
+    ),
+    (
+        "who objects may have passed it on",
+        "nor to a first owner, who may have passed it on since",
     ),
     (
         "who insists on a range does not wait for others any more",
@@ -118,6 +126,10 @@ const RULES: [(&str, &str); 54] = [
     (
         "an address that is held is kept for who uses it",
         "and who uses it before who only asks",
+    ),
+    (
+        "a ring names held addresses that its teller uses",
+        "also if only its ring says so",
     ),
     ("taking over", "a peer is removed"),
     (
@@ -196,6 +208,10 @@ const RULES: [(&str, &str); 54] = [
         "calling a ballot on a peer that is gone",
         "a vote on who is long gone",
     ),
+    (
+        "cut off from most: an absence counts no further",
+        "who is cut off counts no absence",
+    ),
     ("vote refused", "somebody sees the one who is gone"),
     (
         "reclaimed the addresses of a peer that is gone",
@@ -232,7 +248,7 @@ const REFUSALS: [&str; 19] = [
 ];
 
 /// All that befalls peers, by the names that the world counts it under.
-const FAULTS: [&str; 22] = [
+const FAULTS: [&str; 24] = [
     "blank",
     "blank, with a gift that nobody who runs knows",
     "bound again",
@@ -241,6 +257,7 @@ const FAULTS: [&str; 22] = [
     "deaf",
     "leave",
     "leave during takeover",
+    "leave with other ranges held",
     "namesake",
     "outlawed",
     "perish",
@@ -254,6 +271,7 @@ const FAULTS: [&str; 22] = [
     "split",
     "takeover",
     "takeover again",
+    "takeover at a second peer",
     "takeover of a taker",
 ];
 

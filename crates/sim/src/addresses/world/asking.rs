@@ -158,7 +158,13 @@ impl World<'_> {
         }
         self.befell("leave", || format!("{n} leaves"));
         if self.peers[n].held_in(self.plan.universe.range()) > 0 {
-            *self.faults.entry("leave during takeover").or_default() += 1;
+            let is_taker = self.takers.iter().any(|(taker, _)| *taker == n);
+            let kind = if is_taker && self.peers[n].blank_run == 0 {
+                "leave during takeover"
+            } else {
+                "leave with other ranges held"
+            };
+            *self.faults.entry(kind).or_default() += 1;
         }
         self.note_cause(n);
         let peer = &mut self.peers[n];
@@ -225,6 +231,9 @@ impl World<'_> {
         self.users.outlaw(victim, Vec::new());
         if self.takers.iter().any(|(taker, _)| *taker == victim) {
             *self.faults.entry("takeover of a taker").or_default() += 1;
+        }
+        if self.takers.iter().any(|it| it.1 == victim && it.0 != at) {
+            *self.faults.entry("takeover at a second peer").or_default() += 1;
         }
         self.takers.push((at, victim));
         if again {

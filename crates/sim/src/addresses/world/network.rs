@@ -105,11 +105,6 @@ impl World<'_> {
     /// Notes who is cut off, or down, and for whom that lasted so long that a vote may have taken its
     /// ranges.
     pub(in crate::addresses) fn note_absence(&mut self) {
-        let here = self.peers.iter().filter(|peer| peer.is_running());
-        let counts = here.fold([0, 0], |mut counts: [usize; 2], peer| {
-            counts[usize::from(peer.side)] += 1;
-            counts
-        });
         let Some(patience) = self.plan.reclaim_after else {
             return;
         };
@@ -118,11 +113,8 @@ impl World<'_> {
             let misses =
                 |other: &Peer| other.number != n && other.is_running() && !other.known.contains(&n);
             let is_missed = self.peers[n].absent_since.is_some() && self.peers.iter().any(misses);
+            let (ours, theirs) = self.parts_as_counted(n);
             let peer = &mut self.peers[n];
-            let (ours, theirs) = match peer.side {
-                0 => (counts[0], counts[1]),
-                _ => (counts[1], counts[0]),
-            };
             // Who comes to it later has no vote about it: those it lost are a majority until it hears them again.
             peer.is_parted = theirs > 0 && (theirs >= ours || peer.is_parted);
             // Clocks may run a quarter too fast.
@@ -139,6 +131,24 @@ impl World<'_> {
                 self.peers[n].is_outlaw = true;
             }
         }
+    }
+
+    /// How many run in the part of the network that a peer is in, and in the other. Of the first only as many as somebody in the other
+    /// can count: those that it has met since it started, or that own something by its ring.
+    fn parts_as_counted(&self, n: usize) -> (usize, usize) {
+        let running = || self.peers.iter().filter(|peer| peer.is_running());
+        let ours = || running().filter(|peer| peer.side == self.peers[n].side);
+        let theirs = || running().filter(|peer| peer.side != self.peers[n].side);
+        let counted_by = |voter: &Peer| {
+            let is_member = |peer: &&Peer| {
+                let has_met = voter.met.get(&peer.number) >= Some(&voter.started_at);
+                let owns = |entry: &EntryStatus| entry.peer == peer.site.name;
+                peer.number == n || has_met || voter.ring().iter().any(owns)
+            };
+            ours().filter(is_member).count()
+        };
+        let counted = theirs().map(counted_by).max();
+        (counted.unwrap_or_else(|| ours().count()), theirs().count())
     }
 
     /// Whether somebody else has by vote what a peer owns by its own ring, or was given and never heard of.
