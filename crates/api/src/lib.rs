@@ -14,6 +14,7 @@ pub mod json;
 pub mod ping;
 pub mod report;
 pub mod v1;
+pub mod verification;
 
 /// Address of the control API unless configured otherwise.
 pub const DEFAULT_HTTP_ADDR: &str = "127.0.0.1:6784";

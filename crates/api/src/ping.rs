@@ -2,6 +2,8 @@
 //!
 //! The answer comes within four seconds. What is not known is absent.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 /// Whom to ask.
@@ -46,6 +48,13 @@ pub struct Peer {
     pub name: String,
     /// Its nickname.
     pub nickname: String,
+}
+
+/// `name(nickname)`.
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}({})", self.name, self.nickname)
+    }
 }
 
 /// A link as the kernel has measured it.

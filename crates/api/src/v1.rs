@@ -11,6 +11,8 @@
 //! | `POST /v1/expose` | `ExposeRequest` | `Addresses` |
 //! | `POST /v1/hide` | `HideRequest` | `Addresses` |
 //! | `POST /v1/ping` | `ping::PingRequest` | `ping::Ping` |
+//! | `POST /v1/rotate-keys` | | `Rotation` |
+//! | `POST /v1/verify-encryption` | | `verification::Verification` |
 //! | `POST /v1/names/add` | `NameRequest` | `Names` |
 //! | `POST /v1/names/remove` | `NameRequest` | `Names` |
 //! | `GET /v1/names/server` | | `NameServer` |
@@ -25,6 +27,8 @@ pub mod status;
 
 use serde::{Deserialize, Serialize};
 pub use status::Status;
+
+use crate::ping::Peer;
 
 /// What to attach: one of three ways to name a network namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,7 +210,7 @@ pub struct PassphraseFound {
 pub struct Failure {
     /// What is wrong, naming the thing.
     pub error: String,
-    /// Why no addresses were given or taken back, in one word that never changes (docs/ipam.md).
+    /// Why, in one word that never changes: of addresses (docs/ipam.md), and of `verify-encryption`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
     /// What to do about it.
@@ -218,9 +222,9 @@ pub struct Failure {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// There are new ones.
-    pub renewed: Vec<String>,
+    pub renewed: Vec<Peer>,
     /// The peer has not answered yet.
-    pub pending: Vec<String>,
+    pub pending: Vec<Peer>,
     /// They last as long as the link: the peer is an original, or an older Weft.
-    pub fixed: Vec<String>,
+    pub fixed: Vec<Peer>,
 }

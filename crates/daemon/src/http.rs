@@ -14,6 +14,7 @@ mod reading;
 mod rotation;
 mod unsent;
 mod v1;
+mod verification;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

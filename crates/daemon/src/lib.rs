@@ -40,4 +40,5 @@ pub mod start;
 pub mod store;
 pub mod supervise;
 pub mod task;
+mod tripwire;
 pub mod troubles;

@@ -72,3 +72,17 @@ pub fn holds_for(time: Duration, what: &str, mut fact: impl FnMut() -> bool) {
         std::thread::sleep(STEP);
     }
 }
+
+/// Does `work` while another thread does `load` again and again; that ends with it, also after a panic.
+pub fn during<T>(load: impl Fn() + Send, work: impl FnOnce() -> T) -> T {
+    let (working, ended) = std::sync::mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+                load();
+            }
+        });
+        let _working = working;
+        work()
+    })
+}

@@ -17,6 +17,7 @@ pub mod attach;
 pub mod attach_config;
 pub mod attachments;
 pub mod bridge;
+pub mod capture;
 pub mod control;
 pub mod datagrams;
 pub mod endpoint;

@@ -452,6 +452,13 @@ impl Plane {
         plan.hops().map(counted).collect()
     }
 
+    /// Where the datagrams of each connection go, which need not be where its link ends.
+    pub fn endpoints(&self) -> Vec<(LinkId, SocketAddr)> {
+        let plan = self.shared.plan.load();
+        let paths = plan.hops().filter_map(|hop| hop.path.as_ref());
+        paths.map(|path| (path.link, path.to)).collect()
+    }
+
     /// Says which addresses containers of this host have: questions for them need not travel.
     pub fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
         if let Some(kernel) = &self.shared.kernel {

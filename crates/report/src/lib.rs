@@ -10,6 +10,7 @@ pub mod ping;
 pub mod status;
 pub mod template;
 pub mod troubles;
+pub mod verification;
 
 #[cfg(test)]
 mod testing;

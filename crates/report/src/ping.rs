@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use api::ping::{Container, Peer, Ping, Tunnel};
+use api::ping::{Container, Ping, Tunnel};
 
 /// One line for each thing that is known, from here outwards.
 pub fn text(ping: &Ping) -> String {
@@ -12,10 +12,9 @@ pub fn text(ping: &Ping) -> String {
     };
     if let Some(peer) = &ping.peer {
         let here = if ping.local { ", this host" } else { "" };
-        line("peer", format!("{}{here}", label(peer)));
+        line("peer", format!("{peer}{here}"));
     }
     if let Some(relay) = &ping.relay {
-        let relay = label(relay);
         line("relay", format!("{relay}; link and tunnel end there"));
     }
     if let Some(link) = &ping.link {
@@ -37,10 +36,6 @@ pub fn text(ping: &Ping) -> String {
 pub(crate) fn millis(micros: u64) -> String {
     let hundredths = micros.div_ceil(10);
     format!("{}.{:02}ms", hundredths / 100, hundredths % 100)
-}
-
-fn label(peer: &Peer) -> String {
-    format!("{}({})", peer.name, peer.nickname)
 }
 
 fn tunnel_words(tunnel: &Tunnel) -> String {

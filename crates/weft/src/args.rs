@@ -94,6 +94,9 @@ const PING_EXAMPLES: &str = "\
 Examples:
   weft ping host2                  link and tunnel to a peer, or to who relays for it
   weft ping 10.32.0.5              those, and the whole way to a container";
+const VERIFY_ENCRYPTION: &str = "\
+The exit status is 0 only if frames were seen to leave for every neighbour, and none in clear.
+It shows what this host sends: run it on each.";
 const WG_EXAMPLES: &str = "\
 Examples:
   weft wg wg0                      then: wg set wg0 ..., ip address add ... dev wg0
@@ -148,6 +151,9 @@ pub(crate) enum Verb {
     Forget(PeersArgs),
     /// Renew the keys of encrypted connections to other Wefts now.
     RotateKeys,
+    /// Send marked frames, and watch that they leave this host sealed.
+    #[command(after_help = VERIFY_ENCRYPTION)]
+    VerifyEncryption,
     /// Join a container to the network.
     #[command(after_help = format!("{ADDRESSES}\n\n{ATTACH_EXAMPLES}"))]
     Attach(AttachArgs),

@@ -77,7 +77,9 @@ pub(crate) const DAEMON: Codes = Codes {
 /// The exit statuses of a verb, known or not.
 pub(crate) fn codes(verb: Option<&str>) -> Codes {
     match verb {
-        Some("claim" | "completion" | "log" | "man" | "ping") => OURS,
+        Some(
+            "claim" | "completion" | "log" | "man" | "ping" | "rotate-keys" | "verify-encryption",
+        ) => OURS,
         Some("launch" | "daemon" | "supervise") => DAEMON,
         _ => ORIGINAL,
     }

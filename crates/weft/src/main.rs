@@ -16,6 +16,7 @@ mod attach;
 mod called;
 mod client;
 mod config;
+mod encryption;
 mod ending;
 mod failure;
 mod generate;
@@ -101,7 +102,8 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Reset(args) => stop::reset(&client, &args),
         Verb::Connect(args) => verbs::connect(&client, &args),
         Verb::Forget(args) => verbs::forget(&client, &args),
-        Verb::RotateKeys => verbs::rotate_keys(&client),
+        Verb::RotateKeys => encryption::rotate_keys(&client),
+        Verb::VerifyEncryption => encryption::verify(&client),
         Verb::Attach(args) => attach::attach(&client, args),
         Verb::Detach(args) => attach::detach(&client, args),
         Verb::Claim(args) => attach::claim(&client, args),

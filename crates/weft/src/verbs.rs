@@ -1,4 +1,4 @@
-//! Verbs that only ask the daemon: connect, forget, prime, rmpeer, rotate-keys, status, report, version.
+//! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
 
 use api::v1::Status;
 use api::v1::status::Trouble;
@@ -34,31 +34,6 @@ pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
 pub(crate) fn forget(client: &Client, args: &PeersArgs) -> Outcome {
     let said = client.post_form("/forget", &peer_fields(&args.peers))?;
     say_targets(client, &said)
-}
-
-pub(crate) fn rotate_keys(client: &Client) -> Outcome {
-    let rotation: api::v1::Rotation = client.post_json("/v1/rotate-keys", &json!({}))?;
-    let renewed = rotation
-        .renewed
-        .iter()
-        .map(|peer| format!("{peer}: renewed\n"));
-    let fixed = rotation.fixed.iter();
-    let fixed = fixed.map(|peer| format!("{peer}: kept, as it is an original or an older Weft\n"));
-    let text: String = renewed.chain(fixed).collect();
-    let nothing = if text.is_empty() && rotation.pending.is_empty() {
-        "no connection is encrypted\n"
-    } else {
-        ""
-    };
-    client.say(&rotation, &(text + nothing))?;
-    match rotation.pending.join(", ") {
-        peers if peers.is_empty() => Ok(()),
-        _ if client.json => Err(Failure::Printed),
-        peers => Err(Failure::exit(
-            1,
-            format!("no answer yet from {peers}; see key_age in 'weft status connections'"),
-        )),
-    }
 }
 
 /// Prints what the daemon `said` to a change of the peers; in JSON with the peers as they are now.

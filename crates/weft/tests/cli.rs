@@ -232,9 +232,15 @@ fn verbs_of_our_own_have_exit_statuses_of_their_own() {
         assert_eq!((code, out.as_str()), (2, ""), "{words:?}");
         assert!(err.contains(&format!("Usage: weft {}", words[0])), "{err}");
     }
-    let (code, out, err) = weft(&["claim", "10.32.0.1/12", "web"]);
-    assert_eq!((code, out.as_str()), (3, ""));
-    assert_eq!(err, "weft is not running. Have you launched it?\n");
+    for words in [
+        &["claim", "10.32.0.1/12", "web"][..],
+        &["rotate-keys"],
+        &["verify-encryption"],
+    ] {
+        let (code, out, err) = weft(words);
+        assert_eq!((code, out.as_str()), (3, ""), "{words:?}");
+        assert_eq!(err, "weft is not running. Have you launched it?\n");
+    }
 }
 
 #[test]
@@ -250,7 +256,6 @@ fn a_daemon_that_is_away_is_exit_status_7() {
         &["hide"],
         &["ps"],
         &["prime"],
-        &["rotate-keys"],
         &["rmpeer", "a", "b"],
         &["status", "ipam"],
     ] {

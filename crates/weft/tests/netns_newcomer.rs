@@ -369,6 +369,7 @@ launch --version | 0 | /text
 daemon --print-peer-name | 0 | /name
 dns-args | 0 | /address | null
 launch --name=::1 --nickname=a | 0 | /nickname | "a"
+verify-encryption | 1 | /code | "no-connection"
 prime | 0 | /primed | true
 attach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
 claim 10.32.0.6/12 @ | 0 | /addresses | ["10.32.0.6/12"]
@@ -383,7 +384,7 @@ const CONNECTED: &str = r#"
 status | 0 | /connections/0/nickname | "b"
 status connections | 0 | /0/tunnel/kind | "sleeve"
 status ipam | 0 | /ring/0/peer/nickname | "a"
-rotate-keys | 0 | /pending | []
+rotate-keys | 0 | /renewed/0/nickname | "b"
 ping nobody | 1 | /error
 forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
 const LEFT: &str = r#"
@@ -430,9 +431,14 @@ fn every_verb_answers_in_json_of_one_way_of_naming_also_when_it_fails() {
     assert_answers_in_json(&container, ALONE);
     a.wait_established(1);
     wait_until("an answer in time", || {
-        let said = a.weft(&["ping", "b", "--json"]);
-        assert_plain(&serde_json::from_str(&said.out).expect("JSON"));
-        said.code == 0
+        let succeeds = |words: &&[&str]| {
+            let said = a.weft(&[words, &["--json"][..]].concat());
+            assert_plain(&serde_json::from_str(&said.out).expect("JSON"));
+            said.code == 0
+        };
+        [&["ping", "b"][..], &["verify-encryption"]]
+            .iter()
+            .all(succeeds)
     });
     assert_answers_in_json(&container, CONNECTED);
     let _there = lab.attached(&b, "c", &[]);

@@ -6,14 +6,13 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::client::Endpoint;
 use daemon::config::SleeveCipher;
 use lab::host::Host;
 use lab::namespace::run;
-use lab::patience::{holds_for, wait_until};
+use lab::patience::{during, holds_for, wait_until};
 use lab::traffic::{assert_no_pings, assert_pings, stream, transfer, wait_ping};
 use lab::{Lab, PASSWORD};
 
@@ -84,17 +83,12 @@ fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost()
         };
         let renewals =
             || report(&hosts[0])["Router"]["Connections"][0]["Attrs"]["key_renewals"].as_u64();
-        let is_over = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
-                    stream(a, b, "10.32.0.2", 20);
-                }
-            });
-            let _end = Finally(&is_over);
+        let load = || stream(a, b, "10.32.0.2", 20);
+        during(load, || {
             for (asker, other) in [(0, 1), (1, 0), (0, 1), (1, 0)] {
                 let said = hosts[asker].weft(&["rotate-keys"]).ok();
-                assert_eq!(said, format!("{}: renewed\n", hosts[other].peer_name()));
+                let (name, nickname) = (hosts[other].peer_name(), hosts[other].name());
+                assert_eq!(said, format!("{name}({nickname}): renewed\n"));
             }
             let so_far = renewals();
             assert!(so_far >= Some(4));
@@ -112,15 +106,6 @@ fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost()
             );
             assert!(host.status("connections").contains(" key_age="));
         }
-    }
-}
-
-/// Sets a flag, also after a panic.
-struct Finally<'a>(&'a AtomicBool);
-
-impl Drop for Finally<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 

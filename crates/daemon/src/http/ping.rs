@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::ping::{Container, Link, Peer, Ping, Test, Tunnel};
+use api::ping::{Container, Link, Ping, Test, Tunnel};
 use linux::netlink::Netlink;
 use linux::path::Frames;
 use mesh::status::{ConnectionStatus, MeshStatus};
@@ -76,14 +76,10 @@ impl Means<'_> {
                 return Err(PingError::Ambiguous(printable(word), labels.join(", ")));
             }
         };
-        let named = |name: PeerName| Peer {
-            name: name.to_string(),
-            nickname: ways.nickname(name).to_owned(),
-        };
         let mut ping = Ping {
-            peer: Some(named(peer)),
+            peer: Some(ways.named(peer)),
             local: peer == mesh.name,
-            relay: ways.relay(peer).map(named),
+            relay: ways.relay(peer).map(|relay| ways.named(relay)),
             container,
             ..Ping::default()
         };

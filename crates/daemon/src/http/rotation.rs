@@ -6,8 +6,9 @@ use std::time::Duration;
 use api::v1::Rotation;
 use node::RotateKeys;
 
-use crate::clock;
 use crate::driver::{Handle, Stopped};
+use crate::snapshot::ways::Ways;
+use crate::{clock, task};
 
 /// After so long nothing is waited for any more: clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(4);
@@ -18,6 +19,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 pub(super) async fn rotate(driver: &Handle) -> Result<Rotation, Stopped> {
     let end = clock::now() + TIME_MAX;
     driver.ask(RotateKeys).await?;
+    let snapshot = driver.snapshot().await?;
+    let mesh = task::aside(move || snapshot.status(clock::now()).mesh).await;
+    let ways = Ways::new(&mesh);
     let mut awaited = BTreeMap::new();
     loop {
         let mut rotation = Rotation::default();
@@ -36,7 +40,7 @@ pub(super) async fn rotate(driver: &Handle) -> Result<Rotation, Stopped> {
                 }
                 Some(_) => &mut rotation.renewed,
             };
-            list.push(tunnel.remote.to_string());
+            list.push(ways.named(tunnel.remote));
         }
         if rotation.pending.is_empty() || clock::now() >= end {
             return Ok(rotation);

@@ -8,6 +8,7 @@ use api::v1::{
     Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, Failure,
     Guests, HideRequest, PassphraseFound, PassphraseProof, Pulse, Rotation, Status, Target,
 };
+use api::verification::Verification;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
@@ -187,6 +188,7 @@ pub(super) fn routes() -> Router<Arc<App>> {
         .route("/ps", get(ps))
         .route("/ping", post(ping))
         .route("/rotate-keys", post(rotate_keys))
+        .route("/verify-encryption", post(verify_encryption))
         .route("/attach", post(attach))
         .route("/detach", post(detach))
         .route("/claim", post(claim))
@@ -227,6 +229,19 @@ async fn rotate_keys(State(app): Shared) -> Answer<Rotation> {
     rotation
         .map(Json)
         .map_err(|error| Refusal::stopping(&error))
+}
+
+async fn verify_encryption(State(app): Shared) -> Answer<Verification> {
+    let snapshot = app.driver.snapshot().await;
+    let snapshot = snapshot.map_err(|error| Refusal::stopping(&error))?;
+    let verify = move || {
+        let node = snapshot.status(clock::now());
+        super::verification::verify(&node, &app.reading.plane, app.host.bridge())
+    };
+    task::aside(verify).await.map(Json).map_err(|error| {
+        let error = format!("sending and capturing marked frames: {error}");
+        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error)
+    })
 }
 
 async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use api::ping::Peer;
 use mesh::status::MeshStatus;
 use wire::{PeerName, canonical};
 
@@ -45,6 +46,14 @@ impl<'a> Ways<'a> {
     /// `name(nick)`.
     pub(crate) fn label(&self, peer: PeerName) -> String {
         format!("{peer}({})", self.nickname(peer))
+    }
+
+    /// Name and nickname, for JSON.
+    pub(crate) fn named(&self, peer: PeerName) -> Peer {
+        Peer {
+            name: peer.to_string(),
+            nickname: self.nickname(peer).to_owned(),
+        }
     }
 
     /// The neighbour that frames for a peer are handed to, if there is a way.

@@ -43,6 +43,10 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
     tell_status(&shell)?;
     move_data(&stage, &shell)?;
     record.tell()?;
+    say(
+        "Weft can show that by itself: it sends marked frames, and watches how they leave the host.",
+    );
+    shell.show_when("on b weft verify-encryption", |_| true)?;
     find_by_name(&stage, &shell)?;
     docker::show(&stage, &shell)?;
     cut(&shell)?;

@@ -184,6 +184,9 @@ try_blocked() {
 # The original's test 111, and more: y is a Weft between two originals, whose container talks all the time. So does a stranger
 # with the address of x, in clear.
 try_faults() {
+	try "marked frames leave by IPsec" weft y verify-encryption
+	[ "$(grep -c '^sealed .* by fastdp; floods and unicast' "$HERE/said")" = 2 ] || fail "verify-encryption: $(cat "$HERE/said")"
+	echo "ok verify-encryption sees IPsec"
 	on in-y ping -q -b -i 0.1 10.32.0.255 >/dev/null 2>&1 &
 	ip netns add stranger
 	cable stranger y 198.18.4

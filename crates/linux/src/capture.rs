@@ -1,0 +1,163 @@
+//! Watching what leaves the host, as `tcpdump -i any -Q out` would, and sending frames to watch for (`packet(7)`).
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::{SockAddr, SockFilter, Socket};
+
+use crate::arp::link_address;
+use crate::udp::set_buffer;
+
+/// Copies of some of what any interface sends. No interface becomes promiscuous.
+#[derive(Debug)]
+pub struct Capture {
+    socket: Socket,
+    packet: Vec<u8>,
+}
+
+/// A frame that was sent.
+#[derive(Debug, Clone, Copy)]
+pub struct Seen<'a> {
+    /// The index of its interface.
+    pub interface: u32,
+    /// Its type.
+    pub ethertype: u16,
+    /// What follows the header of the link.
+    pub payload: &'a [u8],
+}
+
+impl Capture {
+    /// Begins to keep frames of one type, and IP packets of `least_bytes` to `most_bytes`. The kernel leaves out the rest, so
+    /// bulk traffic and its acknowledgements need not crowd these out.
+    pub fn open(ethertype: u16, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
+        // Without a protocol it hears nothing until it is bound, so nothing gets past the filter.
+        let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_DGRAM.into(), None)?;
+        socket.attach_filter(&filter(ethertype, least_bytes, most_bytes))?;
+        set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&link_address(0, libc::ETH_P_ALL)?)?;
+        let packet = vec![0; most_bytes.into()];
+        Ok(Self { socket, packet })
+    }
+
+    /// The next; `None` if there is none yet.
+    pub fn receive(&mut self) -> io::Result<Option<Seen<'_>>> {
+        // SAFETY: all-zero bytes are a valid `sockaddr_ll`.
+        let mut from: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
+        let mut from_bytes = size_of_val(&from) as libc::socklen_t;
+        // SAFETY: the kernel writes no more to either buffer than the length that is given with it.
+        let bytes = unsafe {
+            libc::recvfrom(
+                self.socket.as_raw_fd(),
+                self.packet.as_mut_ptr().cast(),
+                self.packet.len(),
+                0,
+                (&raw mut from).cast(),
+                &raw mut from_bytes,
+            )
+        };
+        let Ok(bytes) = usize::try_from(bytes) else {
+            let error = io::Error::last_os_error();
+            let is_empty = error.kind() == io::ErrorKind::WouldBlock;
+            return if is_empty { Ok(None) } else { Err(error) };
+        };
+        Ok(Some(Seen {
+            interface: from.sll_ifindex.cast_unsigned(),
+            ethertype: u16::from_be(from.sll_protocol),
+            payload: &self.packet[..bytes],
+        }))
+    }
+
+    /// Waits for a packet, so long at most.
+    pub fn wait(&self, patience: Duration) -> io::Result<()> {
+        let patience = Timespec::try_from(patience).map_err(io::Error::other)?;
+        let mut wanted = [PollFd::new(&self.socket, PollFlags::IN)];
+        match poll(&mut wanted, Some(&patience)) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Keeps no more; what was kept can still be received. Returns how many packets had found no room.
+    pub fn stop(&self) -> io::Result<u32> {
+        self.socket.attach_filter(&[keep(0)])?;
+        let mut counts = libc::tpacket_stats {
+            tp_packets: 0,
+            tp_drops: 0,
+        };
+        let mut bytes = size_of_val(&counts) as libc::socklen_t;
+        // SAFETY: the kernel writes at most `bytes` bytes, which is the size of `counts`, and any bits are its numbers.
+        let result = unsafe {
+            libc::getsockopt(
+                self.socket.as_raw_fd(),
+                libc::SOL_PACKET,
+                libc::PACKET_STATISTICS,
+                (&raw mut counts).cast(),
+                &raw mut bytes,
+            )
+        };
+        if result != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(counts.tp_drops)
+    }
+}
+
+/// Sends whole Ethernet frames from one interface, and hears nothing.
+#[derive(Debug)]
+pub struct Sender {
+    socket: Socket,
+    from: SockAddr,
+}
+
+impl Sender {
+    /// For frames of this type, from the interface with this index.
+    pub fn open(index: u32, ethertype: u16) -> io::Result<Self> {
+        let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
+        set_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
+        socket.set_nonblocking(true)?;
+        let from = link_address(index, ethertype.into())?;
+        Ok(Self { socket, from })
+    }
+
+    /// A frame that finds no room is lost, as on a wire.
+    pub fn send(&self, frame: &[u8]) -> io::Result<()> {
+        match self.socket.send_to(frame, &self.from) {
+            Err(error) if !matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOBUFS)) => {
+                Err(error)
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// Classic BPF: outgoing, and of this type, or IPv4 or IPv6 of these lengths.
+fn filter(ethertype: u16, least_bytes: u16, most_bytes: u16) -> [SockFilter; 11] {
+    let ask = |fact: libc::c_int| {
+        let place = (libc::SKF_AD_OFF + fact).cast_unsigned();
+        SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, place)
+    };
+    // Skips so many instructions if it is so, and so many if not.
+    let jump = |test: u32, value: u32, (if_so, if_not)| {
+        SockFilter::new((libc::BPF_JMP | test) as u16, if_so, if_not, value)
+    };
+    [
+        ask(libc::SKF_AD_PKTTYPE),
+        jump(libc::BPF_JEQ, libc::PACKET_OUTGOING.into(), (0, 8)),
+        ask(libc::SKF_AD_PROTOCOL),
+        jump(libc::BPF_JEQ, ethertype.into(), (5, 0)),
+        jump(libc::BPF_JEQ, libc::ETH_P_IP as u32, (1, 0)),
+        jump(libc::BPF_JEQ, libc::ETH_P_IPV6 as u32, (0, 4)),
+        SockFilter::new((libc::BPF_LD | libc::BPF_LEN) as u16, 0, 0, 0),
+        jump(libc::BPF_JGE, least_bytes.into(), (0, 2)),
+        jump(libc::BPF_JGT, most_bytes.into(), (1, 0)),
+        keep(most_bytes.into()),
+        keep(0),
+    ]
+}
+
+fn keep(bytes: u32) -> SockFilter {
+    SockFilter::new(libc::BPF_RET as u16, 0, 0, bytes)
+}

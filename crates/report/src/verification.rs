@@ -1,0 +1,137 @@
+//! The text of `weft verify-encryption`, and whether what was seen is good enough.
+
+use std::fmt::Write;
+
+use api::v1::Failure;
+use api::verification::{Connection, Verdict, Verification};
+
+/// So many are named in an error.
+const NAMED_MAX: usize = 8;
+
+/// One line for each connection.
+pub fn text(seen: &Verification) -> String {
+    let mut text = String::new();
+    for connection in &seen.connections {
+        let verdict = match connection.verdict {
+            Verdict::Sealed => "sealed",
+            Verdict::Clear => "IN CLEAR",
+            Verdict::Unseen => "NOT SEEN",
+        };
+        let tried = if connection.unicast {
+            "floods and unicast"
+        } else {
+            "floods only: no machine is known behind it"
+        };
+        let Connection { peer, kind, .. } = connection;
+        let _ = writeln!(text, "{verdict:<8}  {peer} by {kind}; {tried}");
+    }
+    text
+}
+
+/// Why it does not show that all is encrypted, the worst first; `None` if it does.
+pub fn failure(seen: &Verification) -> Option<Failure> {
+    let is_unseen = |of: &&Connection| of.verdict != Verdict::Sealed;
+    let unseen = || seen.connections.iter().filter(is_unseen);
+    let plain = || seen.connections.iter().filter(|of| !of.encrypted);
+    let why_clear = if plain().next().is_some() {
+        "connections are encrypted only with a passphrase, and not between hosts that both have the other in --trusted-subnets"
+    } else {
+        "Weft means to encrypt: look for a card or a tunnel of somebody else's on its bridge ('bridge link'); if there is none, report this as SECURITY.md says"
+    };
+    let (code, error, hint) = if !seen.leaks.is_empty() {
+        let places = some(seen.leaks.iter().map(|leak| match &leak.address {
+            Some(address) => format!("to {address} by {}", leak.interface),
+            None => format!("out of {}", leak.interface),
+        }));
+        let error = format!("NOT ENCRYPTED: marked frames went in clear {places}");
+        ("in-clear", error, why_clear)
+    } else if plain().next().is_some() {
+        let peers = some(plain().map(|of| of.peer.to_string()));
+        let error = format!("NOT ENCRYPTED: the tunnel is plain to {peers}");
+        ("in-clear", error, why_clear)
+    } else if unseen().next().is_some() {
+        let peers = some(unseen().map(|of| of.peer.to_string()));
+        let error = format!("not verified: marked frames were not seen to leave for {peers}");
+        let hint = "'weft ping PEER' says whether the tunnel works; if it is very busy, try again; packets that this host redirects are not recognised";
+        ("not-seen", error, hint)
+    } else if seen.missed_count > 0 {
+        let count = seen.missed_count;
+        let error = format!("not verified: {count} packets came too fast to be looked at");
+        ("missed", error, "try again when the host is less busy")
+    } else if seen.connections.is_empty() {
+        let error = "not verified: no connection carries frames".to_owned();
+        ("no-connection", error, "see 'weft status connections'")
+    } else {
+        return None;
+    };
+    Some(Failure {
+        error,
+        code: Some(code.to_owned()),
+        hint: Some(hint.to_owned()),
+    })
+}
+
+/// The first few, and how many are left out.
+fn some(mut all: impl Iterator<Item = String>) -> String {
+    let first: Vec<_> = all.by_ref().take(NAMED_MAX).collect();
+    match all.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::ping::Peer;
+    use api::verification::Leak;
+
+    use super::*;
+
+    #[test]
+    fn only_sealed_connections_with_nothing_missed_and_no_leak_are_a_success() {
+        let code = |verdicts: &[Verdict], leaks, missed_count| {
+            failure(&seen(verdicts, leaks, missed_count)).map(|failure| failure.code.unwrap())
+        };
+        let (sealed, unseen) = (Verdict::Sealed, Verdict::Unseen);
+        assert_eq!(code(&[sealed, sealed], 0, 0), None);
+        assert_eq!(code(&[], 0, 0).unwrap(), "no-connection");
+        assert_eq!(code(&[sealed], 0, 1).unwrap(), "missed");
+        assert_eq!(code(&[sealed, unseen], 0, 1).unwrap(), "not-seen");
+        assert_eq!(code(&[sealed, unseen], 1, 1).unwrap(), "in-clear");
+    }
+
+    #[test]
+    fn a_plain_connection_fails_whatever_was_seen_of_it() {
+        let mut seen = seen(&[Verdict::Sealed], 0, 0);
+        seen.connections[0].encrypted = false;
+        assert_eq!(failure(&seen).unwrap().code.unwrap(), "in-clear");
+    }
+
+    #[test]
+    fn an_error_names_only_the_first_of_many_leaks() {
+        let error = failure(&seen(&[], 100, 0)).unwrap().error;
+        assert!(error.ends_with("192.0.2.7 by eth0 and 92 more"), "{error}");
+    }
+
+    fn seen(verdicts: &[Verdict], leaks: usize, missed_count: u32) -> Verification {
+        let connection = |&verdict| Connection {
+            peer: Peer {
+                name: "00:00:00:00:00:0b".to_owned(),
+                nickname: "b".to_owned(),
+            },
+            verdict,
+            kind: "sleeve".to_owned(),
+            encrypted: true,
+            unicast: true,
+        };
+        let leak = |number| Leak {
+            address: Some(format!("192.0.2.{number}")),
+            interface: "eth0".to_owned(),
+        };
+        Verification {
+            connections: verdicts.iter().map(connection).collect(),
+            leaks: (0..leaks).map(leak).collect(),
+            missed_count,
+        }
+    }
+}
