@@ -8,6 +8,7 @@ use std::any::Any;
 use std::future::{Future, pending, poll_fn};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -165,8 +166,10 @@ pub async fn wait_to_be_stopped<T>() -> T {
 
 /// Does work that blocks where it holds up no task. It goes on if nobody waits any more.
 pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // Boxed, as in `start`.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match tokio::task::spawn_blocking(work).await {
-        Ok(made) => made,
+        Ok(made) => *made.downcast().expect("it is what the work made"),
         Err(error) => {
             // Without a panic the runtime is going away, and who waits with it.
             pass_panic_on(Err(error));
@@ -184,6 +187,8 @@ pub fn pass_panic_on(ended: Result<(), JoinError>) {
 
 #[expect(clippy::disallowed_methods, reason = "the one place that starts tasks")]
 fn start(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    // The runtime's code for a task, some kilobytes, would else be in the binary once for each kind.
+    let future: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(future);
     tokio::spawn(future)
 }
 
