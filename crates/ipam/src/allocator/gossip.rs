@@ -512,7 +512,7 @@ impl Ipam {
     }
 
     fn may_have_rival(&self) -> bool {
-        self.ring.may_have_rival(&self.disputes.unconfirmed())
+        self.ring.may_have_rival(&self.disputes.blocked())
     }
 
     /// The mesh reaches others than before.

@@ -90,6 +90,23 @@ fn a_taker_waits_for_a_rival_of_an_earlier_generation_that_it_has_heard() {
 }
 
 #[test]
+fn a_taker_that_only_a_rival_holds_back_asks_who_comes_into_reach_too() {
+    let mut c = Cluster::seeded(4, "10.32.0.0/24");
+    c.gossip();
+    c.crash(1);
+    [2, 3, 4].into_iter().for_each(|n| c.isolate(n));
+    let of_3 = take_over(&mut c, 3, 1, &[3]);
+    take_over(&mut c, 4, 1, &[4]);
+    take_over(&mut c, 2, 1, &[2, 5]);
+    c.know(2, &[2, 3, 5]);
+    c.deliver(2, Delivery::Neighbour(name(3)), &of_3);
+    c.pass_secs(60);
+    assert_eq!(c.status(2).unconfirmed, [], "5 was given up");
+    c.mend();
+    assert_eq!(c.shares(4)[&2], 64 + 64);
+}
+
+#[test]
 fn a_taker_asks_for_a_rivals_word_though_it_has_restarted_since() {
     let mut c = awaiting();
     remove(&mut c, 3);

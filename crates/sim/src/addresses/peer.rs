@@ -18,6 +18,8 @@ use super::plan::{Plan, Site};
 
 /// How long the ring of a new neighbour may be under way.
 pub const NEWS_TAKE: Duration = Duration::from_secs(25);
+/// So many generations later is what begins anew after a lost disk (docs/ipam-safety.md).
+const ANEW: u32 = 1;
 
 /// What became of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -363,7 +365,7 @@ impl Peer {
         around.map_or(0, |entry| entry.generation())
     }
 
-    /// Whether anything of its own is of a later generation than all that was when it last ended, or than it was itself; or was so in an earlier run on this disk.
+    /// Whether anything of its own is of a later generation than all that was when it last ended, or has begun anew itself; or was so in an earlier run on this disk.
     pub(super) fn has_begun_anew(&self) -> bool {
         let latest = |ring: &[EntryStatus]| {
             let own = ring.iter().filter(|entry| entry.peer == self.site.name);
@@ -375,7 +377,7 @@ impl Peer {
             let was = before.rfind(|was| was.token <= entry.token);
             was.is_some_and(|was| {
                 let is_own = [was, entry].iter().all(|it| it.peer == self.site.name);
-                is_own && entry.generation() > was.generation()
+                is_own && entry.generation() == was.generation() + ANEW
             })
         };
         self.began_anew

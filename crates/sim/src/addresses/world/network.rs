@@ -134,7 +134,7 @@ impl World<'_> {
     }
 
     /// How many run in the part of the network that a peer is in, and in the other. Of the first only as many as somebody in the other
-    /// can count: those that it has met since it started, or that own something by its ring.
+    /// can count, if those are fewer than the other part: whom it has met since it started, or who owns something by its ring.
     fn parts_as_counted(&self, n: usize) -> (usize, usize) {
         let running = || self.peers.iter().filter(|peer| peer.is_running());
         let ours = || running().filter(|peer| peer.side == self.peers[n].side);
@@ -147,8 +147,10 @@ impl World<'_> {
             };
             ours().filter(is_member).count()
         };
-        let counted = theirs().map(counted_by).max();
-        (counted.unwrap_or_else(|| ours().count()), theirs().count())
+        let voters = theirs().filter(|voter| voter.has_ring());
+        let counted = voters.map(counted_by).max();
+        let outvoted = counted.filter(|counted| *counted < theirs().count());
+        (outvoted.unwrap_or_else(|| ours().count()), theirs().count())
     }
 
     /// Whether somebody else has by vote what a peer owns by its own ring, or was given and never heard of.
