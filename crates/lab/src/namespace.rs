@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::patience::wait_until;
 pub use crate::program::text;
 use crate::{netns, program};
 
@@ -128,12 +129,26 @@ impl Drop for Namespace {
     }
 }
 
-/// Sends a signal; a process that is gone already is fine.
+/// Sends a signal; a process that is gone already is fine. `STOP` is waited for: threads go on until one of them has heard it.
 pub fn signal(pid: i32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid) {
         // Ends in an error only if the process has ended by itself.
         let _ = kill_process(pid, signal);
     }
+    if signal == Signal::STOP {
+        wait_until("all threads to stop", || !is_any_thread_going(pid));
+    }
+}
+
+fn is_any_thread_going(pid: i32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    threads.into_iter().flatten().flatten().any(|thread| {
+        let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        let state = status
+            .lines()
+            .find_map(|line| line.strip_prefix("State:\t"));
+        state.is_some_and(|state| state.starts_with(['R', 'S', 'D']))
+    })
 }
 
 /// Whether a program is on the path, or where those for root are.

@@ -14,6 +14,7 @@ use lab::traffic::{stream, wait_ping};
 use lab::{Lab, PASSWORD};
 use serde_json::{Value, json};
 
+/// F26.
 #[test]
 fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
     for (network, mtu_bytes) in [("192.168.77", 1500), ("192.168.77", 576), ("fd77::", 1280)] {

@@ -1,3 +1,5 @@
+//! Tunnels that seal, leak, lose and are crowded, as a tripwire sees them.
+
 use std::cell::Cell;
 
 use super::*;
