@@ -300,6 +300,24 @@ pub struct Attrs {
     /// Why this overlay was chosen; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The encrypted path that is the first choice, and why; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choice: Option<String>,
+    /// What a full packet costs the slower end by WireGuard; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wireguard_cost_ns: Option<u32>,
+    /// The same by sleeve; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleeve_cost_ns: Option<u32>,
+    /// `kernel` or `userspace`, while WireGuard carries; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wireguard: Option<String>,
+    /// Where it sends to; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// How long ago its last handshake was; Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handshake_age_secs: Option<u64>,
     /// `dropped` if datagrams get through one by one, but not in batches; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batches: Option<String>,

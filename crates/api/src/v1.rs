@@ -223,8 +223,11 @@ pub struct Failure {
 pub struct Rotation {
     /// There are new ones.
     pub renewed: Vec<Peer>,
+    /// There are new ones, which the kernels of both take at their next handshake.
+    #[serde(default)]
+    pub agreed: Vec<Peer>,
     /// The peer has not answered yet.
     pub pending: Vec<Peer>,
-    /// They last as long as the link: the peer is an original, or an older Weft.
+    /// They last as long as the link: the peer is an original or an older Weft, or IPsec carries.
     pub fixed: Vec<Peer>,
 }

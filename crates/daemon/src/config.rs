@@ -13,6 +13,7 @@ use wire::{Cidr, PeerName};
 
 pub use crate::control_group::{ControlGroup, GroupError};
 
+pub use overlay::offer::{EncryptedPath, TunnelRange};
 pub use overlay::renewal::{INTERVAL_MAX as RENEWAL_INTERVAL_MAX, OVERLAP as RENEWAL_OVERLAP};
 
 /// Directory of durable state unless `WEFT_STATE_DIR` says otherwise.
@@ -63,6 +64,10 @@ pub struct MeshOptions {
     pub password: Option<Password>,
     /// What may seal datagrams between Wefts.
     pub sleeve_cipher: SleeveCipher,
+    /// The path that is asked for between Wefts; else it goes by cost.
+    pub encrypted_path: Option<EncryptedPath>,
+    /// The addresses inside WireGuard.
+    pub tunnel_range: TunnelRange,
     /// How often keys are renewed between Wefts, if not as usual.
     pub renewal_interval: Option<Duration>,
     /// Subnets in which connections are not encrypted.
@@ -196,6 +201,8 @@ pub struct HostOptions {
     pub fastdp: bool,
     /// Whether it then answers questions for known addresses on this host.
     pub arp_answers: bool,
+    /// Whether its WireGuard is used where it has one.
+    pub kernel_wireguard: bool,
     /// Queues of the data plane's port, each with threads of its own.
     pub queues: usize,
     /// Where the Docker engine is; `None` when Docker is not used.

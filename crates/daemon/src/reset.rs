@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::config::DEFAULT_RUN_DIR;
 use crate::store::{Lock, Store};
 use crate::{directories, proxy};
 
@@ -21,6 +22,10 @@ pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
     let own_links = [plane::TAP_NAME, plane::TAP_NAME_BESIDE, plane::SLEEVE_NAME];
     for error in linux::reset::reset(&bridge, &own_links) {
         failures.push(error.to_string());
+    }
+    if run_dir == Path::new(DEFAULT_RUN_DIR) {
+        // Only a daemon that was killed leaves it.
+        let _ = std::fs::remove_file(plane::usual_socket());
     }
     for directory in [state_dir, run_dir] {
         remove_files(directory, &mut failures);

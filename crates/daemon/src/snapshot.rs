@@ -16,6 +16,8 @@ use api::report::{
 use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
 use node::{NodeCounts, NodeStatus};
 use overlay::TunnelStatus;
+use overlay::kind::Kind;
+use overlay::offer::whose;
 use report::metrics::{Connections, Counts, Tunnel};
 use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
@@ -44,6 +46,8 @@ pub struct Facts {
     pub traffic: BTreeMap<LinkId, BTreeMap<String, u64>>,
     /// How long ago the last frame of a container came by each.
     pub silences: BTreeMap<LinkId, Duration>,
+    /// What WireGuard says of each.
+    pub sessions: BTreeMap<LinkId, plane::Session>,
     /// Learned owners of MAC addresses.
     pub macs: Vec<LearnedMac>,
     /// Transactions made durable since start.
@@ -277,8 +281,15 @@ fn live_connection(
         (true, true) => "encrypted   ",
         (true, false) => "unencrypted ",
     };
+    let terms = tunnel.and_then(|tunnel| tunnel.terms);
+    let pairing = terms
+        .and_then(|terms| terms.pairing)
+        .filter(|_| overlay == Kind::Wireguard.name());
+    let wireguard = pairing.map(|pairing| whose(pairing.is_kernel));
+    let session = pairing.and_then(|_| facts.sessions.get(&connection.link));
+    let whose = wireguard.map_or_else(String::new, |whose| format!(" ({whose})"));
     let info = format!(
-        "{encryption}{overlay:<6} {}({})",
+        "{encryption}{overlay:<6}{whose} {}({})",
         connection.remote, connection.remote_nickname
     );
     let traffic = facts.traffic.get(&connection.link);
@@ -288,7 +299,10 @@ fn live_connection(
     let probed = probed.map(|(now, at)| now.saturating_duration_since(at));
     let framed = facts.silences.get(&connection.link).copied();
     let silence = probed.into_iter().chain(framed).min();
-    let keys = tunnel.and_then(|tunnel| tunnel.keys);
+    // A renewal counts for WireGuard when a handshake under its key is done.
+    let keys = tunnel.and_then(|tunnel| tunnel.keys).zip(facts.now);
+    let keys = keys.map(|(keys, now)| (keys.renewals, now.saturating_duration_since(keys.since)));
+    let keys = session.map_or(keys, |session| session.key);
     let attrs = Attrs {
         encrypted: tunnel
             .is_some_and(|tunnel| tunnel.cipher.is_some())
@@ -297,13 +311,17 @@ fn live_connection(
             .map(|tunnel| tunnel.mtu_bytes)
             .filter(|&bytes| bytes > 0),
         name: overlay.to_owned(),
-        cipher: tunnel
-            .and_then(|tunnel| tunnel.cipher)
-            .map(|cipher| cipher.name().to_owned()),
-        key_renewals: keys.map(|keys| keys.renewals),
-        key_age_secs: keys
-            .zip(facts.now)
-            .map(|(keys, now)| now.saturating_duration_since(keys.since).as_secs()),
+        cipher: tunnel.and_then(|tunnel| tunnel.cipher).map(str::to_owned),
+        key_renewals: keys.map(|(renewals, _)| renewals),
+        key_age_secs: keys.map(|(_, age)| age.as_secs()),
+        choice: terms.map(|terms| terms.to_string()),
+        wireguard_cost_ns: terms.map(|terms| terms.wireguard_ns),
+        sleeve_cost_ns: terms.map(|terms| terms.sleeve_ns),
+        wireguard: wireguard.map(str::to_owned),
+        endpoint: session.and_then(|of| of.endpoint).map(|at| at.to_string()),
+        handshake_age_secs: session
+            .and_then(|of| of.handshake_age)
+            .map(|age| age.as_secs()),
         reason: tunnel.map(|tunnel| tunnel.reason.to_string()),
         batches: tunnel
             .filter(|tunnel| tunnel.refuses_batches)

@@ -13,14 +13,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use ipam::{Ipam, IpamConfig};
-use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
 use linux::kernel::Ports;
 use linux::netlink::Netlink;
 use mesh::{Credentials, DirectPeer, MeshConfig};
 use names::NamesConfig;
 use node::Node;
-use overlay::capabilities::{Capabilities, Capability};
-use overlay::kind::Kind;
+use overlay::capabilities::Capability;
 use plane::Plane;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -49,7 +47,7 @@ use crate::reset::BRIDGE;
 use crate::restart::{Originals, forget_launch, is_restart, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
-use crate::{clock, config, random, resolve};
+use crate::{clock, config, data_plane, encrypted_paths, random, resolve};
 
 /// Prefix of the names of the records of address allocation.
 const IPAM_ROWS: &str = "ipam/";
@@ -165,14 +163,19 @@ async fn serve(config: Config) -> anyhow::Result<()> {
 }
 
 /// Takes our ports, so there is no other daemon here. What the kernel forwards for one that was killed ends then, unless it may
-/// go on: it is in clear.
+/// go on: in clear as it did, or inside the kernel's WireGuard, which the data plane sees to.
 async fn take_ports(
     mesh: &MeshOptions,
     host: &HostOptions,
     http: &HttpOptions,
 ) -> anyhow::Result<Sockets> {
     let sockets = Sockets::bind(mesh, host, http).await?;
-    if !host.fastdp || mesh.password.is_some() || linux::ipsec::is_there() {
+    let goes_on = if mesh.password.is_some() {
+        linux::wireguard::is_there()
+    } else {
+        !linux::ipsec::is_there() && !linux::wireguard::is_there()
+    };
+    if !host.fastdp || !goes_on {
         end_forwarding()?;
     }
     Ok(sockets)
@@ -361,26 +364,11 @@ fn bring_up(
         armed: Netlink::open()?.link(&host.bridge)?.is_none(),
     };
     let mut host_side = Host::new(host_config(mesh, host, name, ports), store.clone())?;
-    let no_ipsec = probe_ipsec(mesh, host);
-    let fastdp = fastdp_config(mesh, host, no_ipsec.is_none());
-    node_config.has_ipsec = fastdp.as_ref().is_some_and(|of| of.ipsec_outside.is_some());
-    let plane_config = plane::Config {
-        bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
-        listen: mesh.listen,
-        port: mesh.port,
-        name,
-        queues: host.queues,
-        fastdp,
-        no_ipsec,
-    };
-    node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
+    let (plane, events) = data_plane::start(mesh, host, name, &mut node_config)?;
+    encrypted_paths::offer(&mut node_config, mesh, &plane, store);
     let station = Station::new(mesh, host, node_config.mtu_bytes);
-    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
-    let (plane, events) = started.context("starting the data plane (UDP)")?;
-    node_config.mesh.short_id = plane.short_id();
     let originals;
     (originals, node_config.mesh.former_neighbours) = Originals::open(&host.run_dir);
-    offer_fastdp(&mut node_config, plane.has_fastdp());
     let node = Node::new(node_config, random::bytes()?, clock::now());
     let ports = plane.ports().into_iter();
     host_side.keep_ports(ports.map(|port| port.interface.to_owned()).collect())?;
@@ -409,54 +397,9 @@ fn host_config(mesh: &MeshOptions, host: &HostOptions, name: PeerName, ports: Po
             name: host.bridge.clone(),
             mac: MacAddr(name.to_bytes()),
             mtu_bytes: host.mtu_bytes,
-            gso_max_bytes: gso_max_bytes(mesh, host),
+            gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
         },
         ports,
-    }
-}
-
-/// How large containers build segments: as suits what carries them as a rule.
-const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32 {
-    if host.fastdp && mesh.password.is_none() {
-        KERNEL_GSO_MAX_BYTES
-    } else {
-        GSO_MAX_BYTES
-    }
-}
-
-/// Why the kernel cannot seal, where it should.
-fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
-    let why = (host.fastdp && mesh.password.is_some())
-        .then(linux::ipsec::probe)?
-        .err()?;
-    tracing::info!(%why, "all that is encrypted goes by sleeve");
-    Some(why.to_string())
-}
-
-/// How the kernel is to forward, if it has anything to carry.
-fn fastdp_config(
-    mesh: &MeshOptions,
-    host: &HostOptions,
-    can_seal: bool,
-) -> Option<plane::FastdpConfig> {
-    let seals = mesh.password.is_some() && can_seal;
-    let is_clear = mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
-    (host.fastdp && (is_clear || seals)).then(|| plane::FastdpConfig {
-        gso_max_bytes: gso_max_bytes(mesh, host),
-        has_arp_answers: host.arp_answers,
-        ipsec_outside: seals.then(|| mesh.trusted_subnets.clone()),
-    })
-}
-
-/// Has peers know whether the kernel forwards.
-fn offer_fastdp(config: &mut node::Config, is_there: bool) {
-    if is_there {
-        config.tunnels.insert(0, Kind::Fastdp);
-        let more = Capabilities::from_iter([Capability::Fastdp]);
-        config.capabilities = config.capabilities.with(&more);
-        tracing::info!("Bridge type is bridged_fastdp");
-    } else {
-        tracing::info!("Bridge type is bridge");
     }
 }
 
@@ -545,7 +488,7 @@ fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpOptions) -> 
         docker_bridge: Some(host.docker_bridge.clone()).filter(|name| *name != host.bridge),
         control,
         tcp: tcp.filter(|port| *port != 0).collect(),
-        udp: [mesh.port, mesh.port.saturating_add(1)].into(),
+        udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
     }
 }
 
@@ -593,13 +536,6 @@ async fn initial_peers(
         peers.extend(error.later());
     }
     Ok(peers)
-}
-
-/// Largest IP packet the bridge takes.
-fn bridge_mtu_bytes(bridge: &str) -> anyhow::Result<usize> {
-    let state = linux::bridge::bridge_state(bridge)?;
-    let mtu_bytes = state.and_then(|state| usize::try_from(state.link.mtu_bytes).ok());
-    Ok(mtu_bytes.unwrap_or(usize::MAX))
 }
 
 /// Removes a bridge we made if start-up fails behind it.
@@ -707,6 +643,8 @@ mod tests {
             nickname: "a".to_owned(),
             password: None,
             sleeve_cipher: SleeveCipher::Auto,
+            encrypted_path: None,
+            tunnel_range: config::TunnelRange::USUAL,
             renewal_interval: None,
             trusted_subnets: Vec::new(),
             discovery: true,
@@ -722,6 +660,7 @@ mod tests {
             docker_bridge: "docker0".to_owned(),
             mtu_bytes: 1376,
             fastdp: true,
+            kernel_wireguard: false,
             arp_answers: true,
             queues: 1,
             docker_address: None,
@@ -745,7 +684,7 @@ mod tests {
         };
         let all = guarded(some("127.0.0.1:6782"), some("localhost:6781"));
         assert_eq!(all.tcp, [6781, 6782, 6783, 6784].into());
-        assert_eq!(all.udp, [6783, 6784].into());
+        assert_eq!(all.udp, [6783, 6784, 6785].into());
         let readable = guarded(some("0.0.0.0:6782"), some("192.0.2.1:6781"));
         assert_eq!(readable.tcp, [6783, 6784].into());
     }

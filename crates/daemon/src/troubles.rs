@@ -104,6 +104,7 @@ fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Found> {
             | Reason::Unusable(_)
             | Reason::OnHold(_)
             | Reason::Unestablished(_)
+            | Reason::Recovering(_)
             | Reason::Lost(_) => return None,
         };
         let mut connections = status.mesh.connections.iter();

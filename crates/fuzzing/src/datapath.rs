@@ -8,23 +8,22 @@ use std::sync::{Arc, RwLock};
 
 use arbitrary::{Result, Unstructured};
 use nacl::SessionKey;
-use overlay::forward::{Compiler, Envelope, SleevePlan};
+use overlay::forward::{Compiler, Envelope, Framings, SleeveOpening, ThreadPlan, Tunnel};
 use overlay::frame::capture::CapturePath;
 use overlay::frame::counters::Counters;
 use overlay::frame::egress::Outlet;
-use overlay::frame::plan::UdpPath;
+use overlay::frame::plan::{Hop, UdpPath};
 use overlay::frame::receive::{ReceivePath, Scene};
 use overlay::frame::segment::{SuperFrame, VnetHeader};
 use overlay::kind::{Kind, Lane, Lanes};
 use overlay::mac::MacTable;
 use overlay::mac::Sighting;
 use overlay::protection::{Cipher, Protection};
-use overlay::sleeve::framing::{SleeveFraming, SleeveTunnel};
+use overlay::sleeve::framing::SleeveTunnel;
 use overlay::sleeve::lane::{SleeveLane, SpecialKind};
 use overlay::table::{ForwardingTable, Neighbour, Routes};
 use wire::sleeve::{
-    DatagramError, FRAME_HEADER_BYTES, Frames, UDP_PAYLOAD_MAX_BYTES, parse_datagram,
-    write_frame_header,
+    FRAME_HEADER_BYTES, Frames, UDP_PAYLOAD_MAX_BYTES, parse_datagram, write_frame_header,
 };
 use wire::{LinkId, PeerName};
 
@@ -87,11 +86,11 @@ fn neighbour(n: usize, flags: u8) -> Neighbour {
 }
 
 struct World {
-    plan: SleevePlan,
+    plan: ThreadPlan,
     macs: RwLock<MacTable>,
     counters: Counters,
-    receive: ReceivePath<SleeveFraming>,
-    capture: CapturePath<SleeveFraming>,
+    receive: ReceivePath<Framings>,
+    capture: CapturePath<Framings>,
     /// The neighbours' ends of the tunnels.
     far: Far,
     numbers: [u64; 3],
@@ -181,7 +180,7 @@ impl World {
             now_millis: 1000,
             counters: &self.counters,
         };
-        let from: SocketAddr = address(neighbour as u8 + 1);
+        let opening = &mut SleeveOpening::new(&self.plan, address(neighbour as u8 + 1));
         // As the kernel hands over what it joined: all but the last are of one size. If these are
         // not, most of what follows is noise, which must do no harm either.
         let is_joined = datagrams
@@ -191,8 +190,14 @@ impl World {
             .all(|datagram| datagram.len() == largest);
         if is_joined || input.arbitrary()? {
             let range = 0..length;
-            self.receive
-                .handle_datagrams(scene, from, &mut arena, range, largest, &mut self.far);
+            self.receive.handle_datagrams(
+                scene,
+                opening,
+                &mut arena,
+                range,
+                largest,
+                &mut self.far,
+            );
         } else {
             let mut start = 0;
             for datagram in &datagrams {
@@ -201,7 +206,7 @@ impl World {
                 let length = datagram.len();
                 self.receive.handle_datagrams(
                     scene,
-                    from,
+                    opening,
                     &mut arena,
                     range,
                     length,
@@ -282,8 +287,15 @@ struct Far {
     told: RefCell<Vec<(LinkId, Option<SpecialKind>)>>,
 }
 
-impl Outlet<SleeveFraming> for Far {
-    fn transmit(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], datagram_bytes: usize) {
+impl Outlet<Framings> for Far {
+    fn transmit(
+        &mut self,
+        _: &Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    ) {
         assert!(bytes.len() <= 65_536 && bytes.len().div_ceil(datagram_bytes) <= RUN_DATAGRAMS_MAX);
         let n = (0..3).position(|n| link(n) == path.link);
         let tunnel = &self.tunnels[&PEERS[n.expect("a link of ours")]];
@@ -322,7 +334,8 @@ impl Outlet<SleeveFraming> for Far {
         }
     }
 
-    fn special(&mut self, from: LinkId, _: SocketAddr, kind: SpecialKind) {
+    fn special(&mut self, hop: &Hop<Framings>, _: SocketAddr, kind: SpecialKind) {
+        let from = hop.link;
         assert!((0..3).any(|n| link(n) == from));
         self.told.borrow_mut().push((from, Some(kind)));
     }
@@ -331,7 +344,7 @@ impl Outlet<SleeveFraming> for Far {
         assert!((0..3).any(|n| link(n) == of));
     }
 
-    fn exhausted(&mut self, of: LinkId) {
+    fn exhausted(&mut self, of: LinkId, _: &Tunnel) {
         assert!((0..3).any(|n| link(n) == of));
         self.told.borrow_mut().push((of, None));
     }
@@ -340,7 +353,7 @@ impl Outlet<SleeveFraming> for Far {
         assert!(sighting.peer == US || PEERS.contains(&sighting.peer));
     }
 
-    fn complain(&mut self, sender: PeerName, error: DatagramError) {
+    fn complain(&mut self, sender: PeerName, error: &dyn std::fmt::Display) {
         assert!(PEERS.contains(&sender) && !error.to_string().is_empty());
     }
 }

@@ -81,6 +81,7 @@ impl Scene {
                 Protection::Sealed(key, Cipher::Secretbox)
             }),
             ipsec_as: None,
+            terms: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,
@@ -196,7 +197,7 @@ impl Scene {
                     assert!(!was, "said only when it changes");
                 }
                 MachineOutput::Blocked(_) => self.established = false,
-                MachineOutput::Changed => {}
+                MachineOutput::Changed | MachineOutput::ControlLater { .. } => {}
                 MachineOutput::OnHold | MachineOutput::Released => {
                     panic!("it dies rather than go on hold")
                 }

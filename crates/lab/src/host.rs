@@ -160,7 +160,9 @@ impl Host {
     fn dress(&self, command: &mut Command) {
         command
             .env("WEFT_STATE_DIR", self.path("state"))
-            .env("WEFT_RUN_DIR", self.path("run"));
+            .env("WEFT_RUN_DIR", self.path("run"))
+            // Tests are to see the same whatever modules this kernel has; its WireGuard is tried in emulated machines.
+            .env("WEFT_WIREGUARD", "userspace");
         for name in [
             "WEAVE_PASSWORD",
             "DOCKER_HOST",

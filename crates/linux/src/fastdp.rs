@@ -19,7 +19,7 @@ use aya::maps::{Array, MapData, PerCpuArray};
 use aya::programs::TcAttachType;
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
-use wire::PeerName;
+use wire::{Cidr, PeerName};
 
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use floods::Floods;
@@ -71,6 +71,8 @@ pub struct Setup<'a> {
     pub us: PeerName,
     /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host.
     pub has_arp_answers: bool,
+    /// If not all that a killed daemon forwarded is to go on: only what goes to and comes from these addresses.
+    pub goes_on_within: Option<Cidr>,
 }
 
 /// The fast datapath of one host. Dropping it removes the device and with it the programs.
@@ -159,7 +161,10 @@ impl Fastdp {
         };
         std::mem::forget(undo);
         let is_taken_over = left.is_some();
-        if let Some(left) = left {
+        if let Some(mut left) = left {
+            if let Some(range) = setup.goes_on_within {
+                left.confine_to(range);
+            }
             tracing::info!(port, "the kernel goes on as for the daemon before us");
             fastdp.take_over(left)?;
         }

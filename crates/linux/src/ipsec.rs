@@ -1,7 +1,7 @@
 //! IPsec around the fast datapath (spec/fastdp.md 4), in the network namespace of the calling thread.
 //!
 //! Two things keep clear text off the wire, each enough by itself: the policies of a connection, and a firewall table that lets
-//! nothing to or from the port pass without IPsec, trusted subnets aside. Both outlive a killed daemon, as its programs do.
+//! nothing to or from the port pass without IPsec, trusted subnets and WireGuard aside. Both outlive a killed daemon, as its programs do.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,14 +14,20 @@ use crate::netlink::rules_in;
 pub use crate::netlink::xfrm::Association;
 use crate::netlink::xfrm::{self, Direction, Object};
 use crate::nft::{self, NftError};
+use crate::wireguard::NAME as WIREGUARD;
 
 /// The firewall table. The port listens for IPv6 too.
 pub(crate) const GUARD: &str = "inet weft_esp_guard";
-/// Its chains, with where each finds the other host's address, and what it drops. Other datagrams than of VXLAN may go to a
+/// Its chains, with where each finds the interface and the other host's address, and what it drops. Other datagrams than of VXLAN may go to a
 /// port of that number elsewhere.
-const CHAINS: [(&str, &str, &str); 2] = [
-    ("input", "saddr", "meta ipsec missing"),
-    ("output", "daddr", "@th,64,32 0x08000000 rt ipsec missing"),
+const CHAINS: [(&str, &str, &str, &str); 2] = [
+    ("input", "iifname", "saddr", "meta ipsec missing"),
+    (
+        "output",
+        "oifname",
+        "daddr",
+        "@th,64,32 0x08000000 rt ipsec missing",
+    ),
 ];
 
 /// Why the kernel does not seal.
@@ -63,10 +69,10 @@ impl Ipsec {
     /// Shuts the port to clear text, until [`remove_all`].
     pub fn guard(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
         let mut guard = nft::replacing(GUARD);
-        for (chain, other, is_clear) in CHAINS {
+        for (chain, interface, other, is_clear) in CHAINS {
             let _ = writeln!(
                 guard,
-                "chain {chain} {{ type filter hook {chain} priority 0;"
+                "chain {chain} {{ type filter hook {chain} priority 0; {interface} \"{WIREGUARD}\" accept;"
             );
             for subnet in trusted {
                 let family = if subnet.address().is_ipv4() {

@@ -44,3 +44,4 @@ mod sysctl;
 pub mod tap;
 pub mod udp;
 pub mod uts;
+pub mod wireguard;

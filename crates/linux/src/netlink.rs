@@ -8,9 +8,11 @@ mod address;
 mod chain;
 mod link;
 mod plain;
+mod raw;
 mod route;
 mod socket;
 mod watch;
+pub(crate) mod wireguard;
 pub(crate) mod xfrm;
 
 pub use host::{Link, LinkKind};

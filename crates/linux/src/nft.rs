@@ -126,8 +126,8 @@ impl HostRules {
             ("ip6", SocketAddr::is_ipv6),
         ] {
             let peers = peers.iter().filter(|peer| is_of(peer));
-            // Datagrams go to the next port, too.
-            let ports = |peer: &SocketAddr| [peer.port(), peer.port().saturating_add(1)];
+            // Datagrams go to the next two ports, too.
+            let ports = |peer: &SocketAddr| [0, 1, 2].map(|more| peer.port().saturating_add(more));
             let pairs = peers.flat_map(|peer| ports(peer).map(|port| (peer.ip(), port)));
             let pairs: BTreeSet<String> =
                 pairs.map(|(ip, port)| format!("{ip} . {port}")).collect();

@@ -9,6 +9,7 @@ use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
+use crate::wireguard::{self, WireguardError};
 
 /// What could not be removed.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +23,9 @@ pub enum ResetError {
     /// Associations, policies or their guard.
     #[error(transparent)]
     Ipsec(#[from] IpsecError),
+    /// The kernel's WireGuard, or what guards it.
+    #[error(transparent)]
+    Wireguard(#[from] WireguardError),
     /// Rules in foreign tables.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
@@ -44,7 +48,8 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     match remove_links(bridge, own_links) {
         // As long as something may forward, it is sealed.
         Ok(failed) if failed.is_empty() => {
-            ipsec::remove_all().unwrap_or_else(|error| note(error.into()))
+            ipsec::remove_all().unwrap_or_else(|error| note(error.into()));
+            wireguard::remove_all().unwrap_or_else(|error| note(error.into()));
         }
         Ok(failed) => failed.into_iter().map(ResetError::Link).for_each(&mut note),
         Err(error) => note(error.into()),

@@ -186,6 +186,22 @@ impl UdpPair {
         })
     }
 
+    /// From now on nothing of theirs leaves by another interface than this one, whatever the routes say.
+    pub(crate) fn confine_to(&self, index: u32) -> io::Result<()> {
+        let mut all = self
+            .df
+            .iter()
+            .chain([&self.non_df, &self.probing, &self.unmerged]);
+        all.try_for_each(|of| {
+            set(
+                of,
+                libc::SOL_SOCKET,
+                libc::SO_BINDTOIFINDEX,
+                index.cast_signed(),
+            )
+        })
+    }
+
     /// The address all are bound to.
     pub const fn local_address(&self) -> SocketAddr {
         self.local

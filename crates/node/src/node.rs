@@ -11,6 +11,7 @@ use mesh::{LinkSeed, Mesh, MeshConfig, MeshOutput};
 use names::{CAPABILITY, ENTRIES_MAX, NamesConfig, PEER_ENTRIES_MAX, Registry};
 use overlay::capabilities::{Capabilities, Capability};
 use overlay::kind::Kind;
+use overlay::offer::Offer;
 use overlay::{Keying, Overlay, renewal};
 use tracing::debug;
 use wire::PeerName;
@@ -47,6 +48,8 @@ pub struct Config {
     pub has_ipsec: bool,
     /// What we offer to do where the other end offers it too, if we are announced as a Weft at all.
     pub capabilities: Capabilities,
+    /// What other Wefts are told of our encrypted paths, if there is a choice.
+    pub offer: Option<Offer>,
     /// How often the keys of connections between Wefts are renewed, at least; up to [`renewal::INTERVAL_MAX`].
     pub renewal_interval: Duration,
     /// Address allocation, as the shell restored it. Without, what others say about addresses is
@@ -66,6 +69,7 @@ impl Config {
             mtu_bytes: MTU_BYTES,
             has_ipsec: false,
             capabilities: Capabilities::default(),
+            offer: None,
             renewal_interval: renewal::INTERVAL,
             ipam: None,
             names: None,
@@ -115,6 +119,7 @@ impl Node {
             mtu_bytes,
             has_ipsec,
             capabilities,
+            offer,
             renewal_interval,
             ipam,
             names,
@@ -128,11 +133,14 @@ impl Node {
         mesh_config.weft_capabilities = capabilities.words();
         let of_names = names.iter().map(|_| CAPABILITY.to_owned());
         mesh_config.weft_capabilities.extend(of_names);
+        mesh_config
+            .weft_capabilities
+            .extend(offer.iter().map(Offer::word));
         let us = mesh_config.name;
         let keying = Keying::new(us, renewal_interval, &seed);
         let tunnels = Tunnels::new(
             kinds,
-            capabilities,
+            (capabilities, offer),
             mtu_bytes,
             has_ipsec,
             keying,

@@ -6,6 +6,7 @@ use std::time::Instant;
 use mesh::{Connection, Mesh, MeshConfig};
 use overlay::capabilities::Capabilities;
 use overlay::kind::{Kind, TunnelEvent};
+use overlay::offer::Offer;
 use overlay::tunnel::Local;
 use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput, TunnelStatus};
 use wire::message::OverlayControl;
@@ -34,7 +35,7 @@ impl Tunnels {
     /// announces it.
     pub(crate) fn new(
         kinds: Vec<Kind>,
-        capabilities: Capabilities,
+        (capabilities, offer): (Capabilities, Option<Offer>),
         mtu_bytes: usize,
         has_ipsec: bool,
         keying: Keying,
@@ -50,7 +51,7 @@ impl Tunnels {
             Capabilities::default()
         };
         Self {
-            overlay: Overlay::new(kinds, announced, local, keying),
+            overlay: Overlay::new(kinds, announced, local, keying).offering(offer),
             held: Vec::new(),
             due: None,
             is_touched: true,
@@ -130,10 +131,11 @@ impl Tunnels {
             connection.data_key.is_some() || !self.encrypts || is_trusted,
             "a data plane that should be encrypted has a key"
         );
-        // Wefts have faster ways with each other, and nothing guards the way to a trusted subnet against clear text.
-        let is_for_ipsec = connection.features.weft.is_none() && !self.trusts(&connection);
-        let weft = connection.features.weft;
-        let words = weft.map_or_else(Vec::new, |weft| weft.capabilities);
+        let weft = connection.features.weft.as_ref();
+        let words = weft.map_or(&[][..], |weft| &weft.capabilities);
+        let (capabilities, offer) = (Capabilities::of_words(words), Offer::of_words(words));
+        // Wefts that make no offer have none, and nothing guards the way to a trusted subnet against clear text.
+        let is_for_ipsec = (weft.is_none() || offer.is_some()) && !self.trusts(&connection);
         let params = ConnectionParams {
             link: connection.link,
             remote: connection.remote,
@@ -144,7 +146,8 @@ impl Tunnels {
             uid: connection.uid,
             key: connection.data_key,
             ipsec_as: self.ipsec_as.filter(|_| is_for_ipsec),
-            capabilities: Capabilities::of_words(&words),
+            capabilities,
+            offer,
             overlays: connection.features.overlays,
         };
         self.touch().handle_connection_added(params, now);

@@ -11,7 +11,7 @@ use mesh::{DirectPeer, LinkSeed, MeshConfig};
 use node::{Command, Config, Connect, Input, Node, Output, RequestId};
 use overlay::Overlay;
 use overlay::forward::carrier_to;
-use overlay::kind::{Kind, Lane, LaneEvent, LaneProbe, Probe};
+use overlay::kind::{Kind, LaneEvent, Probe};
 use overlay::table::{ForwardingTable, Neighbour};
 use overlay::tunnel::Signal;
 use wire::{LinkId, PeerName};
@@ -59,20 +59,14 @@ impl Loopback {
             return None;
         }
         let far = self.neighbour(1 - n)?;
-        let event = match probe.probe {
-            LaneProbe::Sleeve(_) => probe.probe.heard(from),
-            LaneProbe::Fastdp(_) => probe.probe.heard(from),
-        };
+        let event = probe.probe.heard(from);
         Some(Input::Tunnel(event.on(far.link)))
     }
 
     /// The kind that takes a frame from `n` to the other, if it arrives.
     fn carry(&self, n: usize) -> Option<Kind> {
         let carrier = carrier_to(&self.tables[n], name(1 - n)).ok()?;
-        let kind = match carrier.lane {
-            Lane::Sleeve(_) => Kind::Sleeve,
-            Lane::Fastdp(_) => Kind::Fastdp,
-        };
+        let kind = carrier.lane.kind();
         (!self.blocked.contains(&kind)).then_some(kind)
     }
 }

@@ -10,8 +10,6 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use overlay::frame::egress::Outlet;
-use overlay::frame::framing::Framing;
 use overlay::frame::path::Limits;
 use overlay::frame::segment::VnetHeader;
 use overlay::protection::Protection;
@@ -25,14 +23,11 @@ const SEGMENT_BYTES: usize = 1362;
 const SCATTERED: usize = 64;
 
 /// Sends frames along the line `iterations` times; the time each host took.
-fn rounds<F: Framing>(
-    hosts: &mut [Host<F>; 3],
+fn rounds(
+    hosts: &mut [Host; 3],
     frames: &mut [(VnetHeader, Vec<u8>)],
     iterations: u64,
-) -> [Duration; 3]
-where
-    Buffers: Outlet<F>,
-{
+) -> [Duration; 3] {
     let mut buffers = [0; 3].map(|_| Buffers::new(false));
     let mut times = [Duration::ZERO; 3];
     let [one, two, three] = hosts;
@@ -77,10 +72,7 @@ fn super_frames(criterion: &mut Criterion) {
     bench_super_frame(criterion, "wireguard", &mut hosts);
 }
 
-fn bench_super_frame<F: Framing>(criterion: &mut Criterion, kind: &str, hosts: &mut [Host<F>; 3])
-where
-    Buffers: Outlet<F>,
-{
+fn bench_super_frame(criterion: &mut Criterion, kind: &str, hosts: &mut [Host; 3]) {
     learn(hosts, 3, 3);
     // All kinds carry what the smallest tunnel takes.
     let segment_bytes = if kind == "wireguard" {
@@ -99,22 +91,20 @@ where
 }
 
 /// Tells all hosts that address `n` is at a peer.
-fn learn<F: Framing>(hosts: &[Host<F>; 3], n: u8, at: u64) {
+fn learn(hosts: &[Host; 3], n: u8, at: u64) {
     for host in hosts {
         let mut macs = host.macs.write().expect("nobody panics");
         macs.learn(MacAddr([2, 0, 0, 0, 0, n]), name(at), 0);
     }
 }
 
-fn bench_line<F: Framing>(
+fn bench_line(
     criterion: &mut Criterion,
     name: &str,
     elements: usize,
-    hosts: &mut [Host<F>; 3],
+    hosts: &mut [Host; 3],
     frames: &mut [(VnetHeader, Vec<u8>)],
-) where
-    Buffers: Outlet<F>,
-{
+) {
     let mut group = criterion.benchmark_group(name);
     group.throughput(Throughput::Elements(elements as u64));
     for (step, what) in ["capture", "relay", "receive"].into_iter().enumerate() {

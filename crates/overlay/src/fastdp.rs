@@ -17,9 +17,11 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nacl::EspKey;
+use nacl::pair::PairSecret;
 use tracing::info;
 use wire::canonical;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
@@ -170,7 +172,12 @@ pub struct Fastdp {
 
 impl Fastdp {
     /// Prepares a tunnel; nothing is sent before [`Self::confirm`].
-    pub fn new(config: TunnelConfig) -> Result<Self, Unusable> {
+    pub fn new(mut config: TunnelConfig) -> Result<Self, Unusable> {
+        if let Protection::Renewed(ring, _) = &config.protection {
+            // It is kept as long as the link, so it must not lead to what sleeve sealed.
+            let key = PairSecret::first(&ring.sealing.key).key("esp");
+            config.protection = Protection::Sealed(Arc::new(key), Cipher::AesGcm);
+        }
         let remote = canonical(config.remote_address);
         let ours = match (config.protection.key(), config.ipsec_as) {
             (None, _) => None,
@@ -454,6 +461,7 @@ mod tests {
             uid: UID,
             protection: Protection::Clear,
             ipsec_as: None,
+            terms: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,

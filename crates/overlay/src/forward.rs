@@ -1,7 +1,10 @@
 //! From what the control plane publishes to what the threads forward by.
 
+mod framings;
+mod opening;
+
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use wire::{LinkId, PeerName};
@@ -15,6 +18,13 @@ use crate::routes::Routes;
 use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
 use crate::sleeve::lane::SleeveLane;
 use crate::table::{ForwardingTable, Neighbour};
+use crate::wireguard::WireguardLane;
+use crate::wireguard::framing::{
+    INNER_BYTES, Sealer, VXLAN_PAYLOAD_BYTES, WireguardFraming, WireguardTunnel,
+};
+
+pub use framings::{Framings, Tunnel};
+pub use opening::{Handshakes, SleeveOpening, WireguardOpening};
 
 pub use crate::frame::ways::{
     Captured, Class, Envelope, NextHop, Received, decide_captured, decide_received,
@@ -51,8 +61,8 @@ pub fn ways_of(table: &ForwardingTable) -> Ways {
     Ways::new(table.us, &table.routes, neighbours)
 }
 
-/// What the threads of sleeve forward by.
-pub type SleevePlan = Plan<SleeveFraming>;
+/// What the threads forward by.
+pub type ThreadPlan = Plan<Framings>;
 
 /// Makes plans of tables, so that a tunnel keeps its numbers for life.
 #[derive(Default)]
@@ -74,6 +84,7 @@ struct CompiledWays {
     routes: Arc<Routes>,
     neighbours: Vec<PeerName>,
     ways: Arc<Ways>,
+    short_ids: WireguardFraming,
 }
 
 impl Compiler {
@@ -82,8 +93,20 @@ impl Compiler {
         Self::default()
     }
 
-    /// The next plan. Tunnels that are gone end with the last thread to let go.
-    pub fn compile(&mut self, table: &ForwardingTable) -> SleevePlan {
+    /// The next plan of a host without WireGuard.
+    pub fn compile(&mut self, table: &ForwardingTable) -> ThreadPlan {
+        self.compile_with(table, &|_| None)
+    }
+
+    /// The next plan, where `sealer` says what seals for each connection that is a peer of our WireGuard. Tunnels that are
+    /// gone end with the last thread to let go.
+    pub fn compile_with(
+        &mut self,
+        table: &ForwardingTable,
+        sealer: &dyn Fn(LinkId) -> Option<Sealer>,
+    ) -> ThreadPlan {
+        let (ways, short_ids) = self.ways(table);
+        let mut names = HashMap::new();
         let before = self.newest;
         let mut last = std::mem::take(&mut self.tunnels);
         let mut hops = Vec::with_capacity(table.neighbours.len());
@@ -104,15 +127,28 @@ impl Compiler {
                 let tunnel = tunnel
                     .get_or_insert_with(|| (Arc::new(SleeveTunnel::new(lane)), Arc::default()));
                 tunnel.0 = tunnel.0.following(lane);
-                hops.push(hop(neighbour, lane, tunnel));
+                let by_sleeve = Tunnel::Sleeve(Arc::clone(&tunnel.0));
+                let mut first = hop(neighbour, lane, by_sleeve, &tunnel.1);
+                let second = neighbour.lanes.wireguard().and_then(|lane| {
+                    let by_wireguard = inside(table.us, neighbour, lane, &short_ids, sealer)?;
+                    names.insert(lane.pairing.key, neighbour.remote);
+                    Some(wireguard_hop(neighbour, lane, by_wireguard, &tunnel.1))
+                });
+                // It stands in until the control half has noticed.
+                first.is_chosen |= second.is_none() && neighbour.chosen == Some(Kind::Wireguard);
+                hops.push(chosen_first(first, second));
             }
             self.tunnels.insert(neighbour.link, tunnel);
         }
-        let framing = SleeveFraming { us: table.us };
-        Plan::new(framing, self.ways(table), hops)
+        let framings = Framings {
+            sleeve: SleeveFraming { us: table.us },
+            wireguard: short_ids,
+            names: Arc::new(names),
+        };
+        Plan::new(framings, ways, hops)
     }
 
-    fn ways(&mut self, table: &ForwardingTable) -> Arc<Ways> {
+    fn ways(&mut self, table: &ForwardingTable) -> (Arc<Ways>, WireguardFraming) {
         let last = self.ways.take().filter(|last| {
             last.us == table.us
                 && Arc::ptr_eq(&last.routes, &table.routes)
@@ -123,12 +159,19 @@ impl Compiler {
             routes: Arc::clone(&table.routes),
             neighbours: table.neighbours.keys().copied().collect(),
             ways: Arc::new(ways_of(table)),
+            short_ids: WireguardFraming::new(&table.routes.short_ids),
         });
-        Arc::clone(&self.ways.insert(compiled).ways)
+        let compiled = self.ways.insert(compiled);
+        (Arc::clone(&compiled.ways), compiled.short_ids.clone())
     }
 }
 
-fn hop(neighbour: &Neighbour, lane: &SleeveLane, (tunnel, tally): &Lasting) -> Hop<SleeveFraming> {
+fn hop(
+    neighbour: &Neighbour,
+    lane: &SleeveLane,
+    tunnel: Tunnel,
+    tally: &Arc<Tally>,
+) -> Hop<Framings> {
     let path = lane.remote_address.map(|to| UdpPath {
         link: neighbour.link,
         to,
@@ -140,15 +183,74 @@ fn hop(neighbour: &Neighbour, lane: &SleeveLane, (tunnel, tally): &Lasting) -> H
     Hop {
         link: neighbour.link,
         remote: neighbour.remote,
-        tunnel: Arc::clone(tunnel),
+        is_chosen: neighbour.chosen == Some(tunnel.kind()),
+        tunnel: Arc::new(tunnel),
         limits: Limits {
             mtu_bytes: lane.mtu_bytes,
             may_be_fragmented: lane.stack_frag,
         },
         path,
-        is_chosen: neighbour.chosen == Some(Kind::Sleeve),
         traffic: Traffic::default(),
         tally: Arc::clone(tally),
+        other: None,
+    }
+}
+
+/// The tunnel to a neighbour by WireGuard, once the interface has that peer and both ends have a short id.
+fn inside(
+    us: PeerName,
+    neighbour: &Neighbour,
+    lane: &WireguardLane,
+    short_ids: &WireguardFraming,
+    sealer: &dyn Fn(LinkId) -> Option<Sealer>,
+) -> Option<WireguardTunnel> {
+    let (ours, theirs) = (
+        short_ids.short_id(us)?,
+        short_ids.short_id(neighbour.remote)?,
+    );
+    let (range, port) = (lane.pairing.range, Kind::Fastdp.port(lane.pairing.port));
+    Some(WireguardTunnel {
+        sealer: sealer(neighbour.link)?,
+        ends: [(us, ours), (neighbour.remote, theirs)],
+        here: range.address(ours),
+        there: SocketAddrV4::new(range.address(theirs), port),
+        endpoint: lane.endpoint,
+        room_bytes: lane.path.mtu_bytes + INNER_BYTES,
+    })
+}
+
+fn wireguard_hop(
+    neighbour: &Neighbour,
+    lane: &WireguardLane,
+    tunnel: WireguardTunnel,
+    tally: &Arc<Tally>,
+) -> Hop<Framings> {
+    let path = match tunnel.sealer {
+        Sealer::Engine(_) => lane.path.clone(),
+        // What the threads send ends in the interface, which cuts batches itself.
+        Sealer::Kernel => SleeveLane {
+            remote_address: lane.path.remote_address.map(|_| tunnel.there.into()),
+            local_ip: None,
+            max_payload_bytes: lane.path.mtu_bytes + VXLAN_PAYLOAD_BYTES,
+            exceeds_kernel_mtu: false,
+            batches: true,
+            ..lane.path.clone()
+        },
+    };
+    let mut hop = hop(neighbour, &path, Tunnel::Wireguard(tunnel), tally);
+    hop.is_chosen &= !lane.is_for_programs;
+    hop
+}
+
+/// Both as one hop.
+fn chosen_first(sleeve: Hop<Framings>, wireguard: Option<Hop<Framings>>) -> Hop<Framings> {
+    let (first, other) = match wireguard {
+        Some(wireguard) if wireguard.is_chosen => (wireguard, Some(sleeve)),
+        other => (sleeve, other),
+    };
+    Hop {
+        other: other.map(Box::new),
+        ..first
     }
 }
 

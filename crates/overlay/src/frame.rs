@@ -6,7 +6,7 @@
 //!                           └─ merge ─► bridge
 //! ```
 //!
-//! What differs between kinds is behind [`framing::Framing`]: heads and tails of datagrams, their
+//! What differs between kinds is behind [`framing::Framing`] and [`opening::Opening`]: heads and tails of datagrams, their
 //! numbers, their cipher. Pure code run by data-plane threads; nothing here allocates per frame, and
 //! nothing here knows how many peers there are.
 
@@ -19,6 +19,7 @@ pub mod icmp;
 pub mod merge;
 pub mod merging;
 pub mod mss;
+pub mod opening;
 pub mod path;
 pub mod plan;
 pub mod receive;

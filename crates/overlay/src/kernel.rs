@@ -1,14 +1,14 @@
 //! What the kernel's programs forward by (docs/fastdp.md), made of a [`ForwardingTable`]: how each peer is
 //! reached, who gets copies, and what is left to the threads of sleeve.
 //!
-//! The programs serve the neighbours that the fast datapath carries, and hand over what is for others.
+//! The programs serve the neighbours that the fast datapath or the kernel's WireGuard carries, and hand over what is for others.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use wire::PeerName;
 
-use crate::kind::{Kind, Lane};
+use crate::kind::Lane;
 use crate::table::{ForwardingTable, Neighbour};
 
 /// Copies of one flood that the programs make; of larger ones the threads make all.
@@ -84,13 +84,11 @@ impl KernelTable {
     /// The table that says what this one does.
     pub fn new(table: &ForwardingTable) -> Self {
         let routes = &table.routes;
-        let short_ids: BTreeMap<PeerName, u16> = {
-            let owners = routes.short_ids.iter();
-            owners.map(|(&id, &peer)| (peer, id)).collect()
-        };
+        let short_ids = routes.short_ids_by_name();
+        let inside = |neighbour: &Neighbour| inside(&short_ids, table.us, neighbour);
         let way_by = |hop: &PeerName| {
             let neighbour = table.neighbours.get(hop);
-            neighbour.map_or(Way::Closed, |neighbour| way(neighbour))
+            neighbour.map_or(Way::Closed, |neighbour| way(neighbour, inside(neighbour)))
         };
         let all = routes.peers.iter().chain(table.neighbours.keys());
         let all = all.chain(short_ids.keys()).chain([&table.us]);
@@ -107,9 +105,15 @@ impl KernelTable {
             let ways = hops.iter().map(|hop| (short_ids.get(hop), way_by(hop)));
             (*origin, flood(short_ids.contains_key(origin), ways))
         });
-        let lanes = table.neighbours.iter().filter_map(|(peer, neighbour)| {
-            let lane = neighbour.lanes.get(Kind::Fastdp)?;
-            Some((lane.remote_address()?.ip(), *peer))
+        let lanes = table.neighbours.iter().flat_map(|(peer, neighbour)| {
+            let outside = neighbour
+                .lanes
+                .fastdp()
+                .map(|lane| lane.remote_address.ip());
+            let addresses = outside
+                .into_iter()
+                .chain(inside(neighbour).map(|way| way.to));
+            addresses.map(|ip| (ip, *peer))
         });
         Self {
             us: table.us,
@@ -122,7 +126,7 @@ impl KernelTable {
 }
 
 /// How a neighbour itself is reached.
-fn way(neighbour: &Neighbour) -> Way {
+fn way(neighbour: &Neighbour, inside: Option<Vxlan>) -> Way {
     match neighbour.carrier().map(|lane| &**lane) {
         None => Way::Closed,
         Some(Lane::Fastdp(lane)) => Way::Kernel(Vxlan {
@@ -130,8 +134,27 @@ fn way(neighbour: &Neighbour) -> Way {
             from: lane.local_ip,
             has_checksums: lane.has_checksums,
         }),
-        Some(Lane::Sleeve(_)) => Way::Threads,
+        Some(Lane::Wireguard(lane)) if lane.is_for_programs => {
+            inside.map_or(Way::Threads, Way::Kernel)
+        }
+        Some(Lane::Sleeve(_) | Lane::Wireguard(_)) => Way::Threads,
     }
+}
+
+/// The way to a neighbour inside the kernel's WireGuard, if there is one.
+fn inside(
+    short_ids: &BTreeMap<PeerName, u16>,
+    us: PeerName,
+    neighbour: &Neighbour,
+) -> Option<Vxlan> {
+    let pairing = neighbour.lanes.wireguard()?.pairing;
+    let address = |peer| Some(pairing.range.address(*short_ids.get(peer)?).into());
+    let way = Vxlan {
+        to: address(&neighbour.remote)?,
+        from: Some(address(&us)?),
+        has_checksums: true,
+    };
+    pairing.is_kernel.then_some(way)
 }
 
 fn flood<'i>(is_numbered: bool, hops: impl Iterator<Item = (Option<&'i u16>, Way)>) -> Flood {
@@ -153,6 +176,7 @@ fn flood<'i>(is_numbered: bool, hops: impl Iterator<Item = (Option<&'i u16>, Way
 
 #[cfg(test)]
 mod tests {
+    use crate::kind::Kind;
     use std::sync::Arc;
 
     use wire::LinkId;
@@ -182,6 +206,7 @@ mod tests {
             uid: n,
             protection: Protection::Clear,
             ipsec_as: None,
+            terms: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,

@@ -9,10 +9,11 @@ use wire::LinkId;
 use wire::sleeve::UNDERLAY_IPV4_BYTES;
 
 use crate::fastdp::{self, FastdpEvent, FastdpLane, FastdpProbe};
-use crate::protection::Protection;
+use crate::protection::{Cipher, Protection};
 use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe};
 use crate::sleeve::pmtu;
 use crate::tunnel::Signal;
+use crate::wireguard::{self, WireguardLane};
 
 /// Kinds of tunnel, by the names announced in the handshake. The order is that of preference; new
 /// ones come before `fastdp` (spec/fastdp.md 1.1).
@@ -46,16 +47,16 @@ impl Kind {
         match self {
             Self::Sleeve => router_port,
             Self::Fastdp => fastdp::port(router_port),
-            Self::Wireguard => router_port.wrapping_add(2),
+            Self::Wireguard => wireguard::port(router_port),
         }
     }
 
-    /// Whether its tunnels find the path's MTU, and whether fragments pass, by themselves. The others
+    /// Whether its tunnels find the path's MTU by themselves. The others
     /// take what they are given.
     pub const fn searches_path(self) -> bool {
         match self {
-            Self::Wireguard | Self::Fastdp => false,
-            Self::Sleeve => true,
+            Self::Fastdp => false,
+            Self::Wireguard | Self::Sleeve => true,
         }
     }
 }
@@ -67,6 +68,8 @@ pub enum Lane {
     Sleeve(SleeveLane),
     /// Of the fast datapath.
     Fastdp(FastdpLane),
+    /// Of WireGuard.
+    Wireguard(WireguardLane),
 }
 
 impl Lane {
@@ -75,13 +78,16 @@ impl Lane {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Fastdp(_) => Kind::Fastdp,
+            Self::Wireguard(_) => Kind::Wireguard,
         }
     }
 
     /// Where its datagrams go, once known.
     pub const fn remote_address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Sleeve(lane) => lane.remote_address,
+            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
+                lane.remote_address
+            }
             Self::Fastdp(lane) => Some(lane.remote_address),
         }
     }
@@ -89,7 +95,9 @@ impl Lane {
     /// Largest overlay IP packet, bytes (frame length minus 14).
     pub const fn mtu_bytes(&self) -> usize {
         match self {
-            Self::Sleeve(lane) => lane.mtu_bytes,
+            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
+                lane.mtu_bytes
+            }
             Self::Fastdp(lane) => lane.mtu_bytes,
         }
     }
@@ -97,7 +105,9 @@ impl Lane {
     /// Largest UDP payload of a datagram that must not be fragmented, bytes.
     pub const fn max_payload_bytes(&self) -> usize {
         match self {
-            Self::Sleeve(lane) => lane.max_payload_bytes,
+            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
+                lane.max_payload_bytes
+            }
             Self::Fastdp(lane) => lane.mtu_bytes + lane.overhead_bytes() - UNDERLAY_IPV4_BYTES,
         }
     }
@@ -107,14 +117,25 @@ impl Lane {
         match self {
             Self::Sleeve(lane) => pmtu::overhead_bytes(remote, lane.protection.cipher().is_some()),
             Self::Fastdp(lane) => lane.overhead_bytes(),
+            Self::Wireguard(_) => wireguard::overhead_bytes(remote),
         }
     }
 
     /// How its datagrams are sealed.
     pub const fn protection(&self) -> &Protection {
         match self {
-            Self::Sleeve(lane) => &lane.protection,
+            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
+                &lane.protection
+            }
             Self::Fastdp(lane) => &lane.protection,
+        }
+    }
+
+    /// What seals its datagrams, if anything does, by its name for `status`.
+    pub fn cipher_name(&self) -> Option<&'static str> {
+        match self {
+            Self::Sleeve(_) | Self::Fastdp(_) => self.protection().cipher().map(Cipher::name),
+            Self::Wireguard(_) => Some(wireguard::CIPHER_NAME),
         }
     }
 
@@ -126,7 +147,9 @@ impl Lane {
     /// Whether datagrams that the network fragments were seen to arrive.
     pub const fn may_be_fragmented(&self) -> bool {
         match self {
-            Self::Sleeve(lane) => lane.stack_frag,
+            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
+                lane.stack_frag
+            }
             Self::Fastdp(_) => false,
         }
     }
@@ -134,7 +157,7 @@ impl Lane {
     /// Whether datagrams may leave in batches.
     pub const fn takes_batches(&self) -> bool {
         match self {
-            Self::Sleeve(lane) => lane.batches,
+            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.batches,
             Self::Fastdp(_) => true,
         }
     }
@@ -143,7 +166,7 @@ impl Lane {
     pub const fn sleeve(&self) -> Option<&SleeveLane> {
         match self {
             Self::Sleeve(lane) => Some(lane),
-            Self::Fastdp(_) => None,
+            Self::Fastdp(_) | Self::Wireguard(_) => None,
         }
     }
 }
@@ -178,7 +201,15 @@ impl Lanes {
     pub fn fastdp(&self) -> Option<&FastdpLane> {
         match &**self.get(Kind::Fastdp)? {
             Lane::Fastdp(lane) => Some(lane),
-            Lane::Sleeve(_) => None,
+            Lane::Sleeve(_) | Lane::Wireguard(_) => None,
+        }
+    }
+
+    /// The lane of WireGuard.
+    pub fn wireguard(&self) -> Option<&WireguardLane> {
+        match &**self.get(Kind::Wireguard)? {
+            Lane::Wireguard(lane) => Some(lane),
+            Lane::Sleeve(_) | Lane::Fastdp(_) => None,
         }
     }
 
@@ -213,6 +244,8 @@ pub enum LaneProbe {
     Sleeve(SleeveProbe),
     /// Of the fast datapath.
     Fastdp(FastdpProbe),
+    /// Of WireGuard, whose path is tried as that of sleeve.
+    Wireguard(SleeveProbe),
 }
 
 impl LaneProbe {
@@ -221,6 +254,7 @@ impl LaneProbe {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Fastdp(_) => Kind::Fastdp,
+            Self::Wireguard(_) => Kind::Wireguard,
         }
     }
 
@@ -236,6 +270,10 @@ impl LaneProbe {
                 from,
                 kind: probe.arrives_as(),
             }),
+            Self::Wireguard(probe) => LaneEvent::Wireguard(SleeveEvent::Special {
+                from,
+                kind: probe.arrives_as(),
+            }),
             Self::Fastdp(FastdpProbe { connection_uid, .. }) => {
                 LaneEvent::Fastdp(FastdpEvent::Heard {
                     from,
@@ -248,7 +286,7 @@ impl LaneProbe {
     /// The connection it names, if it is a heartbeat.
     pub const fn connection_uid(self) -> Option<u64> {
         match self {
-            Self::Sleeve(probe) => probe.connection_uid(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.connection_uid(),
             Self::Fastdp(probe) => Some(probe.connection_uid),
         }
     }
@@ -256,7 +294,7 @@ impl LaneProbe {
     /// Length of its frame.
     pub const fn frame_bytes(self) -> usize {
         match self {
-            Self::Sleeve(probe) => probe.frame_bytes(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.frame_bytes(),
             Self::Fastdp(probe) => probe.frame_bytes(),
         }
     }
@@ -264,7 +302,7 @@ impl LaneProbe {
     /// Whether the network may fragment it.
     pub const fn may_be_fragmented(self) -> bool {
         match self {
-            Self::Sleeve(probe) => probe.may_be_fragmented(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.may_be_fragmented(),
             Self::Fastdp(_) => false,
         }
     }
@@ -272,7 +310,7 @@ impl LaneProbe {
     /// How many datagrams it is.
     pub const fn datagrams(self) -> usize {
         match self {
-            Self::Sleeve(probe) => probe.datagrams(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.datagrams(),
             Self::Fastdp(_) => 1,
         }
     }
@@ -281,7 +319,7 @@ impl LaneProbe {
     pub const fn sleeve(self) -> Option<SleeveProbe> {
         match self {
             Self::Sleeve(probe) => Some(probe),
-            Self::Fastdp(_) => None,
+            Self::Fastdp(_) | Self::Wireguard(_) => None,
         }
     }
 }
@@ -302,6 +340,8 @@ pub enum LaneEvent {
     Sleeve(SleeveEvent),
     /// Of the fast datapath.
     Fastdp(FastdpEvent),
+    /// Of WireGuard.
+    Wireguard(SleeveEvent),
 }
 
 impl LaneEvent {
@@ -313,7 +353,7 @@ impl LaneEvent {
                 Some(event) => Some(Self::Fastdp(event)),
                 None => None,
             },
-            Kind::Wireguard => None,
+            Kind::Wireguard => Some(Self::Wireguard(SleeveEvent::of(signal, from))),
             Kind::Sleeve => Some(Self::Sleeve(SleeveEvent::of(signal, from))),
         }
     }
@@ -323,6 +363,7 @@ impl LaneEvent {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Fastdp(_) => Kind::Fastdp,
+            Self::Wireguard(_) => Kind::Wireguard,
         }
     }
 
@@ -330,7 +371,9 @@ impl LaneEvent {
     pub const fn is_busy(self) -> bool {
         matches!(
             self,
-            Self::Sleeve(SleeveEvent::Busy) | Self::Fastdp(FastdpEvent::Busy)
+            Self::Sleeve(SleeveEvent::Busy)
+                | Self::Wireguard(SleeveEvent::Busy)
+                | Self::Fastdp(FastdpEvent::Busy)
         )
     }
 
@@ -397,7 +440,7 @@ mod tests {
         let too_big = Signal::TooBig {
             path_mtu_bytes: 1400,
         };
-        for kind in [Kind::Fastdp, Kind::Sleeve] {
+        for kind in [Kind::Fastdp, Kind::Sleeve, Kind::Wireguard] {
             let event = LaneEvent::of(kind, heard, from).unwrap();
             assert_eq!(event.kind(), kind);
         }
@@ -411,6 +454,5 @@ mod tests {
         );
         assert!(LaneEvent::of(Kind::Sleeve, too_big, from).is_some());
         assert_eq!(LaneEvent::of(Kind::Fastdp, too_big, from), None);
-        assert_eq!(LaneEvent::of(Kind::Wireguard, heard, from), None);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Two halves share this crate. The *control half* ([`Overlay`], [`switch`], [`machine`] and a module
 //! per kind, as [`sleeve`]) is a state machine inside `Node`. The *data half* ([`frame`], with
-//! [`sleeve::framing`] as its one kind) is pure code run by data-plane threads; it goes by a plan that
+//! the framings of [`sleeve`] and [`mod@wireguard`]) is pure code run by data-plane threads; it goes by a plan that
 //! [`forward`] makes of each [`table::ForwardingTable`], and never asks the control half anything.
 //!
 //! # Size
@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 pub mod capabilities;
+pub mod costs;
 pub mod fastdp;
 pub mod forward;
 pub mod frame;
@@ -22,7 +23,9 @@ pub mod kernel;
 pub mod kind;
 pub mod mac;
 pub mod machine;
+pub mod offer;
 pub mod overlay;
+pub mod peers;
 pub mod protection;
 pub mod pulse;
 pub mod renewal;
@@ -34,5 +37,6 @@ pub mod table;
 #[cfg(test)]
 mod testing;
 pub mod tunnel;
+pub mod wireguard;
 
 pub use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput, TunnelStatus};

@@ -1,14 +1,57 @@
 //! The closed list of control machines: one per kind of tunnel. Everything here only leads on to the
 //! machine of the kind; the switch asks this and knows no kind.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::fastdp::Fastdp;
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe};
+use crate::offer::EncryptedPath;
 use crate::protection::Protection;
 use crate::pulse::Pulse;
 use crate::sleeve::Sleeve;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
+use crate::wireguard::Wireguard;
+
+/// For how long an encrypted path that was lost has to work before it carries again.
+const PROBATION: Duration = Duration::from_secs(10);
+
+/// How the switch of one connection ranks its tunnels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ranking {
+    /// The kinds that are of use to it, the first choice first.
+    pub kinds: Vec<Kind>,
+    /// The one that is begun only when none before it gets through.
+    pub reserve: Option<Kind>,
+    /// For how long one that was lost has to work before it is preferred to another that does.
+    pub probation: Option<Duration>,
+}
+
+impl Ranking {
+    /// Of these kinds, which both ends have and announce in this order.
+    pub fn new(common: &[Kind], config: &TunnelConfig) -> Self {
+        let mut kinds = common.to_vec();
+        let Some(terms) = config.terms else {
+            kinds.retain(|kind| *kind != Kind::Wireguard);
+            return Self {
+                kinds,
+                reserve: None,
+                probation: None,
+            };
+        };
+        kinds.retain(|kind| *kind != Kind::Fastdp || config.ipsec_as.is_some());
+        if terms.path == EncryptedPath::Sleeve
+            && let Some(at) = kinds.iter().position(|kind| *kind == Kind::Sleeve)
+        {
+            kinds[..=at].rotate_right(1);
+        }
+        Self {
+            kinds,
+            // The keys of IPsec live as long as the link.
+            reserve: Some(Kind::Fastdp),
+            probation: Some(PROBATION),
+        }
+    }
+}
 
 /// What a machine wants done or known, whichever its kind.
 pub type MachineOutput = TunnelOutput<LaneProbe>;
@@ -20,6 +63,8 @@ pub enum Machine {
     Sleeve(Box<Sleeve>),
     /// Of the fast datapath.
     Fastdp(Box<Fastdp>),
+    /// Of WireGuard.
+    Wireguard(Box<Wireguard>),
 }
 
 impl Machine {
@@ -27,7 +72,7 @@ impl Machine {
     pub fn prepare(kind: Kind, config: &TunnelConfig) -> Result<Self, Unusable> {
         match kind {
             Kind::Fastdp => Ok(Self::Fastdp(Box::new(Fastdp::new(config.clone())?))),
-            Kind::Wireguard => Err(Unusable::NotBuilt),
+            Kind::Wireguard => Ok(Self::Wireguard(Box::new(Wireguard::new(config)?))),
             Kind::Sleeve => Ok(Self::Sleeve(Box::new(Sleeve::new(config.clone())))),
         }
     }
@@ -36,6 +81,7 @@ impl Machine {
     pub fn confirm(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.confirm(now),
+            Self::Wireguard(wireguard) => wireguard.prober.confirm(now),
             Self::Fastdp(fastdp) => fastdp.confirm(now),
         }
     }
@@ -44,6 +90,7 @@ impl Machine {
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_control(tag, body, now),
+            Self::Wireguard(wireguard) => wireguard.handle_control(tag, body, now),
             Self::Fastdp(fastdp) => fastdp.handle_control(tag, body, now),
         }
     }
@@ -53,7 +100,10 @@ impl Machine {
         match (self, event) {
             (Self::Sleeve(sleeve), LaneEvent::Sleeve(event)) => sleeve.handle_event(event, now),
             (Self::Fastdp(fastdp), LaneEvent::Fastdp(event)) => fastdp.handle_event(event, now),
-            (Self::Sleeve(_), LaneEvent::Fastdp(_)) | (Self::Fastdp(_), LaneEvent::Sleeve(_)) => {}
+            (Self::Wireguard(wireguard), LaneEvent::Wireguard(event)) => {
+                wireguard.prober.handle_event(event, now);
+            }
+            (Self::Sleeve(_) | Self::Fastdp(_) | Self::Wireguard(_), _) => {}
         }
     }
 
@@ -61,6 +111,7 @@ impl Machine {
     pub fn handle_busy(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_busy(now),
+            Self::Wireguard(wireguard) => wireguard.prober.handle_busy(now),
             Self::Fastdp(fastdp) => fastdp.handle_busy(now),
         }
     }
@@ -69,6 +120,7 @@ impl Machine {
     pub fn test(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.test(now),
+            Self::Wireguard(wireguard) => wireguard.prober.test(now),
             Self::Fastdp(fastdp) => fastdp.test(now),
         }
     }
@@ -77,7 +129,8 @@ impl Machine {
     pub fn rekey(&mut self, protection: &Protection) {
         match self {
             Self::Sleeve(sleeve) => sleeve.rekey(protection.clone()),
-            // It seals only towards originals, whose keys stay.
+            Self::Wireguard(wireguard) => wireguard.prober.rekey(protection.clone()),
+            // The keys of IPsec stay.
             Self::Fastdp(_) => {}
         }
     }
@@ -86,6 +139,7 @@ impl Machine {
     pub fn pulse(&self) -> Pulse {
         match self {
             Self::Sleeve(sleeve) => sleeve.pulse(),
+            Self::Wireguard(wireguard) => wireguard.prober.pulse(),
             Self::Fastdp(fastdp) => fastdp.pulse(),
         }
     }
@@ -93,7 +147,7 @@ impl Machine {
     /// Whether it cannot tell that a path which worked is lost.
     pub fn is_blind(&self) -> bool {
         match self {
-            Self::Sleeve(_) => false,
+            Self::Sleeve(_) | Self::Wireguard(_) => false,
             Self::Fastdp(fastdp) => fastdp.is_blind(),
         }
     }
@@ -102,6 +156,7 @@ impl Machine {
     pub fn path_mtu_bytes(&self) -> Option<usize> {
         match self {
             Self::Sleeve(sleeve) => sleeve.path_mtu_bytes(),
+            Self::Wireguard(wireguard) => wireguard.prober.path_mtu_bytes(),
             Self::Fastdp(_) => None,
         }
     }
@@ -109,7 +164,7 @@ impl Machine {
     /// The longest that it sends, bytes, if that is given.
     pub fn packet_bytes(&self) -> Option<usize> {
         match self {
-            Self::Sleeve(_) => None,
+            Self::Sleeve(_) | Self::Wireguard(_) => None,
             Self::Fastdp(fastdp) => Some(fastdp.packet_bytes()),
         }
     }
@@ -118,6 +173,7 @@ impl Machine {
     pub fn handle_timeout(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_timeout(now),
+            Self::Wireguard(wireguard) => wireguard.prober.handle_timeout(now),
             Self::Fastdp(fastdp) => fastdp.handle_timeout(now),
         }
     }
@@ -126,6 +182,7 @@ impl Machine {
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         match self {
             Self::Sleeve(sleeve) => sleeve.poll_timeout(),
+            Self::Wireguard(wireguard) => wireguard.prober.poll_timeout(),
             Self::Fastdp(fastdp) => fastdp.poll_timeout(),
         }
     }
@@ -136,6 +193,10 @@ impl Machine {
             Self::Sleeve(sleeve) => {
                 let output = sleeve.poll_output()?;
                 Some(output.map_probe(LaneProbe::Sleeve))
+            }
+            Self::Wireguard(wireguard) => {
+                let output = wireguard.poll_output()?;
+                Some(output.map_probe(LaneProbe::Wireguard))
             }
             Self::Fastdp(fastdp) => {
                 let output = fastdp.poll_output()?;
@@ -148,6 +209,7 @@ impl Machine {
     pub fn refuses_batches(&self) -> bool {
         match self {
             Self::Sleeve(sleeve) => sleeve.refuses_batches(),
+            Self::Wireguard(wireguard) => wireguard.prober.refuses_batches(),
             Self::Fastdp(_) => false,
         }
     }
@@ -157,6 +219,7 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => Lane::Sleeve(sleeve.lane()),
             Self::Fastdp(fastdp) => Lane::Fastdp(fastdp.lane()),
+            Self::Wireguard(wireguard) => Lane::Wireguard(wireguard.lane()),
         }
     }
 }

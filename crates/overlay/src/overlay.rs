@@ -14,6 +14,7 @@ use wire::{LinkId, PeerName};
 
 use crate::capabilities::{Capabilities, Capability};
 use crate::kind::{Kind, Lane, Probe, TunnelEvent};
+use crate::offer::{Offer, Terms};
 use crate::protection::{Cipher, Protection};
 use crate::pulse::Pulse;
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
@@ -44,6 +45,8 @@ pub struct ConnectionParams {
     pub ipsec_as: Option<PeerName>,
     /// What the other end announced of what we know.
     pub capabilities: Capabilities,
+    /// What it said of its encrypted paths.
+    pub offer: Option<Offer>,
     /// Overlay names the other end announced; `None` for compatibility mode.
     pub overlays: Option<Vec<String>>,
 }
@@ -116,10 +119,12 @@ pub struct TunnelStatus {
     pub remote: PeerName,
     /// Name of the overlay in use, or `none`.
     pub name: &'static str,
-    /// What seals the data plane; `None`: in clear.
-    pub cipher: Option<Cipher>,
+    /// Name of what seals the data plane; `None`: in clear.
+    pub cipher: Option<&'static str>,
     /// How its keys were renewed, if they are.
     pub keys: Option<KeyStatus>,
+    /// Which encrypted path is the first choice, between Wefts.
+    pub terms: Option<Terms>,
     /// Overlay MTU, bytes; 0 if there is no tunnel.
     pub mtu_bytes: usize,
     /// Why this overlay; shown as a stable word.
@@ -139,6 +144,7 @@ struct Connection {
     switch: Switch,
     /// Between Wefts that encrypt.
     renewal: Option<Renewal>,
+    terms: Option<Terms>,
     /// What was published last.
     published: Option<Arc<Neighbour>>,
     /// When it wants to be called, as noted in the overlay's timetable.
@@ -155,6 +161,7 @@ struct Connection {
 pub struct Overlay {
     kinds: Vec<Kind>,
     capabilities: Capabilities,
+    offer: Option<Offer>,
     local: Local,
     keying: Keying,
     connections: BTreeMap<LinkId, Connection>,
@@ -174,6 +181,7 @@ impl Overlay {
         Self {
             kinds,
             capabilities,
+            offer: None,
             local,
             keying,
             connections: BTreeMap::new(),
@@ -182,6 +190,12 @@ impl Overlay {
             serials: 0,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// The same, having said this of our encrypted paths.
+    #[must_use]
+    pub fn offering(self, offer: Option<Offer>) -> Self {
+        Self { offer, ..self }
     }
 
     /// Value of the `Overlays` handshake feature, in order.
@@ -195,6 +209,9 @@ impl Overlay {
         let link = params.link;
         let common = self.capabilities.common(&params.capabilities);
         let renewal = self.renewal(&params, &common, now);
+        let offers = self.offer.zip(params.offer).filter(|_| renewal.is_some());
+        let terms =
+            offers.map(|(ours, theirs)| ours.terms(&theirs, common.cipher(), params.outbound));
         let protection = match (&renewal, params.key) {
             (Some(renewal), _) => renewal.protection(),
             (None, Some(key)) => Protection::Sealed(key, Cipher::Secretbox),
@@ -210,6 +227,7 @@ impl Overlay {
             ipsec_as: params.ipsec_as,
             local: self.local,
             capabilities: common,
+            terms,
         };
         let theirs = params.overlays.as_deref();
         let theirs = theirs.filter(|_| !self.kinds.is_empty());
@@ -228,6 +246,7 @@ impl Overlay {
             remote: params.remote,
             switch,
             renewal,
+            terms,
             published: None,
             due: None,
         };
@@ -235,7 +254,7 @@ impl Overlay {
         let earlier = self.connections.insert(link, connection);
         assert!(earlier.is_none(), "a connection is added once");
         self.outputs.push_back(OverlayOutput::NeighboursChanged);
-        self.drain(link);
+        self.drain(link, now);
     }
 
     /// Of a connection that has a key, if both ends renew it and have indices for their messages. Wefts that know of
@@ -269,7 +288,7 @@ impl Overlay {
             let connection = self.connections.get_mut(&link).expect("collected just now");
             if let Some(renewal) = &mut connection.renewal {
                 renewal.want(now);
-                self.drain(link);
+                self.drain(link, now);
             }
         }
     }
@@ -307,7 +326,7 @@ impl Overlay {
                 }
                 Some(_) | None => connection.switch.handle_control(control, now),
             }
-            self.drain(link);
+            self.drain(link, now);
         }
     }
 
@@ -324,14 +343,14 @@ impl Overlay {
         let connection = self.connections.get_mut(&link);
         let connection = connection.expect("registered connections are live");
         connection.switch.handle_event(event, now);
-        self.drain(link);
+        self.drain(link, now);
     }
 
     /// Somebody wants to know whether frames get through a connection now; its status will tell.
     pub fn test(&mut self, link: LinkId, now: Instant) {
         if let Some(connection) = self.connections.get_mut(&link) {
             connection.switch.test(now);
-            self.drain(link);
+            self.drain(link, now);
         }
     }
 
@@ -345,7 +364,7 @@ impl Overlay {
             if let Some(renewal) = &mut connection.renewal {
                 renewal.handle_timeout(&mut self.keying.entropy, now);
             }
-            self.drain(link);
+            self.drain(link, now);
         }
     }
 
@@ -396,14 +415,14 @@ impl Overlay {
     }
 
     /// Follows what a connection's switch says, and notes when it wants to be called next.
-    fn drain(&mut self, link: LinkId) {
+    fn drain(&mut self, link: LinkId, now: Instant) {
         let registered = self.is_registered(link);
         let Some(connection) = self.connections.get_mut(&link) else {
             return;
         };
         while let Some(output) = connection.renewal.as_mut().and_then(Renewal::poll_output) {
             match output {
-                RenewalOutput::Keys(protection) => connection.switch.rekey(&protection),
+                RenewalOutput::Keys(protection) => connection.switch.rekey(&protection, now),
                 RenewalOutput::Control { tag, body } => {
                     let index = Some(KEYS_INDEX);
                     let control = OverlayControl { index, tag, body };
@@ -420,6 +439,9 @@ impl Overlay {
         while let Some(output) = connection.switch.poll_output() {
             let output = match output {
                 SwitchOutput::Control(control) => OverlayOutput::SendControl { link, control },
+                SwitchOutput::ControlLater(control) => {
+                    OverlayOutput::SendControlLater { link, control }
+                }
                 SwitchOutput::Probe(probe) if registered => {
                     OverlayOutput::Probe(Probe { link, probe })
                 }
@@ -465,12 +487,19 @@ impl Connection {
 
     fn status(&self, link: LinkId) -> TunnelStatus {
         let carrier = self.switch.carrier();
+        let is_fixed = |lane: &Lane| matches!(lane.protection(), Protection::Sealed(..));
+        let is_fixed = carrier.as_ref().is_some_and(is_fixed);
         TunnelStatus {
             link,
             remote: self.remote,
             name: self.switch.best().map_or("none", Kind::name),
-            cipher: carrier.as_ref().and_then(|lane| lane.protection().cipher()),
-            keys: self.renewal.as_ref().map(Renewal::status),
+            cipher: carrier.as_ref().and_then(Lane::cipher_name),
+            keys: self
+                .renewal
+                .as_ref()
+                .filter(|_| !is_fixed)
+                .map(Renewal::status),
+            terms: self.terms,
             mtu_bytes: carrier.as_ref().map_or(0, Lane::mtu_bytes),
             reason: self.switch.reason(),
             refuses_batches: self.switch.refuses_batches(),
@@ -495,6 +524,7 @@ mod tests {
     fn params(id: u64, overlays: Option<&str>) -> ConnectionParams {
         ConnectionParams {
             ipsec_as: None,
+            offer: None,
             link: LinkId::outbound(id),
             remote: BRAVO,
             remote_label: "bravo".into(),

@@ -42,6 +42,17 @@ pub struct KeyRing {
     pub sealing: NamedKey,
     /// Of what may arrive, the newest first.
     pub opening: Vec<NamedKey>,
+    /// What WireGuard's handshakes have beside its own keys.
+    pub preshared: Preshared,
+}
+
+/// WireGuard's pre-shared key, of the newest secret.
+#[derive(Clone)]
+pub struct Preshared {
+    /// The number of its renewal.
+    pub number: u64,
+    /// The key.
+    pub key: Arc<SessionKey>,
 }
 
 /// One of them.

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use nacl::pair::{Entropy, Names, Offer, PairSecret};
 use nacl::{SessionKey, WeakKeyError};
 
-use crate::protection::{Cipher, KeyRing, NamedKey, Protection};
+use crate::protection::{Cipher, KeyRing, NamedKey, Preshared, Protection};
 
 /// How often keys are renewed unless the operator says otherwise.
 pub const INTERVAL: Duration = Duration::from_secs(600);
@@ -94,9 +94,10 @@ enum Stage {
 /// The keys of one connection.
 pub(crate) struct Renewal {
     config: RenewalConfig,
-    /// The newest, and the key made of it.
+    /// The newest, and the keys made of it.
     secret: PairSecret,
     newest: NamedKey,
+    preshared: Preshared,
     stage: Stage,
     /// Keys that open until then, the oldest first.
     old: VecDeque<(Instant, NamedKey)>,
@@ -112,6 +113,7 @@ impl Renewal {
         let secret = PairSecret::first(of_link);
         Self {
             newest: key_of(&secret, 0, config.cipher),
+            preshared: preshared_of(&secret, 0),
             secret,
             stage: Stage::Nothing,
             old: VecDeque::new(),
@@ -144,6 +146,7 @@ impl Renewal {
                 .chain(old)
                 .cloned()
                 .collect(),
+            preshared: self.preshared.clone(),
         };
         Protection::Renewed(Arc::new(ring), self.config.cipher)
     }
@@ -260,6 +263,7 @@ impl Renewal {
     /// There is a new secret; the last is gone.
     fn advance(&mut self, next: PairSecret) {
         let key = key_of(&next, self.newest.id.wrapping_add(1), self.config.cipher);
+        self.preshared = preshared_of(&next, self.preshared.number + 1);
         self.secret = next;
         self.stage = Stage::Switched(std::mem::replace(&mut self.newest, key));
         self.due = None;
@@ -308,6 +312,11 @@ impl RenewalConfig {
 fn key_of(secret: &PairSecret, id: u8, cipher: Cipher) -> NamedKey {
     let key = Arc::new(secret.key(&format!("sleeve {}", cipher.name())));
     NamedKey { id, key }
+}
+
+fn preshared_of(secret: &PairSecret, number: u64) -> Preshared {
+    let key = Arc::new(secret.key("wireguard"));
+    Preshared { number, key }
 }
 
 #[cfg(test)]

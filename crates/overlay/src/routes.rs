@@ -23,6 +23,12 @@ impl Routes {
         self.peers.binary_search(&peer).is_ok()
     }
 
+    /// The short id of each peer that has one.
+    pub fn short_ids_by_name(&self) -> BTreeMap<PeerName, u16> {
+        let owners = self.short_ids.iter();
+        owners.map(|(&id, &peer)| (peer, id)).collect()
+    }
+
     /// The neighbours that get a copy of a broadcast of this origin.
     pub fn copies(&self, origin: PeerName) -> &[PeerName] {
         self.broadcast.get(&origin).map_or(&[], Vec::as_slice)

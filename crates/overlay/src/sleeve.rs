@@ -12,6 +12,9 @@
 //!      60 s without a valid heartbeat, or counters used up, in either: failed, for good
 //! ```
 //!
+//! Between Wefts that have another path it is on hold instead: the link may live on, and the path come back. Then it sends
+//! nothing but heartbeats, until one arrives.
+//!
 //! An original calls a tunnel established once it was told that it is heard, whatever it hears itself,
 //! and never takes that back. Routes need both ends to say so, hence one Weft is enough for others to
 //! find a way around a path that lost a direction.
@@ -44,6 +47,8 @@ pub const FAST_HEARTBEAT: Duration = Duration::from_millis(500);
 pub const SLOW_HEARTBEAT: Duration = Duration::from_secs(10);
 /// Without a valid heartbeat for this long the tunnel is dead: six slow ones.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Heartbeat interval of one that is on hold instead.
+const HELD_HEARTBEAT: Duration = Duration::from_secs(5);
 /// A tunnel that does not work so long after the start is said to be blocked.
 pub const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// Nothing heard for so long: the far end is asked to say something.
@@ -122,6 +127,7 @@ pub struct Sleeve {
     answered_at: Option<Instant>,
     /// When nothing of ours is taken to arrive, unless something is answered until then.
     silent_at: Option<Instant>,
+    /// `None` before it is confirmed, and while it is on hold.
     dead_at: Option<Instant>,
     fragmentation_test_at: Option<Instant>,
     stopwatch: Stopwatch,
@@ -131,6 +137,13 @@ pub struct Sleeve {
 impl Sleeve {
     /// Prepares a tunnel; nothing is sent before [`Self::confirm`].
     pub fn new(config: TunnelConfig) -> Self {
+        let is_encrypted = config.protection.cipher().is_some();
+        let pmtu = PathMtu::new(config.remote_address.ip(), is_encrypted);
+        Self::searching(config, pmtu)
+    }
+
+    /// The same for datagrams of any kind, which this search knows.
+    pub(crate) fn searching(config: TunnelConfig, pmtu: PathMtu) -> Self {
         let remote = canonical(config.remote_address);
         Self {
             state: State::Prepared,
@@ -138,7 +151,7 @@ impl Sleeve {
             directions: Directions::default(),
             was_acknowledged: false,
             stack_frag: false,
-            pmtu: PathMtu::new(remote.ip(), config.protection.cipher().is_some()),
+            pmtu,
             batches: Batches::default(),
             heartbeat_at: None,
             heartbeat_wait: FIRST_HEARTBEAT,
@@ -298,14 +311,19 @@ impl Sleeve {
         if !self.is_live() {
             return;
         }
-        if self.dead_at.is_some_and(|at| at <= now) {
-            self.fail(SleeveError::HeartbeatTimeout);
-            return;
+        if self.dead_at.take_if(|at| *at <= now).is_some() {
+            if self.config.terms.is_none() {
+                return self.fail(SleeveError::HeartbeatTimeout);
+            }
+            self.hold();
         }
         if let Some(at) = self.heartbeat_at.filter(|at| *at <= now) {
             self.send_heartbeat();
             let interval = self.next_heartbeat_interval();
             self.heartbeat_at = Some(next_tick(at, interval, now));
+        }
+        if self.is_on_hold() {
+            return;
         }
         if self.blocked_at.is_some_and(|at| at <= now) {
             self.blocked_at = None;
@@ -343,6 +361,9 @@ impl Sleeve {
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         if !self.is_live() {
             return None;
+        }
+        if self.is_on_hold() {
+            return self.heartbeat_at.map(|at| (at, "sleeve heartbeat"));
         }
         let timers = [
             (self.dead_at, "sleeve heartbeat timeout"),
@@ -422,14 +443,29 @@ impl Sleeve {
         self.state == State::Live
     }
 
+    fn is_on_hold(&self) -> bool {
+        self.dead_at.is_none()
+    }
+
+    /// No heartbeat came for long, and the link may have another tunnel to live by.
+    fn hold(&mut self) {
+        (self.blocked_at, self.silent_at) = (None, None);
+        self.directions.inward = false;
+        self.say_directions();
+        self.outputs.push_back(SleeveOutput::OnHold);
+    }
+
     /// Sends one now, and the next ones soon.
-    fn start_heartbeats(&mut self, now: Instant) {
+    pub(crate) fn start_heartbeats(&mut self, now: Instant) {
         self.send_heartbeat();
         self.heartbeat_wait = FIRST_HEARTBEAT;
         self.heartbeat_at = Some(now + FIRST_HEARTBEAT);
     }
 
     fn next_heartbeat_interval(&mut self) -> Duration {
+        if self.is_on_hold() {
+            return HELD_HEARTBEAT;
+        }
         if self.was_acknowledged {
             return SLOW_HEARTBEAT;
         }
@@ -437,10 +473,10 @@ impl Sleeve {
         self.heartbeat_wait
     }
 
-    /// Something of the far end arrived. Before its first heartbeat that means nothing.
+    /// Something of the far end arrived. Before its first heartbeat, or the one that ends a hold, that means nothing.
     fn hear(&mut self, now: Instant) {
         self.stopwatch.pulse.heard_at = Some(now);
-        if self.ask_at.is_none() {
+        if self.ask_at.is_none() || self.is_on_hold() {
             return;
         }
         self.asked = 0;
@@ -547,8 +583,11 @@ impl Sleeve {
             self.send_control(TAG_ESTABLISHED, Vec::new());
             self.ask_at = Some(now + DEAF_AFTER);
         }
+        if self.dead_at.replace(now + HEARTBEAT_TIMEOUT).is_none() {
+            self.outputs.push_back(SleeveOutput::Released);
+            self.send_heartbeat();
+        }
         self.hear(now);
-        self.dead_at = Some(now + HEARTBEAT_TIMEOUT);
     }
 
     /// Takes a new remote address. Another address family is another overhead, so the path MTU is
@@ -564,7 +603,7 @@ impl Sleeve {
         if same_family(reference.ip(), address.ip()) {
             self.pmtu.suspect(now);
         } else {
-            self.pmtu = PathMtu::new(address.ip(), self.config.protection.cipher().is_some());
+            self.pmtu = self.pmtu.anew(address.ip());
             if self.was_acknowledged {
                 self.pmtu.discover(now);
             }

@@ -6,13 +6,13 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 use wire::message::OverlayControl;
 
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe, Lanes};
-use crate::machine::{Machine, MachineOutput};
+use crate::machine::{Machine, MachineOutput, Ranking};
 use crate::protection::Protection;
 use crate::pulse::Pulse;
 use crate::renewal::RenewalError;
@@ -51,6 +51,8 @@ pub struct Health {
     pub established: bool,
     /// It said last that datagrams of this direction do not get through.
     pub blocked: Option<Direction>,
+    /// It was lost, and has not worked for long enough since.
+    pub on_probation: bool,
 }
 
 /// Our list filtered by what the remote announced, in our order, or an error if nothing is left.
@@ -69,11 +71,16 @@ pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, Switc
     }
 }
 
-/// The index that carries traffic: the first established one that works, else the first that works.
+/// The index that carries traffic: the first established one that works, those on probation last, else the first that works.
 pub fn choose(health: &[Health]) -> Option<usize> {
     let usable = |h: &Health| h.working && !h.on_hold;
-    let established = health.iter().position(|h| usable(h) && h.established);
-    established.or_else(|| health.iter().position(usable))
+    let established = |h: &Health| usable(h) && h.established;
+    let trusted = health
+        .iter()
+        .position(|h| established(h) && !h.on_probation);
+    trusted
+        .or_else(|| health.iter().position(established))
+        .or_else(|| health.iter().position(usable))
 }
 
 /// Why `choose` gave its answer. Shown as a stable word for people and scripts.
@@ -103,6 +110,8 @@ pub enum Reason {
     Unestablished(Kind),
     /// The first of the list worked, and does not any more.
     Lost(Kind),
+    /// The first of the list works again, but not for long enough yet.
+    Recovering(Kind),
 }
 
 impl fmt::Display for Reason {
@@ -120,6 +129,7 @@ impl fmt::Display for Reason {
             Self::OnHold(kind) => write!(f, "{}-on-hold", kind.name()),
             Self::Unestablished(kind) => write!(f, "{}-not-established", kind.name()),
             Self::Lost(kind) => write!(f, "{}-blocked", kind.name()),
+            Self::Recovering(kind) => write!(f, "{}-recovering", kind.name()),
         }
     }
 }
@@ -150,6 +160,7 @@ const fn why_not(kind: Kind, health: Health) -> Reason {
     match (health.working, health.on_hold, health.blocked) {
         (false, ..) => Reason::Unusable(kind),
         (true, true, _) => Reason::OnHold(kind),
+        (true, false, None) if health.on_probation => Reason::Recovering(kind),
         (true, false, None) => Reason::Unestablished(kind),
         (true, false, Some(_)) => Reason::Lost(kind),
     }
@@ -160,6 +171,8 @@ const fn why_not(kind: Kind, health: Health) -> Reason {
 pub enum SwitchOutput {
     /// Send on the link.
     Control(OverlayControl),
+    /// The same, once earlier changes are published.
+    ControlLater(OverlayControl),
     /// Send this over the lane of its kind.
     Probe(LaneProbe),
     /// A tunnel works, and none did before.
@@ -176,7 +189,13 @@ pub enum SwitchOutput {
 #[derive(Debug)]
 struct Entry {
     kind: Kind,
+    /// Its place in that list, by which messages name it; `None` in compatibility mode.
+    index: Option<u8>,
     health: Health,
+    /// When its probation ends.
+    trusted_at: Option<Instant>,
+    /// Whether it waits to be needed before it begins.
+    is_in_reserve: bool,
     /// Whether it was ever established.
     has_worked: bool,
     /// Whether it heard the far end since another one said that something is lost.
@@ -191,7 +210,9 @@ pub struct Switch {
     remote_label: String,
     /// The remote announced no list: one tunnel, no indices on the wire.
     compatibility: bool,
+    /// The first choice first.
     entries: Vec<Entry>,
+    probation: Option<Duration>,
     best: Option<usize>,
     established: bool,
     failed: bool,
@@ -210,13 +231,23 @@ impl Switch {
             Some(theirs) => common_kinds(ours, theirs)?,
             None => vec![Kind::COMPATIBLE],
         };
+        let ranking = Ranking::new(&kinds, config);
+        let entry = |kind: &Kind| {
+            let place = kinds.iter().position(|common| common == kind);
+            let index = place.and_then(|place| u8::try_from(place).ok());
+            let is_in_reserve = ranking.reserve == Some(*kind);
+            prepare(
+                *kind,
+                index.filter(|_| theirs.is_some()),
+                is_in_reserve,
+                config,
+            )
+        };
         let mut switch = Self {
             remote_label: config.remote_label.clone(),
             compatibility: theirs.is_none(),
-            entries: kinds
-                .into_iter()
-                .map(|kind| prepare(kind, config))
-                .collect(),
+            entries: ranking.kinds.iter().map(entry).collect(),
+            probation: ranking.probation,
             best: None,
             established: false,
             failed: false,
@@ -228,7 +259,9 @@ impl Switch {
 
     /// The connection is registered: all usable tunnels start to work.
     pub fn confirm(&mut self, now: Instant) {
-        self.each_machine(|machine| machine.confirm(now));
+        let begun = self.entries.iter_mut().filter(|entry| !entry.is_in_reserve);
+        begun.for_each(|entry| entry.begin(now));
+        self.drain_machines(now);
         if self.best.is_none() && !self.failed {
             self.choose_or_fail(None);
         }
@@ -237,38 +270,35 @@ impl Switch {
     /// A control message arrived on the link. Anything the peer should not have sent is ignored.
     pub fn handle_control(&mut self, control: &OverlayControl, now: Instant) {
         let peer = &self.remote_label;
-        let index = match (self.compatibility, control.index) {
-            (true, None) => 0,
-            (false, Some(index)) => usize::from(index),
-            (true, Some(_)) | (false, None) => {
-                warn!(
-                    peer,
-                    tag = control.tag,
-                    "ignoring overlay control of the other mode"
-                );
-                return;
-            }
-        };
-        let Some(entry) = self.entries.get_mut(index) else {
-            warn!(
+        if self.compatibility != control.index.is_none() {
+            let tag = control.tag;
+            return warn!(peer, tag, "ignoring overlay control of the other mode");
+        }
+        let mut entries = self.entries.iter_mut();
+        let Some(entry) = entries.find(|entry| entry.index == control.index) else {
+            let index = control.index;
+            return debug!(
                 peer,
-                index, "ignoring overlay control beyond the common list"
+                index, "ignoring overlay control for no tunnel of ours"
             );
-            return;
         };
+        if entry.is_in_reserve {
+            // The other end needs it.
+            entry.begin(now);
+        }
         if let Some(machine) = &mut entry.machine {
             machine.handle_control(control.tag, &control.body, now);
         }
-        self.drain_machines();
+        self.drain_machines(now);
     }
 
     /// News from the data plane about the lane of its kind. While frames are sent all tunnels see to it that they work:
     /// another may have to take over.
     pub fn handle_event(&mut self, event: LaneEvent, now: Instant) {
         if event.is_busy() {
-            self.each_machine(|machine| machine.handle_busy(now));
+            self.each_machine(now, |machine| machine.handle_busy(now));
         } else {
-            self.each_machine(|machine| machine.handle_event(event, now));
+            self.each_machine(now, |machine| machine.handle_event(event, now));
         }
     }
 
@@ -278,12 +308,12 @@ impl Switch {
         if let Some(machine) = entry.and_then(|entry| entry.machine.as_mut()) {
             machine.test(now);
         }
-        self.drain_machines();
+        self.drain_machines(now);
     }
 
     /// The connection has other keys.
-    pub fn rekey(&mut self, protection: &Protection) {
-        self.each_machine(|machine| machine.rekey(protection));
+    pub fn rekey(&mut self, protection: &Protection, now: Instant) {
+        self.each_machine(now, |machine| machine.rekey(protection));
     }
 
     /// When the far end was heard by any tunnel, and how it answers by the one that carries traffic. Until that has timed
@@ -308,7 +338,16 @@ impl Switch {
 
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.each_machine(|machine| machine.handle_timeout(now));
+        self.each_machine(now, |machine| machine.handle_timeout(now));
+        let is_over = |entry: &mut Entry| entry.trusted_at.take_if(|at| *at <= now).is_some();
+        if self
+            .entries
+            .iter_mut()
+            .map(is_over)
+            .fold(false, |any, one| any | one)
+        {
+            self.choose_again();
+        }
     }
 
     /// When [`Self::handle_timeout`] wants to be called, and what for.
@@ -316,7 +355,10 @@ impl Switch {
         if self.failed {
             return None;
         }
-        self.machines().filter_map(Machine::poll_timeout).min()
+        let probations = self.entries.iter().filter_map(|entry| entry.trusted_at);
+        let probations = probations.map(|at| (at, "end of a probation"));
+        let machines = self.machines().filter_map(Machine::poll_timeout);
+        machines.chain(probations).min()
     }
 
     /// The next thing to do.
@@ -379,7 +421,11 @@ impl Switch {
         let lost = lost.map(|entry| entry.health);
         let path_mtu_bytes = self.machines().filter_map(Machine::path_mtu_bytes).max();
         let judge = |entry: &Entry| {
-            let health = entry.health;
+            let health = Health {
+                on_hold: entry.health.on_hold || entry.is_in_reserve,
+                on_probation: entry.trusted_at.is_some(),
+                ..entry.health
+            };
             let Some(machine) = entry.machine.as_ref().filter(|machine| machine.is_blind()) else {
                 return health;
             };
@@ -405,34 +451,45 @@ impl Switch {
             .filter_map(|entry| entry.machine.as_ref())
     }
 
-    fn each_machine(&mut self, act: impl FnMut(&mut Machine)) {
+    fn each_machine(&mut self, now: Instant, act: impl FnMut(&mut Machine)) {
         self.entries
             .iter_mut()
             .filter_map(|entry| entry.machine.as_mut())
             .for_each(act);
-        self.drain_machines();
+        self.drain_machines(now);
     }
 
     /// Turns what the machines say into outputs and, if their health changed, a new choice.
-    fn drain_machines(&mut self) {
+    fn drain_machines(&mut self, now: Instant) {
         for index in 0..self.entries.len() {
+            let is_out = |entry: &Entry| !entry.health.working || entry.health.blocked.is_some();
+            if self.entries[index].is_in_reserve && self.entries[..index].iter().all(is_out) {
+                self.entries[index].begin(now);
+            }
             while let Some(output) = self.entries[index].next_output() {
-                self.follow(index, output);
+                self.follow(index, output, now);
             }
         }
     }
 
-    fn follow(&mut self, index: usize, output: MachineOutput) {
+    fn follow(&mut self, index: usize, output: MachineOutput, now: Instant) {
         if self.failed {
             return;
         }
+        let named = self.entries[index].index;
+        let control = |tag, body| OverlayControl {
+            index: named,
+            tag,
+            body,
+        };
         match output {
             MachineOutput::Control { tag, body } => {
-                let index = (!self.compatibility).then(|| {
-                    u8::try_from(index).expect("the common list is cut at what a byte can name")
-                });
                 self.outputs
-                    .push_back(SwitchOutput::Control(OverlayControl { index, tag, body }));
+                    .push_back(SwitchOutput::Control(control(tag, body)));
+            }
+            MachineOutput::ControlLater { tag } => {
+                let control = control(tag, Vec::new());
+                self.outputs.push_back(SwitchOutput::ControlLater(control));
             }
             MachineOutput::Probe(probe) => self.outputs.push_back(SwitchOutput::Probe(probe)),
             MachineOutput::Changed => {
@@ -441,6 +498,8 @@ impl Switch {
             }
             MachineOutput::Established => {
                 let entry = &mut self.entries[index];
+                let probation = self.probation.filter(|_| entry.has_worked);
+                entry.trusted_at = probation.map(|time| now + time);
                 entry.has_worked = true;
                 (entry.health.established, entry.health.blocked) = (true, None);
                 self.choose_again();
@@ -452,17 +511,7 @@ impl Switch {
                     self.say_whether_established();
                 }
             }
-            MachineOutput::Blocked(direction) => {
-                self.entries
-                    .iter_mut()
-                    .for_each(|entry| entry.is_heard = false);
-                let entry = &mut self.entries[index];
-                let health = &mut entry.health;
-                (health.established, health.blocked) = (false, Some(direction));
-                warn_blocked(&self.remote_label, entry.kind, direction);
-                self.choose_again();
-                self.say_whether_established();
-            }
+            MachineOutput::Blocked(direction) => self.follow_blocked(index, direction),
             MachineOutput::OnHold => {
                 self.entries[index].health.on_hold = true;
                 self.choose_or_fail(None);
@@ -471,21 +520,30 @@ impl Switch {
                 self.entries[index].health.on_hold = false;
                 self.choose_again();
             }
-            MachineOutput::Failed(why) => {
-                let entry = &mut self.entries[index];
-                (entry.health.working, entry.health.established) = (false, false);
-                let peer = &self.remote_label;
-                warn!(
-                    peer,
-                    overlay = entry.kind.name(),
-                    error = why,
-                    "overlay failed"
-                );
-                self.choose_or_fail(Some(why));
-                if !self.failed {
-                    self.say_whether_established();
-                }
-            }
+            MachineOutput::Failed(why) => self.follow_failed(index, why),
+        }
+    }
+
+    fn follow_blocked(&mut self, index: usize, direction: Direction) {
+        self.entries
+            .iter_mut()
+            .for_each(|entry| entry.is_heard = false);
+        let entry = &mut self.entries[index];
+        (entry.health.established, entry.health.blocked) = (false, Some(direction));
+        entry.trusted_at = None;
+        warn_blocked(&self.remote_label, entry.kind, direction);
+        self.choose_again();
+        self.say_whether_established();
+    }
+
+    fn follow_failed(&mut self, index: usize, why: String) {
+        let entry = &mut self.entries[index];
+        (entry.health.working, entry.health.established) = (false, false);
+        let (peer, overlay) = (&self.remote_label, entry.kind.name());
+        warn!(peer, overlay, error = why, "overlay failed");
+        self.choose_or_fail(Some(why));
+        if !self.failed {
+            self.say_whether_established();
         }
     }
 
@@ -502,6 +560,10 @@ impl Switch {
 
     fn choose_again(&mut self) {
         let best = choose(&self.health());
+        if let Some(best) = best {
+            // There is nothing better, and nobody is to take over from it only for having been back first.
+            self.entries[best].trusted_at = None;
+        }
         if best == self.best {
             return;
         }
@@ -534,6 +596,13 @@ impl Switch {
 }
 
 impl Entry {
+    fn begin(&mut self, now: Instant) {
+        self.is_in_reserve = false;
+        if let Some(machine) = &mut self.machine {
+            machine.confirm(now);
+        }
+    }
+
     fn next_output(&mut self) -> Option<MachineOutput> {
         self.machine.as_mut()?.poll_output()
     }
@@ -554,7 +623,7 @@ fn warn_blocked(peer: &str, kind: Kind, direction: Direction) {
     }
 }
 
-fn prepare(kind: Kind, config: &TunnelConfig) -> Entry {
+fn prepare(kind: Kind, index: Option<u8>, is_in_reserve: bool, config: &TunnelConfig) -> Entry {
     let machine = Machine::prepare(kind, config);
     let machine = machine.inspect_err(|error| {
         let peer = &config.remote_label;
@@ -563,6 +632,9 @@ fn prepare(kind: Kind, config: &TunnelConfig) -> Entry {
     });
     Entry {
         kind,
+        index,
+        trusted_at: None,
+        is_in_reserve,
         health: Health {
             working: machine.is_ok(),
             ..Health::default()

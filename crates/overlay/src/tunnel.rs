@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use wire::PeerName;
 
 use crate::capabilities::Capabilities;
+use crate::offer::Terms;
 use crate::protection::Protection;
 
 /// What tunnels need to know of this host.
@@ -39,6 +40,8 @@ pub struct TunnelConfig {
     pub local: Local,
     /// What both ends are capable of.
     pub capabilities: Capabilities,
+    /// Between Wefts that encrypt: which path is to carry, and how their WireGuards meet.
+    pub terms: Option<Terms>,
 }
 
 /// One of the two ways between the ends of a tunnel, as we see it.
@@ -63,6 +66,11 @@ pub enum TunnelOutput<P> {
         /// Body.
         body: Vec<u8>,
     },
+    /// The same, but only once the data plane has the lane as it is now.
+    ControlLater {
+        /// The kind's own tag.
+        tag: u8,
+    },
     /// Send this over the lane.
     Probe(P),
     /// It works in both directions, for the first time or again.
@@ -86,6 +94,7 @@ impl<P> TunnelOutput<P> {
     pub fn map_probe<Q>(self, map: impl FnOnce(P) -> Q) -> TunnelOutput<Q> {
         match self {
             Self::Control { tag, body } => TunnelOutput::Control { tag, body },
+            Self::ControlLater { tag } => TunnelOutput::ControlLater { tag },
             Self::Probe(probe) => TunnelOutput::Probe(map(probe)),
             Self::Established => TunnelOutput::Established,
             Self::Blocked(direction) => TunnelOutput::Blocked(direction),
@@ -101,9 +110,9 @@ impl<P> TunnelOutput<P> {
 /// Why a kind of tunnel cannot be had for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    /// Nobody has built its machine.
-    #[error("not part of this build")]
-    NotBuilt,
+    /// The kind needs something of both ends.
+    #[error("one end has none, or their --tunnel-range differs")]
+    Unpaired,
     /// The kind cannot encrypt it.
     #[error("the connection is encrypted")]
     Encrypted,

@@ -1,15 +1,20 @@
-//! The batching path with a framing that is not sleeve's: nothing else knows what a datagram is.
+//! The batching path with WireGuard's framing, alone and beside sleeve's.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 mod support;
 
+use std::sync::Arc;
+
 use overlay::frame::counters::DropReason;
 use overlay::frame::path::Limits;
 use overlay::frame::segment::VnetHeader;
-use support::wireguard::{BadDatagram, Wireguard};
+use overlay::kind::Kind;
+use support::wireguard::{NOW, engines, table};
 use support::{Buffers, Host, Run, ip_frame, name, super_frame};
-use wire::ethernet::MacAddr;
+use wire::ethernet::{MacAddr, checksum};
+use wireguard::inbound::Inbound;
+use wireguard::lane::Endpoint;
 
 const FAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
 const LIMITS: Limits = Limits {
@@ -18,16 +23,17 @@ const LIMITS: Limits = Limits {
 };
 
 /// The line, knowing that FAR is at host 3.
-fn line() -> [Host<Wireguard>; 3] {
-    [1, 2, 3].map(|n| {
-        let host = Host::wireguard(n, LIMITS);
-        host.macs.write().unwrap().learn(FAR, name(3), 0);
-        host
-    })
+fn line() -> [Host; 3] {
+    [1, 2, 3].map(|n| knowing(Host::wireguard(n, LIMITS)))
+}
+
+fn knowing(host: Host) -> Host {
+    host.macs.write().unwrap().learn(FAR, name(3), 0);
+    host
 }
 
 /// What the first host makes of these frames.
-fn captured(hosts: &mut [Host<Wireguard>; 3], frames: &[Vec<u8>]) -> Buffers {
+fn captured(hosts: &mut [Host; 3], frames: &[Vec<u8>]) -> Buffers {
     let mut out = Buffers::new(true);
     let frames = frames
         .iter()
@@ -42,6 +48,7 @@ fn copy(buffers: &Buffers) -> Buffers {
     copy.arena.extend_from_slice(&buffers.arena);
     copy.runs.extend(buffers.runs.iter().map(|run| Run {
         to: run.to,
+        kind: run.kind,
         range: run.range.clone(),
         datagram_bytes: run.datagram_bytes,
         is_df: run.is_df,
@@ -49,6 +56,7 @@ fn copy(buffers: &Buffers) -> Buffers {
     copy
 }
 
+/// F47.
 #[test]
 fn each_frame_has_a_datagram_of_its_own_padded_to_blocks() {
     let mut hosts = line();
@@ -61,9 +69,10 @@ fn each_frame_has_a_datagram_of_its_own_padded_to_blocks() {
     let lengths: Vec<usize> = datagrams.iter().map(|datagram| datagram.len()).collect();
     let padded = frames.map(|frame| 32 + (36 + frame.len()).next_multiple_of(16));
     assert_eq!(lengths, padded);
-    for (number, datagram) in datagrams.iter().enumerate() {
+    // The first number ended the handshake.
+    for (number, datagram) in (1_u64..).zip(datagrams) {
         assert_eq!(datagram[..4], [4, 0, 0, 0]);
-        assert_eq!(datagram[8..16], (number as u64).to_le_bytes());
+        assert_eq!(datagram[8..16], number.to_le_bytes());
     }
 }
 
@@ -85,9 +94,9 @@ fn super_frame_is_one_call_and_is_whole_again_at_the_end() {
     let (mut a, mut b, mut c) = (Buffers::new(true), Buffers::new(true), Buffers::new(true));
     let frame = super_frame(40, 1348);
     hosts[0].capture(&mut [frame.clone()], &mut a);
-    assert_eq!((a.runs.len(), a.runs[0].datagram_bytes), (1, 1472));
+    assert_eq!((a.runs.len(), a.runs[0].datagram_bytes), (1, 1470));
     hosts[1].receive(&mut a, &mut b);
-    assert_eq!((b.runs.len(), b.runs[0].datagram_bytes), (1, 1472));
+    assert_eq!((b.runs.len(), b.runs[0].datagram_bytes), (1, 1470));
     hosts[2].receive(&mut b, &mut c);
     let (header, whole) = c.injected.unwrap().remove(0);
     assert_eq!(header.segment_bytes, 1348);
@@ -95,6 +104,7 @@ fn super_frame_is_one_call_and_is_whole_again_at_the_end() {
     assert_eq!(whole[54..], frame.1[54..]);
 }
 
+/// F26, F42, F46.
 #[test]
 fn replayed_tampered_and_foreign_datagrams_are_dropped() {
     let mut hosts = line();
@@ -113,7 +123,7 @@ fn replayed_tampered_and_foreign_datagrams_are_dropped() {
         (DropReason::Replayed, 1),
     ];
     assert_eq!(hosts[1].drops(), dropped);
-    assert_eq!(out.refused, [BadDatagram::Unsealed]);
+    assert_eq!(out.complaints, ["not authentic"]);
     assert_eq!(out.runs.len(), 1);
 }
 
@@ -136,4 +146,95 @@ fn frame_beyond_the_tunnel_is_cut_or_answered() {
     let pieces = c.injected.unwrap();
     let payload = pieces.iter().flat_map(|(_, piece)| &piece[34..]);
     assert!(payload.eq(&frames[0][34..]));
+}
+
+#[test]
+fn what_is_sealed_is_vxlan_between_tunnel_addresses_with_right_checksums() {
+    let frame = ip_frame(101, true);
+    let mut out = captured(&mut line(), std::slice::from_ref(&frame));
+    let (sessions, mut inbound) = (engines()[1].table(), Inbound::default());
+    inbound.begin(&sessions);
+    let from = Endpoint {
+        address: support::address(),
+        local: None,
+    };
+    let opened = inbound.open(&sessions, from, &mut out.arena, NOW.up, &mut |_| true);
+    let packet = &out.arena[opened.unwrap().unwrap()];
+    assert_eq!(packet[..10], [0x45, 0, 0, 171, 0, 0, 0x40, 0, 64, 17]);
+    assert_eq!(packet[12..20], [169, 254, 209, 1, 169, 254, 210, 2]);
+    assert_eq!(packet[20..26], [0x1a, 0x80, 0x1a, 0x80, 0, 151]);
+    assert_eq!(packet[28..36], [8, 0, 0, 0, 0x30, 0x31, 0x01, 0]);
+    assert_eq!(packet[36..], frame);
+    assert_eq!(checksum(&packet[..20]), 0);
+    assert_eq!(checksum(&[&[0, 17, 0, 151], &packet[12..]].concat()), 0);
+    assert_ne!(packet[26..28], [0, 0]);
+}
+
+#[test]
+fn a_kernel_is_handed_what_follows_the_udp_header() {
+    let mut hosts = line();
+    hosts[0] = knowing(Host::with_kernel(&table(1, |_, _| ())));
+    let frame = ip_frame(101, true);
+    let out = captured(&mut hosts, std::slice::from_ref(&frame));
+    assert_eq!(
+        out.arena,
+        [&[8, 0, 0, 0, 0x30, 0x31, 0x01, 0], &frame[..]].concat()
+    );
+    let path = hosts[0].plan.neighbour(name(2)).unwrap().path.unwrap();
+    assert_eq!(path.to.to_string(), "169.254.210.2:6784");
+}
+
+#[test]
+fn a_relay_leads_from_either_kind_to_the_other() {
+    for kinds in [
+        [Kind::Wireguard, Kind::Sleeve],
+        [Kind::Sleeve, Kind::Wireguard],
+    ] {
+        let mut hosts = line();
+        for (n, kind) in (1..).zip(kinds) {
+            let mut table = table(n, |_, _| ());
+            Arc::make_mut(table.neighbours.get_mut(&name(n + 1)).unwrap()).chosen = Some(kind);
+            hosts[n as usize - 1] = knowing(Host::with_engine(&table));
+        }
+        let frame = ip_frame(1300, true);
+        let mut a = captured(&mut hosts, std::slice::from_ref(&frame));
+        let (mut b, mut c, first) = (Buffers::new(true), Buffers::new(true), a.runs[0].kind);
+        hosts[1].receive(&mut a, &mut b);
+        assert_eq!([first, b.runs[0].kind], kinds);
+        hosts[2].receive(&mut b, &mut c);
+        assert_eq!(c.injected.unwrap()[0].1, frame);
+    }
+}
+
+#[test]
+fn a_frame_goes_by_sleeve_while_somebody_that_vxlan_would_name_has_no_short_id() {
+    for nameless in 1..=3 {
+        let mut table = table(1, |_, _| ());
+        Arc::make_mut(&mut table.routes)
+            .short_ids
+            .retain(|_, peer| *peer != name(nameless));
+        let mut hosts = line();
+        hosts[0] = knowing(Host::with_engine(&table));
+        let out = captured(&mut hosts, &[ip_frame(100, true)]);
+        let kinds: Vec<Kind> = out.runs.iter().map(|run| run.kind).collect();
+        assert_eq!(kinds, [Kind::Sleeve], "{nameless}");
+    }
+}
+
+/// F26.
+#[test]
+fn without_a_session_nothing_leaves() {
+    let table = table(1, |_, _| ());
+    let mut device = wireguard::device::Device::new([0; 32]);
+    let own = support::wireguard::key(1);
+    device.apply(
+        overlay::peers::Peers::new(own).follow(&table).settings(),
+        NOW,
+    );
+    let lane = device.lane(&support::wireguard::key(2)).unwrap();
+    let sealer = overlay::wireguard::framing::Sealer::Engine(lane);
+    let mut hosts = line();
+    hosts[0].plan =
+        overlay::forward::Compiler::new().compile_with(&table, &|_| Some(sealer.clone()));
+    assert_eq!(captured(&mut hosts, &[ip_frame(100, true)]).arena, []);
 }

@@ -14,8 +14,6 @@ mod support;
 
 use allocator::allocations;
 use overlay::frame::counters::DropReason;
-use overlay::frame::egress::Outlet;
-use overlay::frame::framing::Framing;
 use overlay::frame::path::Limits;
 use overlay::frame::receive::ReceivePath;
 use overlay::frame::segment::VnetHeader;
@@ -43,10 +41,7 @@ struct Steady {
 }
 
 /// Sends frames down the line again and again. What one host sends back up goes the other way.
-fn steady<F: Framing>(hosts: &mut [Host<F>; 3], frames: &mut [(VnetHeader, Vec<u8>)]) -> Steady
-where
-    Buffers: Outlet<F>,
-{
+fn steady(hosts: &mut [Host; 3], frames: &mut [(VnetHeader, Vec<u8>)]) -> Steady {
     const ROUNDS: usize = 20;
     let mut out = [0; 3].map(|_| Buffers::new(false));
     let mut back = [0; 2].map(|_| Buffers::new(false));
@@ -85,7 +80,7 @@ where
 const FAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
 
 /// Tells both ends of the line where the far address is.
-fn know_far<F: Framing>(hosts: &[Host<F>; 3], at: u64) {
+fn know_far(hosts: &[Host; 3], at: u64) {
     for host in hosts {
         host.macs.write().unwrap().learn(FAR, name(at), 0);
     }
@@ -103,10 +98,7 @@ fn traffic() -> Vec<(VnetHeader, Vec<u8>)> {
 }
 
 /// Everything arrives, each super-frame whole again.
-fn assert_all_arrives<F: Framing>(mut hosts: [Host<F>; 3])
-where
-    Buffers: Outlet<F>,
-{
+fn assert_all_arrives(mut hosts: [Host; 3]) {
     know_far(&hosts, 3);
     let steady = steady(&mut hosts, &mut traffic());
     assert_eq!(steady.allocations, 0);
@@ -124,7 +116,7 @@ fn steady_state_allocates_nothing() {
 }
 
 #[test]
-fn steady_state_of_another_framing_allocates_nothing() {
+fn steady_state_of_wireguard_allocates_nothing() {
     let limits = Limits {
         mtu_bytes: 1388,
         may_be_fragmented: true,
@@ -141,10 +133,7 @@ fn too_big(payload: usize) -> Vec<(VnetHeader, Vec<u8>)> {
 
 /// Frames too big for what comes are cut and answered at the start of the line, by its middle, and
 /// at its end.
-fn assert_misfits_allocate_nothing<F: Framing>(make: impl Fn(u64, usize) -> Host<F>)
-where
-    Buffers: Outlet<F>,
-{
+fn assert_misfits_allocate_nothing(make: impl Fn(u64, usize) -> Host) {
     let (wide, narrow) = (1380, 1000);
     // Of the first tunnel and of the second.
     for (first, second) in [(narrow, wide), (wide, narrow)] {
@@ -184,7 +173,7 @@ fn frames_that_do_not_fit_are_cut_and_answered_without_allocating() {
 }
 
 #[test]
-fn frames_that_do_not_fit_another_framing_are_cut_and_answered_without_allocating() {
+fn frames_that_do_not_fit_wireguard_are_cut_and_answered_without_allocating() {
     assert_misfits_allocate_nothing(|n, mtu_bytes| {
         let limits = Limits {
             mtu_bytes,

@@ -7,6 +7,7 @@ mod support;
 use overlay::frame::capture::Left;
 use overlay::frame::counters::DropReason;
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
+use overlay::kind::Kind;
 use overlay::protection::Protection;
 use overlay::sleeve::lane::{SleeveEvent, SleeveLane, SpecialKind};
 use proptest::prelude::*;
@@ -305,6 +306,7 @@ fn replayed_batch_is_dropped_whole() {
     again.arena.extend_from_slice(&a.arena);
     let range = a.runs[0].range.clone();
     again.runs.push(Run {
+        kind: Kind::Sleeve,
         to: name(2),
         range,
         datagram_bytes: 1472,
@@ -328,6 +330,7 @@ fn refused_datagrams_are_not_answered_whatever_is_wrong_with_them() {
         let mut input = Buffers::new(true);
         input.arena.extend_from_slice(bytes);
         input.runs.push(Run {
+            kind: Kind::Sleeve,
             to: name(2),
             range: 0..bytes.len(),
             datagram_bytes: bytes.len(),
@@ -365,6 +368,7 @@ fn datagram(frames: &[(u64, u64, Vec<u8>)], tail: &[u8]) -> Buffers {
     buffers.arena.extend(tail);
     let bytes = buffers.arena.len();
     buffers.runs.push(Run {
+        kind: Kind::Sleeve,
         to: name(2),
         range: 0..bytes,
         datagram_bytes: bytes,

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use linux::fastdp::{Rest, Tables, Way};
-use wire::PeerName;
+use wire::{Cidr, PeerName};
 
 /// For how long.
 const LASTS: Duration = Duration::from_secs(10);
@@ -23,6 +23,8 @@ pub(crate) struct GracefulRestart {
     told: Tables,
     /// Peers with connections that the kernel has no part in, and where they are: nothing to them goes on in clear.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
+    /// The tunnel addresses of the kernel's WireGuard: what goes there is not in clear.
+    pub(crate) tunnels: Option<Cidr>,
     /// Neighbours that have said farewell.
     parting: BTreeSet<PeerName>,
     /// Neighbours that are gone, and until when they are served.
@@ -119,6 +121,7 @@ impl GracefulRestart {
             said,
             told,
             refused,
+            tunnels,
             parting,
             gone,
             back,
@@ -134,9 +137,9 @@ impl GracefulRestart {
             let peer = told.neighbours.get(ip);
             let is_other = said.neighbours.get(ip).is_some_and(|new| Some(new) != peer);
             let is_there = refused.values().any(|other| other.as_ref() == Some(ip));
-            is_other
-                || is_there
-                || peer.is_none_or(|peer| refused.contains_key(peer) || parting.contains(peer))
+            let is_clear = !tunnels.is_some_and(|tunnels| tunnels.contains(*ip));
+            let is_over = |peer| parting.contains(peer) || is_clear && refused.contains_key(peer);
+            is_other || is_there || peer.is_none_or(is_over)
         };
         let is_same = |ip: &IpAddr, way: &Way| {
             let old = told.neighbours.get(ip).and_then(|peer| told.ways.get(peer));
@@ -177,7 +180,8 @@ impl GracefulRestart {
         let is_by_it = |way: &Way| way.vxlan_address() == Some(ip);
         for (peer, way) in self.told.ways.iter().filter(|(_, way)| is_by_it(way)) {
             let is_closed = tables.ways.get(peer).is_none_or(Way::is_closed);
-            if is_closed && !self.refused.contains_key(peer) {
+            let is_sealed = self.tunnels.is_some_and(|tunnels| tunnels.contains(ip));
+            if is_closed && (is_sealed || !self.refused.contains_key(peer)) {
                 tables.ways.insert(*peer, *way);
             }
         }
@@ -302,6 +306,19 @@ mod tests {
             assert_eq!(told.ways.contains_key(&OTHER), is_kept);
             assert_eq!(told.neighbours.is_empty(), !is_kept);
         }
+    }
+
+    #[test]
+    fn who_is_reached_inside_wireguard_is_served_whatever_connection_comes_until_its_farewell() {
+        let (now, refused) = (base(), BTreeMap::from([(OTHER, None)]));
+        let mut graceful_restart = GracefulRestart {
+            tunnels: Cidr::new(ip(), 20),
+            ..GracefulRestart::default()
+        };
+        graceful_restart.follow(both(10), refused.clone(), now);
+        assert_eq!(graceful_restart.follow(alone(10), refused, now), both(10));
+        graceful_restart.part_from(OTHER);
+        assert_eq!(graceful_restart.renew(now).neighbours, [].into());
     }
 
     #[test]

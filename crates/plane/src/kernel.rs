@@ -10,16 +10,21 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use linux::fastdp::{Account, Fastdp, FastdpError, News, Places, Rest, Setup, Tables, Way};
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
-use overlay::forward::Envelope;
+use overlay::forward::{Class, Envelope};
+use overlay::frame::framing::Framing as _;
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader, complete_checksum};
 use overlay::kernel::{self, KernelTable};
+use overlay::kind::LaneEvent;
+use overlay::sleeve::lane::SleeveEvent;
 use overlay::table::{ForwardingTable, Neighbour};
+use overlay::wireguard::WireguardLane;
+use overlay::wireguard::framing::WireguardFraming;
 use wire::ethernet::MacAddr;
 use wire::fastdp::{
     UDP_CHECKSUM_AT, WRAPPED_UDP_AT, farewell_frame, heartbeat_frame, parse_farewell,
     parse_heartbeat, parse_wrapped_heartbeat, wrapped_heartbeat_frame,
 };
-use wire::{LinkId, PeerName};
+use wire::{Cidr, LinkId, PeerName};
 
 use crate::clock;
 use crate::events::{Ended, Sender, lock};
@@ -58,22 +63,22 @@ struct State {
     graceful_restart: GracefulRestart,
     /// UID of the last connection to each peer that the programs know.
     uids: BTreeMap<PeerName, u64>,
+    /// From where they take the packets of each neighbour.
+    addresses: BTreeMap<PeerName, Vec<IpAddr>>,
 }
 
 impl Kernel {
-    /// Has the kernel take packets at this port and forward nothing yet.
-    pub(crate) fn start(
-        setup: &Setup<'_>,
-        ipsec: Option<Ipsec>,
-    ) -> Result<(Self, News), FastdpError> {
+    /// Has the kernel take packets at this port, and forward nothing yet but what a killed daemon did.
+    pub(crate) fn start(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
         let (fastdp, news) = Fastdp::start(setup)?;
         let places = fastdp.places();
         let state = State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
             fastdp,
-            seals: Seals::new(ipsec),
+            seals: Seals::new(None),
             table: Arc::default(),
             uids: BTreeMap::new(),
+            addresses: BTreeMap::new(),
         };
         let kernel = Self {
             state: Mutex::new(state),
@@ -84,6 +89,22 @@ impl Kernel {
             refusal: ArcSwapOption::empty(),
         };
         Ok((kernel, news))
+    }
+
+    /// Before the first snapshot: what it can seal with.
+    pub(crate) fn seal_by(&self, ipsec: Ipsec) {
+        lock(&self.state).seals = Seals::new(Some(ipsec));
+    }
+
+    /// Likewise: the tunnel addresses, if WireGuard is the kernel's.
+    pub(crate) fn tunnel_within(&self, range: Cidr) {
+        lock(&self.state).graceful_restart.tunnels = Some(range);
+    }
+
+    /// From where the programs take packets.
+    pub(crate) fn served(&self) -> BTreeSet<IpAddr> {
+        let state = lock(&self.state);
+        state.fastdp.tables().neighbours.keys().copied().collect()
     }
 
     /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.
@@ -187,7 +208,9 @@ impl Kernel {
     pub(crate) fn farewells(&self) -> Vec<(Label, Vec<u8>)> {
         let state = lock(&self.state);
         let farewell = |(peer, uid): (&PeerName, &u64)| {
-            let label = label(state.table.us, state.table.neighbours.get(peer)?)?;
+            let neighbour = state.table.neighbours.get(peer)?;
+            let label = label_inside(&state, neighbour);
+            let label = label.or_else(|| self::label(state.table.us, neighbour))?;
             let is_weft = label.address?.has_checksums;
             is_weft.then(|| (label, farewell_frame(*uid)))
         };
@@ -203,6 +226,16 @@ impl Kernel {
     ) -> Option<overlay::kind::TunnelEvent> {
         if let Some(uid) = parse_farewell(frame) {
             lock(&self.farewells).insert(label.envelope.origin, uid);
+            return None;
+        }
+        let table = self.table.load();
+        if let Some((link, lane)) = by_wireguard(&table, label) {
+            let Class::Special(kind) = WireguardFraming::classify(frame) else {
+                return None;
+            };
+            let from = lane.endpoint;
+            let event = LaneEvent::Wireguard(SleeveEvent::Special { from, kind });
+            return (!self.is_suspended()).then(|| event.on(link));
         }
         if self.is_suspended() {
             return None;
@@ -211,7 +244,6 @@ impl Kernel {
         complete_checksum(header, frame).ok()?;
         let (connection_uid, is_right) =
             parse_wrapped_heartbeat(frame).or_else(|| Some((parse_heartbeat(frame)?, true)))?;
-        let table = self.table.load();
         let neighbour = table.neighbours.get(&label.envelope.origin)?;
         let ip = label.address?.ip;
         let heard = FastdpEvent::Heard {
@@ -270,13 +302,15 @@ impl Kernel {
         Ok(())
     }
 
-    /// Ends forwarding, and only then what kept it secret.
-    pub(crate) fn stop(&self) {
+    /// Ends forwarding, and only then what kept it secret. Whether nothing is forwarded any more.
+    pub(crate) fn stop(&self) -> bool {
         let mut state = lock(&self.state);
         let removed = state.fastdp.remove().map_err(FastdpError::from);
+        let has_ended = removed.is_ok();
         if let Err(error) = removed.and_then(|()| Ok(state.seals.end()?)) {
             tracing::warn!(%error, "part of the fast datapath is left behind");
         }
+        has_ended
     }
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
@@ -290,17 +324,16 @@ impl Kernel {
 
     /// What the programs counted for the connection to a peer, if they serve it.
     pub(crate) fn account_of(&self, peer: PeerName) -> Account {
-        let table = self.table.load();
-        let lane = table
-            .neighbours
-            .get(&peer)
-            .and_then(|neighbour| neighbour.lanes.fastdp());
-        let counted = lane.map(|lane| {
-            lock(&self.state)
-                .fastdp
-                .account_of(lane.remote_address.ip())
-        });
-        counted.unwrap_or_default()
+        let state = lock(&self.state);
+        let mut all = Account::default();
+        for address in state.addresses.get(&peer).into_iter().flatten() {
+            let Account { counters, silence } = state.fastdp.account_of(*address);
+            for (name, count) in counters {
+                *all.counters.entry(name).or_default() += count;
+            }
+            all.silence = all.silence.into_iter().chain(silence).min();
+        }
+        all
     }
 
     /// What the programs counted.
@@ -319,6 +352,10 @@ impl State {
     fn follow(&mut self, table: &Arc<ForwardingTable>) -> Result<(), FastdpError> {
         let before = std::mem::replace(&mut self.table, self.seals.safe(table));
         let said = tables(&KernelTable::new(&self.table));
+        self.addresses.clear();
+        for (address, peer) in &said.neighbours {
+            self.addresses.entry(*peer).or_default().push(*address);
+        }
         let others = self
             .table
             .neighbours
@@ -331,10 +368,8 @@ impl State {
                 .fastdp()
                 .is_some_and(|lane| !lane.has_checksums)
         };
-        let ending = before
-            .neighbours
-            .values()
-            .filter(|neighbour| needs_seal(neighbour) || is_original(neighbour));
+        let ending = before.neighbours.values();
+        let ending = ending.filter(|neighbour| needs_seal(neighbour) || is_original(neighbour));
         let address = |neighbour: &Neighbour| {
             let mut lanes = neighbour.lanes.iter();
             lanes.find_map(|lane| lane.remote_address())
@@ -345,9 +380,33 @@ impl State {
         let told = self
             .graceful_restart
             .follow(said, refused.collect(), clock::now());
+        let inside = self.table.neighbours.values();
+        self.uids
+            .extend(inside.filter_map(|of| Some((of.remote, of.lanes.wireguard()?.uid))));
         self.uids.retain(|peer, _| told.ways.contains_key(peer));
         self.fastdp.program(told)
     }
+}
+
+/// The connection and its lane, if a special frame came from the tunnel address of the neighbour that it names, and is for us.
+fn by_wireguard<'t>(
+    table: &'t ForwardingTable,
+    label: &Label,
+) -> Option<(LinkId, &'t WireguardLane)> {
+    let Envelope {
+        origin,
+        destination,
+    } = label.envelope;
+    let neighbour = table
+        .neighbours
+        .get(&origin)
+        .filter(|_| destination == table.us)?;
+    let lane = neighbour
+        .lanes
+        .wireguard()
+        .filter(|lane| lane.pairing.is_kernel)?;
+    let short_id = lane.pairing.range.short_id(label.address?.ip)?;
+    (table.routes.short_ids.get(&short_id) == Some(&origin)).then_some((neighbour.link, lane))
 }
 
 fn garbling(neighbour: &Neighbour) -> String {
@@ -361,18 +420,35 @@ fn garbling(neighbour: &Neighbour) -> String {
 /// What has a frame of our own go to a neighbour, if it has a lane.
 fn label(us: PeerName, neighbour: &Neighbour) -> Option<Label> {
     let lane = neighbour.lanes.fastdp()?;
-    Some(Label {
+    let address = Address {
+        ip: lane.remote_address.ip(),
+        local: lane.local_ip,
+        has_checksums: lane.has_checksums,
+    };
+    Some(label_to(us, neighbour, address))
+}
+
+/// The same inside the kernel's WireGuard.
+fn label_inside(state: &State, neighbour: &Neighbour) -> Option<Label> {
+    let range = state.graceful_restart.tunnels?;
+    let mut addresses = state.addresses.get(&neighbour.remote)?.iter();
+    let address = Address {
+        ip: *addresses.find(|ip| range.contains(**ip))?,
+        local: None,
+        has_checksums: true,
+    };
+    Some(label_to(state.table.us, neighbour, address))
+}
+
+const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> Label {
+    Label {
         what: What::Probe,
         envelope: Envelope {
             origin: us,
             destination: neighbour.remote,
         },
-        address: Some(Address {
-            ip: lane.remote_address.ip(),
-            local: lane.local_ip,
-            has_checksums: lane.has_checksums,
-        }),
-    })
+        address: Some(address),
+    }
 }
 
 fn tables(table: &KernelTable) -> Tables {

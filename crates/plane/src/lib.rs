@@ -8,6 +8,7 @@
 
 mod bridge_port;
 mod clock;
+mod costs;
 mod events;
 mod graceful_restart;
 mod inquiry;
@@ -17,11 +18,16 @@ mod lookout;
 mod news;
 mod outlet;
 mod plane;
+mod probes;
 mod rhythm;
 mod seals;
 mod shared;
+mod sockets;
 mod threads;
+mod wireguard;
 
 pub use bridge_port::{BridgePort, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name};
+pub use costs::measure_costs;
 pub use events::{Ended, Events};
 pub use plane::{Config, FastdpConfig, Plane, StartError, Traffic, remove_leftovers};
+pub use wireguard::{Session, WireguardConfig, usual_socket};

@@ -17,22 +17,37 @@ use rustix::time::{
 pub(crate) enum Source {
     /// Frames on the TAP.
     Tap,
-    /// Datagrams on the sockets of IPv4.
-    V4,
-    /// Datagrams on the sockets of IPv6.
-    V6,
-    /// Datagrams of the peer that has a line.
-    Line,
+    /// Datagrams on the socket that has this place among those of a thread.
+    Socket(usize),
     /// Time to let old addresses expire.
     Sweep,
 }
 
-impl Source {
-    const ALL: [Self; 5] = [Self::Tap, Self::V4, Self::V6, Self::Line, Self::Sweep];
-}
+/// Sockets of a thread at most.
+pub(crate) const SOCKETS: usize = 5;
+/// The numbers under which the others are registered.
+const TAP: u64 = SOCKETS as u64;
+const SWEEP: u64 = TAP + 1;
+const WAKER: u64 = SWEEP + 1;
 
-/// The number under which the waker is registered.
-const WAKER: u64 = Source::ALL.len() as u64;
+impl Source {
+    const fn number(self) -> u64 {
+        match self {
+            Self::Socket(place) => place as u64,
+            Self::Tap => TAP,
+            Self::Sweep => SWEEP,
+        }
+    }
+
+    const fn of(number: u64) -> Option<Self> {
+        match number {
+            ..TAP => Some(Self::Socket(number as usize)),
+            TAP => Some(Self::Tap),
+            SWEEP => Some(Self::Sweep),
+            WAKER.. => None,
+        }
+    }
+}
 
 /// Whether a look may last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +75,7 @@ impl Lookout {
 
     /// Waits for this one too, until it is closed.
     pub(crate) fn add(&self, source: Source, fd: BorrowedFd<'_>) -> Result<()> {
-        self.register(fd, source as u64)
+        self.register(fd, source.number())
     }
 
     /// Sees [`Source::Sweep`] this often.
@@ -76,7 +91,7 @@ impl Lookout {
             it_value: every,
         };
         timerfd_settime(&timer, TimerfdTimerFlags::empty(), &times)?;
-        self.register(timer.as_fd(), Source::Sweep as u64)?;
+        self.register(timer.as_fd(), SWEEP)?;
         self.timer = Some(timer);
         Ok(())
     }
@@ -100,15 +115,14 @@ impl Lookout {
             flags: epoll::EventFlags::empty(),
             data: epoll::EventData::new_u64(WAKER),
         };
-        let mut events = [none; Source::ALL.len() + 1];
+        let mut events = [none; WAKER as usize + 1];
         let count = match epoll::wait(&self.epoll, &mut events, timeout) {
             Ok(count) => count,
             Err(Errno::INTR) => return Ok(()),
             Err(error) => return Err(error),
         };
         for event in &events[..count] {
-            let number = event.data.u64();
-            let source = Source::ALL.into_iter().find(|s| *s as u64 == number);
+            let source = Source::of(event.data.u64());
             if let (Some(Source::Sweep), Some(timer)) = (source, &self.timer) {
                 // Fails only if another look has read it, and then it was seen.
                 let _ = rustix::io::read(timer, &mut [0; 8]);
@@ -141,13 +155,13 @@ mod tests {
     fn a_source_is_named_until_it_is_read() {
         let (waker, tap, v6) = (ring(), ring(), ring());
         let lookout = Lookout::new(waker.as_fd()).expect("a lookout");
-        for (source, fd) in [(Source::Tap, &tap), (Source::V6, &v6)] {
+        for (source, fd) in [(Source::Tap, &tap), (Source::Socket(1), &v6)] {
             lookout.add(source, fd.as_fd()).expect("registered");
         }
         assert_eq!(look(&lookout, Wait::Never), []);
         write(&v6, &1_u64.to_ne_bytes()).expect("written");
-        assert_eq!(look(&lookout, Wait::UntilSeen), [Source::V6]);
-        assert_eq!(look(&lookout, Wait::Never), [Source::V6]);
+        assert_eq!(look(&lookout, Wait::UntilSeen), [Source::Socket(1)]);
+        assert_eq!(look(&lookout, Wait::Never), [Source::Socket(1)]);
         read(&v6, &mut [0; 8]).expect("read");
         assert_eq!(look(&lookout, Wait::Never), []);
     }

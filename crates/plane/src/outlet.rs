@@ -1,9 +1,9 @@
 //! Where the pure half's results go: the TAP, the sockets, the queue of events.
 
+use std::fmt;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -13,22 +13,24 @@ use linux::tap::Tap;
 use linux::udp::{
     Fragmentation, UdpLine, UdpPair, is_batch_refused, is_batching_unavailable, is_too_big,
 };
-use overlay::forward::Envelope;
+use overlay::forward::{Envelope, Framings, Handshakes as _, Tunnel};
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::egress::Outlet;
 use overlay::frame::merge::PARTS_MAX;
-use overlay::frame::plan::UdpPath;
+use overlay::frame::plan::{Hop, UdpPath};
 use overlay::frame::segment::VnetHeader;
-use overlay::kind::TunnelEvent;
+use overlay::kind::{Kind, LaneEvent, TunnelEvent};
 use overlay::mac::Sighting;
-use overlay::sleeve::framing::SleeveFraming;
 use overlay::sleeve::lane::{SleeveEvent, SpecialKind};
-use wire::sleeve::{DatagramError, UNDERLAY_IPV4_BYTES, UNDERLAY_IPV6_BYTES};
+use overlay::sleeve::pmtu::underlay_header_bytes;
+use overlay::wireguard::framing::{Sealer, WireguardTunnel};
 use wire::{LinkId, PeerName};
 
 use crate::clock;
 use crate::events::Sender;
 use crate::label::{self, Label, What};
+use crate::sockets::Sockets;
+use crate::wireguard::Wireguard;
 
 /// A tunnel's too-big reports are at least this far apart, each costing some system calls; the
 /// control half needs one, and asks again by its next test.
@@ -40,32 +42,12 @@ const PAYLOAD_MIN_BYTES: usize = 46;
 /// Complaints of one kind are at least this far apart in the log.
 const LOG_PAUSE: Duration = Duration::from_secs(5);
 
-/// The UDP sockets of each family we have.
-pub(crate) struct Sockets {
-    pub(crate) v4: Option<UdpPair>,
-    pub(crate) v6: Option<UdpPair>,
-}
-
-impl Sockets {
-    /// Those of a queue's thread that receive: IPv4, then IPv6.
-    pub(crate) fn receivers(&self, queue: usize) -> [Option<BorrowedFd<'_>>; 2] {
-        [&self.v4, &self.v6].map(|pair| pair.as_ref()?.receiver(queue))
-    }
-
-    /// The pair of an address's family.
-    pub(crate) const fn towards(&self, to: SocketAddr) -> Option<&UdpPair> {
-        if to.is_ipv4() {
-            self.v4.as_ref()
-        } else {
-            self.v6.as_ref()
-        }
-    }
-}
-
 /// One user of the TAP and the sockets: a thread, or the control plane for its probes.
 pub(crate) struct Port {
     pub(crate) tap: Arc<Tap>,
+    /// Those of sleeve.
     pub(crate) sockets: Arc<Sockets>,
+    pub(crate) wireguard: Option<Arc<Wireguard>>,
     pub(crate) counters: Arc<Counters>,
     /// A line to the peer of a conversation.
     pub(crate) line: Option<Arc<UdpLine>>,
@@ -74,7 +56,7 @@ pub(crate) struct Port {
     /// Whether the kernel's programs take what is written to the TAP.
     is_labelled: bool,
     events: Sender,
-    too_big: Vec<(LinkId, Instant)>,
+    too_big: Vec<((LinkId, Kind), Instant)>,
     complained: Option<Instant>,
     failed: Option<Instant>,
 }
@@ -82,7 +64,7 @@ pub(crate) struct Port {
 impl Port {
     pub(crate) fn new(
         tap: Arc<Tap>,
-        sockets: Arc<Sockets>,
+        (sockets, wireguard): (Arc<Sockets>, Option<Arc<Wireguard>>),
         events: Sender,
         counters: Arc<Counters>,
         is_labelled: bool,
@@ -91,6 +73,7 @@ impl Port {
         Self {
             tap,
             sockets,
+            wireguard,
             counters,
             line: None,
             spoken_to: None,
@@ -109,15 +92,55 @@ impl Port {
         }
     }
 
+    /// Tells it of the path of a tunnel that the threads send by.
+    pub(crate) fn tell_of(&self, (link, kind): (LinkId, Kind), event: SleeveEvent) {
+        let event = match kind {
+            Kind::Wireguard => LaneEvent::Wireguard(event),
+            Kind::Sleeve | Kind::Fastdp => LaneEvent::Sleeve(event),
+        };
+        self.tell(event.on(link));
+    }
+
+    /// By which sockets and to where so many bytes of a tunnel leave now. `None`: our engine has no session for them, and sees to
+    /// one.
+    pub(crate) fn exit(
+        &self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        bytes: usize,
+    ) -> Option<(Arc<Sockets>, UdpPath)> {
+        let Tunnel::Wireguard(WireguardTunnel { sealer, .. }) = tunnel else {
+            return Some((Arc::clone(&self.sockets), *path));
+        };
+        let (wireguard, mut path) = (self.wireguard.as_ref()?, *path);
+        if let (Sealer::Engine(lane), Some(engine)) = (sealer, wireguard.engine()) {
+            let (now, tell) = (wg::clock::up(), &mut |event| engine.tell(event));
+            path.to = lane.way(now, tell)?.endpoint.address;
+            lane.note_sent(bytes, bytes > 0, now, tell);
+        }
+        Some((Arc::clone(&wireguard.sockets), path))
+    }
+
     /// Sends a run of datagrams.
-    pub(crate) fn send(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], size: usize) {
+    pub(crate) fn send(
+        &mut self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        size: usize,
+    ) {
         let count = bytes.len().div_ceil(size.max(1)) as u64;
-        self.spoken_to = Some(peer(path));
+        let of = (path.link, tunnel.kind());
+        // Lines are on the port of sleeve.
+        self.spoken_to = (of.1 == Kind::Sleeve).then(|| peer(path));
         let may_merge = path.takes_batches;
-        if is_df && count == 1 && may_merge && self.is_sent_by_line(path, bytes) {
+        if is_df && count == 1 && may_merge && self.is_sent_by_line(bytes) {
             return self.counters.sent(1, bytes.len());
         }
-        let sockets = Arc::clone(&self.sockets);
+        let Some((sockets, path)) = &self.exit(tunnel, path, bytes.len()) else {
+            return self.counters.count_all(DropReason::AwaitingContact, count);
+        };
         let Some(pair) = sockets.towards(path.to) else {
             return self.counters.count_all(DropReason::SendFailed, count);
         };
@@ -135,13 +158,13 @@ impl Port {
             match pair.send(fragmentation, peer(path), bytes, size) {
                 Ok(()) => return self.counters.sent(count, bytes.len()),
                 Err(error) if is_refusable && is_too_big(&error) => {
-                    if self.report_too_big(path, pair, size, count) {
+                    if self.report_too_big(of, path, pair, size, count) {
                         return;
                     }
                 }
                 Err(error) if is_batch && is_batch_refused(&error) => {
                     if is_batching_unavailable(&error) {
-                        self.tell(SleeveEvent::BatchRefused.on(path.link));
+                        self.tell_of(of, SleeveEvent::BatchRefused);
                     }
                 }
                 Err(error) => return self.send_failed(&error, count),
@@ -156,17 +179,23 @@ impl Port {
         }
     }
 
-    /// Whether there is a line to this peer that took the datagram. Why it did not, the usual way finds
+    /// Whether there is a line to who is spoken to that took the datagram. Why it did not, the usual way finds
     /// out.
-    fn is_sent_by_line(&self, path: &UdpPath, datagram: &[u8]) -> bool {
-        let line = self.line.as_ref().filter(|line| line.peer() == peer(path));
+    fn is_sent_by_line(&self, datagram: &[u8]) -> bool {
+        let line = self
+            .line
+            .as_ref()
+            .filter(|line| Some(line.peer()) == self.spoken_to);
         line.is_some_and(|line| line.send(datagram).is_ok())
     }
 
     /// Sends one test datagram beyond the limits known, whatever the kernel knows of the path. That
     /// the interface refuses it is an answer, too, and no news.
-    pub(crate) fn send_beyond(&mut self, path: &UdpPath, datagram: &[u8]) {
-        let Some(pair) = self.sockets.towards(path.to) else {
+    pub(crate) fn send_beyond(&mut self, tunnel: &Tunnel, path: &UdpPath, datagram: &[u8]) {
+        let Some((sockets, path)) = &self.exit(tunnel, path, datagram.len()) else {
+            return self.counters.count(DropReason::AwaitingContact);
+        };
+        let Some(pair) = sockets.towards(path.to) else {
             return self.counters.count(DropReason::SendFailed);
         };
         let how = Fragmentation::RefusedByInterface;
@@ -179,9 +208,16 @@ impl Port {
 
     /// Finds the path MTU and reports it for so many datagrams that are lost; false if datagrams of
     /// this size should have fitted.
-    fn report_too_big(&mut self, path: &UdpPath, pair: &UdpPair, size: usize, count: u64) -> bool {
+    fn report_too_big(
+        &mut self,
+        of: (LinkId, Kind),
+        path: &UdpPath,
+        pair: &UdpPair,
+        size: usize,
+        count: u64,
+    ) -> bool {
         let now = clock::now();
-        let known = self.too_big.iter().position(|(link, _)| *link == path.link);
+        let known = self.too_big.iter().position(|(known, _)| *known == of);
         if let Some(index) = known
             && now - self.too_big[index].1 < TOO_BIG_PAUSE
         {
@@ -195,11 +231,7 @@ impl Port {
                 return true;
             }
         };
-        let headers = if path.to.is_ipv4() {
-            UNDERLAY_IPV4_BYTES
-        } else {
-            UNDERLAY_IPV6_BYTES
-        };
+        let headers = underlay_header_bytes(path.to.ip());
         if size + headers <= path_mtu_bytes {
             return false;
         }
@@ -208,12 +240,12 @@ impl Port {
             None => {
                 self.too_big.retain(|(_, at)| now - *at < TOO_BIG_PAUSE);
                 if self.too_big.len() < TOO_BIG_TUNNELS_MAX {
-                    self.too_big.push((path.link, now));
+                    self.too_big.push((of, now));
                 }
             }
         }
         self.counters.count_all(DropReason::SendTooBig, count);
-        self.tell(SleeveEvent::TooBig { path_mtu_bytes }.on(path.link));
+        self.tell_of(of, SleeveEvent::TooBig { path_mtu_bytes });
         true
     }
 
@@ -274,9 +306,16 @@ impl Port {
     }
 }
 
-impl Outlet<SleeveFraming> for Port {
-    fn transmit(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], datagram_bytes: usize) {
-        self.send(path, is_df, bytes, datagram_bytes);
+impl Outlet<Framings> for Port {
+    fn transmit(
+        &mut self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    ) {
+        self.send(tunnel, path, is_df, bytes, datagram_bytes);
     }
 
     fn inject(
@@ -309,12 +348,18 @@ impl Outlet<SleeveFraming> for Port {
         self.injected(written);
     }
 
-    fn special(&mut self, link: LinkId, from: SocketAddr, kind: SpecialKind) {
-        self.tell(SleeveEvent::Special { from, kind }.on(link));
+    fn special(&mut self, hop: &Hop<Framings>, from: SocketAddr, kind: SpecialKind) {
+        self.tell_of(
+            (hop.link, hop.tunnel.kind()),
+            SleeveEvent::Special { from, kind },
+        );
     }
 
-    fn exhausted(&mut self, link: LinkId) {
-        self.tell(SleeveEvent::CounterExhausted.on(link));
+    fn exhausted(&mut self, link: LinkId, tunnel: &Tunnel) {
+        // WireGuard makes its next session by itself.
+        if tunnel.kind() == Kind::Sleeve {
+            self.tell(SleeveEvent::CounterExhausted.on(link));
+        }
     }
 
     fn busy(&mut self, link: LinkId) {
@@ -325,7 +370,7 @@ impl Outlet<SleeveFraming> for Port {
         self.events.learned(sighting);
     }
 
-    fn complain(&mut self, sender: PeerName, error: DatagramError) {
+    fn complain(&mut self, sender: PeerName, error: &dyn fmt::Display) {
         if is_due(&mut self.complained) {
             tracing::warn!(%sender, %error, "malformed datagram");
         }

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread::JoinHandle;
@@ -26,24 +26,22 @@ use arc_swap::ArcSwap;
 use linux::fastdp::{FastdpError, News, Setup, prepare_tap, remove_leftover};
 use linux::ipsec::{self, Ipsec};
 use linux::tap::{Layer, Tap, TapError};
-use linux::udp::{UdpError, UdpPair, has_ipv6};
+use linux::udp::UdpError;
+use linux::wireguard::WireguardError;
 use overlay::fastdp::FastdpProbe;
-use overlay::forward::{Compiler, ETHERNET_BYTES};
+use overlay::forward::{Compiler, Framings};
 use overlay::frame::counters::{Counters, DropReason};
-use overlay::frame::plan::{Hop, UdpPath};
+use overlay::frame::plan::Hop;
 use overlay::frame::segment::VnetHeader;
-use overlay::frame::train::Train;
-use overlay::frame::ways::Envelope;
 use overlay::kind::{Kind, LaneProbe, Probe};
 use overlay::mac::{MacCorrection, MacTable};
+use overlay::offer::Interface;
 use overlay::protection::{Cipher, Protection};
-use overlay::sleeve::framing::SleeveFraming;
-use overlay::sleeve::lane::{SleeveEvent, SleeveProbe};
 use overlay::table::ForwardingTable;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
+use wg::engine::Inbox;
 use wire::ethernet::MacAddr;
-use wire::sleeve::{PMTU_DISCOVERY_BYTES, heartbeat_frame};
 use wire::{Cidr, LinkId, PeerName};
 
 use crate::bridge_port::{
@@ -52,14 +50,15 @@ use crate::bridge_port::{
 use crate::events::{self, Ended, Events, lock};
 use crate::kernel::Kernel;
 use crate::label::{LABEL_BYTES, Label};
-use crate::outlet::{Port, Sockets};
+use crate::outlet::Port;
+use crate::probes::Probes;
 use crate::shared::Shared;
+use crate::sockets::Sockets;
+use crate::wireguard::{Adopted, Session, Wireguard, WireguardConfig};
 use crate::{clock, news, threads};
 
 /// Events that may wait for the control plane; more are dropped and counted.
 const EVENTS_MAX: usize = 1024;
-/// No UDP payload is larger.
-const PAYLOAD_MAX_BYTES: usize = 65_507;
 /// How often it is looked whether the kernel has kept something for long enough.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
 
@@ -80,6 +79,8 @@ pub struct Config {
     pub fastdp: Option<FastdpConfig>,
     /// Why the kernel cannot seal, where it should.
     pub no_ipsec: Option<String>,
+    /// Whether there is to be WireGuard.
+    pub wireguard: Option<WireguardConfig>,
 }
 
 /// How the kernel is to forward.
@@ -97,13 +98,14 @@ pub struct FastdpConfig {
 pub struct Plane {
     port_name: &'static str,
     hairpin: HairpinWatch,
-    trouble: Option<String>,
+    /// What is so from the start.
+    troubles: Vec<String>,
     no_ipsec: Option<String>,
     /// Whether a connection is sealed as those to originals are, so that IPsec is missed.
     has_secretbox: AtomicBool,
     shared: Arc<Shared>,
     compiler: Mutex<Compiler>,
-    probes: Mutex<(Train<SleeveFraming>, Port)>,
+    probes: Mutex<Probes>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     probe_counters: Arc<Counters>,
     thread_counters: Vec<Arc<Counters>>,
@@ -135,6 +137,9 @@ pub enum StartError {
     /// The kernel does not forward.
     #[error(transparent)]
     Fastdp(#[from] FastdpError),
+    /// What is left of the kernel's WireGuard does not go.
+    #[error(transparent)]
+    Wireguard(#[from] WireguardError),
     /// The port is taken, or the address is not ours.
     #[error(transparent)]
     Bind(#[from] UdpError),
@@ -152,12 +157,15 @@ impl Plane {
         if let Some(notice) = name_notice(port_name) {
             tracing::warn!("{notice}");
         }
-        let (taps, behind) = open(port_name, &config)?;
-        let trouble = behind.as_ref().err().cloned();
+        let adopted = adopt_wireguard(&config)?;
+        let (taps, behind) = open(port_name, &config, adopted.as_ref().map(Adopted::range))?;
+        let mut troubles = Vec::from_iter(behind.as_ref().err().cloned());
         let (kernel, news) = behind.ok().flatten().unzip();
         let taps: Vec<Arc<Tap>> = taps.into_iter().map(Arc::new).collect();
         silence_ipv6(port_name);
-        let sockets = Arc::new(bind(config.listen, config.port, taps.len())?);
+        let sockets = Arc::new(Sockets::bind(config.listen, config.port, taps.len())?);
+        let (there, queues) = ((kernel.as_ref(), adopted), taps.len());
+        let (wireguard, inbox) = start_wireguard(&config, there, queues, &mut troubles).unzip();
         let (sender, events) = events::queue(EVENTS_MAX);
         let table = ForwardingTable {
             us: config.name,
@@ -167,6 +175,7 @@ impl Plane {
         let shared = Arc::new(Shared {
             plan: ArcSwap::from_pointee(compiler.compile(&table)),
             kernel,
+            wireguard,
             macs: RwLock::new(MacTable::new()),
             stopped: AtomicBool::new(false),
             wakers: (0..2 * taps.len() + usize::from(news.is_some()))
@@ -177,17 +186,11 @@ impl Plane {
             events: sender.clone(),
         });
         let port = |tap: &Arc<Tap>| {
-            let counters = Arc::new(Counters::default());
-            (
-                Port::new(
-                    Arc::clone(tap),
-                    sockets.clone(),
-                    sender.clone(),
-                    counters.clone(),
-                    shared.kernel.is_some(),
-                ),
-                counters,
-            )
+            let (counters, is_labelled) = (Arc::<Counters>::default(), shared.kernel.is_some());
+            let exits = (sockets.clone(), shared.wireguard.clone());
+            let (tap, events) = (tap.clone(), sender.clone());
+            let port = Port::new(tap, exits, events, counters.clone(), is_labelled);
+            (port, counters)
         };
         let (probe_port, probe_counters) = port(&taps[0]);
         let ends = taps.iter().flat_map(|tap| [port(tap), port(tap)]);
@@ -198,15 +201,18 @@ impl Plane {
             thread_counters.push(counters);
             threads.push(news::spawn(&shared, news, port)?);
         }
+        if let Some(inbox) = inbox.flatten() {
+            threads.push(threads::spawn_handshakes(&shared, inbox)?);
+        }
         let plane = Self {
             port_name,
             hairpin: HairpinWatch::new(port_name),
-            trouble,
+            troubles,
             no_ipsec: config.no_ipsec,
             has_secretbox: AtomicBool::new(false),
             shared,
             compiler: Mutex::new(compiler),
-            probes: Mutex::new((Train::new(), probe_port)),
+            probes: Mutex::new(Probes::new(probe_port)),
             threads: Mutex::new(threads),
             probe_counters,
             thread_counters,
@@ -229,9 +235,12 @@ impl Plane {
         if let Some(Err(why)) = self.shared.kernel.as_ref().map(Kernel::reconcile) {
             self.shared.stop(why);
         }
+        if let Some(Err(why)) = self.shared.wireguard.as_deref().map(Wireguard::reconcile) {
+            self.shared.stop(why);
+        }
     }
 
-    /// Why there is no fast datapath although one is wanted, in lines for the operator.
+    /// Why there is no fast datapath or WireGuard although one is wanted, in lines for the operator.
     pub fn troubles(&self) -> Vec<String> {
         let of_neighbours = self.shared.kernel.iter().flat_map(Kernel::troubles);
         let missed = self
@@ -240,7 +249,7 @@ impl Plane {
             .filter(|_| self.has_secretbox.load(Ordering::Relaxed));
         let missed =
             missed.map(|why| format!("no IPsec, so originals are reached by sleeve: {why}"));
-        self.trouble
+        self.troubles
             .iter()
             .cloned()
             .chain(missed)
@@ -250,7 +259,14 @@ impl Plane {
 
     /// Publishes a snapshot; the threads follow it from their next batch on.
     pub fn program(&self, table: Arc<ForwardingTable>) {
-        let plan = lock(&self.compiler).compile(&table);
+        let mut compiler = lock(&self.compiler);
+        let plan = match &self.shared.wireguard {
+            Some(wireguard) => {
+                wireguard.program(&table, |sealer| compiler.compile_with(&table, sealer))
+            }
+            None => compiler.compile(&table),
+        };
+        drop(compiler);
         self.shared.plan.store(Arc::new(plan));
         let mut lanes = table
             .neighbours
@@ -261,6 +277,7 @@ impl Plane {
         self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
         if let Some(kernel) = &self.shared.kernel {
             kernel.program(&table, &self.shared.events);
+            self.shared.release_peers();
             self.renew_later(kernel);
         }
     }
@@ -279,6 +296,7 @@ impl Plane {
                 if let Some(next) = kernel.next() {
                     if next <= clock::now() {
                         kernel.renew(&shared.events);
+                        shared.release_peers();
                     }
                 } else {
                     is_renewing.store(false, Ordering::Release);
@@ -311,7 +329,10 @@ impl Plane {
     pub fn probe(&self, probe: Probe) {
         let Probe { link, probe } = probe;
         match probe {
-            LaneProbe::Sleeve(what) => self.probe_sleeve(link, what),
+            LaneProbe::Sleeve(what) | LaneProbe::Wireguard(what) => {
+                let plan = self.shared.plan.load();
+                lock(&self.probes).send(&plan, (link, probe.kind()), what);
+            }
             LaneProbe::Fastdp(what) => self.probe_fastdp(link, what),
         }
     }
@@ -325,62 +346,25 @@ impl Plane {
     }
 
     fn send_by_kernel(&self, label: &Label, header: &VnetHeader, frame: &[u8]) {
-        let (_, port) = &mut *lock(&self.probes);
+        let port = &mut lock(&self.probes).port;
         let whole = 0..frame.len();
         port.inject_labelled(label, header, frame, &[whole]);
     }
 
-    fn probe_sleeve(&self, link: LinkId, probe: SleeveProbe) {
-        let plan = self.shared.plan.load();
-        let Some(hop) = plan.link(link) else {
-            return self.probe_counters.count(DropReason::NoTunnel);
-        };
-        let Some(path) = hop.path else {
-            return self.probe_counters.count(DropReason::AwaitingContact);
-        };
-        // Probes find the limits, so none of the known ones apply.
-        let unlimited = UdpPath {
-            max_payload_bytes: PAYLOAD_MAX_BYTES,
-            takes_batches: true,
-            ..path
-        };
-        let is_df = !probe.may_be_fragmented();
-        let frame_bytes = probe.frame_bytes();
-        let envelope = Envelope {
-            origin: plan.us(),
-            destination: hop.remote,
-        };
-        let mut probes = lock(&self.probes);
-        let (train, port) = &mut *probes;
-        train.begin(&plan.framing, &hop.tunnel, unlimited, is_df);
-        for _ in 0..probe.datagrams() {
-            let appended = train.append(envelope, frame_bytes, |out| match probe {
-                SleeveProbe::Heartbeat { connection_uid } => {
-                    out.copy_from_slice(&heartbeat_frame(connection_uid));
-                }
-                SleeveProbe::FragmentationTest
-                | SleeveProbe::MtuTest { .. }
-                | SleeveProbe::Batch(_) => out.fill(0),
-            });
-            if appended.is_err() {
-                self.probe_counters.count(DropReason::TooBigDatagram);
-            }
-            train.close();
-        }
-        if let SleeveProbe::MtuTest { .. } = probe {
-            hop.traffic.forget();
-        }
-        let is_beyond = is_beyond(hop, probe);
-        let is_sent = train.flush(|path, is_df, bytes, datagram_bytes| {
-            if is_beyond {
-                port.send_beyond(path, bytes);
-            } else {
-                port.send(path, is_df, bytes, datagram_bytes);
-            }
-        });
-        if !is_sent {
-            port.tell(SleeveEvent::CounterExhausted.on(link));
-        }
+    /// What neighbours are told of our WireGuard, if there is one.
+    pub fn wireguard(&self) -> Option<Interface> {
+        Some(self.shared.wireguard.as_ref()?.interface)
+    }
+
+    /// The number of its interface, if it is the kernel's. What leaves by that is sealed afterwards.
+    pub fn wireguard_index(&self) -> Option<u32> {
+        self.shared.wireguard.as_ref()?.index()
+    }
+
+    /// What it says of each connection.
+    pub fn sessions(&self) -> BTreeMap<LinkId, Session> {
+        let wireguard = self.shared.wireguard.as_deref();
+        wireguard.map(Wireguard::sessions).unwrap_or_default()
     }
 
     /// Whether the kernel forwards what it can.
@@ -432,7 +416,7 @@ impl Plane {
     pub fn traffic(&self, now: Instant) -> Vec<Traffic> {
         let now_millis = self.shared.millis(now);
         let (plan, kernel) = (self.shared.plan.load_full(), self.shared.kernel.as_ref());
-        let counted = |hop: &Hop<SleeveFraming>| {
+        let counted = |hop: &Hop<Framings>| {
             let mut counters: BTreeMap<String, u64> = hop.tally.counters().collect();
             let by_kernel = kernel.map(|kernel| kernel.account_of(hop.remote));
             let by_kernel = by_kernel.unwrap_or_default();
@@ -497,8 +481,8 @@ impl Plane {
             for (label, frame) in kernel.farewells() {
                 self.send_by_kernel(&label, &VnetHeader::default(), &frame);
             }
-            kernel.stop();
         }
+        self.shared.end_forwarding();
     }
 
     /// Ends the threads and waits for them. Safe to repeat.
@@ -514,33 +498,71 @@ impl Plane {
 impl Drop for Plane {
     fn drop(&mut self) {
         self.shutdown();
+        self.shared.end_forwarding();
     }
 }
 
-/// Whether a probe looks for more than its lane is known to carry. The discovery probe asks the
-/// kernel what it knows, so it does not.
-fn is_beyond(hop: &Hop<SleeveFraming>, probe: SleeveProbe) -> bool {
-    let SleeveProbe::MtuTest { frame_bytes } = probe else {
-        return false;
-    };
-    let known_bytes = hop.limits.mtu_bytes.saturating_add(ETHERNET_BYTES);
-    frame_bytes > known_bytes && frame_bytes != PMTU_DISCOVERY_BYTES
-}
-
 /// Ends what the kernel forwards for a daemon that was killed, in the network namespace of the calling thread.
-pub fn remove_leftovers() -> Result<(), FastdpError> {
+pub fn remove_leftovers() -> Result<(), StartError> {
     [TAP_NAME, TAP_NAME_BESIDE]
         .into_iter()
-        .try_for_each(remove_leftover)?;
-    Ok(ipsec::remove_all()?)
+        .try_for_each(remove_leftover)
+        .map_err(FastdpError::from)?;
+    ipsec::remove_all().map_err(FastdpError::from)?;
+    Ok(linux::wireguard::remove_all()?)
+}
+
+/// The kernel's WireGuard of a killed daemon, if it is as ours would be. If not, all ends that was forwarded with it.
+fn adopt_wireguard(config: &Config) -> Result<Option<Adopted>, StartError> {
+    if !linux::wireguard::is_there() {
+        return Ok(None);
+    }
+    let wanted = config.wireguard.as_ref();
+    let wanted = wanted.filter(|wanted| wanted.prefers_kernel && config.fastdp.is_some());
+    let adopted = wanted.and_then(|wanted| Adopted::find(wanted, config.port));
+    if adopted.is_none() {
+        remove_leftovers()?;
+    }
+    Ok(adopted)
+}
+
+/// WireGuard, if it is wanted and can be had, and what its thread is to take. Without it there is sleeve.
+fn start_wireguard(
+    config: &Config,
+    (kernel, adopted): (Option<&Kernel>, Option<Adopted>),
+    queues: usize,
+    troubles: &mut Vec<String>,
+) -> Option<(Arc<Wireguard>, Option<Inbox>)> {
+    let mut wanted = config.wireguard.clone()?;
+    wanted.prefers_kernel &= kernel.is_some();
+    // Without programs it is gone by now.
+    let adopted = adopted.filter(|_| kernel.is_some());
+    let place = (config.listen, config.port);
+    let (started, trouble) = match Wireguard::start(&wanted, place, queues, adopted) {
+        Ok((mut wireguard, inbox)) => {
+            if let Some(kernel) = kernel.filter(|_| wireguard.interface.is_kernel) {
+                kernel.tunnel_within(wanted.range.cidr());
+            }
+            let trouble = wireguard.trouble.take();
+            (Some((Arc::new(wireguard), inbox)), trouble)
+        }
+        Err(why) => (None, Some(format!("no WireGuard: {why}"))),
+    };
+    troubles.extend(trouble.inspect(|trouble| tracing::warn!("{trouble}")));
+    started
 }
 
 /// The kernel's programs if they are wanted, or why there are none.
 type Behind = Result<Option<(Kernel, News)>, String>;
 
-/// Makes the TAP: behind the kernel's programs if it can be.
-fn open(port: &str, config: &Config) -> Result<(Vec<Tap>, Behind), TapError> {
-    let behind = |wanted| open_behind_kernel(port, config, wanted);
+/// Makes the TAP: behind the kernel's programs if it can be. Of what a killed daemon forwarded, only what is for
+/// `adopted` tunnel addresses goes on, if there are any.
+fn open(
+    port: &str,
+    config: &Config,
+    adopted: Option<Cidr>,
+) -> Result<(Vec<Tap>, Behind), TapError> {
+    let behind = |wanted| open_behind_kernel(port, config, wanted, adopted);
     Ok(match config.fastdp.as_ref().map(behind) {
         None => (open_as_port(port, config)?, Ok(None)),
         Some(Ok((taps, kernel))) => (taps, Ok(Some(kernel))),
@@ -561,6 +583,7 @@ fn open_behind_kernel(
     port: &str,
     config: &Config,
     wanted: &FastdpConfig,
+    adopted: Option<Cidr>,
 ) -> Result<(Vec<Tap>, (Kernel, News)), StartError> {
     let layer = Layer::FramesBehind(LABEL_BYTES as u8);
     let taps = Tap::create_queues(SLEEVE_NAME, layer, config.queues)?;
@@ -573,16 +596,22 @@ fn open_behind_kernel(
         udp_port: Kind::Fastdp.port(config.port),
         us: config.name,
         has_arp_answers: wanted.has_arp_answers,
+        goes_on_within: adopted,
     };
     // The name may have been another one.
     let names = [TAP_NAME, TAP_NAME_BESIDE].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    let trusted = wanted.ipsec_outside.as_deref();
-    let ipsec = trusted.map(|trusted| Ipsec::guard(setup.udp_port, trusted));
-    let ipsec = ipsec.transpose().map_err(FastdpError::from)?;
-    Ok((taps, Kernel::start(&setup, ipsec)?))
+    let (kernel, news) = Kernel::start(&setup)?;
+    // No programs rely on the seals of a killed daemon any more.
+    if adopted.is_some() {
+        ipsec::remove_all().map_err(FastdpError::from)?;
+    }
+    if let Some(trusted) = &wanted.ipsec_outside {
+        kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
+    }
+    Ok((taps, (kernel, news)))
 }
 
 /// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.
@@ -606,29 +635,4 @@ fn silence_ipv6(interface: &str) {
     {
         tracing::debug!(path, %error, "cannot disable IPv6 on the TAP");
     }
-}
-
-fn bind(listen: Option<IpAddr>, port: u16, threads: usize) -> Result<Sockets, UdpError> {
-    let at = |ip| UdpPair::bind(SocketAddr::new(ip, port), threads);
-    Ok(match listen {
-        Some(ip @ IpAddr::V4(_)) => Sockets {
-            v4: Some(at(ip)?),
-            v6: None,
-        },
-        Some(ip @ IpAddr::V6(_)) => Sockets {
-            v4: None,
-            v6: Some(at(ip)?),
-        },
-        None => {
-            let v4 = at(Ipv4Addr::UNSPECIFIED.into())?;
-            let v6 = has_ipv6()
-                .then(|| at(Ipv6Addr::UNSPECIFIED.into()))
-                .transpose();
-            let v6 = v6.unwrap_or_else(|error| {
-                tracing::warn!(%error, "no tunnels over IPv6");
-                None
-            });
-            Sockets { v4: Some(v4), v6 }
-        }
-    })
 }

@@ -1,23 +1,26 @@
 //! What the threads of the data plane and the control plane have in common: the plan, who is where, and
 //! the word to stop.
 
-use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use overlay::forward::SleevePlan;
+use overlay::forward::ThreadPlan;
 use overlay::mac::MacTable;
 use rustix::fd::OwnedFd;
 
 use crate::events::{Ended, Sender};
 use crate::kernel::Kernel;
+use crate::wireguard::Wireguard;
 
 /// What the threads and the control plane have in common.
 pub(crate) struct Shared {
-    pub(crate) plan: ArcSwap<SleevePlan>,
+    pub(crate) plan: ArcSwap<ThreadPlan>,
     /// The kernel's programs, where they forward.
     pub(crate) kernel: Option<Kernel>,
+    /// The WireGuard of this host, where there is a passphrase.
+    pub(crate) wireguard: Option<Arc<Wireguard>>,
     pub(crate) macs: RwLock<MacTable>,
     pub(crate) stopped: AtomicBool,
     /// Written to make each thread look at `stopped`.
@@ -45,9 +48,24 @@ impl Shared {
     pub(crate) fn stop(&self, why: Ended) {
         self.events.end(why);
         self.stopped.store(true, Ordering::Release);
+        self.wireguard.iter().for_each(|wireguard| wireguard.stop());
         for waker in &self.wakers {
             // Fails only when the counter is full, and then the thread is awake.
             let _ = rustix::io::write(waker, &1_u64.to_ne_bytes());
+        }
+    }
+
+    /// Has WireGuard forget the peers that the programs serve no more.
+    pub(crate) fn release_peers(&self) {
+        if let (Some(kernel), Some(wireguard)) = (&self.kernel, &self.wireguard) {
+            wireguard.release(|| kernel.served());
+        }
+    }
+
+    /// Ends what the kernel forwards, and if that is done what kept it secret. Safe to repeat.
+    pub(crate) fn end_forwarding(&self) {
+        if self.kernel.as_ref().is_none_or(Kernel::stop) {
+            self.wireguard.iter().for_each(|of| of.remove());
         }
     }
 

@@ -17,20 +17,23 @@ use std::time::{Duration, Instant};
 use linux::control::Correspondent;
 use linux::tap::{READ_BYTES, Tap};
 use linux::udp::{RECEIVE_BYTES, Received, UdpLine};
+use overlay::forward::{Framings, SleeveOpening, WireguardOpening};
 use overlay::frame::capture::{CapturePath, Left};
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::merging::{MergeWatch, ReceiveBuffer};
 use overlay::frame::receive::{ReceivePath, Scene};
 use overlay::frame::segment::VnetHeader;
-use overlay::sleeve::framing::SleeveFraming;
+use wg::engine::Inbox;
+use wireguard::inbound::Inbound;
 
 use crate::clock;
 use crate::events::Ended;
 use crate::label::{self, Label, What};
-use crate::lookout::{Lookout, Source, Wait};
-use crate::outlet::{Port, Sockets};
+use crate::lookout::{Lookout, SOCKETS, Source, Wait};
+use crate::outlet::Port;
 use crate::rhythm::{Batch, Expect, Rhythm, Way};
 use crate::shared::Shared;
+use crate::sockets::Sockets;
 
 /// Frames read from the TAP before their datagrams leave.
 const CAPTURE_FRAMES_MAX: usize = 64;
@@ -50,7 +53,7 @@ const ASKS_PER_LOOK: u32 = 8;
 const LOOKS_UNTIL_TAP: u32 = 4;
 /// How long datagrams leave by one line. Whoever has no line leaves by the routes of this moment.
 const LINE_AGE: Duration = Duration::from_secs(1);
-/// Place of the line among the sockets that receive, behind those of IPv4 and IPv6.
+/// Place of the line among the sockets that receive, behind sleeve's of IPv4 and IPv6. Those of our engine follow.
 const LINE: usize = 2;
 
 /// Starts the threads between these ports, two for each queue: one per direction, or one for both if
@@ -95,6 +98,17 @@ fn spawn(
         let why = run_to_its_end(name, || work(&shared, waker, capture, receive));
         shared.stop(why);
     })
+}
+
+/// Starts the thread of our WireGuard engine.
+pub(crate) fn spawn_handshakes(shared: &Arc<Shared>, inbox: Inbox) -> io::Result<JoinHandle<()>> {
+    const NAME: &str = "weft-handshakes";
+    let own = Arc::clone(shared);
+    let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
+        let work = || own.wireguard.iter().try_for_each(|of| of.run(&inbox));
+        own.stop(run_to_its_end(NAME, work));
+    });
+    spawned.inspect_err(|_| shared.stop(Ended::Stopped))
 }
 
 /// Why a thread ended: by itself, by an error, or by a panic.
@@ -232,7 +246,7 @@ fn renew_line(
         let to = peer.address;
         let pair = receive.sockets.towards(to)?;
         let line = pair.line(peer).and_then(|line| {
-            lookout.add(Source::Line, line.as_fd())?;
+            lookout.add(Source::Socket(LINE), line.as_fd())?;
             Ok(line)
         });
         line.inspect_err(|error| tracing::debug!(%to, %error, "no line"))
@@ -241,7 +255,7 @@ fn renew_line(
     if let Some(line) = capture.port.spoken_to.and_then(open).map(Arc::new) {
         capture.port.line = Some(Arc::clone(&line));
         receive.line = Some(line);
-        receive.ready = [true; 3];
+        receive.ready[..=LINE].fill(true);
         receive.recent = LINE;
     }
     Batch::default()
@@ -259,10 +273,10 @@ fn lookout(
         lookout.add(Source::Tap, capture.tap.as_fd())?;
     }
     if let Some(receive) = receive {
-        let sockets = receive.sockets.receivers(receive.queue);
-        for (source, socket) in [Source::V4, Source::V6].into_iter().zip(sockets) {
+        let sockets = receivers(shared, &receive.sockets, None, receive.queue);
+        for (place, socket) in sockets.into_iter().enumerate() {
             if let Some(socket) = socket {
-                lookout.add(source, socket)?;
+                lookout.add(Source::Socket(place), socket)?;
             }
         }
         if receive.queue == 0 {
@@ -282,9 +296,7 @@ fn look(
 ) -> io::Result<()> {
     let seen = |source| match (source, &mut *capture, &mut *receive) {
         (Source::Tap, Some(capture), _) => capture.is_ready = true,
-        (Source::V4, _, Some(receive)) => receive.ready[0] = true,
-        (Source::V6, _, Some(receive)) => receive.ready[1] = true,
-        (Source::Line, _, Some(receive)) => receive.ready[LINE] = true,
+        (Source::Socket(place), _, Some(receive)) => receive.ready[place] = true,
         (Source::Sweep, _, Some(_)) => sweep(shared),
         (_, None, _) | (_, _, None) => {}
     };
@@ -306,7 +318,7 @@ struct Capture {
     port: Port,
     tap: Arc<Tap>,
     counters: Arc<Counters>,
-    path: CapturePath<SleeveFraming>,
+    path: CapturePath<Framings>,
     buffer: Box<[u8]>,
     /// Whether frames may be waiting.
     is_ready: bool,
@@ -412,13 +424,14 @@ struct Receive {
     queue: usize,
     sockets: Arc<Sockets>,
     counters: Arc<Counters>,
-    path: ReceivePath<SleeveFraming>,
+    path: ReceivePath<Framings>,
     arena: Box<[u8]>,
     merge_watch: MergeWatch,
     /// What the peer of a conversation sends arrives here.
     line: Option<Arc<UdpLine>>,
-    /// Whether datagrams may be waiting: by IPv4, by IPv6, on the line.
-    ready: [bool; 3],
+    /// Whether datagrams may be waiting: on each of its [`receivers`].
+    ready: [bool; SOCKETS],
+    inbound: Inbound,
     /// The socket that gave something last.
     recent: usize,
 }
@@ -427,7 +440,8 @@ impl Receive {
     fn new(port: Port, queue: usize, bridge_mtu_bytes: usize) -> Self {
         let sockets = Arc::clone(&port.sockets);
         Self {
-            ready: [true; 3],
+            ready: [true; SOCKETS],
+            inbound: Inbound::default(),
             line: None,
             queue,
             sockets,
@@ -441,8 +455,8 @@ impl Receive {
         }
     }
 
-    const fn is_ready(&self) -> bool {
-        self.ready[0] || self.ready[1] || self.ready[LINE]
+    fn is_ready(&self) -> bool {
+        self.ready != [false; SOCKETS]
     }
 
     /// The socket that gave something last may have more.
@@ -470,8 +484,8 @@ impl Receive {
             1
         };
         let mut filled = 0;
-        let [v4, v6] = self.sockets.receivers(self.queue);
-        let sockets = [v4, v6, self.line.as_deref().map(AsFd::as_fd)];
+        let sockets = receivers(shared, &self.sockets, self.line.as_deref(), self.queue);
+        let engine = shared.wireguard.as_ref().and_then(|of| of.engine());
         for (index, (socket, is_ready)) in sockets.into_iter().zip(&mut self.ready).enumerate() {
             let Some(socket) = socket.filter(|_| *is_ready) else {
                 *is_ready = false;
@@ -491,8 +505,16 @@ impl Receive {
                 count_received(scene, &mut self.merge_watch, got);
                 let size = got.datagram_bytes;
                 let (arena, port) = (&mut self.arena, &mut self.port);
-                self.path
-                    .handle_datagrams(scene, got.from, arena, range, size, port);
+                if let Some(engine) = engine.filter(|_| index > LINE) {
+                    let (engine, now) = ((&**engine, &mut self.inbound), wg::clock::up());
+                    let opening = &mut WireguardOpening::new(&plan, engine, got.from, now);
+                    self.path
+                        .handle_datagrams(scene, opening, arena, range, size, port);
+                } else {
+                    let opening = &mut SleeveOpening::new(&plan, got.from);
+                    self.path
+                        .handle_datagrams(scene, opening, arena, range, size, port);
+                }
                 filled += got.bytes;
                 self.recent = index;
                 batch.add(got.bytes);
@@ -507,8 +529,21 @@ impl Receive {
     }
 }
 
+/// The sockets that the thread of a queue reads, each in its place.
+fn receivers<'s>(
+    shared: &'s Shared,
+    of_sleeve: &'s Sockets,
+    line: Option<&'s UdpLine>,
+    queue: usize,
+) -> [Option<BorrowedFd<'s>>; SOCKETS] {
+    let [v4, v6] = of_sleeve.receivers(queue);
+    let engine = shared.wireguard.as_ref().filter(|of| of.engine().is_some());
+    let [engine_v4, engine_v6] = engine.map_or([None; 2], |of| of.sockets.receivers(queue));
+    [v4, v6, line.map(AsFd::as_fd), engine_v4, engine_v6]
+}
+
 /// Counts what one receive call gave, and says when the kernel stopped merging.
-fn count_received(scene: Scene<'_, SleeveFraming>, watch: &mut MergeWatch, got: Received) {
+fn count_received(scene: Scene<'_, Framings>, watch: &mut MergeWatch, got: Received) {
     let datagrams = got.bytes.div_ceil(got.datagram_bytes.max(1)) as u64;
     let counters = scene.counters;
     counters.receive_buffers.fetch_add(1, Relaxed);

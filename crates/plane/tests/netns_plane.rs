@@ -114,6 +114,7 @@ impl Lab {
                 queues: 1,
                 fastdp: None,
                 no_ipsec: None,
+                wireguard: None,
             };
             let start = || {
                 if plan.one_core {
@@ -678,6 +679,7 @@ fn second_data_plane_on_the_same_port_is_refused() {
         queues: 1,
         fastdp: None,
         no_ipsec: None,
+        wireguard: None,
     };
     let error = lab.in_host(1, || Plane::start(config).err().unwrap().to_string());
     assert!(error.contains(TAP_NAME), "{error}");

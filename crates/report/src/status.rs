@@ -210,6 +210,18 @@ fn attributes(attrs: &Attrs) -> String {
     if let Some(reason) = &attrs.reason {
         words.push(format!("reason={reason}"));
     }
+    if let Some(choice) = &attrs.choice {
+        words.push(format!("choice={choice}"));
+    }
+    if let Some((wireguard, sleeve)) = attrs.wireguard_cost_ns.zip(attrs.sleeve_cost_ns) {
+        words.push(format!("costs=wireguard:{wireguard}ns,sleeve:{sleeve}ns"));
+    }
+    if let Some(endpoint) = &attrs.endpoint {
+        words.push(format!("endpoint={endpoint}"));
+    }
+    if let Some(secs) = attrs.handshake_age_secs {
+        words.push(format!("handshake={secs}s"));
+    }
     if let Some(batches) = &attrs.batches {
         words.push(format!("batches={batches}"));
     }

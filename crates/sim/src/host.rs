@@ -11,6 +11,7 @@ use mesh::{Credentials, DirectPeer, MeshConfig};
 use names::{Hostname, NamesConfig};
 use node::{Command, Config, Input, Node, RequestId};
 use overlay::capabilities::Capability;
+use overlay::offer::{Offer, TunnelRange};
 
 use crate::addresses::ledger::Promises;
 use crate::addresses::peer::is_short;
@@ -267,6 +268,7 @@ impl Host {
         let mut config = Config::new(mesh);
         config.tunnels = site.tunnels.clone();
         config.capabilities = Capability::ALL.into_iter().collect();
+        config.offer = Some(offer(site)).filter(|_| site.tunnels.len() > 1);
         // Often enough to meet faults, and sooner at some than at others.
         config.renewal_interval = Duration::from_secs(60 + site.name.to_u64() % 60);
         config.names = site.names.map(|ahead_secs| NamesConfig {
@@ -275,6 +277,16 @@ impl Host {
         });
         config
     }
+}
+
+/// Costs that go by the name, so that either path is chosen. The model has no use for the key.
+fn offer(site: &Site) -> Offer {
+    let (cost, key) = (site.name.to_u64() / 2 % 3, "00".repeat(32));
+    let word = format!(
+        "paths:auto:{cost}:1:1:{PORT}:userspace:{}:{key}",
+        TunnelRange::USUAL
+    );
+    Offer::of_words(&[word]).expect("it is an offer")
 }
 
 /// A site as an operator names it: its address. Resolution is trivial.

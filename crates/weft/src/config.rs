@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use daemon::config::{
-    Config, ControlGroup, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES, MeshOptions,
-    PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
+    Config, ControlGroup, EncryptedPath, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES,
+    MeshOptions, PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
+    TunnelRange,
 };
 use linux::bridge::{DEFAULT_BRIDGE, DEFAULT_MTU_BYTES};
 use mesh::Password;
@@ -151,6 +152,8 @@ impl<'a> Options<'a> {
             nickname: nickname(flags),
             password: None,
             sleeve_cipher: sleeve_cipher()?,
+            encrypted_path: EncryptedPath::named(&flags.encrypted_path),
+            tunnel_range: tunnel_range(flags.tunnel_range.as_deref())?,
             renewal_interval: flags
                 .rotate_keys_every
                 .as_deref()
@@ -202,6 +205,7 @@ impl<'a> Options<'a> {
             docker_bridge: flags.docker_bridge.clone(),
             mtu_bytes: mtu(flags)?,
             fastdp: fastdp()? && !flags.no_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
+            kernel_wireguard: kernel_wireguard()?,
             arp_answers: !flags.no_arp_answers,
             queues: queues()?,
             docker_address: unless_empty(&flags.docker_api),
@@ -343,6 +347,26 @@ fn fastdp() -> Result<bool, Failure> {
         None | Some("on") => Ok(true),
         Some(text) => {
             let message = format!("invalid WEFT_FASTDP {text:?}: use on or off");
+            Err(Failure::exit(1, message))
+        }
+    }
+}
+
+fn tunnel_range(text: Option<&str>) -> Result<TunnelRange, Failure> {
+    let read = |text: &str| {
+        let range = text.parse();
+        range.map_err(|error| Failure::exit(1, format!("invalid --tunnel-range {text:?}: {error}")))
+    };
+    text.map_or(Ok(TunnelRange::USUAL), read)
+}
+
+/// Whether the kernel's WireGuard is used where there is one.
+fn kernel_wireguard() -> Result<bool, Failure> {
+    match variables::WIREGUARD.read().as_deref() {
+        None | Some("auto") => Ok(true),
+        Some("userspace") => Ok(false),
+        Some(text) => {
+            let message = format!("invalid WEFT_WIREGUARD {text:?}: use auto or userspace");
             Err(Failure::exit(1, message))
         }
     }

@@ -13,9 +13,14 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
     let rotation: Rotation = client.post_json("/v1/rotate-keys", &json!({}))?;
     let renewed = rotation.renewed.iter();
     let renewed = renewed.map(|peer| format!("{peer}: renewed\n"));
+    let agreed = rotation.agreed.iter();
+    let agreed =
+        agreed.map(|peer| format!("{peer}: agreed; both kernels take it within two minutes\n"));
     let fixed = rotation.fixed.iter();
-    let fixed = fixed.map(|peer| format!("{peer}: kept, as it is an original or an older Weft\n"));
-    let mut text: String = renewed.chain(fixed).collect();
+    let fixed = fixed.map(|peer| {
+        format!("{peer}: kept, as it is an original or an older Weft, or IPsec carries\n")
+    });
+    let mut text: String = renewed.chain(agreed).chain(fixed).collect();
     let pending: Vec<_> = rotation.pending.iter().map(ToString::to_string).collect();
     if text.is_empty() && pending.is_empty() {
         text += "no connection is encrypted\n";

@@ -52,7 +52,13 @@ pub(crate) const QUEUES: Variable = Variable {
 /// Whether the kernel forwards what it can (docs/fastdp.md).
 pub(crate) const FASTDP: Variable = Variable {
     name: "WEFT_FASTDP",
-    help: "off: all goes by sleeve, at the usual MTU (on)",
+    help: "off: all goes through the daemon, at the usual MTU (on)",
+};
+
+/// Whose WireGuard it is (docs/encrypted-paths.md).
+pub(crate) const WIREGUARD: Variable = Variable {
+    name: "WEFT_WIREGUARD",
+    help: "userspace: our engine, though the kernel has one (auto)",
 };
 
 /// Where `dns-args` and `dns-lookup` take the name server to be.
@@ -117,6 +123,7 @@ const VARIABLES: &[Variable] = &[
     SLEEVE_CIPHER,
     QUEUES,
     FASTDP,
+    WIREGUARD,
     DNS_ADDRESS,
     DNS_DOMAIN,
 ];

@@ -51,12 +51,12 @@ fn assert_status(mix: &Mix, is_encrypted: bool) {
         if line.is_empty() {
             continue;
         }
-        // The originals of this lab have no fast datapath, and an encrypted one needs ESP, which a kernel may lack.
+        // The originals of this lab have no fast datapath, and Wefts choose by cost.
         let are_wefts = [from, to].map(|at| matches!(mix.peers[at], Peer::Weft(..))) == [true; 2];
         let tunnels: &[&str] = match (are_wefts, is_encrypted) {
             (false, _) => &["sleeve"],
             (true, false) => &["fastdp"],
-            (true, true) => &["sleeve", "fastdp"],
+            (true, true) => &["sleeve", "wireguard"],
         };
         assert!(
             tunnels.iter().any(|tunnel| line.contains(tunnel)),
@@ -163,4 +163,31 @@ fn originals_among_themselves_say_nothing_else_either() {
         };
         assert!(original.log().contains("connection fully established"));
     }
+}
+
+#[test]
+fn three_wefts_and_an_original_are_one_encrypted_network_in_which_each_pair_has_its_path() {
+    let Some(mix) = Mix::start(Recipe::new("WWWO", Shape::Flat, true)) else {
+        return;
+    };
+    let capture = mix.lab.capture();
+    let first = mix.peers[0].host();
+    first.weft(&["stop"]).ok();
+    first.launch(&[
+        "--encrypted-path=wireguard",
+        "--no-dns",
+        &mix.peers[3].host().address(0),
+    ]);
+    mix.wait_connected();
+    first.wait_status("connections", |status| {
+        status.matches(" wireguard (").count() == 2
+    });
+    mix.assert_all_reach_all();
+    assert_status(&mix, true);
+    let [from, to_weft, to_original] = [0, 1, 3].map(|n| mix.peers[n].container());
+    std::thread::scope(|scope| {
+        scope.spawn(|| stream(from, to_original, &address(3), 20));
+        stream(from, to_weft, &address(1), 20);
+    });
+    assert_watched(capture, true);
 }

@@ -25,10 +25,7 @@ const MEBIBYTE: usize = 1 << 20;
 const WIDE: usize = 9000;
 /// MTU of the containers, bytes.
 const CONTAINERS: &str = "8900";
-/// What sleeve adds to a container's IP packet, bytes (IPv4 underlay).
-const OVERHEAD_CLEAR: usize = 62;
-const OVERHEAD_ENCRYPTED: usize = 86;
-/// What an IPv6 underlay adds to that.
+/// What an IPv6 underlay adds to the overhead of a tunnel, bytes.
 const OVERHEAD_IPV6: usize = 20;
 const ADDRESSES: [&str; 2] = ["10.32.0.1", "10.32.0.2"];
 const ADDRESSES_IPV6: [&str; 2] = ["fd32::1", "fd32::2"];
@@ -44,6 +41,34 @@ enum Link {
 }
 
 use Link::{Left, Middle, Right};
+
+/// What carries.
+#[derive(Debug, Clone, Copy)]
+enum Tunnel {
+    Clear,
+    Sleeve,
+    Wireguard,
+}
+
+use Tunnel::{Clear, Sleeve, Wireguard};
+
+impl Tunnel {
+    /// What it adds to a container's IP packet over IPv4, bytes.
+    const fn overhead(self) -> usize {
+        match self {
+            Clear => 62,
+            Sleeve => 86,
+            Wireguard => 110,
+        }
+    }
+
+    const fn flag(self) -> &'static str {
+        match self {
+            Clear | Sleeve => "--encrypted-path=sleeve",
+            Wireguard => "--encrypted-path=wireguard",
+        }
+    }
+}
 
 /// What the underlay speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +108,7 @@ struct Path {
     hosts: [Rc<Host>; 2],
     routers: [Rc<Host>; 2],
     containers: Vec<Container>,
+    tunnel: Tunnel,
     overhead: usize,
     /// Largest packet a container may believe in, bytes.
     believed: Cell<usize>,
@@ -93,11 +119,10 @@ struct Path {
 
 impl Path {
     /// The path, its links as wide as `links` says; nothing runs yet.
-    fn new(underlay: Underlay, is_encrypted: bool, links: [usize; 3]) -> Option<Self> {
-        let lab = if is_encrypted {
-            Lab::encrypted()?
-        } else {
-            Lab::plain()?
+    fn new(underlay: Underlay, tunnel: Tunnel, links: [usize; 3]) -> Option<Self> {
+        let lab = match tunnel {
+            Clear => Lab::plain()?,
+            Sleeve | Wireguard => Lab::encrypted()?,
         };
         let [a, r1, r2, b] = ["a", "r1", "r2", "b"].map(|name| lab.host(name));
         for (number, hosts) in (1..).zip([[&a, &r1], [&r1, &r2], [&r2, &b]]) {
@@ -118,15 +143,12 @@ impl Path {
                 router.namespace.run("sysctl", &["-q", "-w", forward]);
             }
         }
-        let overhead = if is_encrypted {
-            OVERHEAD_ENCRYPTED
-        } else {
-            OVERHEAD_CLEAR
-        };
+        let overhead = tunnel.overhead();
         let path = Self {
             hosts: [a, b],
             routers: [r1, r2],
             containers: Vec::new(),
+            tunnel,
             overhead: match underlay {
                 Underlay::Ipv4 => overhead,
                 Underlay::Ipv6 => overhead + OVERHEAD_IPV6,
@@ -143,7 +165,7 @@ impl Path {
 
     /// Starts the daemons and attaches the containers.
     fn start(mut self) -> Self {
-        self.hosts[0].launch(&["--mtu", CONTAINERS]);
+        self.hosts[0].launch(&["--mtu", CONTAINERS, self.tunnel.flag()]);
         let peer = SocketAddr::new(self.hosts[0].address(0).parse().expect("an address"), 6783);
         let peer = peer.to_string();
         self.hosts[1].launch(&["--mtu", CONTAINERS, &peer]);
@@ -286,11 +308,11 @@ fn nft_works() -> bool {
 }
 
 /// Every link becomes narrower under load, one after the other.
-fn shrink(underlay: Underlay, is_encrypted: bool, is_silent: bool, steps: &[(Link, usize)]) {
+fn shrink(underlay: Underlay, tunnel: Tunnel, is_silent: bool, steps: &[(Link, usize)]) {
     if !nft_works() {
         return;
     }
-    let Some(path) = Path::new(underlay, is_encrypted, [WIDE; 3]) else {
+    let Some(path) = Path::new(underlay, tunnel, [WIDE; 3]) else {
         return;
     };
     if is_silent {
@@ -309,11 +331,11 @@ const SIDES_FIRST: [(Link, usize); 3] = [(Right, 1500), (Left, 1280), (Middle, 5
 const NARROW_IPV6: [(Link, usize); 2] = [(Middle, 1500), (Right, 1280)];
 
 /// A path that was narrow from the start becomes wide under load.
-fn grow(is_encrypted: bool, is_silent: bool, links: [usize; 3], steps: &[(Link, usize)]) {
+fn grow(tunnel: Tunnel, is_silent: bool, links: [usize; 3], steps: &[(Link, usize)]) {
     if !nft_works() {
         return;
     }
-    let Some(path) = Path::new(Underlay::Ipv4, is_encrypted, links) else {
+    let Some(path) = Path::new(Underlay::Ipv4, tunnel, links) else {
         return;
     };
     if is_silent {
@@ -348,11 +370,14 @@ fn all_at_once(cases: &[(&str, fn())]) {
 fn paths_that_shrink_carry_on() {
     use Underlay::{Ipv4, Ipv6};
     all_at_once(&[
-        ("told", || shrink(Ipv4, false, false, &MIDDLE_FIRST)),
+        ("told", || shrink(Ipv4, Clear, false, &MIDDLE_FIRST)),
         ("told, encrypted", || {
-            shrink(Ipv4, true, false, &SIDES_FIRST);
+            shrink(Ipv4, Sleeve, false, &SIDES_FIRST);
         }),
-        ("told, IPv6", || shrink(Ipv6, false, false, &NARROW_IPV6)),
+        ("told, WireGuard", || {
+            shrink(Ipv4, Wireguard, false, &MIDDLE_FIRST)
+        }),
+        ("told, IPv6", || shrink(Ipv6, Clear, false, &NARROW_IPV6)),
     ]);
 }
 
@@ -361,12 +386,18 @@ fn paths_that_shrink_carry_on() {
 fn paths_that_shrink_in_silence_carry_on() {
     use Underlay::{Ipv4, Ipv6};
     all_at_once(&[
-        ("silent", || shrink(Ipv4, false, true, &SIDES_FIRST)),
+        ("silent", || shrink(Ipv4, Clear, true, &SIDES_FIRST)),
         ("silent, encrypted", || {
-            shrink(Ipv4, true, true, &MIDDLE_FIRST);
+            shrink(Ipv4, Sleeve, true, &MIDDLE_FIRST);
+        }),
+        ("silent, WireGuard", || {
+            shrink(Ipv4, Wireguard, true, &SIDES_FIRST)
+        }),
+        ("silent, WireGuard, IPv6", || {
+            shrink(Ipv6, Wireguard, true, &NARROW_IPV6)
         }),
         ("silent, encrypted, IPv6", || {
-            shrink(Ipv6, true, true, &NARROW_IPV6);
+            shrink(Ipv6, Sleeve, true, &NARROW_IPV6);
         }),
     ]);
 }
@@ -375,20 +406,23 @@ fn paths_that_shrink_in_silence_carry_on() {
 fn paths_that_grow_are_used() {
     all_at_once(&[
         ("although the kernel remembers it narrow", || {
-            grow(false, false, [WIDE, 576, WIDE], &[(Middle, WIDE)]);
+            grow(Clear, false, [WIDE, 576, WIDE], &[(Middle, WIDE)]);
         }),
         ("silent, encrypted", || {
-            grow(true, true, [WIDE, 1280, WIDE], &[(Middle, WIDE)]);
+            grow(Sleeve, true, [WIDE, 1280, WIDE], &[(Middle, WIDE)]);
+        }),
+        ("silent, WireGuard", || {
+            grow(Wireguard, true, [WIDE, 1400, WIDE], &[(Middle, WIDE)])
         }),
         ("own interface, encrypted", || {
-            grow(true, false, [1500, WIDE, WIDE], &[(Left, WIDE)]);
+            grow(Sleeve, false, [1500, WIDE, WIDE], &[(Left, WIDE)]);
         }),
     ]);
 }
 
 #[test]
 fn syns_offer_what_the_path_carries() {
-    let Some(path) = Path::new(Underlay::Ipv4, true, [WIDE, 1400, WIDE]) else {
+    let Some(path) = Path::new(Underlay::Ipv4, Sleeve, [WIDE, 1400, WIDE]) else {
         return;
     };
     let path = path.start();

@@ -67,11 +67,15 @@ fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
 /// F36.
 #[test]
 fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost() {
-    for cipher in ["auto", "secretbox"] {
+    for (path, cipher) in [
+        ("sleeve", "auto"),
+        ("sleeve", "secretbox"),
+        ("wireguard", "auto"),
+    ] {
         let Some(lab) = Lab::encrypted() else { return };
         let hosts = lab.hosts(["a", "b"]);
         hosts[0].set_environment("WEFT_SLEEVE_CIPHER", cipher);
-        hosts[0].launch(&["--rotate-keys-every", "10s"]);
+        hosts[0].launch(&["--rotate-keys-every", "10s", "--encrypted-path", path]);
         hosts[1].join(&[&hosts[0]]);
         hosts.iter().for_each(|host| host.wait_established(1));
         let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);

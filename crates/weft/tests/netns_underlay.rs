@@ -102,7 +102,7 @@ fn one_direction_of_dialling_is_enough_encrypted() {
     one_way(&lab);
 }
 
-fn translated(lab: &Lab) {
+fn translated(lab: &Lab, path: &str) {
     if !nft_works() {
         return;
     }
@@ -126,7 +126,7 @@ fn translated(lab: &Lab) {
     hosts[0]
         .namespace
         .ip(&["route", "add", "default", "via", "192.168.50.2"]);
-    hosts[1].launch(&[]);
+    hosts[1].launch(&["--encrypted-path", path]);
     hosts[0].launch(&["198.51.100.1"]);
     hosts.iter().for_each(|host| host.wait_established(1));
     let status = hosts[1].status("connections");
@@ -134,21 +134,51 @@ fn translated(lab: &Lab) {
         status.contains("<- 198.51.100.2:"),
         "seen from the translated address: {status}"
     );
-    assert_pair_works(&pair(lab, &hosts));
+    let containers = pair(lab, &hosts);
+    assert_pair_works(&containers);
+    if path != "wireguard" {
+        return;
+    }
+    // The router forgets who is who, and gives out another port.
+    hosts[1].wait_status("connections", |status| {
+        status.contains(" endpoint=198.51.100.2:")
+    });
+    let moved = "add table ip moved { chain out { type filter hook postrouting priority 200; \
+        udp dport 6785 ip daddr 198.51.100.1 udp sport set 4444; }; \
+        chain in { type filter hook prerouting priority -300; iifname eth1 udp sport 6785 udp dport != 4444 drop; \
+        udp dport 4444 udp dport set PORT; }; }";
+    let status = hosts[1].status("connections");
+    let port = status
+        .split(" endpoint=198.51.100.2:")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next());
+    router
+        .namespace
+        .run("nft", &[&moved.replace("PORT", port.expect("seen above"))]);
+    assert_pings(&containers[0].namespace, "10.32.0.2");
+    let status = hosts[1].status("connections");
+    assert!(status.contains(" endpoint=198.51.100.2:4444 "), "{status}");
 }
 
 /// F19: only outbound allowed, addresses and ports rewritten.
 #[test]
 fn a_host_behind_nat_takes_part() {
     let Some(lab) = Lab::plain() else { return };
-    translated(&lab);
+    translated(&lab, "auto");
 }
 
 /// F19, encrypted.
 #[test]
 fn a_host_behind_nat_takes_part_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
-    translated(&lab);
+    translated(&lab, "sleeve");
+}
+
+/// F19, by WireGuard.
+#[test]
+fn a_host_behind_nat_takes_part_by_wireguard_and_loses_nothing_when_its_port_changes() {
+    let Some(lab) = Lab::encrypted() else { return };
+    translated(&lab, "wireguard");
 }
 
 #[test]

@@ -17,16 +17,23 @@ use serde_json::{Value, json};
 /// F26.
 #[test]
 fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
-    for (network, mtu_bytes) in [("192.168.77", 1500), ("192.168.77", 576), ("fd77::", 1280)] {
+    let underlays = [("192.168.77", 1500), ("192.168.77", 576), ("fd77::", 1280)];
+    let cases = ["sleeve", "wireguard"].map(|path| underlays.map(|underlay| (path, underlay)));
+    for (path, (network, mtu_bytes)) in cases.into_iter().flatten() {
         let Some(lab) = Lab::encrypted() else { return };
         let [a, b] = ["a", "b"].map(|name| lab.host(name));
         lab.network(network, &[&a, &b]);
         lab.limit_underlay(mtu_bytes);
-        a.launch(&[]);
+        a.launch(&["--encrypted-path", path]);
         b.join(&[&a]);
+        for host in [&a, &b] {
+            host.wait_status("connections", |status| {
+                status.contains(" reason=preferred ")
+            });
+        }
         let _containers = talking(&lab, [&a, &b]);
         for (here, there) in [(&a, &b), (&b, &a)] {
-            let line = format!("sealed    {} by sleeve; floods and unicast\n", label(there));
+            let line = format!("sealed    {} by {path}; floods and unicast\n", label(there));
             assert_eq!(said(here, "").out, line);
         }
     }

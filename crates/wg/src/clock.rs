@@ -6,12 +6,12 @@ use rustix::time::{ClockId, clock_gettime};
 use wireguard::output::Now;
 
 /// Time since the machine started. It goes on while the machine is suspended: keys get old then, too.
-pub(crate) fn up() -> Duration {
+pub fn up() -> Duration {
     read(ClockId::Boottime)
 }
 
 /// That, and the time since 1970.
-pub(crate) fn now() -> Now {
+pub fn now() -> Now {
     Now {
         up: up(),
         unix: read(ClockId::Realtime),

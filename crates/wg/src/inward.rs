@@ -10,6 +10,7 @@ use std::time::Duration;
 use linux::port::{Arrival, receive};
 use linux::tap::Tap;
 use linux::udp::RECEIVE_BYTES;
+use overlay::forward::Handshakes as _;
 use overlay::frame::merge::{Merger, PARTS_MAX};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
 use rustix::fd::BorrowedFd;
@@ -61,7 +62,7 @@ impl<'s> Inward<'s> {
 
     /// Takes what a socket has, as much as there is room for. True: that was all, and a flood with nobody's packets in it.
     pub(crate) fn take_all(&mut self, socket: BorrowedFd<'_>) -> bool {
-        self.inbound.begin(&self.shared.table);
+        self.inbound.begin(self.shared.engine.table());
         let now = clock::up();
         self.barren = self.barren.saturating_add(1);
         let (mut filled, mut is_drained) = (0, false);
@@ -87,7 +88,7 @@ impl<'s> Inward<'s> {
         }
         let (shared, tun) = (self.shared, self.tun);
         self.inbound
-            .flush(now, &mut |event: Event| shared.tell(event));
+            .flush(now, &mut |event: Event| shared.engine.tell(event));
         self.merger
             .flush(&mut self.arena, &mut |header: &_, arena: &_, parts: &_| {
                 inject(tun, *header, arena, parts);
@@ -105,15 +106,15 @@ impl<'s> Inward<'s> {
         match kind(datagram) {
             Some(Kind::Data) => {}
             Some(Kind::Initiation | Kind::Response | Kind::Cookie) => {
-                shared.waiting.tell_datagram(from, datagram);
+                shared.engine.hand_over(from, datagram);
                 return;
             }
             None => return,
         }
-        let mut tell = |event: Event| shared.tell(event);
+        let mut tell = |event: Event| shared.engine.tell(event);
         let opened = self
             .inbound
-            .open(&shared.table, from, datagram, now, &mut tell);
+            .open(shared.engine.table(), from, datagram, now, &mut tell);
         if opened.is_ok() {
             self.barren = 0;
         }

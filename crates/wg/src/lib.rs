@@ -9,14 +9,16 @@
 //! ```
 //!
 //! Each queue has two threads (`threads`), one for each way, which never wait for the one that does handshakes and timers.
-//! What the protocol says is in `wireguard`, what is cut and merged in `overlay::frame`.
+//! What the protocol says is in `wireguard`, what is cut and merged in `overlay::frame`. A daemon's data plane runs the same
+//! [`engine`], with frames in the place of packets.
 
-mod clock;
+pub mod clock;
 mod control;
+pub mod engine;
 mod inward;
 mod outward;
 mod shared;
-mod socket;
+pub mod socket;
 mod threads;
 mod waiting;
 
@@ -75,13 +77,15 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
         }
     }
     let links = Watch::links()?;
-    let socket = Socket::bind(&name)?;
+    let socket = Socket::bind(socket::usual_path(&name))?;
     let port = Port::bind(0, tuns.len())?;
-    let (shared, events) = Shared::new(tuns, port).map_err(failed("descriptors"))?;
+    let (shared, inbox) = Shared::new(tuns, port).map_err(failed("descriptors"))?;
     let shared = Arc::new(shared);
     threads::spawn_all(&shared).map_err(failed("threads"))?;
     shared::spawn("wg-control", &shared, move |shared| {
-        control::run(shared, &events)
+        shared
+            .engine
+            .run(&inbox, &mut control::Control::new(shared))
     })
     .map_err(failed("threads"))?;
     socket.serve(&shared).map_err(failed("threads"))?;
@@ -130,7 +134,7 @@ fn wait(
             {
                 shared.was_set_down.store(true, SeqCst);
             }
-            shared.waiting.tell_changed();
+            shared.engine.tell_changed();
         }
         let _ = rustix::io::read(&watch, &mut [0; 4096]);
     }

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use linux::tap::READ_BYTES;
+use overlay::forward::Handshakes as _;
 use overlay::frame::segment::{SuperFrame, VNET_HEADER_BYTES, VnetHeader, complete_checksum};
 use overlay::frame::train::RUN_DATAGRAMS_MAX;
 use wire::ethernet::{ETHERNET_HEADER_BYTES, ethertype};
@@ -195,7 +196,7 @@ impl<'s> Outward<'s> {
         {
             return Some(Arc::clone(lane));
         }
-        let lane = Arc::clone(self.shared.table.routes().find(destination)?);
+        let lane = Arc::clone(self.shared.engine.table().routes().find(destination)?);
         self.recent = Some((destination, Arc::clone(&lane)));
         Some(lane)
     }
@@ -277,7 +278,7 @@ impl<'s> Train<'s> {
         self.mtu_bytes = self.shared.mtu_bytes.load(Relaxed);
         if now >= self.mtu_looked + MTU_LOOK {
             self.mtu_looked = now;
-            self.shared.waiting.tell_changed();
+            self.shared.engine.tell_changed();
         }
     }
 
@@ -290,7 +291,9 @@ impl<'s> Train<'s> {
         }
         self.end();
         let shared = self.shared;
-        let way = lane.way_since(since, self.now, &mut |event: Event| shared.tell(event));
+        let way = lane.way_since(since, self.now, &mut |event: Event| {
+            shared.engine.tell(event)
+        });
         self.aim = way.map(|way| (Arc::clone(lane), way, congestion));
         self.aim.is_some()
     }
@@ -331,7 +334,7 @@ impl<'s> Train<'s> {
             let to = correspondent(way.endpoint);
             // Before they leave: the answer may be faster than we.
             lane.note_sent(bytes.len(), true, self.now, &mut |event: Event| {
-                self.shared.tell(event)
+                self.shared.engine.tell(event)
             });
             if let Err(error) = port.send(to, *congestion, bytes, self.datagram_bytes) {
                 tracing::debug!(to = %to.address, %error, "packets not sent");

@@ -3,21 +3,16 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use linux::port::Port;
 use linux::tap::Tap;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
-use wireguard::device::Device;
-use wireguard::inbound::Table;
-use wireguard::lane::Event;
-use zeroize::Zeroizing;
 
 use crate::clock;
-use crate::waiting::{News, Waiting};
+use crate::engine::{Engine, Inbox};
 
 /// Largest packet unless somebody says otherwise, bytes: what fits into 1500 over IPv6.
 pub(crate) const MTU_BYTES: u32 = 1420;
@@ -43,37 +38,32 @@ pub(crate) struct Shared {
     pub(crate) mtu_bytes: AtomicUsize,
     /// Whether the interface was set down since the control thread last looked.
     pub(crate) was_set_down: AtomicBool,
-    pub(crate) table: Arc<Table>,
-    device: Mutex<Device>,
-    pub(crate) waiting: Waiting,
+    pub(crate) engine: Engine,
     /// Written to when a thread has ended.
     pub(crate) ended: OwnedFd,
     why: Mutex<Option<io::Error>>,
 }
 
 impl Shared {
-    pub(crate) fn new(tuns: Vec<Tap>, port: Port) -> io::Result<(Self, Receiver<News>)> {
+    pub(crate) fn new(tuns: Vec<Tap>, port: Port) -> io::Result<(Self, Inbox)> {
         let bell = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let queue = |tun| {
             let (ready, moved) = (bell()?, bell()?);
             Ok(Queue { tun, ready, moved })
         };
-        let mut device = Device::new(*entropy()?);
-        device.set_up(false, clock::now());
-        let (waiting, receiver) = Waiting::new();
+        let (engine, inbox) = Engine::new()?;
+        engine.device().set_up(false, clock::now());
         let shared = Self {
             queues: tuns.into_iter().map(queue).collect::<io::Result<_>>()?,
             port: ArcSwap::from_pointee(port),
             mark: AtomicUsize::new(0),
             mtu_bytes: AtomicUsize::new(MTU_BYTES as usize),
             was_set_down: AtomicBool::new(false),
-            table: device.table(),
-            device: Mutex::new(device),
-            waiting,
+            engine,
             ended: bell()?,
             why: Mutex::new(None),
         };
-        Ok((shared, receiver))
+        Ok((shared, inbox))
     }
 
     /// The interface, to ask it something.
@@ -81,28 +71,11 @@ impl Shared {
         &self.queues[0].tun
     }
 
-    /// The control half. Threads that carry packets never ask for it.
-    pub(crate) fn device(&self) -> MutexGuard<'_, Device> {
-        self.device.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Tells the control thread of an event, without waiting. False: too much waits already.
-    pub(crate) fn tell(&self, event: Event) -> bool {
-        self.waiting.tell(News::Event(event))
-    }
-
     /// Why a thread ended.
     pub(crate) fn reason(&self) -> io::Result<()> {
         let mut why = self.why.lock().unwrap_or_else(PoisonError::into_inner);
         why.take().map_or(Ok(()), Err)
     }
-}
-
-/// Bytes nobody can know.
-pub(crate) fn entropy() -> io::Result<Zeroizing<[u8; 32]>> {
-    let mut bytes = Zeroizing::new([0; 32]);
-    rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty())?;
-    Ok(bytes)
 }
 
 /// Rings a bell.
@@ -133,17 +106,4 @@ pub(crate) fn spawn(
         ring(&shared.ended);
     });
     spawned.map(drop)
-}
-
-/// Does something with keys, and writes over what that left on the stack.
-pub(crate) fn without_traces<T>(work: impl FnOnce() -> T) -> T {
-    /// More than a handshake takes, bytes.
-    const STACK_BYTES: usize = 48 << 10;
-    #[inline(never)]
-    fn below<T>(work: impl FnOnce() -> T) -> T {
-        work()
-    }
-    let done = below(work);
-    zeroize::zeroize_stack::<STACK_BYTES>();
-    done
 }

@@ -18,7 +18,8 @@ use wireguard::settings::{Settings, WrongSetting};
 use zeroize::Zeroizing;
 
 use crate::clock;
-use crate::shared::{Shared, ring, without_traces};
+use crate::engine::{Engine, without_traces};
+use crate::shared::{Shared, ring};
 
 /// Where all implementations have them.
 const DIRECTORY: &str = "/var/run/wireguard";
@@ -42,8 +43,16 @@ pub enum SocketError {
     System(PathBuf, io::Error),
 }
 
-/// A socket of our own.
-pub(crate) struct Socket {
+/// Does what a request says.
+type Answer = dyn Fn(&[u8]) -> Result<Zeroizing<String>, Errno> + Send + Sync;
+
+/// Where `wg` looks for the socket of an interface.
+pub fn usual_path(interface: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(format!("{interface}.sock"))
+}
+
+/// A socket of our own. It goes when this is dropped.
+pub struct Socket {
     listener: UnixListener,
     path: PathBuf,
     inode: u64,
@@ -51,12 +60,13 @@ pub(crate) struct Socket {
 
 impl Socket {
     /// Makes the one of an interface; what a process left that is gone gives way.
-    pub(crate) fn bind(interface: &str) -> Result<Self, SocketError> {
-        let path = Path::new(DIRECTORY).join(format!("{interface}.sock"));
+    pub fn bind(path: PathBuf) -> Result<Self, SocketError> {
         let failed = |error| SocketError::System(path.clone(), error);
         let mut directory = std::fs::DirBuilder::new();
         directory.recursive(true).mode(0o755);
-        directory.create(DIRECTORY).map_err(failed)?;
+        directory
+            .create(path.parent().unwrap_or(&path))
+            .map_err(failed)?;
         if UnixStream::connect(&path).is_ok() {
             return Err(SocketError::InUse(path));
         }
@@ -89,18 +99,37 @@ impl Socket {
     /// Serves clients on threads of their own.
     pub(crate) fn serve(&self, shared: &Arc<Shared>) -> io::Result<()> {
         let listener = self.listener.try_clone()?;
-        crate::shared::spawn("wg-socket", shared, {
-            let shared = Arc::clone(shared);
-            move |_| {
-                serve_all(listener.incoming(), &shared);
-                Ok(())
-            }
+        let answer = answering(shared);
+        crate::shared::spawn("wg-socket", shared, move |_| {
+            serve_all(listener.incoming(), &answer);
+            Ok(())
         })
+    }
+
+    /// Lets clients see an engine that listens on this port, and change nothing of it.
+    pub fn show(&self, engine: &Arc<Engine>, port: u16) -> io::Result<()> {
+        let (listener, engine) = (self.listener.try_clone()?, Arc::downgrade(engine));
+        let answer: Arc<Answer> = Arc::new(move |request| {
+            if !request.starts_with(b"get=1\n") {
+                return Err(Errno::PERM);
+            }
+            let engine = engine.upgrade().ok_or(Errno::NODEV)?;
+            Ok(engine.device().describe(port, 0))
+        });
+        let thread = std::thread::Builder::new().name("wg-socket".to_owned());
+        thread
+            .spawn(move || serve_all(listener.incoming(), &answer))
+            .map(drop)
     }
 }
 
+fn answering(shared: &Arc<Shared>) -> Arc<Answer> {
+    let shared = Arc::clone(shared);
+    Arc::new(move |request| answer(request, &shared))
+}
+
 /// Serves whoever comes. That the system lacks something for one of them is no reason to end the interface.
-fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, shared: &Arc<Shared>) {
+fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc<Answer>) {
     // Each client holds one more.
     let places = Arc::new(());
     for client in clients {
@@ -108,10 +137,10 @@ fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, shared: &Arc
             if Arc::strong_count(&places) > CLIENTS_MAX {
                 return Ok(());
             }
-            let (shared, place) = (Arc::clone(shared), Arc::clone(&places));
+            let (answer, place) = (Arc::clone(answer), Arc::clone(&places));
             let thread = std::thread::Builder::new().name("wg-client".to_owned());
             let spawned = thread.spawn(move || {
-                if let Err(error) = talk(&stream, &shared) {
+                if let Err(error) = talk(&stream, &*answer) {
                     tracing::debug!(%error, "client of the configuration socket");
                 }
                 drop(place);
@@ -204,14 +233,14 @@ impl<S: Read> Requests<S> {
 }
 
 /// Serves one client until it goes.
-fn talk(mut stream: &UnixStream, shared: &Shared) -> io::Result<()> {
+fn talk(mut stream: &UnixStream, answer: &Answer) -> io::Result<()> {
     let mut requests = Requests::new(stream);
     while let Some(request) = requests.next()? {
-        let (answer, errno) =
-            match request.and_then(|request| without_traces(|| answer(&request, shared))) {
-                Ok(answer) => (answer, 0),
-                Err(errno) => (Zeroizing::default(), -errno.raw_os_error()),
-            };
+        let (answer, errno) = match request.and_then(|request| without_traces(|| answer(&request)))
+        {
+            Ok(answer) => (answer, 0),
+            Err(errno) => (Zeroizing::default(), -errno.raw_os_error()),
+        };
         stream.write_all(answer.as_bytes())?;
         stream.write_all(format!("errno={errno}\n\n").as_bytes())?;
     }
@@ -232,7 +261,7 @@ fn answer(request: &[u8], shared: &Shared) -> Result<Zeroizing<String>, Errno> {
 }
 
 fn describe(shared: &Shared) -> Zeroizing<String> {
-    let device = shared.device();
+    let device = shared.engine.device();
     let number = shared.port.load().number();
     let mark = u32::try_from(shared.mark.load(Relaxed)).unwrap_or_default();
     device.describe(number, mark)
@@ -254,7 +283,7 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
         }
     };
     // Requests take turns, also with the port and its mark.
-    let mut device = shared.device();
+    let mut device = shared.engine.device();
     if let Err(error) = set_port(shared, settings.listen_port, settings.mark) {
         drop(device);
         tracing::warn!("configuration refused: {error}");
@@ -263,7 +292,7 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
     device.apply(settings, clock::now());
     drop(device);
     // If it hears of nothing now, it has much to do and looks soon.
-    shared.waiting.tell_changed();
+    shared.engine.tell_changed();
     Ok(())
 }
 
@@ -318,7 +347,7 @@ mod tests {
     /// What a client hears that sends this and then no more.
     fn ask(request: &[u8]) -> String {
         let (mut client, server) = UnixStream::pair().unwrap();
-        serve_all([Ok(server)].into_iter(), &shared());
+        serve_all([Ok(server)].into_iter(), &answering(&shared()));
         client.write_all(request).unwrap();
         client.shutdown(std::net::Shutdown::Write).unwrap();
         let mut answer = String::new();
@@ -400,7 +429,7 @@ mod tests {
     fn a_client_that_cannot_be_let_in_does_not_keep_others_out() {
         let (mut client, server) = UnixStream::pair().unwrap();
         let refused = Err(Errno::MFILE.into());
-        serve_all([refused, Ok(server)].into_iter(), &shared());
+        serve_all([refused, Ok(server)].into_iter(), &answering(&shared()));
         client.write_all(b"set=2\n\n").unwrap();
         let mut answer = [0; 11];
         client.read_exact(&mut answer).unwrap();

@@ -18,7 +18,7 @@ use crate::cookie::{Door, Shown};
 use crate::crypto::hash;
 use crate::inbound::Table;
 use crate::keys::{PrivateKey, PublicKey, to_hex};
-use crate::lane::{Endpoint, Event};
+use crate::lane::{Endpoint, Event, Lane};
 use crate::limiter::Limiter;
 use crate::means::Means;
 use crate::message::{Kind, kind, number_at};
@@ -74,6 +74,24 @@ impl Device {
     /// What threads that carry packets look things up in.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.means.table)
+    }
+
+    /// What those threads know of a peer, for as long as it is one.
+    pub fn lane(&self, key: &PublicKey) -> Option<Arc<Lane>> {
+        Some(Arc::clone(&self.peers.get(key)?.lane))
+    }
+
+    /// Time since 1970 of the last handshake with a peer.
+    pub fn shaken(&self, key: &PublicKey) -> Option<Duration> {
+        self.peers.get(key)?.shaken
+    }
+
+    /// Begins a handshake with a peer now, however young the last is: both ends have another pre-shared key. The session
+    /// goes on until it is done.
+    pub fn shake(&mut self, key: PublicKey, now: Now) {
+        if self.is_up {
+            self.with(key, |peer, means| peer.begin_anew(means, now));
+        }
     }
 
     /// Looks where peers are, as far as is known. Who calls from there gets its cookie however many strangers want one.
@@ -248,9 +266,8 @@ impl Device {
         for peer in settings.peers {
             self.apply_peer(peer, now);
         }
-        let lane = |key: &PublicKey| Some(Arc::clone(&self.peers.get(key)?.lane));
         let routes = self.allowed_ips.iter();
-        let routes = routes.filter_map(|(prefix, key)| Some((*prefix, lane(key)?)));
+        let routes = routes.filter_map(|(prefix, key)| Some((*prefix, self.lane(key)?)));
         self.means.table.set_routes(Routes::new(routes));
     }
 

@@ -158,6 +158,12 @@ impl Inbound {
         Ok(Some(packet.start..packet.start + header.bytes))
     }
 
+    /// Whose session the last message named, if there is such a one.
+    #[inline]
+    pub fn peer(&self) -> Option<PublicKey> {
+        Some(self.current.as_ref()?.receiver.lane.peer())
+    }
+
     /// Ends a batch: what was received is counted.
     pub fn flush(&mut self, now: Duration, tell: &mut impl Tell) {
         let Some(current) = self.current.take().filter(|current| current.bytes > 0) else {

@@ -148,6 +148,16 @@ impl Lane {
         Some(Way { session, endpoint })
     }
 
+    /// Completes a message by the session there is, as [`Session::seal`] does; false without one. Whether it may still be
+    /// sent, and where to, [`Self::way`] says.
+    #[inline]
+    pub fn seal(&self, message: &mut [u8]) -> bool {
+        let sending = self.sending.read().unwrap_or_else(PoisonError::into_inner);
+        sending
+            .as_ref()
+            .is_some_and(|session| session.seal(message))
+    }
+
     /// Asks for a handshake for something that happened `at` some time, unless that was done about then or later.
     pub(crate) fn ask(&self, at: Duration, tell: &mut impl Tell) {
         let is_new = self

@@ -164,6 +164,13 @@ impl Peer {
         }
     }
 
+    /// Begins one whatever went before.
+    pub(crate) fn begin_anew(&mut self, means: &mut Means, now: Now) {
+        self.settle(means, now);
+        (self.retries, self.begun) = (0, None);
+        self.ask(means, now);
+    }
+
     fn ask(&mut self, means: &mut Means, now: Now) {
         if self
             .begun

@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    /// The numbers are written out: who makes the window smaller is to hear of it.
+    /// The numbers are written out: who makes the window smaller is to hear of it. F44.
     #[test]
     fn a_message_may_be_8192_behind_the_next_and_no_more() {
         let mut window = ReplayWindow::default();

@@ -188,7 +188,7 @@ mod tests {
         (session(keys(1, 2), true), session(keys(2, 1), false))
     }
 
-    /// The kernel reads the place of a session, to whom all memory is bytes.
+    /// The kernel reads the place of a session, to whom all memory is bytes. F36.
     #[test]
     fn nothing_of_its_keys_is_left_where_a_session_was() {
         let (one, _) = pair();
@@ -221,6 +221,7 @@ mod tests {
         assert!(says(0) && says(2) && !says(1));
     }
 
+    /// F48.
     #[test]
     fn numbers_end_before_they_come_again() {
         let (one, other) = pair();
@@ -236,6 +237,7 @@ mod tests {
         }
     }
 
+    /// F45.
     #[test]
     fn a_message_is_taken_once_and_only_as_it_was_sent() {
         let (one, other) = pair();

@@ -298,7 +298,7 @@ fn a_response_that_was_held_back_until_another_session_was_in_use_is_not_taken()
     assert_eq!(scene.heard(1), [&b"question"[..], b"answer"]);
 }
 
-/// "Message limits not enforced".
+/// "Message limits not enforced". F49.
 #[test]
 fn either_end_renews_a_session_on_which_it_has_sent_very_many_messages() {
     for (from, to) in [(0, 1), (1, 0)] {
@@ -436,7 +436,7 @@ fn who_starts_again_with_a_clock_that_is_behind_is_named_by_its_peer() {
     assert!(mins(59) < by && by <= mins(60), "{by:?}");
 }
 
-/// "Changed pre-shared key not applied".
+/// "Changed pre-shared key not applied". F36.
 #[test]
 fn a_changed_preshared_key_counts_from_the_next_handshake_on() {
     let mut scene = Scene::pair();
@@ -468,6 +468,7 @@ fn a_packet_from_an_address_of_another_peer_is_dropped_also_where_one_holds_the_
     assert_eq!(scene.heard(0), [b"own".to_vec(), b"also own".to_vec()]);
 }
 
+/// F43.
 #[test]
 fn messages_that_come_twice_late_or_altered_are_taken_once_or_not_at_all() {
     let mut scene = Scene::pair();

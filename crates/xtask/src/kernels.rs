@@ -6,7 +6,7 @@
 //!
 //! `kernels/hosts.sh` is the script, `kernels/init.sh` what makes a machine of a kernel. Given the path of an original,
 //! `kernels/mixes.sh` runs as well, where kernels forward between both: this machine's may lack what the original needs.
-//! `kernels/wireguard.sh` has a kernel's WireGuard as the peer of ours.
+//! `kernels/wireguard.sh` has a kernel's WireGuard as the peer of ours, and `kernels/paths.sh` has daemons use it.
 
 mod guest;
 
@@ -29,6 +29,9 @@ const SCRIPT: &str = include_str!("kernels/hosts.sh");
 /// What is tried with originals and with the kernel's WireGuard, and on which kernel.
 const MIXES: &str = include_str!("kernels/mixes.sh");
 const WIREGUARD: &str = include_str!("kernels/wireguard.sh");
+const PATHS: &str = include_str!("kernels/paths.sh");
+/// What stands in front of those with cables.
+const LINE: &str = include_str!("kernels/line.sh");
 const MIXED: usize = 1;
 /// No kernel may take longer, in seconds, time asleep not counted; emulation is slow.
 const TIME_MAX: u64 = 1200;
@@ -125,6 +128,9 @@ impl Plan {
             let guest = Guest::get(version, suite)?;
             let load = Load::new(SCRIPT, &weft, &xtask);
             reports.push(run_script(&mut guest.command(&load, self.asleep)?)?);
+            let script = format!("{LINE}\n{PATHS}");
+            let load = Load::new(&script, &weft, &xtask);
+            reports.push(run_script(&mut guest.command(&load, 0)?)?);
         }
         let (version, suite) = DEBIAN[MIXED];
         if self.wants(version) {
@@ -140,7 +146,7 @@ impl Plan {
                 let guest = Guest::get(version, suite)?;
                 for (how, sealed) in [("in clear", ""), ("by IPsec", "yes")] {
                     println!("\n== with originals {how}, on kernel {version}, emulated");
-                    let script = format!("SEALED={sealed}\n{}\n{MIXES}", become_original());
+                    let script = format!("SEALED={sealed}\n{}\n{LINE}\n{MIXES}", become_original());
                     let load = Load::new(&script, &weft, &xtask).with_original(&original)?;
                     reports.push(run_script(&mut guest.command(&load, 0)?)?);
                 }

@@ -243,6 +243,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane], part: Part) -> Outcome<Vec<Flood>> 
         | Part::Trips
         | Part::Fastdp
         | Part::Wireguard
+        | Part::Paths
         | Part::Overhead => Ok(Vec::new()),
     }
 }
@@ -257,7 +258,7 @@ fn sample(
 ) -> Outcome<Vec<f64>> {
     Ok(match part {
         Part::Fastdp => loads.expect("they were found").sample(bench, lane)?,
-        Part::Tcp | Part::Wireguard => {
+        Part::Tcp | Part::Wireguard | Part::Paths => {
             let (one, four) = (bench.tcp(lane, 1)?, bench.tcp(lane, 4)?);
             vec![
                 one.gbits_per_second,

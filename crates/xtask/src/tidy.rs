@@ -20,9 +20,19 @@ use finding::{Finding, crate_of};
 use source::{CrateFile, Source, contains_word};
 
 /// Crates that do no I/O, read no clock and draw no randomness. Those that do not exist yet are skipped.
-const PURE: [&str; 11] = [
-    "wire", "nacl", "mesh", "overlay", "ipam", "names", "policy", "node", "host", "report",
+const PURE: [&str; 12] = [
+    "wire",
+    "nacl",
+    "mesh",
+    "overlay",
+    "ipam",
+    "names",
+    "policy",
+    "node",
+    "host",
+    "report",
     "docker",
+    "wireguard",
 ];
 
 /// Pure crates and whose types they are about, although that crate also does I/O.
@@ -40,10 +50,12 @@ const SYNC_MAY_NOT_USE: [&str; 10] = [
 ];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 17] = [
+const PURE_MAY_USE: [&str; 19] = [
+    "blake2",
     "curve25519-dalek",
     "domain",
     "dryoc",
+    "hmac",
     "httparse",
     "ipnet",
     "rand",

@@ -251,11 +251,15 @@ impl Reading {
     fn host_facts(&self) -> api::report::Host {
         let port = self.station.port;
         let next = self.plane.has_fastdp().then(|| port.saturating_add(1));
+        let last = self
+            .plane
+            .wireguard()
+            .map(|_| overlay::wireguard::port(port));
         let log = std::fs::read_link("/proc/self/fd/2").ok();
         let log = log.filter(|path| path.is_file());
         api::report::Host {
             mtu_bytes: self.station.mtu_bytes,
-            udp_ports: [port].into_iter().chain(next).collect(),
+            udp_ports: [port].into_iter().chain(next).chain(last).collect(),
             uptime_secs: (clock::now() - self.started).as_secs(),
             attachments: self.host.plugged().borrow().len(),
             log_path: log.map(|path| path.display().to_string()),
@@ -282,6 +286,7 @@ impl Reading {
             interface: self.plane.interface(),
             capture_stats: self.plane.counters(),
             silences: silences.collect(),
+            sessions: self.plane.sessions(),
             traffic: traffic
                 .into_iter()
                 .map(|of| (of.link, of.counters))

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use api::v1::Rotation;
 use node::RotateKeys;
+use overlay::kind::Kind;
+use plane::Plane;
 
 use crate::driver::{Handle, Stopped};
 use crate::snapshot::ways::Ways;
@@ -16,7 +18,7 @@ const TIME_MAX: Duration = Duration::from_secs(4);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
 /// What became of each encrypted connection. One that ends meanwhile has lost its keys, and is left out.
-pub(super) async fn rotate(driver: &Handle) -> Result<Rotation, Stopped> {
+pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, Stopped> {
     let end = clock::now() + TIME_MAX;
     driver.ask(RotateKeys).await?;
     let snapshot = driver.snapshot().await?;
@@ -26,19 +28,27 @@ pub(super) async fn rotate(driver: &Handle) -> Result<Rotation, Stopped> {
     loop {
         let mut rotation = Rotation::default();
         let counts = driver.counts().await?;
+        let sessions = plane.sessions();
         for tunnel in counts
             .tunnels
             .iter()
             .filter(|tunnel| tunnel.cipher.is_some())
         {
-            let list = match tunnel.keys {
-                None => &mut rotation.fixed,
-                Some(keys)
-                    if keys.renewals < *awaited.entry(tunnel.link).or_insert(keys.awaited) =>
-                {
-                    &mut rotation.pending
+            let Some(keys) = tunnel.keys else {
+                rotation.fixed.push(ways.named(tunnel.remote));
+                continue;
+            };
+            let awaited = *awaited.entry(tunnel.link).or_insert(keys.awaited);
+            let pairing = tunnel.terms.and_then(|terms| terms.pairing);
+            let shaken = sessions.get(&tunnel.link).and_then(|session| session.key);
+            let is_behind = tunnel.name == Kind::Wireguard.name()
+                && shaken.is_none_or(|(number, _)| number < awaited);
+            let list = match (keys.renewals < awaited, is_behind) {
+                (false, false) => &mut rotation.renewed,
+                (false, true) if pairing.is_some_and(|of| of.is_between_kernels()) => {
+                    &mut rotation.agreed
                 }
-                Some(_) => &mut rotation.renewed,
+                (true, _) | (false, true) => &mut rotation.pending,
             };
             list.push(ways.named(tunnel.remote));
         }

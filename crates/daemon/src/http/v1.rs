@@ -225,7 +225,7 @@ impl App {
 }
 
 async fn rotate_keys(State(app): Shared) -> Answer<Rotation> {
-    let rotation = super::rotation::rotate(&app.driver).await;
+    let rotation = super::rotation::rotate(&app.driver, &app.reading.plane).await;
     rotation
         .map(Json)
         .map_err(|error| Refusal::stopping(&error))

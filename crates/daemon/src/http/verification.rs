@@ -38,6 +38,7 @@ pub(super) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
         tripwire: Tripwire::new(random::bytes()?, us, &neighbours),
         capture: Capture::open(ETHERTYPE, PACKET_MIN_BYTES, PACKET_MAX_BYTES)?,
         ports: BTreeSet::new(),
+        sealing: plane.wireguard_index(),
     };
     let missed_count = watch.carry_out(&Sender::open(bridge.index, ETHERTYPE)?)?;
 
@@ -83,6 +84,8 @@ struct Watch {
     capture: Capture,
     /// The interfaces that sent marked frames as they are.
     ports: BTreeSet<u32>,
+    /// The kernel's WireGuard: what it is given leaves sealed, by another interface.
+    sealing: Option<u32>,
 }
 
 impl Watch {
@@ -117,6 +120,9 @@ impl Watch {
         let Some(seen) = self.capture.receive()? else {
             return Ok(false);
         };
+        if Some(seen.interface) == self.sealing {
+            return Ok(true);
+        }
         if seen.ethertype != ETHERTYPE {
             self.tripwire.handle_packet(seen.payload, seen.interface);
         } else if self.tripwire.is_marked(seen.payload) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use aya::programs::loaded_programs;
-use wire::PeerName;
+use wire::{Cidr, PeerName};
 
 use super::learning::{Place, all_places};
 use super::neighbours::Neighbours;
@@ -32,6 +32,16 @@ impl Leftover {
                 .then(|| Self::read(&maps, our, us))
                 .flatten()
         })
+    }
+
+    /// Forgets all neighbours at other addresses.
+    pub(super) fn confine_to(&mut self, range: Cidr) {
+        self.tables.neighbours.retain(|ip, _| range.contains(*ip));
+        for way in self.tables.ways.values_mut() {
+            if way.vxlan_address().is_some_and(|ip| !range.contains(ip)) {
+                *way = Way::closed(way.short_id());
+            }
+        }
     }
 
     fn read(maps: &[u32], our: Settings, us: PeerName) -> Option<Self> {

@@ -132,6 +132,18 @@ impl Netlink {
         self.act(message, CREATE, "create VXLAN device", name)
     }
 
+    /// Makes an interface of the kernel's WireGuard, down.
+    pub fn create_wireguard(&mut self, name: &str) -> Result<(), LinkError> {
+        check_name(name)?;
+        let mut message = LinkMessage::default();
+        message.attributes = vec![
+            LinkAttribute::IfName(name.to_owned()),
+            LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]),
+        ];
+        let message = RouteNetlinkMessage::NewLink(message);
+        self.act(message, CREATE, "create WireGuard device", name)
+    }
+
     /// Turns IGMP and MLD snooping of a bridge on or off.
     pub fn set_multicast_snooping(&mut self, bridge: &Link, on: bool) -> Result<(), LinkError> {
         let mut message = named(bridge.index);

@@ -11,6 +11,9 @@ use wire::Cidr;
 
 use super::{Link, LinkError, Netlink};
 
+/// Behind all usual routes; by it ours are known.
+const FENCE_METRIC: u32 = u32::from_be_bytes(*b"weft");
+
 /// A unicast route of the main table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
@@ -28,7 +31,9 @@ impl Netlink {
     /// The unicast routes of the main table, both families.
     pub fn routes(&mut self) -> Result<Vec<Route>, LinkError> {
         let query = RouteNetlinkMessage::GetRoute(RouteMessage::default());
-        self.dump(&query, "list routes", |reply| route_of(&reply))
+        self.dump(&query, "list routes", |reply| {
+            route_of(&reply, RouteType::Unicast)
+        })
     }
 
     /// Adds a route through a link, directly connected or by a gateway; `false` if it exists.
@@ -62,6 +67,48 @@ impl Netlink {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Makes a network unreachable whenever no other route to just that network is there; `false` if it is so.
+    pub(crate) fn add_fence(&mut self, destination: Cidr) -> Result<bool, LinkError> {
+        let message = RouteNetlinkMessage::NewRoute(fence(destination));
+        let name = format!("unreachable route {destination}");
+        match self.act(message, NLM_F_CREATE | NLM_F_EXCL, "add", &name) {
+            Ok(()) => Ok(true),
+            Err(LinkError::Exists(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The networks that any daemon of ours did that for.
+    pub(crate) fn fences(&mut self) -> Result<Vec<Cidr>, LinkError> {
+        let mut query = RouteMessage::default();
+        query.header.address_family = AddressFamily::Inet;
+        self.dump(
+            &RouteNetlinkMessage::GetRoute(query),
+            "list routes",
+            |reply| {
+                let RouteNetlinkMessage::NewRoute(message) = &reply else {
+                    return None;
+                };
+                let is_ours = message
+                    .attributes
+                    .contains(&RouteAttribute::Priority(FENCE_METRIC));
+                let route = route_of(&reply, RouteType::Unreachable).filter(|_| is_ours)?;
+                Some(route.destination)
+            },
+        )
+    }
+
+    /// Takes it back.
+    pub(crate) fn delete_fence(&mut self, destination: Cidr) -> Result<(), LinkError> {
+        let name = format!("unreachable route {destination}");
+        self.act(
+            RouteNetlinkMessage::DelRoute(fence(destination)),
+            0,
+            "delete",
+            &name,
+        )
     }
 
     /// The index of the interface that packets to an address leave by; `None` if there is no way.
@@ -111,36 +158,48 @@ fn family(addr: IpAddr) -> AddressFamily {
 }
 
 fn message_for(link: &Link, destination: Cidr, gateway: Option<IpAddr>) -> RouteMessage {
-    let destination = destination.network();
-    let mut message = RouteMessage::default();
-    message.header.address_family = family(destination.address());
-    message.header.destination_prefix_length = destination.prefix_len();
-    message.header.table = RouteHeader::RT_TABLE_MAIN;
-    message.header.protocol = RouteProtocol::Boot;
-    message.header.scope = if gateway.is_some() {
-        RouteScope::Universe
-    } else {
-        RouteScope::Link
-    };
-    message.header.kind = RouteType::Unicast;
-    message.attributes.push(RouteAttribute::Oif(link.index));
-    if destination.prefix_len() > 0 {
-        message
-            .attributes
-            .push(RouteAttribute::Destination(address(destination.address())));
+    let mut message = message_to(destination, RouteType::Unicast);
+    if gateway.is_none() {
+        message.header.scope = RouteScope::Link;
     }
+    message.attributes.push(RouteAttribute::Oif(link.index));
     message
         .attributes
         .extend(gateway.map(|g| RouteAttribute::Gateway(address(g))));
     message
 }
 
-fn route_of(message: &RouteNetlinkMessage) -> Option<Route> {
+fn fence(destination: Cidr) -> RouteMessage {
+    let mut message = message_to(destination, RouteType::Unreachable);
+    message
+        .attributes
+        .push(RouteAttribute::Priority(FENCE_METRIC));
+    message
+}
+
+fn message_to(destination: Cidr, kind: RouteType) -> RouteMessage {
+    let destination = destination.network();
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(destination.address());
+    message.header.destination_prefix_length = destination.prefix_len();
+    message.header.table = RouteHeader::RT_TABLE_MAIN;
+    message.header.protocol = RouteProtocol::Boot;
+    message.header.scope = RouteScope::Universe;
+    message.header.kind = kind;
+    if destination.prefix_len() > 0 {
+        message
+            .attributes
+            .push(RouteAttribute::Destination(address(destination.address())));
+    }
+    message
+}
+
+fn route_of(message: &RouteNetlinkMessage, kind: RouteType) -> Option<Route> {
     let RouteNetlinkMessage::NewRoute(message) = message else {
         return None;
     };
     let in_main = message.header.table == RouteHeader::RT_TABLE_MAIN;
-    if !in_main || message.header.kind != RouteType::Unicast {
+    if !in_main || message.header.kind != kind {
         return None;
     }
     let any: IpAddr = if message.header.address_family == AddressFamily::Inet {

@@ -1,18 +1,16 @@
 //! Security associations and policies of IPsec, of the one kind that Weft has: ESP in transport mode over IPv4.
 //!
-//! Layouts: `linux/xfrm.h`. They are written here because messages hold keys, others' too, and have to be wiped. What is ours
+//! Layouts: `linux/xfrm.h`. What is ours
 //! is known by its request id, which also binds a policy to our associations.
 
 use std::io;
 use std::net::Ipv4Addr;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_XFRM;
-use netlink_sys::{Socket, SocketAddr};
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use zeroize::Zeroizing;
 
-use super::socket::{HEADER_LEN, RECEIVED_BYTES_MAX, REPLY_TIMEOUT, split_message};
+use super::raw::{self, head, record};
 
 const REQUEST_ID: [u8; 4] = u32::from_be_bytes(*b"weft").to_ne_bytes();
 const INET: [u8; 2] = (libc::AF_INET as u16).to_ne_bytes();
@@ -193,51 +191,6 @@ pub(crate) fn objects() -> io::Result<Vec<Object>> {
     Ok(all)
 }
 
-/// A struct of so many bytes with these fields at their offsets, and zeros elsewhere.
-fn record(bytes: usize, fields: &[(usize, &[u8])]) -> Zeroizing<Vec<u8>> {
-    let mut record = Zeroizing::new(vec![0; bytes]);
-    for (at, field) in fields {
-        record[*at..at + field.len()].copy_from_slice(field);
-    }
-    record
-}
-
-/// What stands in front of an attribute of so many bytes.
-fn head(kind: u16, bytes: u16) -> Vec<u8> {
-    [bytes + 4, kind].map(u16::to_ne_bytes).concat()
-}
-
-/// Sends one request on a socket of its own, and shows the body of each answer.
-fn exchange(kind: u16, flags: u16, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
-    let socket = Socket::new(NETLINK_XFRM)?;
-    // From now on nobody but the kernel can send to it.
-    socket.connect(&SocketAddr::new(0, 0))?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
-    let bytes = HEADER_LEN + body.len();
-    let request = record(
-        bytes,
-        &[
-            (0, &(bytes as u32).to_ne_bytes()),
-            (4, &kind.to_ne_bytes()),
-            (6, &(NLM_F_REQUEST | flags).to_ne_bytes()),
-            (HEADER_LEN, body),
-        ],
-    );
-    socket.send(&request, 0)?;
-    let mut received = Zeroizing::new(Vec::with_capacity(RECEIVED_BYTES_MAX));
-    loop {
-        received.clear();
-        socket.recv(&mut *received, 0)?;
-        let mut rest = &received[..];
-        while let Some((_, message)) = split_message(&mut rest) {
-            let body = &message[HEADER_LEN..];
-            if let NLMSG_DONE | NLMSG_ERROR = u16::from_ne_bytes([message[4], message[5]]) {
-                return match body.first_chunk().copied().map(i32::from_ne_bytes) {
-                    Some(0) | None => Ok(()),
-                    Some(code) => Err(io::Error::from_raw_os_error(code.saturating_abs())),
-                };
-            }
-            each(body);
-        }
-    }
+fn exchange(kind: u16, flags: u16, body: &[u8], each: impl FnMut(&[u8])) -> io::Result<()> {
+    raw::exchange((NETLINK_XFRM, kind), flags, body, each)
 }

@@ -28,6 +28,7 @@ pub const SETUP: Setup<'_> = Setup {
     udp_port: 6784,
     us: US,
     has_arp_answers: false,
+    goes_on_within: None,
 };
 
 #[allow(dead_code, reason = "the benchmark needs less than the tests")]

@@ -340,7 +340,7 @@ fn datagrams_are_sealed_by_aes_gcm_only_where_both_ends_offer_it() {
         for n in 0..2 {
             assert_eq!(pair.cipher(n), Some(expected), "{offers:?}");
             let status = pair.nodes[n].status(pair.now);
-            assert_eq!(status.tunnels[0].cipher, Some(expected));
+            assert_eq!(status.tunnels[0].cipher, Some(expected.name()));
         }
     }
 }

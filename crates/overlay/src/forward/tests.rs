@@ -318,8 +318,11 @@ fn published(remote: u64, link: u64, serial: u64) -> (PeerName, Arc<Neighbour>) 
 }
 
 /// The tunnel to a peer.
-fn tunnel(plan: &SleevePlan, remote: u64) -> Option<Arc<SleeveTunnel>> {
-    plan.sender(name(remote)).map(|hop| Arc::clone(&hop.tunnel))
+fn tunnel(plan: &ThreadPlan, remote: u64) -> Option<Arc<SleeveTunnel>> {
+    match &*plan.neighbour(name(remote))?.tunnel {
+        Tunnel::Sleeve(tunnel) => Some(Arc::clone(tunnel)),
+        Tunnel::Wireguard(_) => None,
+    }
 }
 
 #[test]
@@ -327,7 +330,7 @@ fn tunnel_keeps_its_keys_over_snapshots() {
     let mut compiler = Compiler::new();
     let first = compiler.compile(&only(1));
     let second = compiler.compile(&only(1));
-    let of_two = |plan: &SleevePlan| tunnel(plan, 2).unwrap();
+    let of_two = |plan: &ThreadPlan| tunnel(plan, 2).unwrap();
     assert!(Arc::ptr_eq(&of_two(&first), &of_two(&second)));
     let third = compiler.compile(&only(9));
     assert!(!Arc::ptr_eq(&of_two(&first), &of_two(&third)));
@@ -381,7 +384,7 @@ fn tunnel_that_needs_no_keys_at_first_gets_them_later() {
 fn plan_of_a_table_with_the_same_routes_and_neighbours_shares_its_ways() {
     let mut compiler = Compiler::new();
     let mut table = table();
-    let ways = |plan: &SleevePlan| std::ptr::from_ref(plan.ways());
+    let ways = |plan: &ThreadPlan| std::ptr::from_ref(plan.ways());
     let first = compiler.compile(&table);
     let changed = Neighbour {
         chosen: None,

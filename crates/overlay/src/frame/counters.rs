@@ -49,7 +49,7 @@ pub enum DropReason {
     SendFailed,
     /// Writing to the TAP failed.
     InjectFailed,
-    /// The tunnel's counter space is used up.
+    /// The tunnel's counter space is used up, or it has no key.
     CounterExhausted,
     /// An event for the control plane found its queue full.
     EventQueueFull,

@@ -1,6 +1,7 @@
 //! Sending copies of frames to neighbours: path choice, ICMP answers, fragmentation, batching
 //! (spec/sleeve.md 8). Each thread has its own.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -24,7 +25,14 @@ const TRAINS: usize = 8;
 /// What the pure paths need done: sockets and the TAP in a thread, vectors in a test.
 pub trait Outlet<F: Framing> {
     /// Sends datagrams, each of `datagram_bytes` but the last, which may be shorter.
-    fn transmit(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], datagram_bytes: usize);
+    fn transmit(
+        &mut self,
+        tunnel: &F::Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    );
     /// Writes one frame, made of these ranges of the arena, to the TAP. Who it is from and for matters where the
     /// kernel's programs take it.
     fn inject(
@@ -35,15 +43,15 @@ pub trait Outlet<F: Framing> {
         parts: &[Range<usize>],
     );
     /// Tells the control half what the far end of a tunnel said, from this address.
-    fn special(&mut self, link: LinkId, from: SocketAddr, special: F::Special);
-    /// Tells the control half that a tunnel has no number left for a datagram.
-    fn exhausted(&mut self, link: LinkId);
+    fn special(&mut self, hop: &Hop<F>, from: SocketAddr, special: F::Special);
+    /// Tells the control half that a tunnel has no number left for a datagram, or no key.
+    fn exhausted(&mut self, link: LinkId, tunnel: &F::Tunnel);
     /// Tells the control half that frames take this tunnel, once after each test of its path.
     fn busy(&mut self, link: LinkId);
     /// Tells that an address was learned at another peer.
     fn learned(&mut self, sighting: Sighting);
     /// Says that a neighbour sent something malformed.
-    fn complain(&mut self, sender: PeerName, error: F::Error);
+    fn complain(&mut self, sender: PeerName, error: &dyn fmt::Display);
 }
 
 /// Writes an ordinary frame to the TAP.
@@ -115,7 +123,7 @@ impl<F: Framing> Egress<F> {
     pub fn send(
         &mut self,
         framing: &F,
-        (hop, path): (&Hop<F>, UdpPath),
+        way: (&Hop<F>, UdpPath),
         envelope: Envelope,
         outgoing: Outgoing<'_>,
         counters: &Counters,
@@ -126,6 +134,10 @@ impl<F: Framing> Egress<F> {
             cut,
             is_copy,
         } = outgoing;
+        let Some((hop, path)) = naming(framing, way, envelope) else {
+            way.0.tally.count(DropReason::NoTunnel, counters);
+            return None;
+        };
         if hop.traffic.note() {
             outlet.busy(hop.link);
         }
@@ -229,8 +241,8 @@ impl<F: Framing> Egress<F> {
         frame_bytes: usize,
         write: impl FnOnce(&mut [u8]),
     ) -> &mut Train<F> {
-        let (link, mut taken) = (batch.hop.link, self.trains[..self.taken].iter());
-        let index = match taken.position(|train| train.serves(link, is_df)) {
+        let (tunnel, mut taken) = (&batch.hop.tunnel, self.trains[..self.taken].iter());
+        let index = match taken.position(|train| train.serves(tunnel, is_df)) {
             Some(index) => index,
             None if self.taken < TRAINS => {
                 self.taken += 1;
@@ -242,9 +254,9 @@ impl<F: Framing> Egress<F> {
             }
         };
         let train = &mut self.trains[index];
-        if !train.serves(link, is_df) || !train.has_room(frame_bytes) {
+        if !train.serves(tunnel, is_df) || !train.has_room(frame_bytes) {
             flush_train(train, batch.counters, batch.outlet);
-            train.begin(batch.framing, &batch.hop.tunnel, batch.path, is_df);
+            train.begin(batch.framing, tunnel, batch.path, is_df);
         }
         let appended = train.append(batch.envelope, frame_bytes, write);
         if let Err(FrameTooBig { limit_bytes }) = appended {
@@ -262,6 +274,23 @@ impl<F: Framing> Egress<F> {
     }
 }
 
+/// This way to a neighbour, or the other if only that can say who a frame is from and for.
+#[inline]
+fn naming<'p, F: Framing>(
+    framing: &F,
+    (hop, path): (&'p Hop<F>, UdpPath),
+    envelope: Envelope,
+) -> Option<(&'p Hop<F>, UdpPath)> {
+    if framing.can_name(&hop.tunnel, envelope) {
+        return Some((hop, path));
+    }
+    let other = hop.other.as_deref()?;
+    let path = other
+        .path
+        .filter(|_| framing.can_name(&other.tunnel, envelope))?;
+    Some((other, path))
+}
+
 /// What all appends of one `send` share.
 struct Batch<'a, F: Framing, O> {
     framing: &'a F,
@@ -273,13 +302,15 @@ struct Batch<'a, F: Framing, O> {
 }
 
 fn flush_train<F: Framing>(train: &mut Train<F>, counters: &Counters, outlet: &mut impl Outlet<F>) {
-    let Some(link) = train.link() else { return };
+    let Some((link, tunnel)) = train.tunnel() else {
+        return;
+    };
     let is_sent = train.flush(|path, is_df, bytes, datagram_bytes| {
         debug_assert!(bytes.len() <= UDP_PAYLOAD_MAX_BYTES, "one run is one call");
-        outlet.transmit(path, is_df, bytes, datagram_bytes);
+        outlet.transmit(&tunnel, path, is_df, bytes, datagram_bytes);
     });
     if !is_sent {
         counters.count(DropReason::CounterExhausted);
-        outlet.exhausted(link);
+        outlet.exhausted(link, &tunnel);
     }
 }

@@ -1,14 +1,13 @@
 //! The seam between batching and one kind of tunnel: what stands around frames in a datagram, and
-//! what seals it. Everything else in this room is the same for all kinds.
+//! what seals it. With the way back ([`Opening`](super::opening::Opening)) that is all in which kinds differ.
 //!
 //! ```text
 //! datagram   head | frame head | frame | frame head | frame | … | tail
 //! ```
 
-use std::fmt;
 use std::ops::Range;
 
-use crate::frame::ways::{Class, Envelope, NextHop, Ways};
+use crate::frame::ways::{Class, Envelope};
 
 /// How the datagrams of one tunnel are laid out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +37,13 @@ pub trait Framing: Clone {
     /// What the datagrams of one tunnel share, in both directions and on all threads: keys, numbers
     /// handed out once, replay windows.
     type Tunnel;
-    /// What a datagram says about who sent it.
-    type Sender: Copy + PartialEq;
     /// What the ends of a tunnel say to each other in frames.
     type Special;
-    /// What is wrong with a datagram.
-    type Error: fmt::Display;
+
+    /// Whether a tunnel's frame heads can say this.
+    fn can_name(&self, _tunnel: &Self::Tunnel, _envelope: Envelope) -> bool {
+        true
+    }
 
     /// How datagrams of this tunnel are laid out.
     fn layout(tunnel: &Self::Tunnel) -> Layout;
@@ -61,29 +61,8 @@ pub trait Framing: Clone {
     );
 
     /// Completes a datagram whose frames are in place: takes a number, of its own space if there is
-    /// one for DF datagrams, writes head and tail, and seals. False: no number is left.
+    /// one for DF datagrams, writes head and tail, and seals. False: no number is left, or no key.
     fn seal(&self, tunnel: &Self::Tunnel, is_df: bool, datagram: &mut [u8]) -> bool;
-
-    /// Who a datagram says it is from. `None`: too short to say.
-    fn sender(datagram: &[u8]) -> Option<Self::Sender>;
-
-    /// Whether a datagram that cannot be opened is a heartbeat by all that shows outside.
-    fn looks_like_heartbeat(_datagram: &[u8]) -> bool {
-        false
-    }
-
-    /// The neighbour that says it is this sender.
-    fn hop(&self, ways: &Ways, sender: Self::Sender) -> Option<NextHop>;
-
-    /// Opens a datagram in place; where its frames are then. `Ok(None)`: authentic, but received
-    /// before.
-    fn open(
-        tunnel: &Self::Tunnel,
-        datagram: &mut [u8],
-    ) -> Result<Option<Range<usize>>, Self::Error>;
-
-    /// The first frame of what is left of an opened datagram.
-    fn first_frame(&self, body: &[u8]) -> Option<Result<Part, Self::Error>>;
 
     /// What a frame out of a datagram is.
     fn classify(frame: &[u8]) -> Class<Self::Special>;

@@ -47,6 +47,15 @@ pub struct Hop<F: Framing> {
     pub traffic: Traffic,
     /// How many did, for as long as the connection lives.
     pub tally: Arc<Tally>,
+    /// The neighbour's other tunnel, if the threads have two to it. It takes the frames that this one cannot name.
+    pub other: Option<Box<Self>>,
+}
+
+impl<F: Framing> Hop<F> {
+    /// This one and the other.
+    pub fn both(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.other.as_deref())
+    }
 }
 
 /// Whether frames take a hop, for whoever tests its path: told once after each test, so that it costs
@@ -132,10 +141,9 @@ impl<F: Framing> Plan<F> {
         hop.map(|hop| (hop, hop.path)).ok_or(DropReason::NoTunnel)
     }
 
-    /// The neighbour that datagrams of this sender are from, whether or not it carries traffic.
-    pub fn sender(&self, sender: F::Sender) -> Option<&Hop<F>> {
-        let next = self.framing.hop(&self.ways, sender)?;
-        self.hops[next.index()].as_ref()
+    /// The neighbour of this name, whether or not it carries traffic.
+    pub fn neighbour(&self, name: PeerName) -> Option<&Hop<F>> {
+        self.hops[self.ways.hop(name)?.index()].as_ref()
     }
 
     /// The neighbour of a link, whether or not it carries traffic.

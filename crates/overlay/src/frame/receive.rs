@@ -14,6 +14,7 @@ use crate::frame::framing::Framing;
 use crate::frame::icmp;
 use crate::frame::merge::{BRIDGED_BYTES_MAX, Merger};
 use crate::frame::mss;
+use crate::frame::opening::{Opened, Opening};
 use crate::frame::path::IpClass;
 use crate::frame::plan::{Hop, Plan};
 use crate::frame::ways::{Class, Envelope, NextHop, Received, decide_received};
@@ -101,25 +102,19 @@ impl<F: Framing> ReceivePath<F> {
 
     /// Takes what one receive call gave: datagrams of `datagram_bytes` each (the last may be
     /// shorter) at `range` of the arena, which must stay untouched until `flush`.
-    pub fn handle_datagrams(
+    pub fn handle_datagrams<'p>(
         &mut self,
-        scene: Scene<'_, F>,
-        from: SocketAddr,
+        scene: Scene<'p, F>,
+        opening: &mut impl Opening<'p, F>,
         arena: &mut [u8],
         range: Range<usize>,
         datagram_bytes: usize,
         outlet: &mut impl Outlet<F>,
     ) {
-        // Nearly always all are of one sender.
-        let mut last = None;
         let mut start = range.start;
         while start < range.end {
             let end = range.end.min(start + datagram_bytes.max(1));
-            let via = find_sender(scene, from, &arena[start..end], last);
-            if let Some(via) = via {
-                self.handle_datagram(scene, via, arena, start..end, outlet);
-            }
-            last = via;
+            self.handle_datagram(scene, opening, arena, start..end, outlet);
             start = end;
         }
     }
@@ -140,39 +135,40 @@ impl<F: Framing> ReceivePath<F> {
             });
     }
 
-    fn handle_datagram(
+    fn handle_datagram<'p>(
         &mut self,
-        scene: Scene<'_, F>,
-        via: Via<'_, F>,
+        scene: Scene<'p, F>,
+        opening: &mut impl Opening<'p, F>,
         arena: &mut [u8],
         range: Range<usize>,
         outlet: &mut impl Outlet<F>,
     ) {
-        let body = match F::open(&via.hop.tunnel, &mut arena[range.clone()]) {
-            Ok(Some(body)) => range.start + body.start..range.start + body.end,
-            Ok(None) => return via.hop.tally.count(DropReason::Replayed, scene.counters),
-            Err(error) => {
-                via.hop
-                    .tally
-                    .count(DropReason::Undecryptable, scene.counters);
-                return outlet.complain(via.hop.remote, error);
+        let counters = scene.counters;
+        let (hop, body) = match opening.open(&mut arena[range.clone()]) {
+            Opened::Frames(hop, body) => (hop, range.start + body.start..range.start + body.end),
+            Opened::Nothing => return,
+            Opened::StrayHeartbeat => return counters.stray_heartbeat(),
+            Opened::Nobodys(reason) => return counters.count(reason),
+            Opened::Replayed(hop) => return hop.tally.count(DropReason::Replayed, counters),
+            Opened::Forged(hop, error) => {
+                hop.tally.count(DropReason::Undecryptable, counters);
+                return outlet.complain(hop.remote, &error);
             }
         };
-        let framing = &scene.plan.framing;
+        let from = opening.source();
+        let via = Via { hop, from };
         let mut start = body.start;
-        while let Some(next) = framing.first_frame(&arena[start..body.end]) {
+        while let Some(next) = opening.first_frame(&arena[start..body.end]) {
             let part = match next {
                 Ok(part) => part,
                 Err(error) => {
-                    via.hop
-                        .tally
-                        .count(DropReason::MalformedDatagram, scene.counters);
-                    return outlet.complain(via.hop.remote, error);
+                    hop.tally.count(DropReason::MalformedDatagram, counters);
+                    return outlet.complain(hop.remote, &error);
                 }
             };
             let frame = start + part.frame.start..start + part.frame.end;
             start += part.next;
-            // What comes back takes this tunnel.
+            // What comes back takes this tunnel, as a rule.
             mss::clamp(&mut arena[frame.clone()], via.hop.limits.mtu_bytes);
             self.handle_frame(scene, via, part.envelope, arena, frame, outlet);
         }
@@ -211,7 +207,7 @@ impl<F: Framing> ReceivePath<F> {
         }
         match verdict {
             Received::Drop(reason) => via.hop.tally.count(reason, counters),
-            Received::Special(special) => outlet.special(via.hop.link, via.from, special),
+            Received::Special(special) => outlet.special(via.hop, via.from, special),
             Received::Relay { next_hop } => {
                 if mss::is_syn(frame)
                     && let Ok((hop, _)) = plan.way(next_hop)
@@ -441,7 +437,6 @@ impl<F: Framing> ReceivePath<F> {
 
 /// Where a datagram came from.
 struct Via<'a, F: Framing> {
-    sender: F::Sender,
     hop: &'a Hop<F>,
     from: SocketAddr,
 }
@@ -453,31 +448,6 @@ impl<F: Framing> Clone for Via<'_, F> {
 }
 
 impl<F: Framing> Copy for Via<'_, F> {}
-
-/// The tunnel a datagram says it belongs to; `last` is that of the datagram before.
-fn find_sender<'a, F: Framing>(
-    scene: Scene<'a, F>,
-    from: SocketAddr,
-    datagram: &[u8],
-    last: Option<Via<'a, F>>,
-) -> Option<Via<'a, F>> {
-    let Some(sender) = F::sender(datagram) else {
-        scene.counters.count(DropReason::ShortDatagram);
-        return None;
-    };
-    if let Some(via) = last.filter(|via| via.sender == sender) {
-        return Some(via);
-    }
-    let Some(hop) = scene.plan.sender(sender) else {
-        if F::looks_like_heartbeat(datagram) {
-            scene.counters.stray_heartbeat();
-        } else {
-            scene.counters.count(DropReason::UnknownSender);
-        }
-        return None;
-    };
-    Some(Via { sender, hop, from })
-}
 
 fn learn<F: Framing>(
     scene: Scene<'_, F>,

@@ -79,15 +79,16 @@ impl<F: Framing> Train<F> {
     }
 
     /// Whether it belongs to this tunnel and path now.
-    pub fn serves(&self, link: LinkId, is_df: bool) -> bool {
+    pub fn serves(&self, tunnel: &Arc<F::Tunnel>, is_df: bool) -> bool {
         self.task
             .as_ref()
-            .is_some_and(|task| task.is_df == is_df && task.path.link == link)
+            .is_some_and(|task| task.is_df == is_df && Arc::ptr_eq(&task.tunnel, tunnel))
     }
 
-    /// The tunnel it belongs to now; an idle one belongs to none.
-    pub fn link(&self) -> Option<LinkId> {
-        self.task.as_ref().map(|task| task.path.link)
+    /// The tunnel it belongs to now, and whose that is; an idle one belongs to none.
+    pub fn tunnel(&self) -> Option<(LinkId, Arc<F::Tunnel>)> {
+        let task = self.task.as_ref()?;
+        Some((task.path.link, Arc::clone(&task.tunnel)))
     }
 
     /// Assigns an idle train.

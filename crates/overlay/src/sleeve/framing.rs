@@ -1,7 +1,6 @@
 //! Sleeve's framing: the sender's name, the counter field with its DF bit, several frames in one
 //! datagram, special frames (`wire::sleeve`, spec/sleeve.md 2, 3 and 5).
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -10,12 +9,12 @@ use wire::PeerName;
 use wire::sleeve::{
     COUNTER_DF_BIT, DatagramError, FRAME_HEADER_BYTES, FrameClass, Frames, HEARTBEAT_BYTES,
     PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES, classify_frame, is_all_zero, nonce_prefix,
-    parse_datagram, parse_sealed_body, write_frame_header,
+    parse_sealed_body, write_frame_header,
 };
 
 use crate::frame::framing::{Framing, Layout, Part};
 use crate::frame::replay::ReplayWindow;
-use crate::frame::ways::{Class, Envelope, NextHop, Ways};
+use crate::frame::ways::{Class, Envelope};
 use crate::protection::{Cipher, NamedKey, Protection};
 use crate::sleeve::lane::{SleeveLane, SpecialKind};
 
@@ -125,7 +124,12 @@ impl PacketKey {
 impl SleeveTunnel {
     /// A fresh tunnel: counters at zero, nothing received.
     pub fn new(lane: &SleeveLane) -> Self {
-        Self::going_on(Arc::default(), &lane.protection, lane.outbound)
+        Self::keyed(&lane.protection, lane.outbound)
+    }
+
+    /// The same by all that it needs of a lane.
+    pub(crate) fn keyed(protection: &Protection, outbound: bool) -> Self {
+        Self::going_on(Arc::default(), protection, outbound)
     }
 
     fn going_on(numbers: Arc<Numbers>, protection: &Protection, outbound: bool) -> Self {
@@ -251,11 +255,35 @@ pub struct SleeveFraming {
     pub us: PeerName,
 }
 
+impl SleeveFraming {
+    /// Whether a datagram that cannot be opened is a heartbeat by all that shows outside.
+    pub fn looks_like_heartbeat(datagram: &[u8]) -> bool {
+        let heads = [PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES];
+        let sizes = heads.map(|head| head + FRAME_HEADER_BYTES + HEARTBEAT_BYTES);
+        sizes.contains(&datagram.len())
+    }
+
+    /// The first frame of what is left of an opened datagram.
+    #[inline]
+    pub fn first_frame(body: &[u8]) -> Option<Result<Part, DatagramError>> {
+        let frame = Frames::new(body).next()?;
+        Some(frame.map(|frame| {
+            let end = FRAME_HEADER_BYTES + frame.frame.len();
+            Part {
+                envelope: Envelope {
+                    origin: frame.origin,
+                    destination: frame.destination,
+                },
+                frame: FRAME_HEADER_BYTES..end,
+                next: end,
+            }
+        }))
+    }
+}
+
 impl Framing for SleeveFraming {
     type Tunnel = SleeveTunnel;
-    type Sender = PeerName;
     type Special = SpecialKind;
-    type Error = DatagramError;
 
     #[inline]
     fn layout(tunnel: &SleeveTunnel) -> Layout {
@@ -291,47 +319,6 @@ impl Framing for SleeveFraming {
         };
         tunnel.seal(self.us, is_df, number, datagram);
         true
-    }
-
-    #[inline]
-    fn sender(datagram: &[u8]) -> Option<PeerName> {
-        parse_datagram(datagram).ok().map(|(sender, _)| sender)
-    }
-
-    fn looks_like_heartbeat(datagram: &[u8]) -> bool {
-        let heads = [PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES];
-        let sizes = heads.map(|head| head + FRAME_HEADER_BYTES + HEARTBEAT_BYTES);
-        sizes.contains(&datagram.len())
-    }
-
-    fn hop(&self, ways: &Ways, sender: PeerName) -> Option<NextHop> {
-        ways.hop(sender)
-    }
-
-    #[inline]
-    fn open(
-        tunnel: &SleeveTunnel,
-        datagram: &mut [u8],
-    ) -> Result<Option<Range<usize>>, DatagramError> {
-        let bytes = datagram.len();
-        let is_fresh = tunnel.open(datagram)?;
-        Ok(is_fresh.then(|| tunnel.header_bytes().min(bytes)..bytes))
-    }
-
-    #[inline]
-    fn first_frame(&self, body: &[u8]) -> Option<Result<Part, DatagramError>> {
-        let frame = Frames::new(body).next()?;
-        Some(frame.map(|frame| {
-            let end = FRAME_HEADER_BYTES + frame.frame.len();
-            Part {
-                envelope: Envelope {
-                    origin: frame.origin,
-                    destination: frame.destination,
-                },
-                frame: FRAME_HEADER_BYTES..end,
-                next: end,
-            }
-        }))
     }
 
     #[inline]

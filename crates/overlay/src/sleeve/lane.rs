@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use wire::sleeve::{FRAGMENTATION_TEST_BYTES, HEARTBEAT_BYTES};
+use wire::sleeve::{FRAGMENTATION_TEST_BYTES, HEARTBEAT_BYTES, heartbeat_frame};
 
 use crate::protection::Protection;
 use crate::sleeve::batches::BatchTest;
@@ -90,6 +90,14 @@ impl SleeveProbe {
             Self::MtuTest { frame_bytes } | Self::Batch(BatchTest { frame_bytes, .. }) => {
                 frame_bytes
             }
+        }
+    }
+
+    /// Writes its frame, which has [`Self::frame_bytes`].
+    pub fn write(self, frame: &mut [u8]) {
+        match self.connection_uid() {
+            Some(uid) => frame.copy_from_slice(&heartbeat_frame(uid)),
+            None => frame.fill(0),
         }
     }
 

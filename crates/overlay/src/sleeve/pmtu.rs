@@ -172,7 +172,11 @@ pub struct PathMtu {
 impl PathMtu {
     /// Nothing known yet about the path to `remote`.
     pub fn new(remote: IpAddr, encrypted: bool) -> Self {
-        let overhead = overhead_bytes(remote, encrypted);
+        Self::with_overhead(remote, overhead_bytes(remote, encrypted))
+    }
+
+    /// The same, where so many bytes are between an overlay IP packet and the underlay one.
+    pub fn with_overhead(remote: IpAddr, overhead: usize) -> Self {
         let floor = if is_ipv6(remote) {
             FLOOR_IPV6_BYTES
         } else {
@@ -197,6 +201,12 @@ impl PathMtu {
             growth_interval: GROWTH_INTERVAL,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// Nothing known yet about the path of the same datagrams to another address.
+    pub fn anew(&self, remote: IpAddr) -> Self {
+        let overhead = self.overhead - self.underlay_header + underlay_header_bytes(remote);
+        Self::with_overhead(remote, overhead)
     }
 
     /// Overlay MTU to forward by, bytes.

@@ -38,6 +38,7 @@ fn sleeve(outbound: bool, encrypted: bool) -> Sleeve {
         uid: UID,
         protection: protection(encrypted),
         ipsec_as: None,
+        terms: None,
         local: Local {
             port: 6783,
             mtu_bytes: 1376,
@@ -462,6 +463,7 @@ fn said_until(
                 }
                 SleeveOutput::Established | SleeveOutput::Blocked(_) => said.push((at, output)),
                 SleeveOutput::Control { .. }
+                | SleeveOutput::ControlLater { .. }
                 | SleeveOutput::Probe(_)
                 | SleeveOutput::OnHold
                 | SleeveOutput::Released

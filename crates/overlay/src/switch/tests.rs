@@ -17,24 +17,28 @@ const BAD: Health = Health {
     on_hold: false,
     established: false,
     blocked: None,
+    on_probation: false,
 };
 const NEW: Health = Health {
     working: true,
     on_hold: false,
     established: false,
     blocked: None,
+    on_probation: false,
 };
 const UP: Health = Health {
     working: true,
     on_hold: false,
     established: true,
     blocked: None,
+    on_probation: false,
 };
 const HELD: Health = Health {
     working: true,
     on_hold: true,
     established: true,
     blocked: None,
+    on_probation: false,
 };
 
 #[expect(clippy::disallowed_methods, reason = "base of virtual time")]
@@ -56,6 +60,7 @@ fn switch(ours: &[Kind], theirs: Option<&str>) -> Result<Switch, SwitchError> {
         uid: UID,
         protection: Protection::Clear,
         ipsec_as: None,
+        terms: None,
         local: Local {
             port: 6783,
             mtu_bytes: 1376,
@@ -93,6 +98,7 @@ fn controls_after_heartbeat(switch: &mut Switch) -> Vec<OverlayControl> {
     let control = |output| match output {
         SwitchOutput::Control(control) => Some(control),
         SwitchOutput::Probe(_)
+        | SwitchOutput::ControlLater(_)
         | SwitchOutput::Established
         | SwitchOutput::Blocked
         | SwitchOutput::Changed
@@ -266,6 +272,7 @@ fn wire_bytes(theirs: Option<&str>, ours: &[Kind], kind: SpecialKind) -> Vec<u8>
                 Some(wire::message::Message::Overlay(control).encode())
             }
             SwitchOutput::Probe(_)
+            | SwitchOutput::ControlLater(_)
             | SwitchOutput::Established
             | SwitchOutput::Blocked
             | SwitchOutput::Changed

@@ -4,31 +4,30 @@
 
 pub(crate) mod wireguard;
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
 use nacl::SessionKey;
-use overlay::forward::{Compiler, Envelope, ways_of};
+use overlay::forward::{
+    Compiler, Envelope, Framings, SleeveOpening, ThreadPlan, Tunnel, WireguardOpening,
+};
 use overlay::frame::capture::CapturePath;
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::egress::Outlet;
-use overlay::frame::framing::Framing;
-use overlay::frame::path::Limits;
-use overlay::frame::plan::{Hop, Plan, Traffic, UdpPath};
+use overlay::frame::plan::{Hop, UdpPath};
 use overlay::frame::receive::{ReceivePath, Scene};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
 use overlay::kind::{Kind, Lane, Lanes, TunnelEvent};
 use overlay::mac::{MacTable, Sighting};
 use overlay::protection::{Cipher, Protection};
-use overlay::sleeve::framing::SleeveFraming;
 use overlay::sleeve::lane::{SleeveEvent, SleeveLane, SpecialKind};
 use overlay::table::{ForwardingTable, Neighbour, Routes};
 use wire::ethernet::{fold, sum};
-use wire::sleeve::DatagramError;
 use wire::{LinkId, PeerName};
 
-use self::wireguard::{BadDatagram, Wireguard, WireguardTunnel};
+use self::wireguard::{Engine, NOW};
 
 /// The hosts of the line.
 const LINE: u64 = 3;
@@ -52,13 +51,13 @@ pub(crate) struct Buffers {
     pub(crate) injected_bytes: usize,
     pub(crate) events: Vec<TunnelEvent>,
     pub(crate) learned: Vec<Sighting>,
-    pub(crate) complaints: Vec<DatagramError>,
-    pub(crate) refused: Vec<BadDatagram>,
+    pub(crate) complaints: Vec<String>,
 }
 
 /// One call to the kernel.
 pub(crate) struct Run {
     pub(crate) to: PeerName,
+    pub(crate) kind: Kind,
     pub(crate) range: Range<usize>,
     pub(crate) datagram_bytes: usize,
     pub(crate) is_df: bool,
@@ -75,7 +74,6 @@ impl Buffers {
             events: Vec::new(),
             learned: Vec::new(),
             complaints: Vec::new(),
-            refused: Vec::new(),
         }
     }
 
@@ -96,6 +94,7 @@ impl Buffers {
             other.arena.extend_from_slice(&arena[run.range.clone()]);
             other.runs.push(Run {
                 to: run.to,
+                kind: run.kind,
                 range: start..other.arena.len(),
                 datagram_bytes: run.datagram_bytes,
                 is_df: run.is_df,
@@ -105,21 +104,27 @@ impl Buffers {
     }
 }
 
-impl Buffers {
-    fn keep_run(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], datagram_bytes: usize) {
+impl Outlet<Framings> for Buffers {
+    fn transmit(
+        &mut self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    ) {
         let start = self.arena.len();
         self.arena.extend_from_slice(bytes);
-        let range = start..self.arena.len();
-        let to = far_end(path.link);
         self.runs.push(Run {
-            to,
-            range,
+            to: far_end(path.link),
+            kind: tunnel.kind(),
+            range: start..self.arena.len(),
             datagram_bytes,
             is_df,
         });
     }
 
-    fn keep_frame(&mut self, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
+    fn inject(&mut self, _: Envelope, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
         self.injected_frames += 1;
         self.injected_bytes += parts.iter().map(ExactSizeIterator::len).sum::<usize>();
         if let Some(injected) = &mut self.injected {
@@ -127,23 +132,13 @@ impl Buffers {
             injected.push((*header, bytes.collect()));
         }
     }
-}
 
-impl Outlet<SleeveFraming> for Buffers {
-    fn transmit(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], datagram_bytes: usize) {
-        self.keep_run(path, is_df, bytes, datagram_bytes);
-    }
-
-    fn inject(&mut self, _: Envelope, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
-        self.keep_frame(header, arena, parts);
-    }
-
-    fn special(&mut self, link: LinkId, from: SocketAddr, kind: SpecialKind) {
+    fn special(&mut self, hop: &Hop<Framings>, from: SocketAddr, kind: SpecialKind) {
         self.events
-            .push(SleeveEvent::Special { from, kind }.on(link));
+            .push(SleeveEvent::Special { from, kind }.on(hop.link));
     }
 
-    fn exhausted(&mut self, link: LinkId) {
+    fn exhausted(&mut self, link: LinkId, _: &Tunnel) {
         self.events.push(SleeveEvent::CounterExhausted.on(link));
     }
 
@@ -153,48 +148,21 @@ impl Outlet<SleeveFraming> for Buffers {
         self.learned.push(sighting);
     }
 
-    fn complain(&mut self, _: PeerName, error: DatagramError) {
-        self.complaints.push(error);
-    }
-}
-
-impl Outlet<Wireguard> for Buffers {
-    fn transmit(&mut self, path: &UdpPath, is_df: bool, bytes: &[u8], datagram_bytes: usize) {
-        self.keep_run(path, is_df, bytes, datagram_bytes);
-    }
-
-    fn inject(&mut self, _: Envelope, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
-        self.keep_frame(header, arena, parts);
-    }
-
-    fn special(&mut self, _: LinkId, _: SocketAddr, never: std::convert::Infallible) {
-        match never {}
-    }
-
-    fn exhausted(&mut self, link: LinkId) {
-        panic!("{link:?} has no number left");
-    }
-
-    fn busy(&mut self, _: LinkId) {}
-
-    fn learned(&mut self, sighting: Sighting) {
-        self.learned.push(sighting);
-    }
-
-    fn complain(&mut self, _: PeerName, error: BadDatagram) {
-        self.refused.push(error);
+    fn complain(&mut self, _: PeerName, error: &dyn fmt::Display) {
+        self.complaints.push(error.to_string());
     }
 }
 
 /// A host's data plane without its system calls.
-pub(crate) struct Host<F: Framing = SleeveFraming> {
-    pub(crate) plan: Plan<F>,
+pub(crate) struct Host {
+    pub(crate) plan: ThreadPlan,
+    engine: Option<Engine>,
     pub(crate) macs: RwLock<MacTable>,
     /// Whether the kernel's programs take what it receives, and know who is where.
     pub(crate) has_programs: bool,
     pub(crate) counters: Counters,
-    pub(crate) capture: CapturePath<F>,
-    pub(crate) receive: ReceivePath<F>,
+    pub(crate) capture: CapturePath<Framings>,
+    pub(crate) receive: ReceivePath<Framings>,
 }
 
 /// Who leads where for host `us` of the line, and its neighbours, among so many peers.
@@ -269,44 +237,11 @@ impl Host {
             neighbours: near.iter().map(neighbour).collect(),
         }
     }
-}
 
-impl Host<Wireguard> {
-    /// Host `us` of the line, whose tunnels carry VXLAN in WireGuard's transport messages.
-    pub(crate) fn wireguard(us: u64, limits: Limits) -> Self {
-        let (routes, near) = line(us, LINE);
-        let table = ForwardingTable {
-            us: name(us),
-            routes: Arc::new(routes),
-            ..ForwardingTable::default()
-        };
-        let hop = |&other: &u64| Hop {
-            link: LinkId::outbound(other),
-            remote: name(other),
-            tunnel: Arc::new(WireguardTunnel::between(us, other)),
-            limits,
-            path: Some(UdpPath {
-                link: LinkId::outbound(other),
-                to: address(),
-                from: None,
-                max_payload_bytes: 1472,
-                exceeds_kernel_mtu: false,
-                takes_batches: true,
-            }),
-            is_chosen: true,
-            traffic: Traffic::default(),
-            tally: Arc::default(),
-        };
-        let framing = Wireguard::of((1..=LINE).map(name));
-        let hops: Vec<_> = near.iter().map(hop).collect();
-        Self::by(Plan::new(framing, Arc::new(ways_of(&table)), hops))
-    }
-}
-
-impl<F: Framing> Host<F> {
-    fn by(plan: Plan<F>) -> Self {
+    fn by(plan: ThreadPlan) -> Self {
         Self {
             plan,
+            engine: None,
             macs: RwLock::new(MacTable::new()),
             has_programs: false,
             counters: Counters::default(),
@@ -316,11 +251,7 @@ impl<F: Framing> Host<F> {
     }
 
     /// One batch from the TAP.
-    pub(crate) fn capture(
-        &mut self,
-        frames: &mut [(VnetHeader, Vec<u8>)],
-        out: &mut impl Outlet<F>,
-    ) {
+    pub(crate) fn capture(&mut self, frames: &mut [(VnetHeader, Vec<u8>)], out: &mut Buffers) {
         let (plan, macs, counters) = (&self.plan, &self.macs, &self.counters);
         for (header, frame) in frames {
             self.capture
@@ -330,7 +261,7 @@ impl<F: Framing> Host<F> {
     }
 
     /// One batch of everything in `input`, whoever it was sent to.
-    pub(crate) fn receive(&mut self, input: &mut Buffers, out: &mut impl Outlet<F>) {
+    pub(crate) fn receive(&mut self, input: &mut Buffers, out: &mut Buffers) {
         let (plan, macs, counters) = (&self.plan, &self.macs, &self.counters);
         let scene = Scene {
             plan,
@@ -341,8 +272,18 @@ impl<F: Framing> Host<F> {
         for run in input.runs.drain(..) {
             let arena = &mut input.arena;
             let size = run.datagram_bytes;
-            self.receive
-                .handle_datagrams(scene, address(), arena, run.range, size, out);
+            if let Some(Engine(sessions, inbound)) =
+                self.engine.as_mut().filter(|_| run.kind == Kind::Wireguard)
+            {
+                let opening =
+                    &mut WireguardOpening::new(plan, (sessions, inbound), address(), NOW.up);
+                self.receive
+                    .handle_datagrams(scene, opening, arena, run.range, size, out);
+            } else {
+                let opening = &mut SleeveOpening::new(plan, address());
+                self.receive
+                    .handle_datagrams(scene, opening, arena, run.range, size, out);
+            }
         }
         self.receive.flush(scene, &mut input.arena, out);
         input.arena.clear();

@@ -73,6 +73,12 @@ pub(crate) struct MeshFlags {
     /// Renew the keys of connections to other Wefts at least so often, 10s to 15m [default: 10m].
     #[arg(long, value_name = "DURATION")]
     pub(crate) rotate_keys_every: Option<String>,
+    /// What carries encrypted frames to other Wefts while it works; auto takes what costs least.
+    #[arg(long, value_name = "PATH", default_value = "auto", value_parser = ["auto", "wireguard", "sleeve"])]
+    pub(crate) encrypted_path: String,
+    /// Addresses inside WireGuard: a /20 that no host has a route to, the same on all [default: 169.254.208.0/20].
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) tunnel_range: Option<String>,
     /// Name of this peer, written like a MAC address.
     #[arg(long)]
     pub(crate) name: Option<String>,

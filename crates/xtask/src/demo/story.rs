@@ -21,7 +21,7 @@ use crate::traffic;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 /// Few enough for a binary that is not optimised.
-const MEGABYTES: &str = "10";
+const MEGABYTES: u32 = 10;
 
 /// Host, container, address.
 const CONTAINERS: [(&str, &str, &str); 4] = [
@@ -98,9 +98,14 @@ fn lay_cables(stage: &Stage, shell: &Shell) -> Outcome<()> {
 fn launch(shell: &Shell) -> Outcome<()> {
     say(
         "On each host a Weft daemon is launched, all with that password. a and c are told of b. A \
-         peer's name comes from its machine, which is the same for all three here, so they are given one.",
+         peer's name comes from its machine, which is the same for all three here, so they are given one. \
+         a asks for WireGuard; b and c measure which encrypted path costs them less.",
     );
-    for (host, peer) in [("b", ""), ("a", " 192.0.2.2"), ("c", " 198.51.100.1")] {
+    for (host, peer) in [
+        ("b", ""),
+        ("a", " --encrypted-path wireguard 192.0.2.2"),
+        ("c", " 198.51.100.1"),
+    ] {
         shell.show(&format!(
             "on {host} weft launch --nickname {host} --name 00:00:00:00:00:0{host}{peer}"
         ))?;
@@ -135,7 +140,8 @@ fn tell_status(shell: &Shell) -> Outcome<()> {
 }
 
 fn has_both_connections(status: &str) -> bool {
-    let stands = |line: &&str| line.contains(" established ") && line.contains(" mtu=");
+    let stands =
+        |line: &&str| line.contains(" established ") && line.contains(" reason=preferred ");
     status.lines().filter(stands).count() == 2
 }
 
@@ -146,14 +152,23 @@ fn move_data(stage: &Stage, shell: &Shell) -> Outcome<()> {
         "web sends db {MEGABYTES} megabytes by TCP; both ends count the bytes and compute a checksum."
     ));
     let receiver = start(&mut stage.traffic("db", &["receive", "10.32.0.3"]))?;
-    let sent = wait_for("the transfer", LIMIT, || {
-        run(&mut stage.traffic("web", &["send", "10.32.0.3", MEGABYTES]))
+    let (watch, sent) = wait_for("the transfer", LIMIT, || {
+        let (watch, megabytes) = (Stopwatch::start(), MEGABYTES.to_string());
+        Ok((
+            watch,
+            run(&mut stage.traffic("web", &["send", "10.32.0.3", &megabytes]))?,
+        ))
     })?;
     let received = finish_started(receiver, "the receiving end")?;
+    let megabits = f64::from(8 * MEGABYTES) / watch.elapsed().as_secs_f64();
     if sent != received {
         return Err(format!("sent {sent}, but received {received}"));
     }
     confirm(&format!("Both say: {sent}"));
+    confirm(&format!(
+        "That was {megabits:.0} Mbit/s, sealed and opened twice by a binary that is not optimised, while it was \
+         recorded. docs/performance.md has what a release does."
+    ));
     Ok(())
 }
 
@@ -248,7 +263,8 @@ impl Record {
         let mut command = stage.command("b", "tcpdump");
         command.args(["-i", "any", "--immediate-mode", "-U", "-s", "0"]);
         command.args(["-B", "65536", "-Z", "root", "-w"]).arg(&file);
-        let mut tcpdump = start(command.args(["portrange", "6783-6784"]))?;
+        // What a kernel's WireGuard is handed is on no cable.
+        let mut tcpdump = start(command.arg("portrange 6783-6785 and not net 169.254.0.0/16"))?;
         let words = tcpdump.stderr.take().expect("started with a pipe");
         let listens = BufReader::new(words)
             .lines()

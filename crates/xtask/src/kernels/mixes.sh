@@ -17,18 +17,6 @@ export WEAVE_PASSWORD="${SEALED:+a-long-passphrase-for-these-three-hosts}"
 echo "kernel $(uname -r)"
 for module in openvswitch vport-vxlan dummy; do modprobe $module 2>/dev/null; done
 
-on() { # host or container, command
-	space=$1
-	shift
-	ip netns exec "$space" "$@"
-}
-
-weft() { # host, words
-	host=$1
-	shift
-	on "$host" env WEFT_STATE_DIR="$HERE/$host/state" WEFT_RUN_DIR="$HERE/$host/run" DOCKER_HOST= "$WEFT" "$@"
-}
-
 connections() { # host
 	if [ -e "$HERE/$1/run/weft.sock" ]; then
 		weft "$1" status connections
@@ -45,37 +33,6 @@ fail() {
 	echo "FAIL $mix: $*" | tr '\n' ' '
 	echo
 	exit 1
-}
-
-try() { # what, command: until it succeeds
-	what=$1
-	shift
-	left=$TRIES
-	until "$@" >"$HERE/said" 2>&1; do
-		left=$((left - 1))
-		[ $left -gt 0 ] || fail "$what: $(tail -n 3 "$HERE/said")"
-		sleep 0.5
-	done
-}
-
-millis() { # since the machine started
-	awk '{ printf "%d", $1 * 1000 }' /proc/uptime
-}
-
-within() { # milliseconds, what, command: until it succeeds; sets `took`
-	limit=$1 since=$(millis)
-	shift
-	try "$@"
-	took=$(($(millis) - since))
-	[ $took -le "$limit" ] || fail "$1: after $took ms"
-}
-
-cable() { # host, host, network
-	ip -n "$1" link add "to-$2" type veth peer name "to-$1" netns "$2"
-	ip -n "$1" address add "$3.1/24" dev "to-$2"
-	ip -n "$2" address add "$3.2/24" dev "to-$1"
-	ip -n "$1" link set "to-$2" up
-	ip -n "$2" link set "to-$1" up
 }
 
 # At the far end of each cable of a Weft. An original now and then sends a heartbeat in clear as connections end and begin.
@@ -119,7 +76,7 @@ are_fast() { # host, how many connections
 	[ "$(grep -c ' established .*fastdp ' "$HERE/connections")" = "$2" ]
 }
 
-fast() { # kind, kinds of its neighbours: to how many the kernel forwards. Wefts seal by sleeve.
+fast() { # kind, kinds of its neighbours: to how many the fast datapath carries. Wefts seal by WireGuard.
 	own=$1 count=0
 	shift
 	for other; do [ "${SEALED:-}$own$other" = yesweftweft ] || count=$((count + 1)); done

@@ -20,6 +20,8 @@ const SLEEVE_CIPHER: &str = "WEFT_SLEEVE_CIPHER";
 const PASSWORD: &str = "race-password-with-enough-letters";
 const LIMIT: Duration = Duration::from_secs(60);
 
+/// By how much that of a container is smaller than that of the cable where WireGuard carries its frames, bytes.
+const FRAMES_IN_WIREGUARD_BYTES: u32 = 110;
 /// By how much the MTU of an interface of WireGuard is smaller than that of the cable, bytes: over IPv6.
 const WIREGUARD_BYTES: u32 = 80;
 /// By how much that of Nebula's is unless it is told otherwise.
@@ -70,6 +72,8 @@ pub(super) fn lanes(
             Contestant::WeftPlain
             | Contestant::WeftEncrypted
             | Contestant::WeftSecretbox
+            | Contestant::WeftByDefault
+            | Contestant::WeftByWireguard
             | Contestant::WeftFastdp => Some(weft(&network, &binaries.weft)?),
             Contestant::OriginalPlain | Contestant::OriginalEncrypted => {
                 let weaver = weaver.as_deref();
@@ -77,7 +81,7 @@ pub(super) fn lanes(
                     .map(|weaver| original(&network, weaver))
                     .transpose()?
             }
-            Contestant::WeftWireguard => {
+            Contestant::WeftWireguard | Contestant::WeftWireguardNarrow => {
                 let program = [binaries.weft.as_os_str(), "wg".as_ref()];
                 Some(wireguard(&network, &program)?)
             }
@@ -124,6 +128,12 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         if network.contestant.is_encrypted() {
             launch.env("WEAVE_PASSWORD", PASSWORD);
         }
+        launch.args(
+            network
+                .contestant
+                .encrypted_path()
+                .map(|path| format!("--encrypted-path={path}")),
+        );
         if let Some(cipher) = network.contestant.sleeve_cipher() {
             launch.env(SLEEVE_CIPHER, cipher);
         }
@@ -135,18 +145,21 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         let arguments = ["attach", address.as_str(), "--netns", &container];
         run(&mut network.stage.weft(&network.host(host), weft, &arguments))?;
     }
-    // Its first digits.
-    let mtu = if network.underlay.mtu() > 1500 {
-        "mtu=89"
+    let first = if network.underlay.mtu() > 1500 {
+        "mtu=8"
     } else {
-        "mtu=14"
+        "mtu=1"
     };
     for host in network.hosts() {
         wait_for("the path MTU to be known", LIMIT, || {
             let host_name = network.host(host);
             let arguments = ["status", "connections"];
             let status = run(&mut network.stage.weft(&host_name, weft, &arguments))?;
-            let known = |line: &&str| line.contains(" established ") && line.contains(mtu);
+            let known = |line: &&str| {
+                line.contains(" established ")
+                    && line.contains(first)
+                    && !line.contains("-not-established")
+            };
             let enough = network.shape.neighbours(host);
             if status.lines().filter(known).count() >= enough {
                 Ok(())
@@ -262,6 +275,12 @@ fn wireguard(network: &Network<'_>, program: &[&OsStr]) -> Outcome<Lane> {
                 network.contestant.name()
             ));
         }
+        let is_narrow = network.contestant == Contestant::WeftWireguardNarrow;
+        let overhead_bytes = if is_narrow {
+            FRAMES_IN_WIREGUARD_BYTES
+        } else {
+            WIREGUARD_BYTES
+        };
         let other = 3 - host;
         let configure = format!(
             "peer=$(echo \"$THEIRS\" | wg pubkey) && echo \"$OURS\" | wg set {name} private-key /dev/stdin \
@@ -269,7 +288,7 @@ fn wireguard(network: &Network<'_>, program: &[&OsStr]) -> Outcome<Lane> {
              ip address add {}/24 dev {name} && ip link set {name} mtu {} up",
             network.shape.address(other),
             tunnel_address(host),
-            network.underlay.mtu() - WIREGUARD_BYTES
+            network.underlay.mtu() - overhead_bytes
         );
         let mut shell = network.stage.command(&network.host(host), "sh");
         let shell = shell.args(["-c", &configure]);

@@ -55,6 +55,7 @@ pub(super) fn verdict(part: Part, underlay: Underlay, table: &Table) -> Option<(
     match part {
         Part::Wireguard => beside_other_engines(underlay, table),
         Part::Tcp => Some(beside_the_original(table)),
+        Part::Paths => Some(of_paths(table)),
         Part::Trips => beside_the_one_before(table),
         Part::Overhead => Some(beside_the_sleeve(table)),
         Part::Flows | Part::Packets | Part::Many | Part::Relay => None,
@@ -106,6 +107,28 @@ fn beside_other_engines(underlay: Underlay, table: &Table) -> Option<(String, bo
         }
     }
     Some((text, all))
+}
+
+/// One stream by each encrypted path, and by the one that is chosen.
+fn of_paths(table: &Table) -> (String, bool) {
+    let (mut text, mut all) = (String::from("Goals, one stream:\n\n"), true);
+    for (rows, times) in [
+        (Comparison::PATH_TO_ORIGINAL, 10.0),
+        (Comparison::PATH_TO_ALONE, 0.9),
+        (Comparison::DEFAULT_TO_ORIGINAL, 15.0),
+        (Comparison::DEFAULT_TO_SLEEVE, 0.9),
+        (Comparison::DEFAULT_TO_WIREGUARD, 0.9),
+    ] {
+        let goal = Goal {
+            what: rows.words,
+            column: ONE_STREAM,
+            bound: Bound::AtLeast(times),
+        };
+        let (line, reached) = compare(table, &rows, &[goal]);
+        text.push_str(&line);
+        all &= reached;
+    }
+    (text, all)
 }
 
 /// `weft wg` beside the sleeve with NaCl, as if their ciphers cost the same.
@@ -172,7 +195,7 @@ fn compare(table: &Table, rows: &Comparison, goals: &[Goal]) -> (String, bool) {
             Bound::AtLeast(least) => (
                 ratio >= least,
                 format!("at least {least} times"),
-                format!("{ratio:.1} times"),
+                format!("{ratio:.0$} times", if least < 1.0 { 2 } else { 1 }),
             ),
             Bound::AtMost(most) => (
                 ratio <= most,

@@ -17,6 +17,7 @@ pub(super) enum Part {
     Relay,
     Trips,
     Wireguard,
+    Paths,
     Overhead,
     Fastdp,
 }
@@ -34,6 +35,12 @@ pub(super) enum Contestant {
     WeftEncrypted,
     /// Encrypted, with the one cipher the original knows.
     WeftSecretbox,
+    /// Encrypted, by the path that the daemons choose.
+    WeftByDefault,
+    /// Encrypted, by our WireGuard engine.
+    WeftByWireguard,
+    /// `weft wg` with the MTU that containers have then.
+    WeftWireguardNarrow,
     /// In clear, by the kernel.
     WeftFastdp,
     OriginalPlain,
@@ -112,7 +119,7 @@ impl Plan {
 }
 
 impl Part {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Tcp,
         Self::Flows,
         Self::Packets,
@@ -120,6 +127,7 @@ impl Part {
         Self::Relay,
         Self::Trips,
         Self::Wireguard,
+        Self::Paths,
         Self::Overhead,
         Self::Fastdp,
     ];
@@ -149,6 +157,7 @@ impl Part {
             Self::Relay => "relay",
             Self::Trips => "trips",
             Self::Wireguard => "wireguard",
+            Self::Paths => "paths",
             Self::Overhead => "overhead",
             Self::Fastdp => "fastdp",
         }
@@ -163,6 +172,7 @@ impl Part {
             Self::Relay => "A relay in the middle",
             Self::Trips => "Round trips",
             Self::Wireguard => "WireGuard in user space",
+            Self::Paths => "The encrypted paths between Wefts",
             Self::Overhead => "What a packet costs besides its cipher",
             Self::Fastdp => "In clear, by the kernel",
         }
@@ -175,6 +185,7 @@ impl Part {
             | Self::Packets
             | Self::Trips
             | Self::Wireguard
+            | Self::Paths
             | Self::Overhead
             | Self::Fastdp => Shape::Pair,
             Self::Many => Shape::Star,
@@ -233,6 +244,14 @@ impl Part {
                 Contestant::Boringtun,
                 Contestant::Nebula,
             ],
+            Self::Paths => &[
+                Contestant::Raw,
+                Contestant::WeftByDefault,
+                Contestant::WeftEncrypted,
+                Contestant::WeftByWireguard,
+                Contestant::WeftWireguardNarrow,
+                Contestant::OriginalEncrypted,
+            ],
             Self::Fastdp => &[Contestant::Raw, Contestant::Vxlan, Contestant::WeftFastdp],
             Self::Overhead => &[
                 Contestant::WeftEncrypted,
@@ -253,7 +272,7 @@ impl Part {
                 LOST_STEADY,
                 LOST_HALF,
             ],
-            Self::Tcp | Self::Wireguard => &[
+            Self::Tcp | Self::Wireguard | Self::Paths => &[
                 ONE_STREAM,
                 FOUR_STREAMS,
                 CPU_PER_GBIT,
@@ -315,6 +334,11 @@ impl Part {
                  networks have them. The paced streams take turns of 0.1 s, and their CPU time is all that the machine \
                  does meanwhile, daemons and interrupts included."
             }
+            Self::Paths => {
+                "One TCP stream, four, and round trips between containers on two hosts with a passphrase: by the path that the \
+                 daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. `weft wg` \
+                 has no bridge and no VXLAN, and the MTU that containers have there."
+            }
             Self::Overhead => {
                 "One TCP stream, whose packets fill the tunnel's MTU, while `perf` samples both cores by the clock. The \
                  cipher's share is that of its functions, sealing and opening together; all else is the rest of our code, \
@@ -326,7 +350,10 @@ impl Part {
 
 impl Contestant {
     #[cfg(test)]
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 18] = [
+        Self::WeftByDefault,
+        Self::WeftByWireguard,
+        Self::WeftWireguardNarrow,
         Self::Raw,
         Self::Vxlan,
         Self::BeforePlain,
@@ -353,6 +380,9 @@ impl Contestant {
             Self::WeftPlain => "weft sleeve plain",
             Self::WeftEncrypted => "weft sleeve encrypted",
             Self::WeftSecretbox => "weft sleeve secretbox",
+            Self::WeftByDefault => "weft default path",
+            Self::WeftByWireguard => "weft by wireguard",
+            Self::WeftWireguardNarrow => "weft wg, same MTU",
             Self::WeftFastdp => "weft fast datapath",
             Self::OriginalPlain => "original plain",
             Self::OriginalEncrypted => "original encrypted",
@@ -374,6 +404,9 @@ impl Contestant {
             Self::WeftPlain => "wp",
             Self::WeftEncrypted => "we",
             Self::WeftSecretbox => "ws",
+            Self::WeftByDefault => "wd",
+            Self::WeftByWireguard => "ww",
+            Self::WeftWireguardNarrow => "wn",
             Self::WeftFastdp => "wf",
             Self::OriginalPlain => "op",
             Self::OriginalEncrypted => "oe",
@@ -395,14 +428,27 @@ impl Contestant {
             Self::BeforeEncrypted
                 | Self::WeftEncrypted
                 | Self::WeftSecretbox
+                | Self::WeftByDefault
+                | Self::WeftByWireguard
                 | Self::OriginalEncrypted
         )
+    }
+
+    /// The path that its daemons are asked for.
+    pub(super) fn encrypted_path(self) -> Option<&'static str> {
+        if self == Self::WeftByWireguard {
+            return Some("wireguard");
+        }
+        matches!(self, Self::WeftEncrypted | Self::WeftSecretbox).then_some("sleeve")
     }
 
     /// The ciphers its daemons are told to offer, whatever the user's own environment says.
     pub(super) const fn sleeve_cipher(self) -> Option<&'static str> {
         match self {
-            Self::BeforeEncrypted | Self::WeftEncrypted => Some("auto"),
+            Self::BeforeEncrypted
+            | Self::WeftEncrypted
+            | Self::WeftByDefault
+            | Self::WeftByWireguard => Some("auto"),
             Self::WeftSecretbox => Some("secretbox"),
             Self::Raw
             | Self::Vxlan
@@ -412,6 +458,7 @@ impl Contestant {
             | Self::OriginalPlain
             | Self::OriginalEncrypted
             | Self::WeftWireguard
+            | Self::WeftWireguardNarrow
             | Self::WireguardGo
             | Self::Gotatun
             | Self::Boringtun
@@ -430,7 +477,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 17] = [
         Self::PLAIN,
         Self::ENCRYPTED,
         Self::SECRETBOX,
@@ -443,7 +490,42 @@ impl Comparison {
         Self::NEBULA,
         Self::SLEEVE,
         Self::FASTDP,
+        Self::PATH_TO_ORIGINAL,
+        Self::PATH_TO_ALONE,
+        Self::DEFAULT_TO_ORIGINAL,
+        Self::DEFAULT_TO_SLEEVE,
+        Self::DEFAULT_TO_WIREGUARD,
     ];
+
+    pub(super) const PATH_TO_ORIGINAL: Self = Self {
+        words: "Weft by WireGuard to the encrypted original",
+        weft: Contestant::WeftByWireguard,
+        other: Contestant::OriginalEncrypted,
+    };
+
+    pub(super) const PATH_TO_ALONE: Self = Self {
+        words: "Weft by WireGuard to `weft wg` alone",
+        weft: Contestant::WeftByWireguard,
+        other: Contestant::WeftWireguardNarrow,
+    };
+
+    pub(super) const DEFAULT_TO_ORIGINAL: Self = Self {
+        words: "The default path to the encrypted original",
+        weft: Contestant::WeftByDefault,
+        other: Contestant::OriginalEncrypted,
+    };
+
+    pub(super) const DEFAULT_TO_SLEEVE: Self = Self {
+        words: "The default path to sleeve",
+        weft: Contestant::WeftByDefault,
+        other: Contestant::WeftEncrypted,
+    };
+
+    pub(super) const DEFAULT_TO_WIREGUARD: Self = Self {
+        words: "The default path to WireGuard",
+        weft: Contestant::WeftByDefault,
+        other: Contestant::WeftByWireguard,
+    };
 
     pub(super) const FASTDP: Self = Self {
         words: "Weft's fast datapath to the kernel's VXLAN",
@@ -585,7 +667,7 @@ mod tests {
                     at(Contestant::WeftEncrypted).map(|encrypted| encrypted + 1)
                 }
                 Part::Flows | Part::Packets | Part::Trips => None,
-                Part::Wireguard | Part::Overhead | Part::Fastdp => continue,
+                Part::Wireguard | Part::Paths | Part::Overhead | Part::Fastdp => continue,
             };
             assert_eq!(at(Contestant::WeftSecretbox), expected, "{part:?}");
         }
@@ -594,13 +676,14 @@ mod tests {
     #[test]
     fn only_parts_with_the_same_rows_share_a_stage() {
         let stages: Vec<&[Part]> = Part::ALL.chunk_by(|a, b| a.shares_stage_with(*b)).collect();
-        let expected: [&[Part]; 8] = [
+        let expected: [&[Part]; 9] = [
             &[Part::Tcp],
             &[Part::Flows, Part::Packets],
             &[Part::Many],
             &[Part::Relay],
             &[Part::Trips],
             &[Part::Wireguard],
+            &[Part::Paths],
             &[Part::Overhead],
             &[Part::Fastdp],
         ];

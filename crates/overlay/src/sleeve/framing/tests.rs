@@ -279,7 +279,7 @@ fn numbers_end_before_the_space_does() {
         let mut sent = 0;
         let is_all = train.flush(|_, _, bytes, size| sent += bytes.chunks(size).count());
         assert_eq!((is_all, sent), (false, expected));
-        assert_eq!(train.link(), None);
+        assert!(train.tunnel().is_none());
     }
 }
 
@@ -297,6 +297,7 @@ fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveLane {
         key: Arc::new(SessionKey::from_bytes([*id; 32])),
     };
     let ring = KeyRing {
+        preshared: unused(),
         sealing: named(&ids[0]),
         opening: ids.iter().map(named).collect(),
     };
@@ -467,7 +468,14 @@ fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
             key: Arc::clone(first.protection.key().unwrap()),
         };
         let opening = Vec::new();
-        let protection = Protection::Renewed(Arc::new(KeyRing { sealing, opening }), cipher);
+        let protection = Protection::Renewed(
+            Arc::new(KeyRing {
+                sealing,
+                opening,
+                preshared: unused(),
+            }),
+            cipher,
+        );
         let same = tunnel.following(&SleeveLane {
             protection,
             ..first
@@ -596,7 +604,7 @@ proptest! {
             datagrams.iter().flat_map(sizes).collect::<Vec<usize>>()
         };
         for &size in &sizes {
-            if train.link().is_none() || !train.has_room(size) {
+            if train.tunnel().is_none() || !train.has_room(size) {
                 received.extend(frames(flush(&mut train).0));
                 train.begin(&FRAMING, &tunnel, path(&lane), is_df);
             }
@@ -612,4 +620,10 @@ proptest! {
         let _ = tunnel_of(&lane(Some(key), false)).open(&mut bytes);
         let _ = tunnel_of(&lane(None, false)).open(&mut bytes);
     }
+}
+
+/// Sleeve has no use for it.
+fn unused() -> crate::protection::Preshared {
+    let key = Arc::new(SessionKey::from_bytes([0; 32]));
+    crate::protection::Preshared { number: 0, key }
 }

@@ -1,0 +1,90 @@
+//! Starts the data plane that options and kernel allow, and tells the node which tunnels that makes.
+
+use anyhow::Context;
+use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
+use overlay::capabilities::{Capabilities, Capability};
+use overlay::kind::Kind;
+use plane::{Events, Plane};
+use wire::PeerName;
+
+use crate::config::{HostOptions, MeshOptions};
+use crate::{advice, encrypted_paths};
+
+/// For the bridge, which is there.
+pub(crate) fn start(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    name: PeerName,
+    node_config: &mut node::Config,
+) -> anyhow::Result<(Plane, Events)> {
+    let no_ipsec = probe_ipsec(mesh, host);
+    let wireguard = encrypted_paths::wireguard(mesh, host);
+    node_config.has_ipsec = host.fastdp && mesh.password.is_some() && no_ipsec.is_none();
+    let has_vxlan =
+        node_config.has_ipsec || mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
+    let has_work = has_vxlan || wireguard.as_ref().is_some_and(|of| of.prefers_kernel);
+    let fastdp =
+        (host.fastdp && has_work).then(|| fastdp_config(mesh, host, node_config.has_ipsec));
+    let plane_config = plane::Config {
+        bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
+        listen: mesh.listen,
+        port: mesh.port,
+        name,
+        queues: host.queues,
+        fastdp,
+        no_ipsec,
+        wireguard,
+    };
+    node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
+    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
+    let (plane, events) = started.context("starting the data plane (UDP)")?;
+    node_config.mesh.short_id = plane.short_id();
+    offer_fastdp(node_config, plane.has_fastdp() && has_vxlan);
+    Ok((plane, events))
+}
+
+/// How large containers build segments: as suits what carries them as a rule.
+pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32 {
+    if host.fastdp && mesh.password.is_none() {
+        KERNEL_GSO_MAX_BYTES
+    } else {
+        GSO_MAX_BYTES
+    }
+}
+
+/// Why the kernel cannot seal, where it should.
+fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
+    let why = (host.fastdp && mesh.password.is_some())
+        .then(linux::ipsec::probe)?
+        .err()?;
+    tracing::info!(%why, "no IPsec");
+    Some(why.to_string())
+}
+
+/// How the kernel is to forward.
+fn fastdp_config(mesh: &MeshOptions, host: &HostOptions, seals: bool) -> plane::FastdpConfig {
+    plane::FastdpConfig {
+        gso_max_bytes: gso_max_bytes(mesh, host),
+        has_arp_answers: host.arp_answers,
+        ipsec_outside: seals.then(|| mesh.trusted_subnets.clone()),
+    }
+}
+
+/// Has peers know whether the kernel forwards.
+fn offer_fastdp(config: &mut node::Config, is_there: bool) {
+    if is_there {
+        config.tunnels.insert(0, Kind::Fastdp);
+        let more = Capabilities::from_iter([Capability::Fastdp]);
+        config.capabilities = config.capabilities.with(&more);
+        tracing::info!("Bridge type is bridged_fastdp");
+    } else {
+        tracing::info!("Bridge type is bridge");
+    }
+}
+
+/// Largest IP packet the bridge takes.
+fn bridge_mtu_bytes(bridge: &str) -> anyhow::Result<usize> {
+    let state = linux::bridge::bridge_state(bridge)?;
+    let mtu_bytes = state.and_then(|state| usize::try_from(state.link.mtu_bytes).ok());
+    Ok(mtu_bytes.unwrap_or(usize::MAX))
+}

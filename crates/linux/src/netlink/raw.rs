@@ -1,0 +1,64 @@
+//! Netlink messages that are written by hand because they hold keys, others' too, and have to be wiped.
+
+use std::io;
+
+use netlink_packet_core::{NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_sys::{Socket, SocketAddr};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use zeroize::Zeroizing;
+
+use super::socket::{HEADER_LEN, RECEIVED_BYTES_MAX, REPLY_TIMEOUT, split_message};
+
+/// A struct of so many bytes with these fields at their offsets, and zeros elsewhere.
+pub(super) fn record(bytes: usize, fields: &[(usize, &[u8])]) -> Zeroizing<Vec<u8>> {
+    let mut record = Zeroizing::new(vec![0; bytes]);
+    for (at, field) in fields {
+        record[*at..at + field.len()].copy_from_slice(field);
+    }
+    record
+}
+
+/// What stands in front of an attribute of so many bytes.
+pub(super) fn head(kind: u16, bytes: u16) -> Vec<u8> {
+    [bytes + 4, kind].map(u16::to_ne_bytes).concat()
+}
+
+/// Sends one request on a socket of its own, and shows the body of each answer.
+pub(super) fn exchange(
+    (protocol, kind): (isize, u16),
+    flags: u16,
+    body: &[u8],
+    mut each: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let socket = Socket::new(protocol)?;
+    // From now on nobody but the kernel can send to it.
+    socket.connect(&SocketAddr::new(0, 0))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
+    let bytes = HEADER_LEN + body.len();
+    let request = record(
+        bytes,
+        &[
+            (0, &(bytes as u32).to_ne_bytes()),
+            (4, &kind.to_ne_bytes()),
+            (6, &(NLM_F_REQUEST | flags).to_ne_bytes()),
+            (HEADER_LEN, body),
+        ],
+    );
+    socket.send(&request, 0)?;
+    let mut received = Zeroizing::new(Vec::with_capacity(RECEIVED_BYTES_MAX));
+    loop {
+        received.clear();
+        socket.recv(&mut *received, 0)?;
+        let mut rest = &received[..];
+        while let Some((_, message)) = split_message(&mut rest) {
+            let body = &message[HEADER_LEN..];
+            if let NLMSG_DONE | NLMSG_ERROR = u16::from_ne_bytes([message[4], message[5]]) {
+                return match body.first_chunk().copied().map(i32::from_ne_bytes) {
+                    Some(0) | None => Ok(()),
+                    Some(code) => Err(io::Error::from_raw_os_error(code.saturating_abs())),
+                };
+            }
+            each(body);
+        }
+    }
+}

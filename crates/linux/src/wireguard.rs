@@ -1,0 +1,315 @@
+//! The kernel's WireGuard as the way of VXLAN between tunnel addresses (docs/encrypted-paths.md), in the network namespace of
+//! the calling thread.
+//!
+//! Two things keep what is for a tunnel address off every other interface: routes, by which the range is unreachable when the
+//! interface is gone, and a firewall table. The table also keeps out VXLAN that only claims to come from such an address, and lets
+//! peers reach nothing else of this host. All of it outlives a killed daemon, as its programs do, and the next one goes on with it.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+
+use wire::Cidr;
+
+use crate::netlink::wireguard::Family;
+pub use crate::netlink::wireguard::{PeerChange, PeerFacts, PrivateKey};
+use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, rules_in};
+use crate::nft::{self, NftError};
+use crate::udp::UdpPair;
+
+/// Name of the interface, one per network namespace.
+pub const NAME: &str = "weft-wg";
+/// Its MTU, bytes: all that a datagram holds. What each path carries is found for each.
+pub const MTU_BYTES: usize = 65_440;
+
+const GUARD: &str = "inet weft_wireguard_guard";
+const CHAINS: [&str; 3] = ["input", "forward", "output"];
+/// A route to all of this says only that such addresses are on some link (RFC 3927).
+const LINK_LOCAL: (Ipv4Addr, u8) = (Ipv4Addr::new(169, 254, 0, 0), 16);
+
+/// Why the kernel's WireGuard cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub enum WireguardError {
+    /// It refuses a setting, or a socket.
+    #[error("{NAME}: {0}")]
+    Kernel(#[from] io::Error),
+    /// It refuses the interface, its address or a route.
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    /// The firewall table was not loaded.
+    #[error(transparent)]
+    Nft(#[from] NftError),
+    /// The host has another use for the range.
+    #[error(
+        "the tunnel addresses {range} overlap the route to {route}: give all hosts another --tunnel-range"
+    )]
+    Overlap {
+        /// Ours.
+        range: Cidr,
+        /// The host's.
+        route: Cidr,
+    },
+    /// It looks into another table of routes first.
+    #[error("a rule of routing leads the tunnel addresses {0} past {NAME}: see 'ip rule'")]
+    Diverted(Cidr),
+}
+
+/// Where an interface is.
+#[derive(Debug, Clone, Copy)]
+pub struct Setup {
+    /// Its UDP port.
+    pub port: u16,
+    /// All tunnel addresses.
+    pub range: Cidr,
+    /// Where VXLAN arrives.
+    pub vxlan_port: u16,
+}
+
+/// The interface. Nothing must be forwarded to it any more when it is [removed](remove_all).
+pub struct Interface {
+    setup: Setup,
+    private_key: PrivateKey,
+    family: Family,
+    link: Link,
+    /// Our tunnel address, if we have one yet.
+    address: Mutex<Option<Ipv4Addr>>,
+}
+
+/// Whether the kernel has it.
+pub fn is_offered() -> bool {
+    Family::find().is_ok()
+}
+
+impl Interface {
+    /// Makes it, without peers; also sockets that send into it and nowhere else. After an error nothing of it is left.
+    pub fn create(setup: Setup, key: PrivateKey) -> Result<(Self, UdpPair), WireguardError> {
+        remove_all()?;
+        let create = || {
+            let (mut netlink, family) = (Netlink::open()?, Family::find()?);
+            // Before the guard shuts anybody out.
+            look_for_overlap(&mut netlink, setup.range, None)?;
+            netlink.create_wireguard(NAME)?;
+            Self::complete(setup, key, family, netlink.need_link(NAME)?)
+        };
+        create().inspect_err(|_| {
+            if let Err(error) = remove_all() {
+                tracing::warn!(%error, "part of WireGuard is left behind");
+            }
+        })
+    }
+
+    /// The one that a killed daemon had in the same place, with its key, peers and sessions.
+    pub fn adopt(setup: Setup) -> Result<Option<(Self, UdpPair)>, WireguardError> {
+        let mut netlink = Netlink::open()?;
+        let Some(link) = ours(&mut netlink)? else {
+            return Ok(None);
+        };
+        let (family, is_same_range) = (Family::find()?, netlink.fences()? == [setup.range]);
+        let key = family.key_on(link.index, setup.port)?;
+        let key = key.filter(|_| is_same_range);
+        key.map(|key| Self::complete(setup, key, family, link))
+            .transpose()
+    }
+
+    fn complete(
+        setup: Setup,
+        private_key: PrivateKey,
+        family: Family,
+        link: Link,
+    ) -> Result<(Self, UdpPair), WireguardError> {
+        let interface = Self {
+            setup,
+            private_key,
+            family,
+            link,
+            address: Mutex::new(None),
+        };
+        // The one of another version may say something else.
+        nft::load(&guard(&setup))?;
+        interface.reconcile()?;
+        let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
+        let sockets = UdpPair::bind(any, 1).map_err(|error| error.source)?;
+        sockets.confine_to(interface.link.index)?;
+        Ok((interface, sockets))
+    }
+
+    /// Its static key.
+    pub const fn private_key(&self) -> &PrivateKey {
+        &self.private_key
+    }
+
+    /// Its number.
+    pub const fn index(&self) -> u32 {
+        self.link.index
+    }
+
+    /// Puts right all but its peers, the protections first. `false`: it is gone, and only a new start helps.
+    pub fn reconcile(&self) -> Result<bool, WireguardError> {
+        let (mut netlink, setup) = (Netlink::open()?, &self.setup);
+        if !CHAINS.into_iter().all(has_rules) {
+            nft::load(&guard(setup))?;
+        }
+        netlink.add_fence(setup.range)?;
+        let Some(link) = netlink.link_by_index(self.link.index)? else {
+            return Ok(false);
+        };
+        self.family
+            .set_own(link.index, &self.private_key, setup.port)?;
+        let mtu_bytes = MTU_BYTES as u32;
+        if !link.up || link.mtu_bytes != mtu_bytes {
+            netlink.change(
+                &link,
+                &[LinkProperty::Mtu(mtu_bytes), LinkProperty::Up(true)],
+            )?;
+        }
+        let address = self.address.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write_address(&mut netlink, *address)?;
+        // Heartbeats are confined to the interface, and would not notice.
+        look_for_overlap(&mut netlink, setup.range, Some(link.index))?;
+        let way = netlink.way_to(setup.range.address())?;
+        let own = netlink.addresses(&link)?;
+        let is_own = own.iter().any(|own| own.address() == setup.range.address());
+        if way != Some(link.index) && !is_own {
+            return Err(WireguardError::Diverted(setup.range));
+        }
+        Ok(true)
+    }
+
+    /// Gives it our tunnel address.
+    pub fn set_address(&self, address: Option<Ipv4Addr>) -> Result<(), WireguardError> {
+        let mut known = self.address.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *known, address) != address {
+            self.write_address(&mut Netlink::open()?, address)?;
+        }
+        Ok(())
+    }
+
+    /// And the route, which goes with the last address.
+    fn write_address(&self, netlink: &mut Netlink, ip: Option<Ipv4Addr>) -> Result<(), LinkError> {
+        if let Some(wanted) = ip.and_then(|ip| Cidr::new(ip.into(), 32)) {
+            netlink.add_address(&self.link, wanted)?;
+            for other in netlink.addresses(&self.link)? {
+                if other != wanted {
+                    netlink.delete_address(&self.link, other)?;
+                }
+            }
+        }
+        netlink
+            .add_route(&self.link, self.setup.range, None)
+            .map(drop)
+    }
+
+    /// Changes its peers, in order.
+    pub fn change(&self, changes: &[PeerChange<'_>]) -> Result<(), WireguardError> {
+        Ok(self.family.change(self.link.index, changes)?)
+    }
+
+    /// Its peers.
+    pub fn peers(&self) -> Result<Vec<PeerFacts>, WireguardError> {
+        Ok(self.family.peers(self.link.index)?)
+    }
+}
+
+impl WireguardError {
+    /// Whether frames may go astray or be forged while it lasts.
+    pub const fn is_unsafe(&self) -> bool {
+        matches!(
+            self,
+            Self::Nft(_) | Self::Overlap { .. } | Self::Diverted(_)
+        )
+    }
+}
+
+/// Among the routes that do not leave by this interface.
+fn look_for_overlap(
+    netlink: &mut Netlink,
+    range: Cidr,
+    ours: Option<u32>,
+) -> Result<(), WireguardError> {
+    let routes = netlink.routes()?.into_iter();
+    let others = routes.filter(|route| ours.is_none() || route.out_index != ours);
+    let mut others = others.map(|route| route.destination);
+    let found = others.find(|route| is_in_the_way(*route, range));
+    found.map_or(Ok(()), |route| {
+        Err(WireguardError::Overlap { range, route })
+    })
+}
+
+/// Whether a route of the host leads to hosts that the range would hide.
+fn is_in_the_way(route: Cidr, range: Cidr) -> bool {
+    let is_link_local = Cidr::new(LINK_LOCAL.0.into(), LINK_LOCAL.1) == Some(route);
+    // Halves of everything are how VPNs take the place of the default route.
+    route.prefix_len() > 1 && !is_link_local && route.overlaps(&range)
+}
+
+/// The transaction that makes the table.
+fn guard(setup: &Setup) -> String {
+    let (range, vxlan) = (setup.range, format!("udp dport {}", setup.vxlan_port));
+    let rules = [
+        format!(
+            "iifname \"{NAME}\" {vxlan} accept; iifname \"{NAME}\" counter drop; \
+             ip saddr {range} {vxlan} counter drop"
+        ),
+        format!("iifname \"{NAME}\" counter drop; oifname \"{NAME}\" counter drop"),
+        format!("ip daddr {range} oifname != \"{NAME}\" oifname != \"lo\" counter drop"),
+    ];
+    let chains = CHAINS.into_iter().zip(rules).map(|(chain, rules)| {
+        format!("chain {chain} {{ type filter hook {chain} priority 0; {rules}; }}\n")
+    });
+    format!("{}{}}}\n", nft::replacing(GUARD), String::from_iter(chains))
+}
+
+/// A kernel that cannot be asked has no tables.
+fn has_rules(chain: &str) -> bool {
+    rules_in(GUARD, chain).is_ok_and(|rules| rules > 0)
+}
+
+/// Whether a daemon of ours has the interface here, or had when it was killed.
+pub fn is_there() -> bool {
+    Netlink::open().is_ok_and(|mut netlink| matches!(ours(&mut netlink), Ok(Some(_))))
+}
+
+fn ours(netlink: &mut Netlink) -> Result<Option<Link>, LinkError> {
+    Ok(netlink
+        .link(NAME)?
+        .filter(|link| link.kind == LinkKind::Wireguard))
+}
+
+/// Removes all that any daemon of ours has made here, the protections last. Nothing must be forwarded any more.
+pub fn remove_all() -> Result<(), WireguardError> {
+    let mut netlink = Netlink::open()?;
+    if let Some(link) = ours(&mut netlink)? {
+        netlink.delete_link(&link)?;
+    }
+    for fence in netlink.fences()? {
+        netlink.delete_fence(fence)?;
+    }
+    if CHAINS.into_iter().any(has_rules) {
+        nft::load(&nft::removing(GUARD))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_routes_that_lead_to_somebody_in_the_range_are_in_its_way() {
+        let range = "169.254.208.0/20".parse().unwrap();
+        let is = |route: &str| is_in_the_way(route.parse().unwrap(), range);
+        assert!(
+            ["169.254.210.7/32", "169.254.208.0/20", "169.254.192.0/18"]
+                .into_iter()
+                .all(is)
+        );
+        let harmless = [
+            "0.0.0.0/0",
+            "128.0.0.0/1",
+            "169.254.0.0/16",
+            "169.254.169.254/32",
+            "fe80::/64",
+        ];
+        assert!(!harmless.into_iter().any(is));
+    }
+}

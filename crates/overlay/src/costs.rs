@@ -1,0 +1,131 @@
+//! What each encrypted path has a host do for one full packet: write the heads, seal, open, find the frame. Whoever has a
+//! clock times it (`offer::Costs`). Nothing of it leaves the process, so its keys are no secret.
+
+use std::collections::BTreeMap;
+use std::hint::black_box;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::wireguard::allowed_ips::Prefix;
+use ::wireguard::device::Device;
+use ::wireguard::inbound::Inbound;
+use ::wireguard::keys::PrivateKey;
+use ::wireguard::lane::Endpoint;
+use ::wireguard::output::{Now, Output};
+use ::wireguard::settings::{PeerSettings, Settings};
+use nacl::SessionKey;
+use wire::PeerName;
+
+use crate::frame::framing::Framing;
+use crate::frame::ways::Envelope;
+use crate::protection::{Cipher, Protection};
+use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
+use crate::wireguard::framing::{Sealer, WireguardFraming, WireguardTunnel};
+
+/// A frame at the usual MTU.
+const FRAME_BYTES: usize = 1390;
+/// More than that and all around it.
+const DATAGRAM_BYTES: usize = 1500;
+const ENVELOPE: Envelope = Envelope {
+    origin: PeerName::from_u64(1),
+    destination: PeerName::from_u64(2),
+};
+const PLACE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
+const FROM: Endpoint = Endpoint {
+    address: SocketAddr::V4(PLACE),
+    local: None,
+};
+const NOW: Now = Now {
+    up: Duration::ZERO,
+    unix: Duration::ZERO,
+};
+
+/// Sends one packet by sleeve with this cipher each time it is called.
+pub fn by_sleeve(cipher: Cipher) -> impl FnMut() {
+    let protection = Protection::Sealed(Arc::new(SessionKey::from_bytes([1; 32])), cipher);
+    let [near, far] = [true, false].map(|outbound| SleeveTunnel::keyed(&protection, outbound));
+    let framing = SleeveFraming {
+        us: ENVELOPE.origin,
+    };
+    let mut buffer = [0; DATAGRAM_BYTES];
+    move || {
+        let datagram = seal(&framing, &near, &mut buffer);
+        assert_eq!(far.open(datagram), Ok(true), "what was sealed opens");
+        black_box(SleeveFraming::first_frame(&datagram[far.header_bytes()..]));
+    }
+}
+
+/// The same by our WireGuard engine.
+pub fn by_wireguard() -> impl FnMut() {
+    let keys = [1, 2].map(|byte| PrivateKey::from_bytes(&[byte; 32]).public());
+    let mut devices = [1, 2].map(|byte| {
+        let mut peer = PeerSettings::of(keys[usize::from(2 - byte)]);
+        peer.endpoint = Some(FROM.address);
+        peer.allowed_ips
+            .extend(Prefix::new(FROM.address.ip(), 32).zip(Some(true)));
+        let settings = Settings {
+            private_key: Some(Some(PrivateKey::from_bytes(&[byte; 32]))),
+            peers: vec![peer],
+            ..Settings::default()
+        };
+        let mut device = Device::new([byte; 32]);
+        device.apply(settings, NOW);
+        device
+    });
+    devices[0].shake(keys[1], NOW);
+    for (from, to) in [(0, 1), (1, 0)] {
+        if let Some(Output::Send { message, .. }) = devices[from].poll_output() {
+            devices[to].handle_datagram(FROM, &message, false, NOW);
+        }
+    }
+    let tunnel = WireguardTunnel {
+        sealer: Sealer::Engine(devices[0].lane(&keys[1]).expect("it is a peer")),
+        ends: [(ENVELOPE.origin, 1), (ENVELOPE.destination, 2)],
+        here: *PLACE.ip(),
+        there: PLACE,
+        endpoint: FROM.address,
+        room_bytes: DATAGRAM_BYTES,
+    };
+    let (framing, table) = (WireguardFraming::new(&BTreeMap::new()), devices[1].table());
+    let (mut inbound, mut buffer) = (Inbound::default(), [0; DATAGRAM_BYTES]);
+    inbound.begin(&table);
+    move || {
+        let datagram = seal(&framing, &tunnel, &mut buffer);
+        let packet = inbound.open(&table, FROM, datagram, NOW.up, &mut |_| true);
+        let packet = packet.ok().flatten().expect("what was sealed opens");
+        black_box(framing.frame(&tunnel, &datagram[packet]).is_ok());
+    }
+}
+
+/// A datagram around whatever the buffer has in the place of the frame.
+fn seal<'b, F: Framing>(framing: &F, tunnel: &F::Tunnel, buffer: &'b mut [u8]) -> &'b mut [u8] {
+    let layout = F::layout(tunnel);
+    let body_bytes = layout.frame_head_bytes + FRAME_BYTES;
+    let datagram =
+        &mut buffer[..layout.head_bytes + body_bytes + F::tail_bytes(tunnel, body_bytes)];
+    let (head, rest) = datagram[layout.head_bytes..].split_at_mut(layout.frame_head_bytes);
+    framing.write_frame_head(tunnel, ENVELOPE, head, &rest[..FRAME_BYTES]);
+    assert!(
+        framing.seal(tunnel, true, datagram),
+        "it has a key and numbers"
+    );
+    datagram
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_trial_opens_what_it_seals_again_and_again() {
+        let mut trials: [&mut dyn FnMut(); 3] = [
+            &mut by_wireguard(),
+            &mut by_sleeve(Cipher::AesGcm),
+            &mut by_sleeve(Cipher::Secretbox),
+        ];
+        for _ in 0..100 {
+            trials.iter_mut().for_each(|trial| trial());
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The framings of all kinds that the threads carry, as one: a batch may have frames for neighbours of either, and a relay
+//! leads from one to the other.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ::wireguard::keys::PublicKey;
+use wire::PeerName;
+
+use crate::frame::framing::{Framing, Layout};
+use crate::frame::plan::Hop;
+use crate::frame::ways::{Class, Envelope};
+use crate::kind::Kind;
+use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
+use crate::sleeve::lane::SpecialKind;
+use crate::wireguard::framing::{WireguardFraming, WireguardTunnel};
+
+/// A tunnel that the threads send by.
+pub enum Tunnel {
+    /// Of sleeve.
+    Sleeve(Arc<SleeveTunnel>),
+    /// Of WireGuard.
+    Wireguard(WireguardTunnel),
+}
+
+impl Tunnel {
+    /// Its kind.
+    pub const fn kind(&self) -> Kind {
+        match self {
+            Self::Sleeve(_) => Kind::Sleeve,
+            Self::Wireguard(_) => Kind::Wireguard,
+        }
+    }
+}
+
+impl Hop<Framings> {
+    /// The neighbour's tunnel of this kind.
+    pub fn by(&self, kind: Kind) -> Option<&Self> {
+        self.both().find(|hop| hop.tunnel.kind() == kind)
+    }
+}
+
+/// All framings, as of one snapshot.
+#[derive(Clone)]
+pub struct Framings {
+    pub(super) sleeve: SleeveFraming,
+    pub(super) wireguard: WireguardFraming,
+    /// Whose each static key of WireGuard is.
+    pub(super) names: Arc<HashMap<PublicKey, PeerName>>,
+}
+
+impl Framing for Framings {
+    type Tunnel = Tunnel;
+    type Special = SpecialKind;
+
+    #[inline]
+    fn can_name(&self, tunnel: &Tunnel, envelope: Envelope) -> bool {
+        match tunnel {
+            Tunnel::Sleeve(tunnel) => self.sleeve.can_name(tunnel, envelope),
+            Tunnel::Wireguard(tunnel) => self.wireguard.can_name(tunnel, envelope),
+        }
+    }
+
+    #[inline]
+    fn layout(tunnel: &Tunnel) -> Layout {
+        match tunnel {
+            Tunnel::Sleeve(tunnel) => SleeveFraming::layout(tunnel),
+            Tunnel::Wireguard(tunnel) => WireguardFraming::layout(tunnel),
+        }
+    }
+
+    #[inline]
+    fn tail_bytes(tunnel: &Tunnel, body_bytes: usize) -> usize {
+        match tunnel {
+            Tunnel::Sleeve(tunnel) => SleeveFraming::tail_bytes(tunnel, body_bytes),
+            Tunnel::Wireguard(tunnel) => WireguardFraming::tail_bytes(tunnel, body_bytes),
+        }
+    }
+
+    #[inline]
+    fn write_frame_head(&self, tunnel: &Tunnel, envelope: Envelope, head: &mut [u8], frame: &[u8]) {
+        match tunnel {
+            Tunnel::Sleeve(of) => self.sleeve.write_frame_head(of, envelope, head, frame),
+            Tunnel::Wireguard(of) => self.wireguard.write_frame_head(of, envelope, head, frame),
+        }
+    }
+
+    #[inline]
+    fn seal(&self, tunnel: &Tunnel, is_df: bool, datagram: &mut [u8]) -> bool {
+        match tunnel {
+            Tunnel::Sleeve(tunnel) => self.sleeve.seal(tunnel, is_df, datagram),
+            Tunnel::Wireguard(tunnel) => self.wireguard.seal(tunnel, is_df, datagram),
+        }
+    }
+
+    #[inline]
+    fn classify(frame: &[u8]) -> Class<SpecialKind> {
+        SleeveFraming::classify(frame)
+    }
+}

@@ -1,0 +1,154 @@
+//! Offers as words, and what two of them come to.
+
+use proptest::prelude::*;
+
+use super::*;
+
+fn offer(wireguard_ns: u32, aes_gcm_ns: u32) -> Offer {
+    Offer {
+        wish: None,
+        costs: Costs {
+            wireguard_ns,
+            aes_gcm_ns,
+            secretbox_ns: 5000,
+        },
+        port: 6783,
+        interface: Some(Interface {
+            key: PublicKey([0xab; 32]),
+            is_kernel: false,
+            range: TunnelRange::USUAL,
+        }),
+    }
+}
+
+fn kernel(range: &str) -> Offer {
+    let mut offer = offer(900, 300);
+    let interface = offer.interface.as_mut().unwrap();
+    (interface.is_kernel, interface.range) = (true, range.parse().unwrap());
+    offer
+}
+
+fn choice(ours: Offer, theirs: Offer) -> String {
+    ours.terms(&theirs, Cipher::AesGcm, true).to_string()
+}
+
+fn any_offer() -> impl Strategy<Value = Offer> {
+    let wish = prop::sample::select(
+        &[
+            None,
+            Some(EncryptedPath::Wireguard),
+            Some(EncryptedPath::Sleeve),
+        ][..],
+    );
+    let cost = || prop_oneof![90..130_u32, any::<u32>()];
+    let interface = prop::option::weighted(0.9, (any::<bool>(), 0..2_u8, any::<[u8; 32]>()));
+    (wish, [cost(), cost(), cost()], any::<u16>(), interface).prop_map(
+        |(wish, [wireguard_ns, aes_gcm_ns, secretbox_ns], port, interface)| Offer {
+            wish,
+            costs: Costs {
+                wireguard_ns,
+                aes_gcm_ns,
+                secretbox_ns,
+            },
+            port,
+            interface: interface.map(|(is_kernel, range, key)| Interface {
+                key: PublicKey(key),
+                is_kernel,
+                range: TunnelRange(Ipv4Addr::new(100, 64, 16 * range, 0)),
+            }),
+        },
+    )
+}
+
+#[test]
+fn an_offer_is_this_word_and_later_fields_are_passed_over() {
+    let word = format!(
+        "paths:auto:900:300:5000:6783:userspace:169.254.208.0/20:{}",
+        "ab".repeat(32)
+    );
+    assert_eq!(offer(900, 300).word(), word);
+    let words = ["delta".to_owned(), format!("{word}:more")];
+    assert_eq!(Offer::of_words(&words), Some(offer(900, 300)));
+    assert_eq!(Offer::of_words(&[word[..word.len() - 1].to_owned()]), None);
+}
+
+#[test]
+fn the_path_whose_slower_end_is_faster_is_chosen_and_wireguard_within_a_tenth() {
+    assert_eq!(choice(offer(900, 300), offer(900, 300)), "sleeve:cheaper");
+    assert_eq!(
+        choice(offer(900, 300), offer(500, 901)),
+        "wireguard:cheaper"
+    );
+    assert_eq!(
+        choice(offer(1099, 1000), offer(1, 1)),
+        "wireguard:about-as-cheap"
+    );
+    assert_eq!(choice(offer(1100, 1000), offer(1, 1)), "sleeve:cheaper");
+    let without_aes = offer(900, 300).terms(&offer(900, 300), Cipher::Secretbox, true);
+    assert_eq!(
+        (without_aes.path, without_aes.sleeve_ns),
+        (EncryptedPath::Wireguard, 5000)
+    );
+}
+
+#[test]
+fn two_kernels_take_wireguard_whatever_it_costs_if_their_range_is_the_same() {
+    let usual = kernel("169.254.208.0/20");
+    assert_eq!(choice(usual, usual), "wireguard:both-kernels");
+    assert_eq!(choice(usual, offer(900, 300)), "sleeve:cheaper");
+    assert_eq!(choice(usual, kernel("100.64.0.0/20")), "none");
+}
+
+#[test]
+fn a_wish_at_either_end_wins_and_two_that_differ_are_both_named() {
+    let [wireguard, sleeve] = [EncryptedPath::Wireguard, EncryptedPath::Sleeve].map(|wish| Offer {
+        wish: Some(wish),
+        ..kernel("169.254.208.0/20")
+    });
+    assert_eq!(choice(wireguard, offer(900, 300)), "wireguard:asked-here");
+    assert_eq!(
+        choice(kernel("169.254.208.0/20"), sleeve),
+        "sleeve:asked-by-peer"
+    );
+    assert_eq!(
+        choice(wireguard, sleeve),
+        "sleeve:wireguard-asked-here,sleeve-by-peer"
+    );
+}
+
+#[test]
+fn a_range_is_a_whole_network_with_an_address_for_each_short_id() {
+    for wrong in [
+        "169.254.0.0/16",
+        "169.254.208.1/20",
+        "127.0.0.0/20",
+        "224.0.0.0/20",
+        "fd00::/20",
+        "",
+    ] {
+        assert_eq!(wrong.parse::<TunnelRange>(), Err(NoTunnelRange), "{wrong}");
+    }
+    let range = TunnelRange::USUAL;
+    assert!((0..4096).all(|id| range.short_id(range.address(id).into()) == Some(id)));
+    assert_eq!(range.short_id(Ipv4Addr::new(169, 254, 224, 0).into()), None);
+}
+
+proptest! {
+    #[test]
+    fn an_offer_is_read_as_it_was_written(offer in any_offer()) {
+        prop_assert_eq!(Offer::of_words(&[offer.word()]), Some(offer));
+    }
+
+    #[test]
+    fn no_word_is_a_reason_to_panic(fields in "[a-z0-9:./]{0,120}") {
+        Offer::of_words(&[format!("{PREFIX}{fields}")]);
+    }
+
+    #[test]
+    fn both_ends_come_to_the_same_terms(one in any_offer(), other in any_offer(), has_aes: bool) {
+        let cipher = if has_aes { Cipher::AesGcm } else { Cipher::Secretbox };
+        let common = |terms: Terms| (terms.path, terms.wireguard_ns, terms.sleeve_ns, terms.pairing.map(|of| of.range));
+        let (here, there) = (one.terms(&other, cipher, true), other.terms(&one, cipher, false));
+        prop_assert_eq!(common(here), common(there));
+    }
+}

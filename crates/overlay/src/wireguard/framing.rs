@@ -1,0 +1,263 @@
+//! Frames in WireGuard: each in a VXLAN packet (RFC 7348) between the tunnel addresses of two neighbours, as the fast datapath
+//! sends them. Our engine writes all of it; a kernel's interface is handed what follows the UDP header.
+//!
+//! ```text
+//! datagram   type (4) | receiver (4) | number (8) | sealed: IPv4 (20) | UDP (8) | VXLAN (8) | frame | padding | tag (16)
+//! VXLAN      08 00 00 00 | short id of the destination (12 bits) | of the origin (12 bits) | 00
+//! ```
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+
+use ::wireguard::lane::Lane;
+use ::wireguard::message::{DATA_HEAD_BYTES, KEEPALIVE_BYTES};
+use ::wireguard::session::{PADDING_BYTES, Session};
+use wire::PeerName;
+use wire::ethernet::{ETHERNET_HEADER_BYTES, checksum, fold, protocol, sum};
+
+use crate::frame::framing::{Framing, Layout, Part};
+use crate::frame::segment::to_u16;
+use crate::frame::ways::{Class, Envelope};
+use crate::sleeve::framing::SleeveFraming;
+use crate::sleeve::lane::SpecialKind;
+
+/// Bytes of a message around its packet.
+pub const MESSAGE_BYTES: usize = KEEPALIVE_BYTES;
+/// Bytes from an overlay IP packet to the packet in a message.
+pub const INNER_BYTES: usize = HEADS_BYTES + ETHERNET_HEADER_BYTES;
+/// Bytes from an overlay IP packet to what a kernel's interface is handed.
+pub const VXLAN_PAYLOAD_BYTES: usize = VXLAN_BYTES + ETHERNET_HEADER_BYTES;
+
+const IP_BYTES: usize = 20;
+const UDP_BYTES: usize = 8;
+const VXLAN_BYTES: usize = 8;
+const HEADS_BYTES: usize = IP_BYTES + UDP_BYTES + VXLAN_BYTES;
+/// Version 4, no options.
+const PLAIN_IPV4: u8 = 0x45;
+/// The flag of VXLAN that says that there is a tunnel id.
+const HAS_ID: u8 = 8;
+
+/// The longest packet that an interface which pads all sends in a UDP payload of so many bytes.
+pub const fn padded_room_bytes(payload_bytes: usize) -> usize {
+    payload_bytes.saturating_sub(MESSAGE_BYTES) / PADDING_BYTES * PADDING_BYTES
+}
+
+/// What seals for a neighbour.
+#[derive(Clone)]
+pub enum Sealer {
+    /// Our engine, which knows it so.
+    Engine(Arc<Lane>),
+    /// The kernel's interface.
+    Kernel,
+}
+
+/// One tunnel, as of one snapshot; what lasts is in the engine or the kernel.
+#[derive(Clone)]
+pub struct WireguardTunnel {
+    /// What seals.
+    pub sealer: Sealer,
+    /// We and the neighbour, each with its short id.
+    pub ends: [(PeerName, u16); 2],
+    /// Our tunnel address.
+    pub here: Ipv4Addr,
+    /// The neighbour's, and its port for VXLAN.
+    pub there: SocketAddrV4,
+    /// Where the neighbour is outside, by the link.
+    pub endpoint: SocketAddr,
+    /// Padding ends where a packet has so many bytes: that is what the path carries.
+    pub room_bytes: usize,
+}
+
+/// Why an authentic packet is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BadPacket {
+    /// It is something else.
+    #[error("no VXLAN in WireGuard")]
+    NoVxlan,
+    /// Gossip has not told yet who has a short id.
+    #[error("nobody has the short id {0}")]
+    Nameless(u16),
+}
+
+/// Who has which short id.
+#[derive(Clone, Default)]
+pub struct WireguardFraming(Arc<ShortIds>);
+
+#[derive(Default)]
+struct ShortIds {
+    names: BTreeMap<u16, PeerName>,
+    ids: HashMap<PeerName, u16>,
+}
+
+impl WireguardFraming {
+    /// By these owners of short ids.
+    pub fn new(names: &BTreeMap<u16, PeerName>) -> Self {
+        let ids = names.iter().map(|(id, name)| (*name, *id)).collect();
+        let names = names.clone();
+        Self(Arc::new(ShortIds { names, ids }))
+    }
+
+    /// That of a peer, if it has one.
+    pub fn short_id(&self, peer: PeerName) -> Option<u16> {
+        self.0.ids.get(&peer).copied()
+    }
+
+    /// The frame in the packet of an opened message of this tunnel.
+    #[inline]
+    pub fn frame(&self, tunnel: &WireguardTunnel, packet: &[u8]) -> Result<Part, BadPacket> {
+        let heads = packet.first_chunk::<HEADS_BYTES>();
+        let Some(
+            [
+                ip @ ..,
+                _,
+                _,
+                _,
+                _,
+                high,
+                low,
+                _,
+                _,
+                flags,
+                _,
+                _,
+                _,
+                a,
+                b,
+                c,
+                _,
+            ],
+        ) = heads
+        else {
+            return Err(BadPacket::NoVxlan);
+        };
+        let is_whole = u16::from_be_bytes([ip[6], ip[7]]).trailing_zeros() >= 14
+            && usize::from(u16::from_be_bytes([*high, *low])) == packet.len() - IP_BYTES;
+        if ip[0] != PLAIN_IPV4 || ip[9] != protocol::UDP || *flags != HAS_ID || !is_whole {
+            return Err(BadPacket::NoVxlan);
+        }
+        let name = |id: u16| {
+            let end = tunnel.ends.iter().find(|(_, known)| *known == id);
+            let name = end.map(|(name, _)| name).or_else(|| self.0.names.get(&id));
+            name.copied().ok_or(BadPacket::Nameless(id))
+        };
+        let envelope = Envelope {
+            destination: name(u16::from_be_bytes([*a, *b]) >> 4)?,
+            origin: name(u16::from_be_bytes([*b, *c]) & 0xfff)?,
+        };
+        Ok(Part {
+            envelope,
+            frame: HEADS_BYTES..packet.len(),
+            next: packet.len(),
+        })
+    }
+
+    /// The tunnel id of VXLAN (spec/fastdp.md 2), if both peers have a short id.
+    #[inline]
+    fn tunnel_id(&self, tunnel: &WireguardTunnel, envelope: Envelope) -> Option<u32> {
+        let id = |peer: PeerName| {
+            let end = tunnel.ends.iter().find(|(name, _)| *name == peer);
+            end.map(|(_, id)| *id)
+                .or_else(|| self.short_id(peer))
+                .map(u32::from)
+        };
+        Some(id(envelope.destination)? << 12 | id(envelope.origin)?)
+    }
+}
+
+impl Framing for WireguardFraming {
+    type Tunnel = WireguardTunnel;
+    type Special = SpecialKind;
+
+    #[inline]
+    fn can_name(&self, tunnel: &WireguardTunnel, envelope: Envelope) -> bool {
+        self.tunnel_id(tunnel, envelope).is_some()
+    }
+
+    #[inline]
+    fn layout(tunnel: &WireguardTunnel) -> Layout {
+        let (head_bytes, frame_head_bytes) = match tunnel.sealer {
+            Sealer::Engine(_) => (DATA_HEAD_BYTES, HEADS_BYTES),
+            Sealer::Kernel => (0, VXLAN_BYTES),
+        };
+        Layout {
+            head_bytes,
+            frame_head_bytes,
+            frames_max: 1,
+        }
+    }
+
+    #[inline]
+    fn tail_bytes(tunnel: &WireguardTunnel, body_bytes: usize) -> usize {
+        match tunnel.sealer {
+            Sealer::Engine(_) => {
+                Session::message_bytes(body_bytes, tunnel.room_bytes) - DATA_HEAD_BYTES - body_bytes
+            }
+            Sealer::Kernel => 0,
+        }
+    }
+
+    #[inline]
+    fn write_frame_head(
+        &self,
+        tunnel: &WireguardTunnel,
+        envelope: Envelope,
+        head: &mut [u8],
+        frame: &[u8],
+    ) {
+        let id = self
+            .tunnel_id(tunnel, envelope)
+            .expect("it was asked whether it can");
+        let [_, a, b, c] = id.to_be_bytes();
+        let vxlan = [HAS_ID, 0, 0, 0, a, b, c, 0];
+        match tunnel.sealer {
+            Sealer::Engine(_) => head.copy_from_slice(&heads(tunnel, vxlan, frame)),
+            Sealer::Kernel => head.copy_from_slice(&vxlan),
+        }
+    }
+
+    #[inline]
+    fn seal(&self, tunnel: &WireguardTunnel, _: bool, datagram: &mut [u8]) -> bool {
+        let Sealer::Engine(lane) = &tunnel.sealer else {
+            return true;
+        };
+        let packet = &mut datagram[DATA_HEAD_BYTES..];
+        let packet_bytes = u16::from_be_bytes([packet[2], packet[3]]);
+        packet[usize::from(packet_bytes)..].fill(0);
+        lane.seal(datagram)
+    }
+
+    #[inline]
+    fn classify(frame: &[u8]) -> Class<SpecialKind> {
+        SleeveFraming::classify(frame)
+    }
+}
+
+/// All that stands in front of a frame. The UDP checksum is set: without it a kernel merges no segments.
+#[inline]
+fn heads(tunnel: &WireguardTunnel, vxlan: [u8; VXLAN_BYTES], frame: &[u8]) -> [u8; HEADS_BYTES] {
+    const DONT_FRAGMENT: u8 = 0x40;
+    const HOPS: u8 = 64;
+    let udp_bytes = to_u16(UDP_BYTES + VXLAN_BYTES + frame.len());
+    let port = tunnel.there.port().to_be_bytes();
+    let mut heads = [0; HEADS_BYTES];
+    heads[0] = PLAIN_IPV4;
+    heads[2..4].copy_from_slice(&to_u16(HEADS_BYTES + frame.len()).to_be_bytes());
+    heads[6..10].copy_from_slice(&[DONT_FRAGMENT, 0, HOPS, protocol::UDP]);
+    heads[12..16].copy_from_slice(&tunnel.here.octets());
+    heads[16..20].copy_from_slice(&tunnel.there.ip().octets());
+    let of_ip = checksum(&heads[..IP_BYTES]);
+    heads[10..12].copy_from_slice(&of_ip.to_be_bytes());
+    heads[20..22].copy_from_slice(&port);
+    heads[22..24].copy_from_slice(&port);
+    heads[24..26].copy_from_slice(&udp_bytes.to_be_bytes());
+    heads[28..].copy_from_slice(&vxlan);
+    // The addresses of the pseudo-header stand right before the UDP header.
+    let pseudo = u64::from(protocol::UDP) + u64::from(udp_bytes);
+    let of_udp = match fold(pseudo + sum(&heads[12..]) + sum(frame)) {
+        0 => u16::MAX,
+        check => check,
+    };
+    heads[26..28].copy_from_slice(&of_udp.to_be_bytes());
+    heads
+}

@@ -1,0 +1,168 @@
+//! What the WireGuard of the host in the middle of the line is told, table after table.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
+
+mod support;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay::kernel::{KernelTable, Way};
+use overlay::peers::Peers;
+use overlay::table::ForwardingTable;
+use support::wireguard::{key, keys, table};
+use support::{address, name};
+use wire::LinkId;
+
+fn usual() -> ForwardingTable {
+    table(2, |_, _| ())
+}
+
+fn told() -> Peers {
+    let mut peers = Peers::new(key(2));
+    peers.follow(&usual());
+    peers
+}
+
+#[test]
+fn each_lane_is_a_peer_with_its_own_address_and_only_who_was_dialled_is_called() {
+    let mut peers = Peers::new(key(2));
+    let changed = peers.follow(&usual()).changed.into_iter();
+    let facts: Vec<_> = changed
+        .map(|of| (of.key, of.endpoint, of.address.flatten()))
+        .collect();
+    let expected = [
+        (key(1), None, "169.254.209.1".parse().ok()),
+        (key(3), Some(address()), "169.254.211.3".parse().ok()),
+    ];
+    assert_eq!(facts, expected);
+    assert!(peers.follow(&usual()).is_empty());
+}
+
+/// F36.
+#[test]
+fn a_new_key_changes_nothing_else_and_one_end_shakes_hands_once_both_have_it() {
+    for (is_kernel, is_peer_kernel, begun) in [
+        (false, false, vec![key(3)]),
+        (false, true, vec![key(1), key(3)]),
+        (true, false, vec![]),
+    ] {
+        let mut peers = told();
+        let mut renew = |sealing| {
+            peers.follow(&table(2, |_, lane| {
+                lane.path.protection = keys(1, sealing);
+                (lane.pairing.is_kernel, lane.pairing.is_peer_kernel) = (is_kernel, is_peer_kernel);
+            }))
+        };
+        let first = renew(0);
+        assert_eq!((first.changed.len(), first.handshakes), (2, vec![]));
+        for change in first.changed {
+            assert_eq!(
+                (
+                    change.preshared.unwrap().number,
+                    change.endpoint,
+                    change.address
+                ),
+                (1, None, None)
+            );
+        }
+        assert_eq!(renew(1).handshakes, begun);
+        assert!(renew(1).is_empty());
+    }
+}
+
+/// F31.
+#[test]
+fn the_next_connection_to_a_host_makes_its_peer_anew() {
+    let (mut peers, mut next) = (told(), usual());
+    Arc::make_mut(next.neighbours.get_mut(&name(1)).unwrap()).link = LinkId::inbound(9);
+    let changes = peers.follow(&next);
+    assert_eq!(
+        (changes.removed, changes.changed[0].key),
+        (vec![key(1)], key(1))
+    );
+    assert_eq!(peers.follow(&ForwardingTable::default()).removed.len(), 2);
+}
+
+#[test]
+fn who_names_the_key_of_another_or_ours_gets_no_peer_and_takes_none_away() {
+    for stolen in [key(2), key(3)] {
+        let mut first = usual();
+        first.neighbours.remove(&name(1));
+        let mut peers = Peers::new(key(2));
+        peers.follow(&first);
+        let thief = table(2, |other, lane| {
+            if other == 1 {
+                lane.pairing.key = stolen;
+            }
+        });
+        assert!(peers.follow(&thief).is_empty());
+        assert!(peers.follow(&first).is_empty());
+    }
+}
+
+#[test]
+fn peers_that_the_interface_has_lost_are_told_again_and_those_of_others_named() {
+    let mut peers = told();
+    assert_eq!(peers.compare(&BTreeSet::from([key(1), key(9)])), [key(9)]);
+    let changed = peers.follow(&usual()).changed;
+    assert_eq!(
+        changed.iter().map(|of| of.key).collect::<Vec<_>>(),
+        [key(3)]
+    );
+}
+
+#[test]
+fn the_programs_send_into_the_kernels_interface_only_where_all_frames_fit() {
+    let kernel = KernelTable::new(&table(2, |other, lane| {
+        (lane.pairing.is_kernel, lane.is_for_programs) = (true, other == 1);
+    }));
+    let Way::Kernel(vxlan) = kernel.peers[&name(1)].way else {
+        panic!("{kernel:?}");
+    };
+    assert_eq!(vxlan.to.to_string(), "169.254.209.1");
+    assert_eq!(kernel.peers[&name(3)].way, Way::Threads);
+    assert_eq!(kernel.neighbours.len(), 2);
+    // Nothing comes from a tunnel address where our engine opens.
+    assert!(KernelTable::new(&usual()).neighbours.is_empty());
+}
+
+fn between_kernels() -> ForwardingTable {
+    table(2, |_, lane| {
+        (lane.pairing.is_kernel, lane.pairing.is_peer_kernel) = (true, true);
+    })
+}
+
+#[test]
+fn between_kernels_a_peer_outlives_its_connection_for_as_long_as_its_address_is_served() {
+    let mut peers = Peers::new(key(2));
+    peers.follow(&between_kernels());
+    assert!(peers.follow(&ForwardingTable::default()).is_empty());
+    assert_eq!(peers.compare(&BTreeSet::from([key(1), key(3)])), []);
+    assert_eq!(peers.release(|ip| ip.octets()[3] == 1).removed, [key(3)]);
+    let back = peers.follow(&between_kernels());
+    assert_eq!((back.removed.len(), back.changed.len()), (0, 2));
+    assert!(back.changed.iter().all(|of| of.preshared.is_some()));
+    assert!(peers.release(|_| false).is_empty());
+}
+
+#[test]
+fn a_peer_that_was_left_goes_when_its_host_is_back_with_another_key_or_without_a_kernel() {
+    let left = |key| {
+        Peers::after(
+            support::wireguard::key(2),
+            [(key, [169, 254, 209, 1].into())],
+        )
+    };
+    assert_eq!(left(key(1)).follow(&between_kernels()).removed, []);
+    assert_eq!(left(key(9)).follow(&between_kernels()).removed, [key(9)]);
+    assert_eq!(left(key(1)).follow(&usual()).removed, [key(1)]);
+}
+
+#[test]
+fn what_the_interface_has_refused_is_told_again() {
+    let mut peers = Peers::new(key(2));
+    let refused = peers.follow(&usual());
+    peers.retract(&refused);
+    assert_eq!(peers.follow(&usual()).changed.len(), 2);
+}

@@ -1,0 +1,142 @@
+//! The special frames of the tunnels that the threads send by: they leave at once, on the thread of whoever asks.
+
+use std::sync::Arc;
+
+use linux::control::Correspondent;
+use linux::wireguard::MTU_BYTES as KERNEL_MTU_BYTES;
+use overlay::forward::{ETHERNET_BYTES, Envelope, Framings, ThreadPlan, Tunnel};
+use overlay::frame::counters::DropReason;
+use overlay::frame::egress::Outlet as _;
+use overlay::frame::plan::{Hop, UdpPath};
+use overlay::frame::train::Train;
+use overlay::kind::Kind;
+use overlay::sleeve::lane::{SleeveEvent, SleeveProbe};
+use overlay::sleeve::pmtu::underlay_header_bytes;
+use overlay::wireguard::framing::{
+    INNER_BYTES, MESSAGE_BYTES, Sealer, WireguardTunnel, padded_room_bytes,
+};
+use wire::LinkId;
+use wire::sleeve::{PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES};
+
+use crate::outlet::Port;
+
+/// What they are sent with.
+pub(crate) struct Probes {
+    train: Train<Framings>,
+    pub(crate) port: Port,
+}
+
+impl Probes {
+    pub(crate) fn new(port: Port) -> Self {
+        let train = Train::new();
+        Self { train, port }
+    }
+
+    /// Sends one by a tunnel. Without an address to send to it is dropped.
+    pub(crate) fn send(
+        &mut self,
+        plan: &ThreadPlan,
+        (link, kind): (LinkId, Kind),
+        probe: SleeveProbe,
+    ) {
+        let Some(hop) = plan.link(link).and_then(|hop| hop.by(kind)) else {
+            return self.port.counters.count(DropReason::NoTunnel);
+        };
+        let Some(path) = hop
+            .path
+            .filter(|path| self.port.exit(&hop.tunnel, path, 0).is_some())
+        else {
+            return self.port.counters.count(DropReason::AwaitingContact);
+        };
+        if let SleeveProbe::MtuTest { .. } = probe {
+            hop.traffic.forget();
+        }
+        let is_beyond = is_beyond(hop, probe);
+        if let Some(path_mtu_bytes) = self.would_be_cut(hop, probe) {
+            if !is_beyond {
+                self.port
+                    .tell_of((link, kind), SleeveEvent::TooBig { path_mtu_bytes });
+            }
+            return;
+        }
+        // Probes find the limits, so none of the known ones apply.
+        let unlimited = UdpPath {
+            max_payload_bytes: UDP_PAYLOAD_MAX_BYTES,
+            takes_batches: true,
+            ..path
+        };
+        let envelope = Envelope {
+            origin: plan.us(),
+            destination: hop.remote,
+        };
+        let (Self { train, port }, tunnel) = (self, unpadded(&hop.tunnel));
+        train.begin(
+            &plan.framing,
+            &tunnel,
+            unlimited,
+            !probe.may_be_fragmented(),
+        );
+        for _ in 0..probe.datagrams() {
+            let appended = train.append(envelope, probe.frame_bytes(), |out| probe.write(out));
+            if appended.is_err() {
+                port.counters.count(DropReason::TooBigDatagram);
+            }
+            train.close();
+        }
+        let is_sent = train.flush(|path, is_df, bytes, datagram_bytes| {
+            if is_beyond {
+                port.send_beyond(&tunnel, path, bytes);
+            } else {
+                port.send(&tunnel, path, is_df, bytes, datagram_bytes);
+            }
+        });
+        if !is_sent {
+            port.exhausted(link, &tunnel);
+        }
+    }
+
+    /// The kernel's WireGuard refuses no size, it sends fragments. If it would for this test: the longest packet that it sends
+    /// whole on that path, bytes.
+    fn would_be_cut(&self, hop: &Hop<Framings>, probe: SleeveProbe) -> Option<usize> {
+        let (SleeveProbe::MtuTest { frame_bytes }, Tunnel::Wireguard(tunnel)) =
+            (probe, &*hop.tunnel)
+        else {
+            return None;
+        };
+        let (Sealer::Kernel, address) = (&tunnel.sealer, tunnel.endpoint) else {
+            return None;
+        };
+        let pair = self.port.sockets.towards(address)?;
+        let path_bytes = pair
+            .path_mtu(Correspondent {
+                address,
+                local: None,
+            })
+            .ok()?;
+        let headers = underlay_header_bytes(address.ip());
+        let room = padded_room_bytes(path_bytes.saturating_sub(headers)).min(KERNEL_MTU_BYTES);
+        (frame_bytes - ETHERNET_BYTES + INNER_BYTES > room)
+            .then_some(room + MESSAGE_BYTES + headers)
+    }
+}
+
+/// A test of a size is that long on the wire.
+fn unpadded(tunnel: &Arc<Tunnel>) -> Arc<Tunnel> {
+    match &**tunnel {
+        Tunnel::Sleeve(_) => Arc::clone(tunnel),
+        Tunnel::Wireguard(tunnel) => Arc::new(Tunnel::Wireguard(WireguardTunnel {
+            room_bytes: 0,
+            ..tunnel.clone()
+        })),
+    }
+}
+
+/// Whether a probe looks for more than its lane is known to carry. The discovery probe asks the
+/// kernel what it knows, so it does not.
+fn is_beyond(hop: &Hop<Framings>, probe: SleeveProbe) -> bool {
+    let SleeveProbe::MtuTest { frame_bytes } = probe else {
+        return false;
+    };
+    let known_bytes = hop.limits.mtu_bytes.saturating_add(ETHERNET_BYTES);
+    frame_bytes > known_bytes && frame_bytes != PMTU_DISCOVERY_BYTES
+}
