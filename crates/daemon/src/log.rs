@@ -34,7 +34,7 @@ const PHRASES: [(&str, &str); 6] = [
     ),
     (
         "effective MTU verified",
-        "sleeve ->[{peer}]: Effective MTU verified at {mtu}",
+        "{overlay} ->[{peer}]: Effective MTU verified at {mtu}",
     ),
     ("command line options", "Command line options: {options}"),
     ("our name", "Our name is {name}({nickname})"),

@@ -1,8 +1,8 @@
 //! The peers that the WireGuard of a host should have, made of each [`ForwardingTable`]: one for each lane. What comes out
 //! are differences, the same for the kernel's interface and for our engine.
 //!
-//! A peer lives as long as its connection. The next connection to that host makes it anew, so nothing that either end
-//! remembers of the other's clock is in its way. But two kernels forward without their daemons: between them a peer *lingers*
+//! A peer lives as long as its connection. It is made anew by the next, and when its path is put on hold, so nothing that either
+//! end remembers of the other's clock is in its way. But two kernels forward without their daemons: between them a peer *lingers*
 //! for as long as the programs serve its address, and a connection that comes meanwhile goes on with its session.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,7 @@ struct Told {
     key: PublicKey,
     address: Option<Ipv4Addr>,
     is_between_kernels: bool,
+    holds: u32,
     /// The number of its pre-shared key, and of the last that both ends were known to have.
     number: u64,
     common: u64,
@@ -117,6 +118,8 @@ impl Peers {
                 changes.removed.push(gone.key);
             }
         }
+        let stuck = self.keep(|link, told| told.holds == lanes[&link].1.holds);
+        changes.removed.extend(stuck.iter().map(|told| told.key));
         let short_ids = table.routes.short_ids_by_name();
         for (link, (remote, lane)) in lanes {
             let address = short_ids
@@ -174,6 +177,7 @@ impl Peers {
             key,
             address,
             is_between_kernels,
+            holds: lane.holds,
             number,
             common,
         };

@@ -105,6 +105,8 @@ struct Directions {
 /// One sleeve tunnel's control machine.
 #[derive(Debug)]
 pub struct Sleeve {
+    /// Whose path it finds out about, for the log.
+    overlay: &'static str,
     config: TunnelConfig,
     state: State,
     address: Option<SocketAddr>,
@@ -139,13 +141,14 @@ impl Sleeve {
     pub fn new(config: TunnelConfig) -> Self {
         let is_encrypted = config.protection.cipher().is_some();
         let pmtu = PathMtu::new(config.remote_address.ip(), is_encrypted);
-        Self::searching(config, pmtu)
+        Self::searching(config, pmtu, "sleeve")
     }
 
     /// The same for datagrams of any kind, which this search knows.
-    pub(crate) fn searching(config: TunnelConfig, pmtu: PathMtu) -> Self {
+    pub(crate) fn searching(config: TunnelConfig, pmtu: PathMtu, overlay: &'static str) -> Self {
         let remote = canonical(config.remote_address);
         Self {
+            overlay,
             state: State::Prepared,
             address: config.outbound.then_some(remote),
             directions: Directions::default(),
@@ -646,7 +649,9 @@ impl Sleeve {
                     let mtu = self.pmtu.mtu_bytes();
                     info!(
                         peer = self.config.remote_label,
-                        mtu, "effective MTU verified"
+                        overlay = self.overlay,
+                        mtu,
+                        "effective MTU verified"
                     );
                 }
             }

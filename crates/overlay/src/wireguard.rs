@@ -54,6 +54,8 @@ pub struct WireguardLane {
     pub endpoint: SocketAddr,
     /// Whether the kernel's programs can send all that the bridge takes. If not the threads do, which cut, clamp and answer.
     pub is_for_programs: bool,
+    /// How often nothing got through for a minute.
+    pub holds: u32,
 }
 
 impl WireguardLane {
@@ -83,6 +85,9 @@ pub struct Wireguard {
     /// Largest IP packet of the bridge, bytes, if the kernel's programs reach the neighbour's VXLAN port.
     programs_mtu_bytes: Option<usize>,
     stage: Stage,
+    holds: u32,
+    /// Whether the last of them is not published yet.
+    owes_change: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,12 +119,14 @@ impl Wireguard {
             ..config.clone()
         };
         Ok(Self {
-            prober: Sleeve::searching(of_path, pmtu),
+            prober: Sleeve::searching(of_path, pmtu, "wireguard"),
             uid: config.uid,
             pairing,
             endpoint,
             programs_mtu_bytes: has_programs.then_some(config.local.mtu_bytes),
             stage,
+            holds: 0,
+            owes_change: false,
         })
     }
 
@@ -139,12 +146,18 @@ impl Wireguard {
             self.stage = Stage::Ready;
             return Some(SleeveOutput::ControlLater { tag: TAG_READY });
         }
+        if std::mem::take(&mut self.owes_change) {
+            return Some(SleeveOutput::Changed);
+        }
         // Nothing relies on fragments between the hosts, so they are not tried.
         let is_wanted = |output: &SleeveOutput| {
             !matches!(output, SleeveOutput::Probe(probe)
                 if self.stage == Stage::Waiting || *probe == SleeveProbe::FragmentationTest)
         };
-        std::iter::from_fn(|| self.prober.poll_output()).find(is_wanted)
+        let output = std::iter::from_fn(|| self.prober.poll_output()).find(is_wanted)?;
+        self.owes_change = matches!(output, SleeveOutput::OnHold);
+        self.holds += u32::from(self.owes_change);
+        Some(output)
     }
 
     /// What the data plane needs to know.
@@ -153,6 +166,7 @@ impl Wireguard {
         let fits = |bytes: usize| bytes <= path.mtu_bytes;
         WireguardLane {
             is_for_programs: self.programs_mtu_bytes.is_some_and(fits),
+            holds: self.holds,
             path,
             uid: self.uid,
             pairing: self.pairing,

@@ -166,3 +166,15 @@ fn what_the_interface_has_refused_is_told_again() {
     peers.retract(&refused);
     assert_eq!(peers.follow(&usual()).changed.len(), 2);
 }
+
+#[test]
+fn a_peer_whose_path_is_put_on_hold_is_made_anew_once() {
+    let (mut peers, held) = (
+        told(),
+        table(2, |other, lane| lane.holds = u32::from(other == 3)),
+    );
+    let changes = peers.follow(&held);
+    assert_eq!(changes.removed, [key(3)]);
+    assert_eq!(changes.changed[0].endpoint, Some(address()));
+    assert!(peers.follow(&held).is_empty());
+}

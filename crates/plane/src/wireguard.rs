@@ -325,11 +325,11 @@ impl Wireguard {
             if let (Some(sealer), Some(preshared)) =
                 (self.means.sealer(&change.key), &change.preshared)
             {
-                let (_, ages) = state
-                    .sealers
-                    .entry(change.link)
-                    .or_insert_with(|| (sealer, Ages::default()));
+                // A peer that was made anew has another.
+                let known = state.sealers.remove(&change.link);
+                let mut ages = known.map(|(_, ages)| ages).unwrap_or_default();
                 ages.note(preshared.number, now.unix);
+                state.sealers.insert(change.link, (sealer, ages));
             }
         }
         if let Some(engine) = self.engine() {

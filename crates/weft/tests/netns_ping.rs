@@ -128,7 +128,7 @@ fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
     let [a, b] = pair(&lab);
     measured(&a, "b", |_| true);
     let rules = "add table inet t; add chain inet t in { type filter hook input priority 0; }; \
-                 add rule inet t in udp dport 6783 drop";
+                 add rule inet t in udp dport 6783-6785 drop";
     b.namespace.run("nft", &[rules]);
     // Answers to earlier tests may be under way.
     let answer = wait_for("silence", || match a.weft(&["ping", "b"]) {

@@ -17,7 +17,7 @@ const SILENCE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Mesh, and control.
 const TCP_PORTS: [u16; 2] = [6783, 6784];
-const UDP_PORTS: [u16; 2] = [6783, 6784];
+const UDP_PORTS: [u16; 3] = [6783, 6784, 6785];
 /// Where a program of the host listens that is for everybody.
 const WITNESS: u16 = 7777;
 

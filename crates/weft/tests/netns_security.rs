@@ -357,7 +357,7 @@ fn two_wefts_seal_datagrams_by_what_both_offer() {
         ("auto", best_cipher()),
     ];
     let address = hosts[0].address(0);
-    hosts[0].launch(&[]);
+    hosts[0].launch(&["--encrypted-path", "sleeve"]);
     hosts[1].launch(&[]);
     let one = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
     let two = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);

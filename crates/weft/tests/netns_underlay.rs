@@ -254,7 +254,7 @@ fn go_around_a_side(lab: &Lab, deaf: usize, other: usize) {
     let hook = "{ type filter hook input priority 0 ; }";
     firewall(&["add", "chain", "inet", "lab", "in", hook]);
     let from = hosts[other].address(0);
-    let rule = ["ip", "saddr", &from, "udp", "dport", "6783-6784", "drop"];
+    let rule = ["ip", "saddr", &from, "udp", "dport", "6783-6785", "drop"];
     firewall(&[&["add", "rule", "inet", "lab", "in"], &rule[..]].concat());
     let says = |host: &Host, word: &str| {
         host.wait_status("connections", |status| status.contains(word));
@@ -290,7 +290,7 @@ fn drop_longer(host: &Host, hook: &str, limit: &str) {
     let rule = [
         "udp",
         "dport",
-        "6783-6784",
+        "6783-6785",
         "meta",
         "length",
         ">",

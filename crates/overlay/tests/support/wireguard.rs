@@ -78,6 +78,7 @@ pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardLane)) -> Forwar
         let other = other.to_u64();
         let mut lane = WireguardLane {
             uid: 7,
+            holds: 0,
             path: SleeveLane {
                 protection: keys(0, 0),
                 mtu_bytes: 1390,

@@ -132,6 +132,17 @@ transfer y w 1
 untripped "after kill -9"
 echo "ok two kernels forward while a daemon is killed, and the next one goes on with its interface"
 
+must date -s "@$(($(date +%s) - 86400))"
+killed=$(daemon y)
+must kill -9 "$killed"
+# The static keys stay, so each end has seen later timestamps of the other's.
+is_met() { [ "$(daemon y)" != "$killed" ] && says y z 'wireguard (kernel).* handshake=[0-9]s'; }
+try "the next daemon of y" is_met
+both y z wireguard
+reaches z 3
+must date -s "@$(($(date +%s) + 86400))"
+echo "ok after the clock went back a day, the next link has its handshake"
+
 # Without a daemon to put things right, each protection is left alone.
 short_id() { weft x report -f "{{range .Router.Peers}}{{if eq .NickName \"$1\"}}{{.ShortID}}{{end}}{{end}}"; }
 ours=$(short_id x) theirs=$(short_id w)
