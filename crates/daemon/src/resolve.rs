@@ -12,6 +12,8 @@ use node::{Connect, Readdress};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use wire::Gather as _;
+
 use crate::clock;
 use crate::driver::{Handle, Stopped};
 use crate::task::{self, Task, Tasks, pass_panic_on};
@@ -176,7 +178,7 @@ fn look_up(host: &str) -> Result<Vec<SocketAddr>, NotFound> {
             NotFound::Unanswered(error.into())
         }
     })?;
-    let found: BTreeSet<SocketAddr> = found.flatten().map(|info| info.sockaddr).collect();
+    let found: BTreeSet<SocketAddr> = found.flatten().map(|info| info.sockaddr).gather();
     if found.is_empty() {
         return Err(NotFound::NoSuchHost);
     }

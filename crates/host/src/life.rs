@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use wire::Gather as _;
+
 use crate::Ident;
 
 /// What happened to a holder of addresses.
@@ -99,7 +101,7 @@ impl Life {
             let is_running = || running.is_none_or(|running| running.contains(ident));
             self.plugged.contains(ident) || (!ends_with_its_interface(ident) && is_running())
         };
-        holders.into_iter().filter(lives).collect()
+        holders.into_iter().filter(lives).gather()
     }
 
     /// The next event to pass on.

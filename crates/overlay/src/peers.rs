@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use ::wireguard::allowed_ips::Prefix;
 use ::wireguard::keys::{PresharedKey, PublicKey};
 use ::wireguard::settings::{PeerSettings, Settings};
-use wire::LinkId;
+use wire::{Gather as _, LinkId};
 
 use crate::protection::Preshared;
 use crate::table::ForwardingTable;
@@ -72,7 +72,7 @@ impl Peers {
         Self {
             keys: BTreeSet::from([own]),
             told: BTreeMap::new(),
-            lingering: left.into_iter().collect(),
+            lingering: left.into_iter().gather(),
         }
     }
 
@@ -109,7 +109,7 @@ impl Peers {
     pub fn follow(&mut self, table: &ForwardingTable) -> Changes {
         let lanes = table.neighbours.values();
         let lanes = lanes.filter_map(|of| Some((of.link, (of.remote, of.lanes.wireguard()?))));
-        let lanes: BTreeMap<_, _> = lanes.collect();
+        let lanes: BTreeMap<_, _> = lanes.gather();
         let mut changes = Changes::default();
         for gone in self.keep(|link, _| lanes.contains_key(&link)) {
             if let Some(address) = gone.address.filter(|_| gone.is_between_kernels) {
@@ -128,7 +128,7 @@ impl Peers {
             self.follow_lane(link, lane, address, &mut changes);
         }
         let taken = changes.changed.iter().filter_map(|of| of.address?);
-        let taken: BTreeSet<Ipv4Addr> = taken.collect();
+        let taken: BTreeSet<Ipv4Addr> = taken.gather();
         let ousted = self.release(|address| !taken.contains(&address));
         changes.removed.extend(ousted.removed);
         changes

@@ -24,7 +24,7 @@ use wire::fastdp::{
     UDP_CHECKSUM_AT, WRAPPED_UDP_AT, farewell_frame, heartbeat_frame, parse_farewell,
     parse_heartbeat, parse_wrapped_heartbeat, wrapped_heartbeat_frame,
 };
-use wire::{Cidr, LinkId, PeerName};
+use wire::{Cidr, Gather as _, LinkId, PeerName};
 
 use crate::clock;
 use crate::events::{Ended, Sender, lock};
@@ -104,7 +104,7 @@ impl Kernel {
     /// From where the programs take packets.
     pub(crate) fn served(&self) -> BTreeSet<IpAddr> {
         let state = lock(&self.state);
-        state.fastdp.tables().neighbours.keys().copied().collect()
+        state.fastdp.tables().neighbours.keys().copied().gather()
     }
 
     /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.
@@ -379,7 +379,7 @@ impl State {
             .map(|other| (other.remote, address(other).map(|at| at.ip())));
         let told = self
             .graceful_restart
-            .follow(said, refused.collect(), clock::now());
+            .follow(said, refused.gather(), clock::now());
         let inside = self.table.neighbours.values();
         self.uids
             .extend(inside.filter_map(|of| Some((of.remote, of.lanes.wireguard()?.uid))));
@@ -475,9 +475,9 @@ fn tables(table: &KernelTable) -> Tables {
             .peers
             .iter()
             .map(|(p, known)| (*p, way(known)))
-            .collect(),
+            .gather(),
         short_ids: table.short_ids.clone(),
-        floods: table.floods.iter().map(|(p, f)| (*p, flood(f))).collect(),
+        floods: table.floods.iter().map(|(p, f)| (*p, flood(f))).gather(),
         neighbours: table.neighbours.clone(),
     }
 }

@@ -26,7 +26,7 @@ use overlay::wireguard::framing::Sealer;
 use wg::clock;
 use wg::engine::{Engine, Inbox, Surroundings, entropy, without_traces};
 use wg::socket::Socket;
-use wire::{Cidr, LinkId};
+use wire::{Cidr, Gather as _, LinkId};
 
 use crate::events::{Ended, lock};
 use crate::sockets::Sockets;
@@ -262,7 +262,7 @@ impl Wireguard {
         match peers {
             Ok(None) => return Err(Ended::Removed("our WireGuard interface")),
             Ok(Some(peers)) => {
-                let there = peers.iter().map(|peer| PublicKey(peer.key)).collect();
+                let there = peers.iter().map(|peer| PublicKey(peer.key)).gather();
                 let foreign = state.peers.compare(&there);
                 self.follow(&mut state, foreign);
             }
@@ -318,7 +318,7 @@ impl Wireguard {
         if changes.is_empty() {
             return;
         }
-        let links: BTreeSet<LinkId> = state.peers.iter().map(|(link, _)| link).collect();
+        let links: BTreeSet<LinkId> = state.peers.iter().map(|(link, _)| link).gather();
         state.sealers.retain(|link, _| links.contains(link));
         let now = clock::now();
         for change in &changes.changed {
@@ -349,14 +349,14 @@ impl Wireguard {
                 .into_iter()
                 .flatten()
                 .map(|of| (of.key, of))
-                .collect(),
+                .gather(),
             Means::Engine(_) => BTreeMap::new(),
         };
         // Nor is the engine waited for, which may be busy with handshakes.
         let keys: Vec<(LinkId, PublicKey)> = lock(&self.state).peers.iter().collect();
         let device = self.engine().map(|engine| engine.device());
         let shaken = |(_, key): &(_, PublicKey)| Some((*key, device.as_ref()?.shaken(key)?));
-        let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).collect();
+        let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).gather();
         drop(device);
         let (state, now) = (lock(&self.state), clock::now().unix);
         let session = |(link, key): (LinkId, PublicKey)| {
@@ -376,7 +376,7 @@ impl Wireguard {
             };
             Some((link, session))
         };
-        keys.into_iter().filter_map(session).collect()
+        keys.into_iter().filter_map(session).gather()
     }
 }
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 use linux::kernel::Surroundings;
 use tokio::sync::watch;
 
+use wire::Gather as _;
+
 use super::{HostError, HostHandle};
 use crate::clock;
 use crate::docker::Docker;
@@ -38,7 +40,7 @@ pub fn follow(
             let known = counts.sure.union(&counts.told);
             met.extend(known.map(|ip| (*ip, now)));
             met.retain(|_, seen| now - *seen < MEMORY);
-            peers.send_replace(met.keys().copied().collect());
+            peers.send_replace(met.keys().copied().gather());
             let surroundings = Surroundings {
                 peers: counts.addresses.clone(),
                 sure: counts.sure.clone(),

@@ -21,6 +21,8 @@ use report::template::{ExecError, ParseError, Template};
 use report::troubles::Kind;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use wire::Gather as _;
+
 use super::unsent::unsent;
 use crate::config::{HostOptions, MeshOptions};
 use crate::dns::Dns;
@@ -285,12 +287,12 @@ impl Reading {
             port: self.station.port,
             interface: self.plane.interface(),
             capture_stats: self.plane.counters(),
-            silences: silences.collect(),
+            silences: silences.gather(),
             sessions: self.plane.sessions(),
             traffic: traffic
                 .into_iter()
                 .map(|of| (of.link, of.counters))
-                .collect(),
+                .gather(),
             macs: macs
                 .map(|(mac, owner, age)| LearnedMac { mac, owner, age })
                 .collect(),
