@@ -111,12 +111,6 @@ both x y 'wireguard (kernel)'
 untripped "at failover"
 echo "ok IPsec stands in while the port is blocked, and gives way again"
 
-for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1000; done
-both x y 'wireguard (kernel).* mtu=878 '
-transfer x y 3
-for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1500; done
-echo "ok a narrower path is found, and carries"
-
 key() { on "$1" wg show weft-wg public-key; }
 knows() { on "$1" wg show weft-wg peers | grep -qF "$2"; }
 is_back() { [ -n "$(daemon x)" ] && [ "$(daemon x)" != "$killed" ] && says x y 'wireguard (kernel)'; }
@@ -131,6 +125,12 @@ both x y 'wireguard (kernel)'
 transfer y w 1
 untripped "after kill -9"
 echo "ok two kernels forward while a daemon is killed, and the next one goes on with its interface"
+
+for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1000; done
+both x y 'wireguard (kernel).* mtu=878 '
+transfer x y 3
+for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1500; done
+echo "ok a narrower path is found, and carries"
 
 must date -s "@$(($(date +%s) - 86400))"
 killed=$(daemon y)
