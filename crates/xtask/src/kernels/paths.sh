@@ -115,12 +115,13 @@ key() { on "$1" wg show weft-wg public-key; }
 knows() { on "$1" wg show weft-wg peers | grep -qF "$2"; }
 is_back() { [ -n "$(daemon x)" ] && [ "$(daemon x)" != "$killed" ] && says x y 'wireguard (kernel)'; }
 before=$(key x) killed=$(daemon x)
-on in-y ping -q -c 50 -i 0.2 -W 5 10.32.0.2 >"$HERE/pings" 2>&1 &
+# They end within the ten seconds of grace, which an emulated start may not.
+on in-y ping -q -c 35 -i 0.2 -W 5 10.32.0.2 >"$HERE/pings" 2>&1 &
 must kill -9 "$killed"
 try "the next daemon" is_back
 wait $!
 [ "$(key x)" = "$before" ] || fail "the next daemon has another key"
-grep -q ' 50 received' "$HERE/pings" || fail "pings over kill -9: $(cat "$HERE/pings")"
+grep -q ' 35 received' "$HERE/pings" || fail "pings over kill -9: $(cat "$HERE/pings")"
 both x y 'wireguard (kernel)'
 transfer y w 1
 untripped "after kill -9"
@@ -181,7 +182,7 @@ must weft x stop
 sleep 2
 ! knows y "$before" || fail "who said farewell is still a peer"
 kill -9 $(ip netns pids y)
-must weft y reset
+must weft y reset --force
 ! leftovers x && ! leftovers y || fail "something is left"
 must ip -n x route add 169.254.210.0/24 dev to-y
 must weft x launch --nickname x --name 00:00:00:00:00:02
