@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use wire::message::OverlayControl;
 
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe, Lanes};
@@ -210,6 +210,8 @@ pub struct Switch {
     remote_label: String,
     /// The remote announced no list: one tunnel, no indices on the wire.
     compatibility: bool,
+    /// How many kinds both ends know.
+    common: usize,
     /// The first choice first.
     entries: Vec<Entry>,
     probation: Option<Duration>,
@@ -246,6 +248,7 @@ impl Switch {
         let mut switch = Self {
             remote_label: config.remote_label.clone(),
             compatibility: theirs.is_none(),
+            common: kinds.len(),
             entries: ranking.kinds.iter().map(entry).collect(),
             probation: ranking.probation,
             best: None,
@@ -277,10 +280,14 @@ impl Switch {
         let mut entries = self.entries.iter_mut();
         let Some(entry) = entries.find(|entry| entry.index == control.index) else {
             let index = control.index;
-            return debug!(
-                peer,
-                index, "ignoring overlay control for no tunnel of ours"
-            );
+            // Not all of that list are used by every connection.
+            if index.is_some_and(|index| usize::from(index) >= self.common) {
+                warn!(
+                    peer,
+                    index, "ignoring overlay control beyond the common list"
+                );
+            }
+            return;
         };
         if entry.is_in_reserve {
             // The other end needs it.

@@ -724,7 +724,10 @@ mod tests {
                     "{part:?}"
                 );
             }
-            let is_old = !matches!(part, Part::Wireguard | Part::Overhead | Part::Fastdp);
+            let is_old = !matches!(
+                part,
+                Part::Wireguard | Part::Overhead | Part::Fastdp | Part::Paths
+            );
             assert_eq!(
                 at(Contestant::BeforeEncrypted).is_some(),
                 is_old,
