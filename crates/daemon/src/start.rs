@@ -114,6 +114,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let docker = engine(&host, &tasks)?;
     let ports = guarded_ports(&mesh, &host, &http);
     let sockets = take_ports(&mesh, &host, &http).await?;
+    let mut leftovers = EndOfLeftovers(mesh.password.is_some());
     let control_group = http.control_group;
     let dns_sockets = dns::Sockets::of(dns.as_ref())?;
     let given = (ipam.as_ref(), dns.is_some());
@@ -121,15 +122,9 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let (own, store) = peer_name::take(&mesh, &host, store)?;
     let store = Arc::new(store);
 
-    let side = bring_up(
-        own,
-        &mesh,
-        &host,
-        (ipam.as_ref(), dns.as_ref()),
-        ports,
-        &store,
-        &tasks,
-    )?;
+    let services = (ipam.as_ref(), dns.as_ref());
+    let side = bring_up(own, &mesh, &host, services, ports, &store, &tasks)?;
+    leftovers.disarm();
     let data_plane = Arc::clone(&side.plane.plane);
     let _end = EndOfFastdp(Arc::clone(&data_plane));
     let links = Links::new(mesh.listen, tasks.clone());
@@ -184,6 +179,23 @@ async fn take_ports(
 /// Ends what the kernel forwards for a daemon that was killed.
 pub fn end_forwarding() -> anyhow::Result<()> {
     plane::remove_leftovers().context("ending what the kernel forwards for a daemon that is gone")
+}
+
+/// Does that if a start with a passphrase fails: who was trusted may not be any more.
+struct EndOfLeftovers(bool);
+
+impl EndOfLeftovers {
+    const fn disarm(&mut self) {
+        self.0 = false;
+    }
+}
+
+impl Drop for EndOfLeftovers {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.0.then(end_forwarding) {
+            tracing::warn!("{error:#}");
+        }
+    }
 }
 
 /// Has the kernel forward nothing without us, however we end.

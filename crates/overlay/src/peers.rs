@@ -3,7 +3,7 @@
 //!
 //! A peer lives as long as its connection. It is made anew by the next, and when its path is put on hold, so nothing that either
 //! end remembers of the other's clock is in its way. But two kernels forward without their daemons: between them a peer *lingers*
-//! for as long as the programs serve its address, and a connection that comes meanwhile goes on with its session.
+//! through the grace of its address, and a connection that comes meanwhile goes on with its session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

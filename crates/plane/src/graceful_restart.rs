@@ -29,6 +29,8 @@ pub(crate) struct GracefulRestart {
     parting: BTreeSet<PeerName>,
     /// Neighbours that are gone, and until when they are served.
     gone: BTreeMap<IpAddr, Instant>,
+    /// Those of them at tunnel addresses, also if they are reached in another way, and until when they keep their keys.
+    keyed: BTreeMap<IpAddr, (PeerName, Instant)>,
     /// Those that are back and reached by the daemon first, and until when frames for them go as before.
     back: BTreeMap<IpAddr, Instant>,
     /// Those that are back, and until when they get the frames for peers that they have not met again yet.
@@ -55,9 +57,12 @@ impl GracefulRestart {
         refused: BTreeMap<PeerName, Option<IpAddr>>,
         now: Instant,
     ) -> Tables {
-        let neighbours = self.said.neighbours.keys();
-        for ip in neighbours.filter(|ip| !said.neighbours.contains_key(ip)) {
+        let neighbours = self.said.neighbours.iter();
+        for (ip, peer) in neighbours.filter(|(ip, _)| !said.neighbours.contains_key(ip)) {
             self.gone.entry(*ip).or_insert(now + LASTS);
+            if self.tunnels.is_some_and(|tunnels| tunnels.contains(*ip)) {
+                self.keyed.insert(*ip, (*peer, now + LASTS));
+            }
         }
         for (id, peer) in &self.said.short_ids {
             if !said.short_ids.contains_key(id) {
@@ -107,9 +112,16 @@ impl GracefulRestart {
         tables
     }
 
+    /// Where neighbours are, or were until just now, whose keys are still needed.
+    pub(crate) fn keyed(&self) -> impl Iterator<Item = IpAddr> {
+        let there = self.told.neighbours.keys();
+        there.chain(self.keyed.keys()).copied()
+    }
+
     /// When [`Self::renew`] has news.
     pub(crate) fn next(&self) -> Option<Instant> {
-        let ids = self.ids.values().map(|(_, until)| *until);
+        let ids = self.ids.values().chain(self.keyed.values());
+        let ids = ids.map(|(_, until)| *until);
         let neighbours = self.gone.values().chain(self.back.values());
         let neighbours = neighbours.chain(self.relaying.values());
         neighbours.copied().chain(ids).min()
@@ -124,6 +136,7 @@ impl GracefulRestart {
             tunnels,
             parting,
             gone,
+            keyed,
             back,
             relaying,
             ids,
@@ -170,6 +183,9 @@ impl GracefulRestart {
             let is_by_daemon =
                 way.is_some_and(|way| way.vxlan_address().is_none() && is_same(ip, way));
             is_by_daemon && *until > now && !is_refused(ip)
+        });
+        keyed.retain(|ip, (peer, until)| {
+            *until > now && !parting.contains(peer) && !said.neighbours.contains_key(ip)
         });
         parting.retain(|peer| said.neighbours.values().any(|other| other == peer));
         ids.retain(|id, (_, until)| !said.short_ids.contains_key(id) && *until > now);
@@ -319,6 +335,24 @@ mod tests {
         assert_eq!(graceful_restart.follow(alone(10), refused, now), both(10));
         graceful_restart.part_from(OTHER);
         assert_eq!(graceful_restart.renew(now).neighbours, [].into());
+        assert_eq!(graceful_restart.keyed().count(), 0);
+    }
+
+    #[test]
+    fn who_seems_to_be_reached_by_a_relay_keeps_its_keys_for_ten_seconds() {
+        let now = base();
+        let mut graceful_restart = GracefulRestart {
+            tunnels: Cidr::new(ip(), 20),
+            ..GracefulRestart::default()
+        };
+        graceful_restart.follow(both(10), NOBODY, now);
+        let mut relayed = alone(10);
+        relayed.ways.insert(OTHER, Way::by_daemon(Some(20)));
+        graceful_restart.follow(relayed, NOBODY, now);
+        assert_eq!(Vec::from_iter(graceful_restart.keyed()), [ip()]);
+        assert_eq!(graceful_restart.next(), Some(now + LASTS));
+        graceful_restart.renew(now + LASTS);
+        assert_eq!(graceful_restart.keyed().count(), 0);
     }
 
     #[test]

@@ -101,10 +101,9 @@ impl Kernel {
         lock(&self.state).graceful_restart.tunnels = Some(range);
     }
 
-    /// From where the programs take packets.
-    pub(crate) fn served(&self) -> BTreeSet<IpAddr> {
-        let state = lock(&self.state);
-        state.fastdp.tables().neighbours.keys().copied().gather()
+    /// Where neighbours are, or were until just now, whose keys are still needed.
+    pub(crate) fn keyed(&self) -> BTreeSet<IpAddr> {
+        lock(&self.state).graceful_restart.keyed().gather()
     }
 
     /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.

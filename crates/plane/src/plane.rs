@@ -512,9 +512,10 @@ pub fn remove_leftovers() -> Result<(), StartError> {
     Ok(linux::wireguard::remove_all()?)
 }
 
-/// The kernel's WireGuard of a killed daemon, if it is as ours would be. If not, all ends that was forwarded with it.
+/// The kernel's WireGuard of a killed daemon, if it is as ours would be. If not, and that daemon or we have a passphrase, all
+/// ends that it forwarded.
 fn adopt_wireguard(config: &Config) -> Result<Option<Adopted>, StartError> {
-    if !linux::wireguard::is_there() {
+    if config.wireguard.is_none() && !linux::wireguard::is_there() {
         return Ok(None);
     }
     let wanted = config.wireguard.as_ref();

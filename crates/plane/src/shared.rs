@@ -55,10 +55,10 @@ impl Shared {
         }
     }
 
-    /// Has WireGuard forget the peers that the programs serve no more.
+    /// Has WireGuard forget the peers whose grace is over.
     pub(crate) fn release_peers(&self) {
         if let (Some(kernel), Some(wireguard)) = (&self.kernel, &self.wireguard) {
-            wireguard.release(|| kernel.served());
+            wireguard.release(|| kernel.keyed());
         }
     }
 

@@ -182,6 +182,10 @@ must weft x stop
 sleep 2
 ! knows y "$before" || fail "who said farewell is still a peer"
 kill -9 $(ip netns pids y)
+! weft y launch --name 00:00:00:00:00:03 --dns-listen-address 203.0.113.1:53 >"$HERE/said" 2>&1 || fail "DNS on a foreign address"
+! leftovers y || fail "a start that failed leaves the interface of the daemon before"
+must weft y launch --name 00:00:00:00:00:03
+kill -9 $(ip netns pids y)
 must weft y reset --force
 ! leftovers x && ! leftovers y || fail "something is left"
 must ip -n x route add 169.254.210.0/24 dev to-y
@@ -196,5 +200,5 @@ must ip -n x route add default via 192.168.2.2 table 52
 must ip -n x rule add lookup 52 priority 5270
 is_diverted() { weft x status | grep -q 'WireGuard runs in user space: a rule of routing'; }
 try "a rule that comes later is noticed" is_diverted
-echo "ok stop and reset leave nothing; a route or rule in the way is named, and our engine stands in"
+echo "ok stop, reset and a failed start leave nothing; a route or rule in the way is named, and our engine stands in"
 echo PASS
