@@ -182,7 +182,7 @@ must weft x stop
 sleep 2
 ! knows y "$before" || fail "who said farewell is still a peer"
 kill -9 $(ip netns pids y)
-! weft y launch --name 00:00:00:00:00:03 --dns-listen-address 203.0.113.1:53 >"$HERE/said" 2>&1 || fail "DNS on a foreign address"
+! weft y launch --name 00:00:00:00:00:03 -H tcp://203.0.113.1:12375 >"$HERE/said" 2>&1 || fail "a proxy on a foreign address"
 ! leftovers y || fail "a start that failed leaves the interface of the daemon before"
 must weft y launch --name 00:00:00:00:00:03
 kill -9 $(ip netns pids y)
