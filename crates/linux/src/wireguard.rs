@@ -22,7 +22,7 @@ pub const NAME: &str = "weft-wg";
 /// Its MTU, bytes: all that a datagram holds. What each path carries is found for each.
 pub const MTU_BYTES: usize = 65_440;
 
-const GUARD: &str = "inet weft_wireguard_guard";
+pub(crate) const GUARD: &str = "inet weft_wireguard_guard";
 const CHAINS: [&str; 3] = ["input", "forward", "output"];
 /// A route to all of this says only that such addresses are on some link (RFC 3927).
 const LINK_LOCAL: (Ipv4Addr, u8) = (Ipv4Addr::new(169, 254, 0, 0), 16);

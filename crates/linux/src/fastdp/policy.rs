@@ -8,7 +8,7 @@ use aya::programs::{SchedClassifier, TcAttachType};
 use wire::ethernet::MacAddr;
 
 use crate::netlink::{self, Link, LinkError, LinkKind, Netlink};
-use crate::{ipsec, nft};
+use crate::{ipsec, nft, wireguard};
 
 /// Why all frames have to take the bridge.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +104,8 @@ fn check_firewall() -> Result<(), Needed> {
     let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
     for table in netlink::tables()? {
         let is_of_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
-        if is_of_frames || meets_ip_rules && table != nft::HOST_TABLE && table != ipsec::GUARD {
+        let is_ours = [nft::HOST_TABLE, ipsec::GUARD, wireguard::GUARD].contains(&table.as_str());
+        if is_of_frames || meets_ip_rules && !is_ours {
             return passes(&format!("table {table}"));
         }
     }
