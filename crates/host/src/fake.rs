@@ -62,7 +62,7 @@ impl Host {
                 name: "weave".to_owned(),
                 mac: MacAddr([2, 0, 0, 0, 0, 1]),
                 mtu_bytes: 1376,
-                gso_max_bytes: 60_300,
+                gso_max_bytes: 59_500,
             },
             ports: vec!["vethwe-bridge".to_owned()],
             exposed: BTreeMap::from([(exposed, true)]),

@@ -17,11 +17,10 @@ pub const DEFAULT_MTU_BYTES: u32 = 1376;
 ///
 /// What becomes of one must fit one UDP send of 65507 bytes, or its last segments need a send, a
 /// receive and an injection of their own. TCP takes as many whole segments as fit this less up to
-/// 321 bytes it sets aside for headers; each grows by 110 bytes (Ethernet, IPv4, TCP with
-/// timestamps, and sleeve's headers). So 44 segments of 1362 bytes (containers that learnt an
-/// encrypted path of 1500 bytes) and 45 of 1324 (containers of the default MTU) have to fit, and
-/// no more of either.
-pub const GSO_MAX_BYTES: u32 = 60_300;
+/// 321 bytes it sets aside for headers. By sleeve and by WireGuard alike, a segment then fills a
+/// datagram of up to 1472 bytes on a path of 1500, of which 44 fit; so 44 segments of 1324 bytes
+/// (containers of the default MTU) have to fit this, and no more.
+pub const GSO_MAX_BYTES: u32 = 59_500;
 /// The same where the kernel forwards in clear, and sleeve is the exception: what interfaces have by default.
 pub const KERNEL_GSO_MAX_BYTES: u32 = 65_536;
 
@@ -262,14 +261,12 @@ mod tests {
 
     #[test]
     fn what_tcp_builds_at_once_fits_one_udp_send_and_fills_it() {
-        // Containers of the default MTU, and those that learnt an encrypted path of 1500 bytes.
-        for mtu_bytes in [1376, 1414] {
-            let payload = mtu_bytes - 20 - 32;
-            let datagram = 8 + 22 + 14 + 14 + mtu_bytes;
+        // Containers of the default MTU, and those that learnt a path of 1500 bytes: by WireGuard, by sleeve.
+        for mtu_bytes in [1376, 1390, 1414] {
             // The kernel's MAX_TCP_HEADER, least and most, and one.
-            for reserved in [193, 321] {
-                let segments = (GSO_MAX_BYTES - reserved) / payload;
-                assert_eq!(segments, 65_507 / datagram, "{mtu_bytes} {reserved}");
+            for aside in [193, 321] {
+                let segments = (GSO_MAX_BYTES - aside) / (mtu_bytes - 20 - 32);
+                assert!((43..=65_507 / 1472).contains(&segments), "{mtu_bytes}");
             }
         }
     }

@@ -21,7 +21,7 @@ use wire::ethernet::MacAddr;
 fn host() -> Space {
     let host = Space::new("host");
     host.run(|| ensure_bridge(&weave())).unwrap();
-    host.sh("ip link set weave gso_max_size 60300");
+    host.sh("ip link set weave gso_max_size 59500");
     host
 }
 
@@ -59,7 +59,7 @@ fn an_attached_interface_is_as_specified() {
         .unwrap();
     assert!(inner.up);
     assert_eq!(inner.mtu_bytes, 1376);
-    assert_eq!(inner.gso_max_bytes, Some(60_300));
+    assert_eq!(inner.gso_max_bytes, Some(59_500));
     let state = host
         .run(|| attachment_state(&container.netns, "ethwe"))
         .unwrap()
