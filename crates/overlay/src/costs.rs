@@ -17,7 +17,7 @@ use ::wireguard::settings::{PeerSettings, Settings};
 use nacl::SessionKey;
 use wire::PeerName;
 
-use crate::frame::framing::Framing;
+use crate::frame::framing::{Framing, Placed};
 use crate::frame::ways::Envelope;
 use crate::protection::{Cipher, Protection};
 use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
@@ -105,7 +105,8 @@ fn seal<'b, F: Framing>(framing: &F, tunnel: &F::Tunnel, buffer: &'b mut [u8]) -
     let datagram =
         &mut buffer[..layout.head_bytes + body_bytes + F::tail_bytes(tunnel, body_bytes)];
     let (head, rest) = datagram[layout.head_bytes..].split_at_mut(layout.frame_head_bytes);
-    framing.write_frame_head(tunnel, ENVELOPE, head, &rest[..FRAME_BYTES]);
+    let (bytes, cut) = (&rest[..FRAME_BYTES], None);
+    framing.write_frame_head(tunnel, ENVELOPE, head, Placed { bytes, cut });
     assert!(
         framing.seal(tunnel, true, datagram),
         "it has a key and numbers"

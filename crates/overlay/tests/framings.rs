@@ -171,6 +171,35 @@ fn what_is_sealed_is_vxlan_between_tunnel_addresses_with_right_checksums() {
 }
 
 #[test]
+fn segments_have_right_checksums_though_their_payload_is_summed_once() {
+    let ([mut host, ..], [_, far, _]) = (line(), engines());
+    let mut out = Buffers::new(true);
+    host.capture(&mut [super_frame(3, 1001)], &mut out);
+    let Run {
+        range,
+        datagram_bytes,
+        ..
+    } = &out.runs[0];
+    let from = Endpoint {
+        address: support::address(),
+        local: None,
+    };
+    let mut inbound = Inbound::default();
+    inbound.begin(&far.table());
+    let datagrams = out.arena[range.clone()].chunks_mut(*datagram_bytes);
+    assert_eq!(datagrams.len(), 3);
+    for datagram in datagrams {
+        let opened = inbound.open(&far.table(), from, datagram, NOW.up, &mut |_| true);
+        let packet = &datagram[opened.unwrap().unwrap()];
+        assert_eq!(checksum(&packet[..20]), 0);
+        assert_eq!(
+            checksum(&[&[0, 17], &packet[24..26], &packet[12..]].concat()),
+            0
+        );
+    }
+}
+
+#[test]
 fn a_kernel_is_handed_what_follows_the_udp_header() {
     let mut hosts = line();
     hosts[0] = knowing(Host::with_kernel(&table(1, |_, _| ())));

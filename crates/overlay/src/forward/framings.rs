@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ::wireguard::keys::PublicKey;
 use wire::PeerName;
 
-use crate::frame::framing::{Framing, Layout};
+use crate::frame::framing::{Framing, Layout, Placed};
 use crate::frame::plan::Hop;
 use crate::frame::ways::{Class, Envelope};
 use crate::kind::Kind;
@@ -78,7 +78,13 @@ impl Framing for Framings {
     }
 
     #[inline]
-    fn write_frame_head(&self, tunnel: &Tunnel, envelope: Envelope, head: &mut [u8], frame: &[u8]) {
+    fn write_frame_head(
+        &self,
+        tunnel: &Tunnel,
+        envelope: Envelope,
+        head: &mut [u8],
+        frame: Placed<'_>,
+    ) {
         match tunnel {
             Tunnel::Sleeve(of) => self.sleeve.write_frame_head(of, envelope, head, frame),
             Tunnel::Wireguard(of) => self.wireguard.write_frame_head(of, envelope, head, frame),

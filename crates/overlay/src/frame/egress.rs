@@ -193,13 +193,20 @@ impl<F: Framing> Egress<F> {
     ) {
         let Outgoing { frame, cut, .. } = outgoing;
         let Some(cut) = cut else {
-            self.append(batch, is_df, frame.len(), |out| out.copy_from_slice(frame));
+            self.append(batch, is_df, (frame.len(), None), |out| {
+                out.copy_from_slice(frame)
+            });
             return;
         };
         for index in 0..cut.count() {
-            let train = self.append(batch, is_df, cut.frame_bytes_of(index), |out| {
-                cut.write(frame, index, out);
-            });
+            let train = self.append(
+                batch,
+                is_df,
+                (cut.frame_bytes_of(index), Some(cut)),
+                |out| {
+                    cut.write(frame, index, out);
+                },
+            );
             // One segment, one datagram: equal sizes are what the kernel batches best.
             train.close();
         }
@@ -227,7 +234,7 @@ impl<F: Framing> Egress<F> {
             return batch.counters.count(DropReason::MalformedFrame);
         };
         while let Some(frame_bytes) = cut.next_bytes() {
-            self.append(batch, true, frame_bytes, |out| {
+            self.append(batch, true, (frame_bytes, None), |out| {
                 cut.write_next(frame, out);
             });
         }
@@ -238,7 +245,7 @@ impl<F: Framing> Egress<F> {
         &mut self,
         batch: &mut Batch<'_, F, O>,
         is_df: bool,
-        frame_bytes: usize,
+        (frame_bytes, cut): (usize, Option<&SuperFrame>),
         write: impl FnOnce(&mut [u8]),
     ) -> &mut Train<F> {
         let (tunnel, mut taken) = (&batch.hop.tunnel, self.trains[..self.taken].iter());
@@ -258,7 +265,7 @@ impl<F: Framing> Egress<F> {
             flush_train(train, batch.counters, batch.outlet);
             train.begin(batch.framing, tunnel, batch.path, is_df);
         }
-        let appended = train.append(batch.envelope, frame_bytes, write);
+        let appended = train.append_cut(batch.envelope, (frame_bytes, cut), write);
         if let Err(FrameTooBig { limit_bytes }) = appended {
             batch
                 .hop

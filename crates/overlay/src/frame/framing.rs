@@ -7,6 +7,9 @@
 
 use std::ops::Range;
 
+use wire::ethernet::sum;
+
+use crate::frame::segment::SuperFrame;
 use crate::frame::ways::{Class, Envelope};
 
 /// How the datagrams of one tunnel are laid out.
@@ -29,6 +32,26 @@ pub struct Part {
     pub frame: Range<usize>,
     /// Where the next one starts.
     pub next: usize,
+}
+
+/// A frame that is in its place in a datagram.
+#[derive(Debug, Clone, Copy)]
+pub struct Placed<'f> {
+    /// The bytes.
+    pub bytes: &'f [u8],
+    /// What it was cut from just now, if it was.
+    pub cut: Option<&'f SuperFrame>,
+}
+
+impl Placed<'_> {
+    /// The [`sum`] of all its bytes, or a number that folds alike.
+    #[inline]
+    pub fn sum(self) -> u64 {
+        match self.cut {
+            Some(cut) => cut.sum_of(self.bytes),
+            None => sum(self.bytes),
+        }
+    }
 }
 
 /// What one kind of tunnel puts around frames. The value knows what names a snapshot's frame heads
@@ -57,7 +80,7 @@ pub trait Framing: Clone {
         tunnel: &Self::Tunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: &[u8],
+        frame: Placed<'_>,
     );
 
     /// Completes a datagram whose frames are in place: takes a number, of its own space if there is

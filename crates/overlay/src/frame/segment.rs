@@ -216,6 +216,17 @@ impl SuperFrame {
         len
     }
 
+    /// The [`sum`] of a frame that [`Self::write`] made, without reading its payload again: with its checksum, all behind the
+    /// IP header adds up to the complement of the pseudo-header (Linux calls that local checksum offload).
+    #[inline]
+    pub fn sum_of(&self, segment: &[u8]) -> u64 {
+        if !self.transport.is_multiple_of(2) {
+            return sum(segment);
+        }
+        let transport_bytes = to_u16(segment.len() - self.transport);
+        sum(&segment[..self.transport]) + u64::from(fold(self.pseudo + u64::from(transport_bytes)))
+    }
+
     fn fix_network(&self, out: &mut [u8], index: usize) {
         let len = out.len();
         let ip = &mut out[self.network..self.transport];

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use wire::LinkId;
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
-use crate::frame::framing::{Framing, Layout};
+use crate::frame::framing::{Framing, Layout, Placed};
 use crate::frame::plan::UdpPath;
+use crate::frame::segment::SuperFrame;
 use crate::frame::ways::Envelope;
 
 /// Most datagrams the kernel takes in one call (the limit of older kernels).
@@ -141,6 +142,16 @@ impl<F: Framing> Train<F> {
         frame_bytes: usize,
         write: impl FnOnce(&mut [u8]),
     ) -> Result<(), FrameTooBig> {
+        self.append_cut(envelope, (frame_bytes, None), write)
+    }
+
+    /// The same, where that may be a segment of a super-frame.
+    pub fn append_cut(
+        &mut self,
+        envelope: Envelope,
+        (frame_bytes, cut): (usize, Option<&SuperFrame>),
+        write: impl FnOnce(&mut [u8]),
+    ) -> Result<(), FrameTooBig> {
         let task = self.task.as_ref().expect("the train is assigned");
         let Layout {
             head_bytes,
@@ -166,6 +177,7 @@ impl<F: Framing> Train<F> {
         let (head, frame) = room.split_at_mut(frame_head_bytes);
         let task = self.task.as_ref().expect("the train is assigned");
         write(frame);
+        let frame = Placed { bytes: frame, cut };
         task.framing
             .write_frame_head(&task.tunnel, envelope, head, frame);
         self.filled += needed;

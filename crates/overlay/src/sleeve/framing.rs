@@ -12,7 +12,7 @@ use wire::sleeve::{
     parse_sealed_body, write_frame_header,
 };
 
-use crate::frame::framing::{Framing, Layout, Part};
+use crate::frame::framing::{Framing, Layout, Part, Placed};
 use crate::frame::replay::ReplayWindow;
 use crate::frame::ways::{Class, Envelope};
 use crate::protection::{Cipher, NamedKey, Protection};
@@ -305,10 +305,10 @@ impl Framing for SleeveFraming {
         _: &SleeveTunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: &[u8],
+        frame: Placed<'_>,
     ) {
         let head = head.try_into().expect("as long as the layout says");
-        let length = u16::try_from(frame.len()).expect("a datagram is below 64 KiB");
+        let length = u16::try_from(frame.bytes.len()).expect("a datagram is below 64 KiB");
         write_frame_header(head, envelope.origin, envelope.destination, length);
     }
 

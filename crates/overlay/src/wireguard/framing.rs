@@ -14,9 +14,9 @@ use ::wireguard::lane::Lane;
 use ::wireguard::message::{DATA_HEAD_BYTES, KEEPALIVE_BYTES};
 use ::wireguard::session::{PADDING_BYTES, Session};
 use wire::PeerName;
-use wire::ethernet::{ETHERNET_HEADER_BYTES, checksum, fold, protocol, sum};
+use wire::ethernet::{ETHERNET_HEADER_BYTES, fold, protocol};
 
-use crate::frame::framing::{Framing, Layout, Part};
+use crate::frame::framing::{Framing, Layout, Part, Placed};
 use crate::frame::segment::to_u16;
 use crate::frame::ways::{Class, Envelope};
 use crate::sleeve::framing::SleeveFraming;
@@ -203,16 +203,16 @@ impl Framing for WireguardFraming {
         tunnel: &WireguardTunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: &[u8],
+        frame: Placed<'_>,
     ) {
         let id = self
             .tunnel_id(tunnel, envelope)
             .expect("it was asked whether it can");
-        let [_, a, b, c] = id.to_be_bytes();
-        let vxlan = [HAS_ID, 0, 0, 0, a, b, c, 0];
-        match tunnel.sealer {
-            Sealer::Engine(_) => head.copy_from_slice(&heads(tunnel, vxlan, frame)),
-            Sealer::Kernel => head.copy_from_slice(&vxlan),
+        let vxlan = u64::from(HAS_ID) << 56 | u64::from(id) << 8;
+        let (front, last) = head.split_at_mut(head.len() - VXLAN_BYTES);
+        last.copy_from_slice(&vxlan.to_be_bytes());
+        if let Ok(front) = front.try_into() {
+            write_ip_and_udp(tunnel, front, vxlan, frame);
         }
     }
 
@@ -233,31 +233,38 @@ impl Framing for WireguardFraming {
     }
 }
 
-/// All that stands in front of a frame. The UDP checksum is set: without it a kernel merges no segments.
+/// What our engine has in front of VXLAN. The UDP checksum is set: without it a kernel merges no segments. Both checksums
+/// are made of numbers: a processor waits for bytes that it is to read right after writing them.
 #[inline]
-fn heads(tunnel: &WireguardTunnel, vxlan: [u8; VXLAN_BYTES], frame: &[u8]) -> [u8; HEADS_BYTES] {
-    const DONT_FRAGMENT: u8 = 0x40;
-    const HOPS: u8 = 64;
-    let udp_bytes = to_u16(UDP_BYTES + VXLAN_BYTES + frame.len());
-    let port = tunnel.there.port().to_be_bytes();
-    let mut heads = [0; HEADS_BYTES];
-    heads[0] = PLAIN_IPV4;
-    heads[2..4].copy_from_slice(&to_u16(HEADS_BYTES + frame.len()).to_be_bytes());
-    heads[6..10].copy_from_slice(&[DONT_FRAGMENT, 0, HOPS, protocol::UDP]);
-    heads[12..16].copy_from_slice(&tunnel.here.octets());
-    heads[16..20].copy_from_slice(&tunnel.there.ip().octets());
-    let of_ip = checksum(&heads[..IP_BYTES]);
-    heads[10..12].copy_from_slice(&of_ip.to_be_bytes());
-    heads[20..22].copy_from_slice(&port);
-    heads[22..24].copy_from_slice(&port);
-    heads[24..26].copy_from_slice(&udp_bytes.to_be_bytes());
-    heads[28..].copy_from_slice(&vxlan);
-    // The addresses of the pseudo-header stand right before the UDP header.
-    let pseudo = u64::from(protocol::UDP) + u64::from(udp_bytes);
-    let of_udp = match fold(pseudo + sum(&heads[12..]) + sum(frame)) {
-        0 => u16::MAX,
-        check => check,
+fn write_ip_and_udp(
+    tunnel: &WireguardTunnel,
+    out: &mut [u8; IP_BYTES + UDP_BYTES],
+    vxlan: u64,
+    frame: Placed<'_>,
+) {
+    const DONT_FRAGMENT: u32 = 0x4000;
+    const HOPS: u32 = 64;
+    let udp_bytes = u32::from(to_u16(UDP_BYTES + VXLAN_BYTES + frame.bytes.len()));
+    let ip_bytes = u32::from(to_u16(HEADS_BYTES + frame.bytes.len()));
+    let (udp, port) = (u32::from(protocol::UDP), u32::from(tunnel.there.port()));
+    let mut words = [
+        u32::from(PLAIN_IPV4) << 24 | ip_bytes,
+        DONT_FRAGMENT,
+        HOPS << 24 | udp << 16,
+        tunnel.here.to_bits(),
+        tunnel.there.ip().to_bits(),
+        port << 16 | port,
+        udp_bytes << 16,
+    ];
+    let [a, b, c, from, to, ports, length] = words.map(u64::from);
+    words[2] |= u32::from(fold(a + b + c + from + to));
+    let pseudo = from + to + u64::from(udp + udp_bytes);
+    let of_vxlan = (vxlan >> 32) + (vxlan & 0xffff_ffff);
+    words[6] |= match fold(pseudo + ports + length + of_vxlan + frame.sum()) {
+        0 => 0xffff,
+        check => u32::from(check),
     };
-    heads[26..28].copy_from_slice(&of_udp.to_be_bytes());
-    heads
+    for (place, word) in out.as_chunks_mut().0.iter_mut().zip(words) {
+        *place = word.to_be_bytes();
+    }
 }
