@@ -2,9 +2,10 @@
 
 use anyhow::Context;
 use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
+use linux::parcel::Contents;
 use overlay::capabilities::{Capabilities, Capability};
 use overlay::kind::Kind;
-use plane::{Events, Plane};
+use plane::{Events, Plane, Successor};
 use wire::PeerName;
 
 use crate::config::{HostOptions, MeshOptions};
@@ -17,6 +18,34 @@ pub(crate) fn start(
     name: PeerName,
     node_config: &mut node::Config,
 ) -> anyhow::Result<(Plane, Events)> {
+    let (plane_config, has_vxlan) = config(mesh, host, name, node_config)?;
+    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
+    let (plane, events) = started.context("starting the data plane (UDP)")?;
+    node_config.mesh.short_id = plane.short_id();
+    offer_fastdp(node_config, plane.has_fastdp() && has_vxlan);
+    Ok((plane, events))
+}
+
+/// The same out of what a daemon that runs has sent of its own.
+pub(crate) fn succeed(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    node_config: &mut node::Config,
+    contents: &mut Contents<'_>,
+) -> anyhow::Result<(Successor, Events)> {
+    let (plane_config, has_vxlan) = config(mesh, host, node_config.mesh.name, node_config)?;
+    let (successor, events) = Successor::prepare(plane_config, contents)?;
+    offer_fastdp(node_config, successor.plane.has_fastdp() && has_vxlan);
+    Ok((successor, events))
+}
+
+/// Also whether the fast datapath is of use to any connection.
+fn config(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    name: PeerName,
+    node_config: &mut node::Config,
+) -> anyhow::Result<(plane::Config, bool)> {
     let no_ipsec = probe_ipsec(mesh, host);
     let wireguard = encrypted_paths::wireguard(mesh, host);
     node_config.has_ipsec = host.fastdp && mesh.password.is_some() && no_ipsec.is_none();
@@ -36,11 +65,7 @@ pub(crate) fn start(
         wireguard,
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
-    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
-    let (plane, events) = started.context("starting the data plane (UDP)")?;
-    node_config.mesh.short_id = plane.short_id();
-    offer_fastdp(node_config, plane.has_fastdp() && has_vxlan);
-    Ok((plane, events))
+    Ok((plane_config, has_vxlan))
 }
 
 /// How large containers build segments: as suits what carries them as a rule.

@@ -22,8 +22,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Context;
 use linux::datagrams::ServerSocket;
-use names::Hostname;
 use names::upstream::Condition;
+use names::{Change, Hostname};
 use report::metrics::Questions;
 use report::troubles::Kind;
 use tokio::sync::mpsc;
@@ -74,7 +74,9 @@ impl Sockets {
 }
 
 fn listener(address: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
-    let streams = std::net::TcpListener::bind(address).with_context(|| format!("TCP {address}"))?;
+    let streams = linux::inherited::take_tcp(address).map(|socket| Ok(socket.into()));
+    let streams = streams.unwrap_or_else(|| std::net::TcpListener::bind(address));
+    let streams = streams.with_context(|| format!("TCP {address}"))?;
     streams.set_nonblocking(true).context("TCP")?;
     Ok(streams)
 }
@@ -130,10 +132,10 @@ pub struct Dns {
     _streams: Arc<Task>,
 }
 
-/// Starts the service unless names are off; and what tells it of those that appear and vanish.
+/// Starts the service unless names are off, knowing some; and what tells it of those that appear and vanish.
 pub fn start(
     options: Option<DnsOptions>,
-    sockets: Option<Sockets>,
+    (sockets, known): (Option<Sockets>, Vec<Change>),
     host: &HostOptions,
     tasks: &Tasks,
 ) -> anyhow::Result<(Option<Dns>, NamesReader)> {
@@ -142,7 +144,7 @@ pub fn start(
     };
     // Containers can reach the addresses of either.
     let bridges = [host.docker_bridge.clone(), host.bridge.clone()];
-    let dns = Dns::start(options, sockets, bridges, tasks)?;
+    let dns = Dns::start(options, (sockets, known), bridges, tasks)?;
     let feed = Arc::clone(&dns.feed);
     Ok((Some(dns), Box::new(move |changes| feed.tell(changes))))
 }
@@ -150,11 +152,12 @@ pub fn start(
 impl Dns {
     fn start(
         options: DnsOptions,
-        sockets: Option<Sockets>,
+        (sockets, known): (Option<Sockets>, Vec<Change>),
         bridges: [String; 2],
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
         let feed = Arc::new(Feed::new().context("starting the name service")?);
+        feed.tell(known);
         let (shown, options) = (Shared::default(), Arc::new(options));
         let (exchanges, exchange_requests) = mpsc::channel(streams::EXCHANGES_MAX);
         let (places, new_places) = mpsc::channel(PLACES_MAX);

@@ -41,10 +41,10 @@ use crate::links::{LinkEvent, Links};
 use crate::log::{self, Cause};
 use crate::random;
 use crate::store::{Store, StoreError};
-use handle::{Request, Shared};
+use handle::{Freeze, Request, Shared};
 use published::{Publisher, published};
 
-pub use handle::{Handle, Stopped};
+pub use handle::{Frozen, Handle, Stopped};
 pub use tunnels::{DataPlane, HostPlane};
 
 /// Name of the record with the direct peers.
@@ -75,6 +75,8 @@ pub struct Driver {
     snapshots: Publisher<NodeSnapshot>,
     counts: Publisher<NodeCounts>,
     store: Arc<Store>,
+    /// To be done at the end of this turn.
+    freeze: Option<Freeze>,
 }
 
 /// Why a driver cannot go on.
@@ -127,6 +129,7 @@ impl Driver {
             snapshots,
             counts,
             store,
+            freeze: None,
         };
         (driver, handle)
     }
@@ -162,7 +165,38 @@ impl Driver {
         self.do_what_is_due();
         self.carry_out()?;
         self.publish();
+        if let Some(freeze) = self.freeze.take() {
+            self.stand_still(freeze).await?;
+        }
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// Feeds the node all that was read from links, shows what it is then, and waits until that is of no more interest.
+    async fn stand_still(&mut self, Freeze { insists, reply }: Freeze) -> Result<(), StoreError> {
+        let _pause = self.links.pause();
+        while let Ok(event) = self.link_events.try_recv() {
+            self.handle_link(event);
+        }
+        self.carry_out()?;
+        if !insists && !self.node.is_at_rest() {
+            return Ok(());
+        }
+        let (record, links) = self.node.hand_over(clock::now());
+        let with_socket = |link| {
+            self.links
+                .hand_over(link)
+                .map(|(stream, unsent)| (link, stream, unsent))
+        };
+        let links = links.into_iter().filter_map(with_socket).collect();
+        let (_thaw, thawed) = oneshot::channel();
+        // Either ends by the other side being dropped.
+        drop(reply.send(Frozen {
+            record,
+            links,
+            _thaw,
+        }));
+        let _ = thawed.await;
+        Ok(())
     }
 
     async fn wait(&mut self) -> Wake {
@@ -247,6 +281,7 @@ impl Driver {
                 // Who asked may have gone away.
                 let _ = reply.send(self.links.path(link));
             }
+            Request::Freeze(freeze) => self.freeze = Some(freeze),
             // Otherwise it was answered in the meantime.
             Request::TakeBack(id) => {
                 if self.replies.contains_key(&id) {

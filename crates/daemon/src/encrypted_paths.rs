@@ -39,14 +39,23 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
     let (costs, interface) = (costs(store), plane.wireguard());
     let wireguard = interface.map_or("none", |interface| whose(interface.is_kernel));
     tracing::info!(wireguard, ?costs, "encrypted paths");
-    // Also without one: both ends have to count the same list, and the offer says what there is.
+    let (wish, port) = (mesh.encrypted_path, mesh.port);
+    make(
+        config,
+        Offer {
+            wish,
+            costs,
+            port,
+            interface,
+        },
+    );
+}
+
+/// Has peers know this.
+pub(crate) fn make(config: &mut node::Config, offer: Offer) {
+    // Also without WireGuard: both ends have to count the same list, and the offer says what there is.
     config.tunnels.insert(0, Kind::Wireguard);
-    config.offer = Some(Offer {
-        wish: mesh.encrypted_path,
-        costs,
-        port: mesh.port,
-        interface,
-    });
+    config.offer = Some(offer);
 }
 
 /// As they were measured before with this processor and this build, so that a restart changes no choice; else as they are now.

@@ -7,16 +7,18 @@
 
 mod lobby;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use wire::LinkId;
 
+use linux::inherited;
 use linux::path::TcpPath;
 use mesh::TokenBucket;
 use mesh::status::no_answer;
@@ -27,7 +29,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 use crate::clock;
-use crate::task::{Task, Tasks, wait_to_be_stopped};
+use crate::task::{Pause, Task, Tasks, wait_to_be_stopped};
 use lobby::Lobby;
 pub(crate) use lobby::source_of;
 
@@ -123,10 +125,12 @@ pub struct Links {
 struct Entry {
     /// Where to, while it is being dialled.
     dialled: Option<SocketAddr>,
-    queue: Option<mpsc::Sender<Vec<u8>>>,
-    queued_messages: usize,
+    queue: Option<mpsc::Sender<Arc<Vec<u8>>>>,
+    /// What is in that or was, until it is reported as written.
+    queued: VecDeque<Arc<Vec<u8>>>,
     queued_bytes: usize,
-    sizes: std::collections::VecDeque<usize>,
+    /// So many of those bytes the kernel has.
+    written_bytes: Arc<AtomicUsize>,
     /// The dial, or who reads.
     _task: Task,
     writer: Option<Task>,
@@ -216,16 +220,22 @@ impl Links {
             "link reader",
             read(link, stream.clone(), self.events.clone()),
         );
+        let written_bytes = Arc::<AtomicUsize>::default();
         let writer = self.tasks.spawn(
             "link writer",
-            write(link, stream.clone(), receiver, self.events.clone()),
+            write(
+                link,
+                stream.clone(),
+                (receiver, written_bytes.clone()),
+                self.events.clone(),
+            ),
         );
         let entry = Entry {
             dialled: None,
             queue: Some(queue),
-            queued_messages: 0,
+            queued: VecDeque::new(),
             queued_bytes: 0,
-            sizes: std::collections::VecDeque::new(),
+            written_bytes,
             _task: reader,
             writer: Some(writer),
             stream: Arc::downgrade(&stream),
@@ -244,13 +254,12 @@ impl Links {
         let Some(queue) = &entry.queue else {
             return Ok(());
         };
-        let size = bytes.len();
-        if entry.queued_bytes + size > QUEUE_BYTES_MAX || queue.try_send(bytes).is_err() {
+        let (size, bytes) = (bytes.len(), Arc::new(bytes));
+        if entry.queued_bytes + size > QUEUE_BYTES_MAX || queue.try_send(bytes.clone()).is_err() {
             return Err(QueueFull);
         }
-        entry.queued_messages += 1;
         entry.queued_bytes += size;
-        entry.sizes.push_back(size);
+        entry.queued.push_back(bytes);
         Ok(())
     }
 
@@ -259,11 +268,39 @@ impl Links {
         let Some(entry) = self.entries.get_mut(&link) else {
             return false;
         };
-        for _ in 0..messages {
-            entry.queued_bytes -= entry.sizes.pop_front().unwrap_or(0);
-            entry.queued_messages -= 1;
+        for message in entry.queued.drain(..messages) {
+            entry.queued_bytes -= message.len();
+            entry.written_bytes.fetch_sub(message.len(), Relaxed);
         }
-        entry.queued_messages == 0
+        entry.queued.is_empty()
+    }
+
+    /// Has nothing read or written, and all other tasks stand still too. What was read is among the events by now.
+    pub fn pause(&self) -> Pause {
+        self.tasks.pause()
+    }
+
+    /// During that: the socket of a link, and what is still to be written to it.
+    pub fn hand_over(&self, link: LinkId) -> Option<(Arc<TcpStream>, Vec<u8>)> {
+        let entry = self.entries.get(&link)?;
+        let queued = entry
+            .queued
+            .iter()
+            .flat_map(|message| message.iter().copied());
+        let unsent = queued.skip(entry.written_bytes.load(Relaxed)).collect();
+        Some((entry.stream.upgrade()?, unsent))
+    }
+
+    /// Goes on with such a link of another process.
+    pub fn resume(
+        &mut self,
+        link: LinkId,
+        stream: TcpStream,
+        unsent: Vec<u8>,
+    ) -> Result<(), QueueFull> {
+        self.accepted = self.accepted.max(link.next());
+        self.run(link, stream);
+        self.send(link, unsent)
     }
 
     /// Forgets a link. What was queued is still said, as far as the other end takes it in time.
@@ -289,9 +326,9 @@ impl Entry {
         Self {
             dialled: Some(remote),
             queue: None,
-            queued_messages: 0,
+            queued: VecDeque::new(),
             queued_bytes: 0,
-            sizes: std::collections::VecDeque::new(),
+            written_bytes: Arc::default(),
             _task: task,
             writer: None,
             stream: Weak::new(),
@@ -377,15 +414,17 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
             }
             Err(_) => continue,
         }
+        // First: nothing that was read may be held while we wait.
+        let Ok(room) = events.reserve().await else {
+            return;
+        };
         let mut bytes = vec![0; READ_BYTES];
         match stream.try_read(&mut bytes) {
             Ok(0) => break "EOF".to_owned(),
             Ok(length) => {
                 bytes.truncate(length);
                 bytes.shrink_to_fit();
-                if events.send(LinkEvent::Bytes(link, bytes)).await.is_err() {
-                    return;
-                }
+                room.send(LinkEvent::Bytes(link, bytes));
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => break ends.describe("read", &error),
@@ -397,12 +436,12 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
 async fn write(
     link: LinkId,
     stream: Arc<TcpStream>,
-    mut queue: mpsc::Receiver<Vec<u8>>,
+    (mut queue, written_bytes): (mpsc::Receiver<Arc<Vec<u8>>>, Arc<AtomicUsize>),
     events: mpsc::Sender<LinkEvent>,
 ) {
     let ends = Ends::of(&stream);
     while let Some(message) = queue.recv().await {
-        if let Err(error) = write_all(&stream, &message).await {
+        if let Err(error) = write_all(&stream, &message, &written_bytes).await {
             let error = ends.describe("write", &error);
             let _ = events.send(LinkEvent::Ended(link, error)).await;
             return;
@@ -431,11 +470,14 @@ async fn hear_out(stream: &TcpStream) {
     }
 }
 
-async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+async fn write_all(stream: &TcpStream, mut bytes: &[u8], written: &AtomicUsize) -> io::Result<()> {
     while !bytes.is_empty() {
         stream.writable().await?;
         match stream.try_write(bytes) {
-            Ok(length) => bytes = &bytes[length..],
+            Ok(length) => {
+                written.fetch_add(length, Relaxed);
+                bytes = &bytes[length..];
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
@@ -476,6 +518,10 @@ pub fn listen(host: Option<IpAddr>, port: u16) -> io::Result<Vec<TcpListener>> {
 }
 
 fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
+    if let Some(socket) = inherited::take_tcp(address) {
+        socket.set_nonblocking(true)?;
+        return TcpListener::from_std(socket.into());
+    }
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
@@ -614,157 +660,4 @@ async fn sleep_until(at: Option<Instant>) {
     clippy::wildcard_enum_match_arm,
     reason = "tests name the events they expect"
 )]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    use super::*;
-
-    fn unexpected(event: &LinkEvent) -> ! {
-        panic!("unexpected {event:?}")
-    }
-
-    #[test]
-    fn system_errors_read_as_in_the_original() {
-        let error = io::Error::from_raw_os_error(113);
-        assert_eq!(words(&error), "no route to host");
-        let error = io::Error::from_raw_os_error(111);
-        assert_eq!(words(&error), "connection refused");
-    }
-
-    #[tokio::test]
-    async fn bytes_cross_a_link_and_closing_it_resets_the_other_end() {
-        let (mut links, mut events) = Links::new(None, Tasks::default());
-        let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
-        let address = listener.local_addr().expect("bound");
-        let _accept = accept(
-            vec![listener],
-            links.events(),
-            watch::channel(BTreeSet::new()).1,
-            &Tasks::default(),
-        );
-        let out = LinkId::outbound(1);
-        links.dial(out, address);
-        let mut inbound = None;
-        let mut outbound = false;
-        while inbound.is_none() || !outbound {
-            match events.recv().await.expect("events") {
-                LinkEvent::Accepted(stream, _) => inbound = Some(links.adopt(stream)),
-                LinkEvent::Dialled(link, Ok(stream)) => {
-                    links.run(link, stream);
-                    outbound = true;
-                }
-                other => unexpected(&other),
-            }
-        }
-        links.send(out, b"hello".to_vec()).expect("room");
-        let (mut read, mut flushed) = (false, false);
-        while !(read && flushed) {
-            match events.recv().await.expect("events") {
-                LinkEvent::Bytes(link, bytes) => {
-                    assert_eq!((Some(link), bytes.as_slice()), (inbound, &b"hello"[..]));
-                    read = true;
-                }
-                LinkEvent::Written(link, messages) => flushed = links.written(link, messages),
-                other => unexpected(&other),
-            }
-        }
-        links.close(out);
-        match events.recv().await.expect("events") {
-            LinkEvent::Ended(link, error) => {
-                assert_eq!(Some(link), inbound);
-                assert!(error.contains("connection reset by peer"), "{error}");
-            }
-            other => unexpected(&other),
-        }
-    }
-
-    /// Who is refused learns by whom. The kernel resets a socket that is dropped with bytes unread, and forgets
-    /// what it has not sent.
-    #[tokio::test]
-    async fn last_words_arrive_whole_even_if_the_other_end_had_said_more_than_was_read() {
-        let any = "127.0.0.1:0".parse().expect("an address");
-        // More than the other end takes at once.
-        let words = vec![7; 100_000];
-        for unread in [&b""[..], b"more than was read"] {
-            let (mut links, _events) = Links::new(None, Tasks::default());
-            let listener = open_listener(any).expect("listen");
-            let other = TcpSocket::new_v4().expect("a socket");
-            other.set_recv_buffer_size(4096).expect("a small buffer");
-            let address = listener.local_addr().expect("bound");
-            let mut other = other.connect(address).await.expect("connect");
-            other.write_all(unread).await.expect("room");
-            let (stream, _) = listener.accept().await.expect("a connection");
-            configure(&stream).expect("a socket");
-            // Nothing is awaited until the link has gone, so nobody reads or writes before.
-            let link = links.adopt(stream);
-            links.send(link, words.clone()).expect("room");
-            links.part(link);
-            let mut heard = Vec::new();
-            let end = other.read_to_end(&mut heard).await;
-            assert_eq!(heard.len(), words.len(), "{end:?}");
-            end.expect("an end without a reset");
-        }
-    }
-
-    /// F38: however fast they come, and however fast the machine is.
-    #[tokio::test]
-    async fn twenty_connections_are_let_in_at_once_and_then_one_every_50_ms() {
-        const VISITORS: u32 = 30;
-        let (links, mut events) = Links::new(None, Tasks::default());
-        let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
-        let address = listener.local_addr().expect("bound");
-        let begin = clock::now();
-        let _accept = accept(
-            vec![listener],
-            links.events(),
-            watch::channel(BTreeSet::new()).1,
-            &Tasks::default(),
-        );
-        let mut visitors = Vec::new();
-        for _ in 0..VISITORS {
-            visitors.push(TcpStream::connect(address).await.expect("connect"));
-        }
-        for _ in 0..VISITORS {
-            match events.recv().await.expect("events") {
-                LinkEvent::Accepted(..) => {}
-                other => unexpected(&other),
-            }
-        }
-        let took = clock::now() - begin;
-        let least = Duration::from_millis(50) * (VISITORS - 20);
-        assert!(took >= least, "{VISITORS} were let in within {took:?}");
-    }
-
-    #[tokio::test]
-    async fn a_refused_dial_says_so() {
-        let (mut links, mut events) = Links::new(None, Tasks::default());
-        let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
-        let address = listener.local_addr().expect("bound");
-        drop(listener);
-        links.dial(LinkId::outbound(1), address);
-        match events.recv().await.expect("events") {
-            LinkEvent::Dialled(_, Err(error)) => {
-                assert_eq!(
-                    error,
-                    format!("dial tcp :0->{address}: connect: connection refused")
-                );
-            }
-            other => unexpected(&other),
-        }
-    }
-
-    #[tokio::test]
-    async fn a_peer_that_does_not_read_fills_its_queue() {
-        let (mut links, mut events) = Links::new(None, Tasks::default());
-        let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
-        links.dial(LinkId::outbound(1), listener.local_addr().expect("bound"));
-        let Some(LinkEvent::Dialled(link, Ok(stream))) = events.recv().await else {
-            panic!("not connected");
-        };
-        links.run(link, stream);
-        let sent = (0..QUEUE_MESSAGES_MAX + 2)
-            .take_while(|_| links.send(link, vec![0; 1 << 20]).is_ok())
-            .count();
-        assert!(sent <= 65, "{sent} megabytes queued");
-    }
-}
+mod tests;

@@ -1,24 +1,27 @@
 //! Start-up and shutdown of a daemon.
 //!
 //! What can fail without touching the host comes first, so that a launch that cannot work leaves
-//! nothing behind: state, peers, sockets; then name, bridge, data plane, links.
+//! nothing behind: state, peers, sockets; then name, bridge, data plane, links. One that takes the place of a daemon that runs
+//! comes by the same parts in another way (`succession`).
+
+mod succession;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use ipam::{Ipam, IpamConfig};
+use linux::inherited;
 use linux::kernel::Ports;
 use linux::netlink::Netlink;
 use mesh::{Credentials, DirectPeer, MeshConfig};
 use names::NamesConfig;
 use node::Node;
 use overlay::capabilities::Capability;
+use overlay::offer::Offer;
 use plane::Plane;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -29,17 +32,19 @@ use wire::{Gather as _, PeerName};
 use crate::advice;
 use crate::attach::Attachments;
 use crate::config::{
-    Config, ControlGroup, DnsOptions, HostOptions, HttpOptions, IpamOptions, MeshOptions,
-    PluginOptions, ProxyOptions,
+    Config, ControlGroup, HostOptions, HttpOptions, IpamOptions, MeshOptions, PluginOptions,
+    ProxyOptions,
 };
 use crate::directories;
 use crate::dns::{self, Dns};
 use crate::docker::{Docker, DockerError};
 use crate::driver::{DIRECT_PEERS, Driver, HostPlane};
+use crate::handover::{self, Estate, Terms};
 use crate::host::{self as host_side, Host, HostConfig, HostHandle};
 use crate::http::{self, App, Services, Station, listen};
 use crate::links::{self, Descriptors, Links};
 use crate::name_routes;
+use crate::notify::notify;
 use crate::peer_name::{self, OwnName};
 use crate::plugin;
 use crate::proxy;
@@ -48,6 +53,7 @@ use crate::restart::{Originals, forget_launch, is_restart, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
 use crate::{clock, config, data_plane, encrypted_paths, random, resolve};
+use succession::Succession;
 
 /// Prefix of the names of the records of address allocation.
 const IPAM_ROWS: &str = "ipam/";
@@ -64,6 +70,7 @@ pub fn notice() -> Option<String> {
 pub fn run(config: Config) -> anyhow::Result<()> {
     tracing::info!(options = config.shown_options, "command line options");
     tracing::info!("weave  {}", env!("CARGO_PKG_VERSION"));
+    inherited::take_from_manager();
     take_all_descriptors();
     run_to_its_end(serve(config))
 }
@@ -91,50 +98,72 @@ fn take_all_descriptors() {
     }
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
+/// What a daemon has before it does anything.
+struct Begun {
+    lock: Lock,
+    store: Arc<Store>,
+    docker: Option<Docker>,
+    listeners: Vec<tokio::net::TcpListener>,
+    dns_sockets: Option<dns::Sockets>,
+    clients: Clients,
+    side: HostSide,
+    origin: Origin,
+}
+
+/// Where its links come from.
+enum Origin {
+    /// It dials these.
+    Start(Vec<DirectPeer>),
+    /// The daemon before it had them.
+    Handover(Succession),
+}
+
+async fn serve(mut config: Config) -> anyhow::Result<()> {
     let signals = Signals::watch()?;
     let tasks = Tasks::default();
+    let terms = Terms::of(&config);
+    let begun = if handover::is_successor() {
+        succession::begin(&mut config, &terms, &tasks).await?
+    } else {
+        begin(&mut config, &tasks).await?
+    };
+    let Begun {
+        lock,
+        store,
+        docker,
+        listeners,
+        dns_sockets,
+        clients,
+        side,
+        mut origin,
+    } = begun;
     let Config {
         mesh,
         host,
         http,
-        ipam,
         dns,
-        proxy,
-        plugin,
         ..
     } = config;
 
-    let _lock = Lock::take(&host.state_dir)?;
-    store::create_directory(&host.run_dir)?;
-    directories::shut(&host.state_dir, None, None);
-    directories::shut(&host.run_dir, http.control_group.as_ref(), proxy.as_ref());
-    let store = Store::open(&host.state_dir)?;
-    let peers = initial_peers(&mesh, &host, &store).await?;
-    let docker = engine(&host, &tasks)?;
-    let ports = guarded_ports(&mesh, &host, &http);
-    let sockets = take_ports(&mesh, &host, &http).await?;
-    let mut leftovers = EndOfLeftovers(mesh.password.is_some());
-    let control_group = http.control_group;
-    let dns_sockets = dns::Sockets::of(dns.as_ref())?;
-    let given = (ipam.as_ref(), dns.is_some());
-    let clients = Clients::bind(sockets.http, docker.as_ref(), (proxy, plugin), given).await?;
-    let (own, store) = peer_name::take(&mesh, &host, store)?;
-    let store = Arc::new(store);
-
-    let services = (ipam.as_ref(), dns.as_ref());
-    let side = bring_up(own, &mesh, &host, services, ports, &store, &tasks)?;
-    leftovers.disarm();
-    let data_plane = Arc::clone(&side.plane.plane);
-    let _end = EndOfFastdp(Arc::clone(&data_plane));
-    let links = Links::new(mesh.listen, tasks.clone());
+    let plane = Arc::clone(&side.plane.plane);
+    let _end = EndOfFastdp(Arc::clone(&plane));
+    let mut links = Links::new(mesh.listen, tasks.clone());
     let link_events = links.0.events();
-    let (dns, names) = dns::start(dns, dns_sockets, &host, &tasks)?;
+    let known = match &mut origin {
+        Origin::Start(_) => Vec::new(),
+        Origin::Handover(succession) => succession.resume(&mut links.0)?,
+    };
+    let (dns, names) = dns::start(dns, (dns_sockets, known), &host, &tasks)?;
+    let name = side.node.name();
     let (driver, handle) =
         Driver::new(side.node, links, Box::new(side.plane), names, store.clone());
-    let _driver = tasks.keep("driver", driver.run());
+    let _driver = tasks.apart().keep("driver", driver.run());
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
-    let _accept = links::accept(sockets.mesh, link_events, peers_now, &tasks);
+    let _accept = links::accept(listeners, link_events, peers_now, &tasks);
+    let (peers, client) = match origin {
+        Origin::Start(peers) => (peers, None),
+        Origin::Handover(succession) => succession.finish(&mesh, &store).await?,
+    };
     let _names = resolve::connect(peers, &handle, &tasks).await?;
 
     let node = handle.clone();
@@ -143,18 +172,73 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         Attachments::new(handle.clone(), side.host.clone(), docker, tasks.clone());
     let _lives = attachments.take_over(lives, &store, &tasks).await;
     let app = Arc::new(App::new(
-        handle,
+        handle.clone(),
         side.host.clone(),
-        Arc::clone(&data_plane),
+        Arc::clone(&plane),
         attachments,
         clients.services(dns),
         (side.station, mesh.password.clone()),
     ));
     app.register_present(&store, is_restart(&host.run_dir))
         .await;
-    let _servers = clients.serve(&app, &host, control_group.as_ref(), &tasks)?;
-    host_side::watch(side.host, data_plane, &tasks)?;
-    stay(&app, &host.run_dir, signals, &tasks).await
+    let _servers = clients.serve(&app, &host, http.control_group.as_ref(), &tasks)?;
+    host_side::watch(side.host, Arc::clone(&plane), &tasks)?;
+    let (offer, password) = (side.offer, mesh.password);
+    let estate = Estate {
+        terms,
+        name,
+        offer,
+        password,
+        lock: &lock,
+        store: &store,
+        plane: &plane,
+        driver: handle,
+    };
+    stay(&app, &host.run_dir, (estate, client), signals, &tasks).await
+}
+
+/// Of a host where no daemon runs.
+async fn begin(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun> {
+    let of_docker = (config.proxy.take(), config.plugin.take());
+    let Config {
+        mesh,
+        host,
+        http,
+        ipam,
+        dns,
+        ..
+    } = &*config;
+    let lock = Lock::take(&host.state_dir)?;
+    store::create_directory(&host.run_dir)?;
+    directories::shut(&host.state_dir, None, None);
+    directories::shut(
+        &host.run_dir,
+        http.control_group.as_ref(),
+        of_docker.0.as_ref(),
+    );
+    let store = Store::open(&host.state_dir)?;
+    let peers = initial_peers(mesh, host, &store).await?;
+    let docker = engine(host, tasks)?;
+    let sockets = take_ports(mesh, host, http).await?;
+    let mut leftovers = EndOfLeftovers(mesh.password.is_some());
+    let dns_sockets = dns::Sockets::of(dns.as_ref())?;
+    let given = (ipam.as_ref(), dns.is_some());
+    let clients = Clients::bind(sockets.http, docker.as_ref(), of_docker, given).await?;
+    let (own, store) = peer_name::take(mesh, host, store)?;
+    let store = Arc::new(store);
+    let side = bring_up(own, config, &store, tasks)?;
+    leftovers.disarm();
+    let (listeners, origin) = (sockets.mesh, Origin::Start(peers));
+    Ok(Begun {
+        lock,
+        store,
+        docker,
+        listeners,
+        dns_sockets,
+        clients,
+        side,
+        origin,
+    })
 }
 
 /// Takes our ports, so there is no other daemon here. What the kernel forwards for one that was killed ends then, unless it may
@@ -207,13 +291,26 @@ impl Drop for EndOfFastdp {
     }
 }
 
-/// Says that all is there, and goes on until told to stop.
-async fn stay(app: &App, run_dir: &Path, signals: Signals, tasks: &Tasks) -> anyhow::Result<()> {
+/// Says that all is there, also to who asked for this daemon in the place of another, and goes on until told to stop or to make
+/// way in turn.
+async fn stay(
+    app: &App,
+    run_dir: &Path,
+    (estate, client): (Estate<'_>, Option<handover::Client>),
+    signals: Signals,
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    let door = handover::Door::open(run_dir).await?;
+    inherited::close_rest();
     mark_launch(run_dir).context("marking the launch")?;
     let _troubles = tasks.spawn("troubles", app.watch());
     app.set_ready();
     notify("READY=1");
-    signals.until_stopped(tasks).await?;
+    client.into_iter().for_each(|client| client.answer(Ok(())));
+    tokio::select! {
+        stopped = signals.until_stopped(tasks) => stopped?,
+        error = door.serve(&estate) => return Err(error),
+    }
     notify("STOPPING=1");
     forget_launch(run_dir);
     Ok(())
@@ -348,42 +445,34 @@ struct HostSide {
     plane: HostPlane,
     host: HostHandle,
     station: Station,
+    /// What other Wefts are told of our encrypted paths.
+    offer: Option<Offer>,
 }
 
 /// Bridge, data plane, attachments, firewall. A bridge that was made is removed if a later
 /// step fails.
 fn bring_up(
     own: OwnName,
-    mesh: &MeshOptions,
-    host: &HostOptions,
-    (ipam, dns): (Option<&IpamOptions>, Option<&DnsOptions>),
-    ports: Ports,
+    config: &Config,
     store: &Arc<Store>,
     tasks: &Tasks,
 ) -> anyhow::Result<HostSide> {
-    let name = own.name;
-    tracing::info!(%name, nickname = mesh.nickname, "our name");
+    let (Config { mesh, host, .. }, name) = (config, own.name);
     let mut node_config = node_config(mesh, name);
-    node_config.ipam = ipam
-        .map(|options| restore_ipam(options, name, &mesh.nickname, store))
-        .transpose()?;
-    node_config.names = dns.map(|dns| NamesConfig {
-        domain: dns.domain.clone(),
-        unix_time: clock::unix_time(),
-    });
+    add_services(&mut node_config, config, store)?;
     let undo = UndoBridge {
         bridge: host.bridge.clone(),
         armed: Netlink::open()?.link(&host.bridge)?.is_none(),
     };
-    let mut host_side = Host::new(host_config(mesh, host, name, ports), store.clone())?;
+    let mut host_side = Host::new(host_config(config, name), store.clone())?;
     let (plane, events) = data_plane::start(mesh, host, name, &mut node_config)?;
     encrypted_paths::offer(&mut node_config, mesh, &plane, store);
     let station = Station::new(mesh, host, node_config.mtu_bytes);
     let originals;
     (originals, node_config.mesh.former_neighbours) = Originals::open(&host.run_dir);
+    let offer = node_config.offer;
     let node = Node::new(node_config, random::bytes()?, clock::now());
-    let ports = plane.ports().into_iter();
-    host_side.keep_ports(ports.map(|port| port.interface.to_owned()).collect())?;
+    host_side.keep_ports(ports_of(&plane))?;
     let plane = Arc::new(plane);
     let plane = HostPlane {
         plane,
@@ -400,10 +489,33 @@ fn bring_up(
         plane,
         host: host_handle,
         station,
+        offer,
     })
 }
 
-fn host_config(mesh: &MeshOptions, host: &HostOptions, name: PeerName, ports: Ports) -> HostConfig {
+fn ports_of(plane: &Plane) -> Vec<String> {
+    plane
+        .ports()
+        .iter()
+        .map(|port| port.interface.to_owned())
+        .collect()
+}
+
+/// Addresses as they were left, and names.
+fn add_services(node: &mut node::Config, config: &Config, store: &Store) -> anyhow::Result<()> {
+    let restore = |options| restore_ipam(options, node.mesh.name, &config.mesh.nickname, store);
+    node.ipam = config.ipam.as_ref().map(restore).transpose()?;
+    node.names = config.dns.as_ref().map(|dns| NamesConfig {
+        domain: dns.domain.clone(),
+        unix_time: clock::unix_time(),
+    });
+    Ok(())
+}
+
+fn host_config(config: &Config, name: PeerName) -> HostConfig {
+    let Config {
+        mesh, host, http, ..
+    } = config;
     HostConfig {
         bridge: host::Bridge {
             name: host.bridge.clone(),
@@ -411,7 +523,7 @@ fn host_config(mesh: &MeshOptions, host: &HostOptions, name: PeerName, ports: Po
             mtu_bytes: host.mtu_bytes,
             gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
         },
-        ports,
+        ports: guarded_ports(mesh, host, http),
     }
 }
 
@@ -575,6 +687,7 @@ impl Drop for UndoBridge {
 }
 
 fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
+    tracing::info!(%name, nickname = mesh.nickname, "our name");
     let mut config = MeshConfig::new(name, mesh.nickname.clone());
     config.password = mesh.password.clone().map(Credentials::stretch);
     config.port = mesh.port;
@@ -620,127 +733,5 @@ fn restore_ipam(
         .map_err(|error| anyhow::anyhow!(advice::damaged(&error)))
 }
 
-/// Tells the service manager, or our own supervisor, how we are (sd_notify(3)).
-fn notify(state: &str) {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
-        return;
-    };
-    let send = || -> io::Result<()> {
-        let bytes = std::os::unix::ffi::OsStrExt::as_bytes(path.as_os_str());
-        let address = match bytes.strip_prefix(b"@") {
-            Some(name) => UnixAddress::from_abstract_name(name)?,
-            None => UnixAddress::from_pathname(&path)?,
-        };
-        UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)?;
-        Ok(())
-    };
-    if let Err(error) = send() {
-        tracing::warn!(%error, "service manager not told");
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::SleeveCipher;
-    use crate::scratch::Scratch;
-
-    fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
-        MeshOptions {
-            listen: None,
-            port: 6783,
-            min_protocol_version: 2,
-            max_protocol_version: 2,
-            name: None,
-            nickname: "a".to_owned(),
-            password: None,
-            sleeve_cipher: SleeveCipher::Auto,
-            encrypted_path: None,
-            tunnel_range: config::TunnelRange::USUAL,
-            renewal_interval: None,
-            trusted_subnets: Vec::new(),
-            discovery: true,
-            conn_limit: 0,
-            resume,
-            peers: peers.iter().map(|&peer| peer.to_owned()).collect(),
-        }
-    }
-
-    fn host(directory: &Path) -> HostOptions {
-        HostOptions {
-            bridge: "weave".to_owned(),
-            docker_bridge: "docker0".to_owned(),
-            mtu_bytes: 1376,
-            fastdp: true,
-            kernel_wireguard: false,
-            arp_answers: true,
-            queues: 1,
-            docker_address: None,
-            host_root: "/".into(),
-            state_dir: directory.to_owned(),
-            run_dir: directory.to_owned(),
-        }
-    }
-
-    #[test]
-    fn containers_are_kept_from_all_ports_but_those_the_operator_lets_others_read() {
-        let some = |address: &str| Some(address.to_owned());
-        let guarded = |status, metrics| {
-            let http = HttpOptions {
-                control: some("0.0.0.0:6784"),
-                status,
-                metrics,
-                control_group: None,
-            };
-            guarded_ports(&mesh(&[], false), &host(Path::new("/")), &http)
-        };
-        let all = guarded(some("127.0.0.1:6782"), some("localhost:6781"));
-        assert_eq!(all.tcp, [6781, 6782, 6783, 6784].into());
-        assert_eq!(all.udp, [6783, 6784, 6785].into());
-        let readable = guarded(some("0.0.0.0:6782"), some("192.0.2.1:6781"));
-        assert_eq!(readable.tcp, [6783, 6784].into());
-    }
-
-    #[tokio::test]
-    async fn a_launch_uses_the_peers_it_is_given_and_a_restart_those_that_are_remembered() {
-        let directory = Scratch::new("peers");
-        let store = Store::open(directory.path()).expect("state");
-        let remembered = ["192.0.2.1".to_owned(), "a.invalid".to_owned()];
-        store.put(DIRECT_PEERS, &remembered).expect("written");
-        let host = host(directory.path());
-        let find = async |mesh| {
-            let peers = initial_peers(&mesh, &host, &store).await?;
-            let texts = peers.into_iter().map(|peer| peer.text);
-            anyhow::Ok(texts.collect::<Vec<_>>())
-        };
-
-        let launched = find(mesh(&["192.0.2.2"], false)).await.expect("resolved");
-        assert_eq!(launched, ["192.0.2.2"]);
-        let error = find(mesh(&["no such name"], false)).await.err();
-        assert!(error.is_some_and(|error| error.to_string().contains("no such name")));
-        assert!(find(mesh(&["192.0.2.2"], true)).await.is_err(), "both");
-
-        let resumed = find(mesh(&[], true)).await.expect("remembered");
-        assert_eq!(resumed, remembered);
-        mark_launch(&host.run_dir).expect("marked");
-        let restarted = find(mesh(&["192.0.2.2"], false)).await.expect("remembered");
-        assert_eq!(restarted, remembered);
-        forget_launch(&host.run_dir);
-        let launched = find(mesh(&["192.0.2.2"], false)).await.expect("resolved");
-        assert_eq!(launched, ["192.0.2.2"]);
-    }
-
-    #[test]
-    fn a_daemon_that_dies_of_a_fault_writes_what_was_only_counted() {
-        crate::log::tests::repeat_a_line();
-        assert!(run_to_its_end(async { bail!("a task ended") }).is_err());
-        assert!(!crate::log::tests::has_counts());
-    }
-
-    #[test]
-    fn the_firewall_protects_the_control_port_if_there_is_one() {
-        assert_eq!(port_of("127.0.0.1:6784"), 6784);
-        assert_eq!(port_of("[::1]:6784"), 6784);
-        assert_eq!(port_of("/run/weft/control.sock"), 0);
-    }
-}
+mod tests;

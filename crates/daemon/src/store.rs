@@ -1,14 +1,18 @@
 //! Durable state: one redb file in the state directory (design D7).
 //!
-//! Each record is JSON under a name. The file carries a schema version: newer state is refused by
-//! name, older state is upgraded after a copy was put aside. A lock file keeps a second daemon away.
+//! Each record is JSON under a name. The file carries a schema version and the release that opened it last. A release reads
+//! a new schema before the next one writes it, so one step back always works (docs/handover.md); newer state is refused by
+//! name. Before another release or schema touches the file a copy is put aside, and never put back by us: an old ring gives
+//! addresses out twice. A lock file keeps a second daemon away.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::{self, Read};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use ipam::rows::RowWrite;
@@ -22,6 +26,9 @@ use wire::PeerName;
 const RECORDS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("records");
 /// Name of the record that holds the schema version.
 const SCHEMA_KEY: &str = "schema";
+/// Name of the record with the release that opened it last.
+const RELEASE_KEY: &str = "release";
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Name of the state file.
 pub const FILE_NAME: &str = "weft.redb";
 /// Name of the lock file.
@@ -39,12 +46,16 @@ type Upgrade = fn(&WriteTransaction) -> Result<(), redb::Error>;
 /// Step n upgrades from schema version n + 1. The schema version this program writes is one more
 /// than their number.
 const UPGRADES: &[Upgrade] = &[];
+/// The newest schema that this program reads and keeps as it is: its own, or the one that the next release is to write.
+const SCHEMA_READ: u32 = 1;
+const _: () = assert!(matches!(SCHEMA_READ as usize - UPGRADES.len(), 1 | 2));
 
 /// Open state of one daemon.
 #[derive(Debug)]
 pub struct Store {
     path: PathBuf,
-    database: Database,
+    /// `None` while it is [closed](Self::close).
+    database: RwLock<Option<Database>>,
     schema: u32,
     commits: AtomicU64,
 }
@@ -60,7 +71,7 @@ pub struct Batch {
 /// Exclusive use of a directory; ends when dropped.
 #[derive(Debug)]
 pub struct Lock {
-    _file: File,
+    file: File,
 }
 
 /// Why state cannot be used.
@@ -76,8 +87,8 @@ pub enum StoreError {
     },
     /// Written by a later program.
     #[error(
-        "state {path} has schema version {found}, this version of weft knows up to {known}: \
-         use a newer weft, or move the file away to start afresh",
+        "state {path} has schema version {found}, written by weft {release}; this is {RELEASE} and knows up to \
+         {known}: use that release or the one before it, or move the file away to start afresh",
         path = path.display()
     )]
     Newer {
@@ -87,6 +98,8 @@ pub enum StoreError {
         found: u32,
         /// Ours.
         known: u32,
+        /// The release that wrote it.
+        release: String,
     },
     /// A record does not parse.
     #[error(
@@ -186,9 +199,17 @@ impl Lock {
                 pid,
             });
         }
-        file.set_len(0).map_err(failed)?;
-        writeln!(file, "{}", std::process::id()).map_err(failed)?;
-        Ok(Self { _file: file })
+        let lock = Self { file };
+        lock.sign().map_err(failed)?;
+        Ok(lock)
+    }
+
+    /// Has it name this process as its holder.
+    pub fn sign(&self) -> io::Result<()> {
+        // Whoever reads meanwhile finds one whole number or the other.
+        let line = format!("{:<10}\n", std::process::id());
+        self.file.write_all_at(line.as_bytes(), 0)?;
+        self.file.set_len(line.len() as u64)
     }
 
     /// The process that holds a directory, if any does. Waits for one that is ending: the kernel gives
@@ -207,6 +228,19 @@ impl Lock {
             std::thread::sleep(LOCK_PAUSE);
         }
         lock_holder(&path)
+    }
+}
+
+/// It is held as long as any process has this descriptor.
+impl AsFd for Lock {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
+impl From<OwnedFd> for Lock {
+    fn from(held: OwnedFd) -> Self {
+        Self { file: held.into() }
     }
 }
 
@@ -254,7 +288,7 @@ pub fn create_directory(directory: &Path) -> Result<(), StoreError> {
 impl Store {
     /// Opens or creates the state in a directory whose lock the caller holds.
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
-        Self::open_with(directory, UPGRADES)
+        Self::open_with(directory, UPGRADES, SCHEMA_READ, RELEASE)
     }
 
     /// A store on another kind of disk, which is empty.
@@ -262,37 +296,53 @@ impl Store {
     pub(crate) fn on(disk: impl redb::StorageBackend) -> Result<Self, redb::DatabaseError> {
         Ok(Self {
             path: PathBuf::from("memory"),
-            database: Database::builder().create_with_backend(disk)?,
+            database: Some(Database::builder().create_with_backend(disk)?).into(),
             schema: 1,
             commits: AtomicU64::new(0),
         })
     }
 
-    fn open_with(directory: &Path, upgrades: &[Upgrade]) -> Result<Self, StoreError> {
-        let known = 1 + u32::try_from(upgrades.len()).expect("few upgrades");
+    fn open_with(
+        directory: &Path,
+        upgrades: &[Upgrade],
+        known: u32,
+        ours: &str,
+    ) -> Result<Self, StoreError> {
+        let written = 1 + u32::try_from(upgrades.len()).expect("few upgrades");
         let path = directory.join(FILE_NAME);
-        let mut store = Self::of(&path, known)?;
+        let mut store = Self::of(&path, written)?;
         let found: u32 = store.get(SCHEMA_KEY)?.unwrap_or(0);
+        let release = store
+            .get(RELEASE_KEY)?
+            .unwrap_or_else(|| "unknown".to_owned());
         if found > known {
-            return Err(StoreError::Newer { path, found, known });
+            return Err(StoreError::Newer {
+                path,
+                found,
+                known,
+                release,
+            });
         }
-        if found == known {
+        store.schema = found.max(written);
+        if found == store.schema && release == ours {
             return Ok(store);
         }
         if found > 0 {
-            drop(store);
-            let backup = directory.join(format!("{FILE_NAME}.schema-{found}"));
-            std::fs::copy(&path, &backup)
-                .and_then(|_| File::open(&backup)?.sync_all())
-                .map_err(|cause| StoreError::File {
-                    path: backup,
-                    cause,
-                })?;
-            store = Self::of(&path, known)?;
-            tracing::info!(from = found, to = known, "upgrading state");
+            store.close();
+            let named = release.replace(|letter: char| !letter.is_ascii_alphanumeric(), ".");
+            let backup = directory.join(format!("{FILE_NAME}.{named}-schema-{found}"));
+            let copied =
+                std::fs::copy(&path, &backup).and_then(|_| File::open(&backup)?.sync_all());
+            tracing::info!(backup = %backup.display(), "state of another release");
+            copied.map_err(|cause| StoreError::File {
+                path: backup,
+                cause,
+            })?;
+            store.reopen()?;
         }
         let mut batch = store.batch();
-        batch.put(SCHEMA_KEY, &known);
+        batch.put(SCHEMA_KEY, &store.schema);
+        batch.put(RELEASE_KEY, &ours);
         store.transact(|transaction| {
             for upgrade in upgrades.iter().skip(found.saturating_sub(1) as usize) {
                 if found > 0 {
@@ -307,10 +357,35 @@ impl Store {
     fn of(path: &Path, schema: u32) -> Result<Self, StoreError> {
         Ok(Self {
             path: path.to_owned(),
-            database: create(path)?,
+            database: Some(create(path)?).into(),
             schema,
             commits: AtomicU64::new(0),
         })
+    }
+
+    /// Lets another process open the file. Until it is [opened again](Self::reopen) nothing can be read or written.
+    pub fn close(&self) {
+        *self
+            .database
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// After that.
+    pub fn reopen(&self) -> Result<(), StoreError> {
+        *self
+            .database
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Some(create(&self.path)?);
+        Ok(())
+    }
+
+    fn with<T>(
+        &self,
+        work: impl FnOnce(&Database) -> Result<T, redb::Error>,
+    ) -> Result<T, redb::Error> {
+        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        work(database.as_ref().ok_or(redb::Error::DatabaseClosed)?)
     }
 
     /// Lays this state beside as that of peer `was`, and opens what was laid beside for peer `now`, or
@@ -350,15 +425,15 @@ impl Store {
 
     /// Reads a record.
     pub fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StoreError> {
-        let read = || -> Result<Option<Vec<u8>>, redb::Error> {
-            let transaction = self.database.begin_read()?;
+        let read = |database: &Database| -> Result<Option<Vec<u8>>, redb::Error> {
+            let transaction = database.begin_read()?;
             let table = match transaction.open_table(RECORDS) {
                 Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
                 other => other?,
             };
             Ok(table.get(name)?.map(|value| value.value().to_vec()))
         };
-        let Some(bytes) = read().map_err(|cause| self.unreadable(cause))? else {
+        let Some(bytes) = self.with(read).map_err(|cause| self.unreadable(cause))? else {
             return Ok(None);
         };
         self.value(name, &bytes).map(Some)
@@ -366,8 +441,8 @@ impl Store {
 
     /// The records whose names begin with `prefix`, as JSON, ascending by name.
     pub fn rows(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-        let read = || -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
-            let transaction = self.database.begin_read()?;
+        let read = |database: &Database| -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
+            let transaction = database.begin_read()?;
             let table = match transaction.open_table(RECORDS) {
                 Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
                 other => other?,
@@ -382,7 +457,7 @@ impl Store {
             }
             Ok(found)
         };
-        let found = read().map_err(|cause| self.unreadable(cause))?;
+        let found = self.with(read).map_err(|cause| self.unreadable(cause))?;
         let parsed = found.into_iter().map(|(name, bytes)| {
             let value: serde_json::Value = self.value(&name, &bytes)?;
             Ok((name, value.to_string().into_bytes()))
@@ -423,13 +498,13 @@ impl Store {
         &self,
         work: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), StoreError> {
-        let run = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+        let run = |database: &Database| -> Result<(), redb::Error> {
+            let transaction = database.begin_write()?;
             work(&transaction)?;
             transaction.commit()?;
             Ok(())
         };
-        run().map_err(|cause| StoreError::Write {
+        self.with(run).map_err(|cause| StoreError::Write {
             path: self.path.clone(),
             cause,
         })?;

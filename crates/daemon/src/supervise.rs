@@ -2,7 +2,8 @@
 //!
 //! It speaks to `launch` by one word on standard output, to the daemon by the service manager's
 //! notification protocol, and holds a lock so that `stop` finds it. It knows nothing of the network. A daemon
-//! whose supervisor was killed goes on; the next one takes it over.
+//! whose supervisor was killed goes on; the next one takes it over. One that makes way for a successor says so, and that is
+//! watched and started again from then on.
 
 use std::io::{self, PipeReader, Write};
 use std::os::fd::OwnedFd;
@@ -18,6 +19,7 @@ use anyhow::Context;
 use mesh::Password;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::ioctl_fionbio;
+use rustix::net::{RecvFlags, recv};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use tokio::net::UnixDatagram;
 use tokio::process::{Child, Command};
@@ -184,7 +186,7 @@ pub fn run(plan: Plan) -> anyhow::Result<u8> {
         .block_on(keep_running(plan))
 }
 
-async fn keep_running(plan: Plan) -> anyhow::Result<u8> {
+async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
     let _lock = Lock::take_named(&plan.run_dir, SUPERVISOR_LOCK)?;
     let mut endings = Endings::listen()?;
     let notify_path = plan.run_dir.join(NOTIFY_NAME);
@@ -206,7 +208,13 @@ async fn keep_running(plan: Plan) -> anyhow::Result<u8> {
         };
         let status = match daemon {
             Ok(mut daemon) => {
-                let end = watch(&plan, &mut daemon, &notify, &mut endings, &mut was_ready);
+                let end = watch(
+                    &mut plan,
+                    &mut daemon,
+                    &notify,
+                    &mut endings,
+                    &mut was_ready,
+                );
                 match end.await? {
                     End::Stopped => break,
                     End::Died(status) => status,
@@ -246,7 +254,7 @@ async fn keep_running(plan: Plan) -> anyhow::Result<u8> {
 }
 
 /// How a process ended.
-fn in_words(status: Option<ExitStatus>) -> String {
+pub(crate) fn in_words(status: Option<ExitStatus>) -> String {
     let Some(status) = status else {
         return "how is not known".to_owned();
     };
@@ -337,22 +345,34 @@ pub fn hand_over(password: &Password) -> io::Result<PipeReader> {
 
 /// Waits until the daemon ends or we are told to stop it.
 async fn watch(
-    plan: &Plan,
+    plan: &mut Plan,
     daemon: &mut Running,
     notify: &UnixDatagram,
     endings: &mut Endings,
     was_ready: &mut bool,
 ) -> anyhow::Result<End> {
     let mut log_period = tokio::time::interval(LOG_PERIOD);
-    let mut message = [0; 256];
+    let (mut message, mut successor) = (vec![0; 8192], None);
     loop {
         tokio::select! {
             status = daemon.wait() => {
-                return Ok(End::Died(status.context("waiting for the daemon")?));
+                let status = status.context("waiting for the daemon")?;
+                // Its last word may not have been heard yet.
+                while let Ok((length, _)) = recv(notify, &mut message[..], RecvFlags::DONTWAIT) {
+                    successor = read_successor(&message[..length]).or(successor);
+                }
+                let Some((id, program)) = successor.take() else {
+                    return Ok(End::Died(status));
+                };
+                let Some(running) = take_over(id).context("watching the new daemon")? else {
+                    return Ok(End::Died(None));
+                };
+                (*daemon, plan.program) = (running, program);
             }
             received = notify.recv(&mut message) => {
-                let length = received.unwrap_or(0);
-                if message[..length].starts_with(b"READY=1") && !*was_ready {
+                let message = &message[..received.unwrap_or(0)];
+                successor = read_successor(message).or(successor);
+                if message.starts_with(b"READY=1") && !*was_ready {
                     *was_ready = true;
                     say_ready();
                 }
@@ -364,6 +384,19 @@ async fn watch(
             }
         }
     }
+}
+
+/// What a daemon says that makes way for this process of this program. A service manager understands the first line.
+pub(crate) fn successor_notice(id: u32, program: &Path) -> String {
+    format!("MAINPID={id}\nX_PROGRAM={}", program.display())
+}
+
+fn read_successor(notice: &[u8]) -> Option<(u32, PathBuf)> {
+    let (id, program) = str::from_utf8(notice)
+        .ok()?
+        .strip_prefix("MAINPID=")?
+        .split_once("\nX_PROGRAM=")?;
+    Some((id.parse().ok()?, program.into()))
 }
 
 /// What asks a process to end, also one that is stopped.

@@ -9,8 +9,8 @@ use std::future::{Future, pending, poll_fn};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::Poll;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::task::{Poll, Waker};
 
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
@@ -43,7 +43,20 @@ pub enum End {
 #[derive(Debug, Clone, Default)]
 pub struct Tasks {
     first_end: Arc<watch::Sender<Option<End>>>,
+    gate: Arc<Gate>,
 }
+
+/// What tasks pass each time they go on.
+#[derive(Debug, Default)]
+struct Gate {
+    /// Read for as long as one works.
+    is_shut: RwLock<bool>,
+    waiting: Mutex<Vec<Waker>>,
+}
+
+/// Tasks stand still until this is dropped.
+#[derive(Debug)]
+pub struct Pause(Arc<Gate>);
 
 /// A running task. Dropping it stops the task at its next `.await`.
 #[derive(Debug)]
@@ -60,7 +73,7 @@ impl Tasks {
     ) -> Task {
         let tasks = self.clone();
         Task::start(async move {
-            let end = match catch(future).await {
+            let end = match catch(&tasks.gate, future).await {
                 Ok(Ok(())) => End::Returned(name),
                 Ok(Err(error)) => End::failed(name, error),
                 Err(panic) => End::panicked(name, &*panic),
@@ -86,8 +99,26 @@ impl Tasks {
 
     /// Tells of a panic.
     async fn watched(self, name: &'static str, future: impl Future<Output = ()>) {
-        if let Err(panic) = catch(future).await {
+        if let Err(panic) = catch(&self.gate, future).await {
             self.tell(End::panicked(name, &*panic));
+        }
+    }
+
+    /// Has all tasks stand still at their next `.await`, and returns when they do. Not to be called by one of them.
+    pub fn pause(&self) -> Pause {
+        *self
+            .gate
+            .is_shut
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = true;
+        Pause(Arc::clone(&self.gate))
+    }
+
+    /// For tasks that a pause of these does not hold up.
+    pub fn apart(&self) -> Self {
+        Self {
+            gate: Arc::default(),
+            ..self.clone()
         }
     }
 
@@ -152,6 +183,22 @@ impl Task {
     }
 }
 
+impl Drop for Pause {
+    fn drop(&mut self) {
+        *self
+            .0
+            .is_shut
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = false;
+        let mut waiting = self
+            .0
+            .waiting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        waiting.drain(..).for_each(Waker::wake);
+    }
+}
+
 impl Drop for Task {
     fn drop(&mut self) {
         self.handle.abort();
@@ -192,10 +239,18 @@ fn start(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(future)
 }
 
-/// Runs a future to its end or its panic.
-async fn catch<T>(future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
+/// Runs a future to its end or its panic, while the gate is open.
+async fn catch<T>(gate: &Gate, future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut future = Box::pin(future);
     poll_fn(|context| {
+        let is_shut = gate.is_shut.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_shut {
+            gate.waiting
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(context.waker().clone());
+            return Poll::Pending;
+        }
         // After a panic the future is not polled again.
         let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context)));
         match polled {

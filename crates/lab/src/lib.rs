@@ -51,6 +51,8 @@ pub mod service;
 #[cfg(feature = "harness")]
 mod site;
 #[cfg(feature = "harness")]
+pub mod steady;
+#[cfg(feature = "harness")]
 pub mod traffic;
 #[cfg(feature = "harness")]
 pub mod troubles;

@@ -15,6 +15,7 @@ use libc::{c_int, c_uint, iovec, mmsghdr, sockaddr_storage, socklen_t};
 use socket2::{SockAddr, Socket};
 
 use crate::control::{CONTROL_BYTES, Control, Correspondent, write_control};
+use crate::inherited;
 use crate::udp::{SEND_TIMEOUT, UdpError, bound, set, set_buffer, to_socket_addr};
 
 /// "Never heed what routers say about the path's MTU, and do not forbid fragments" (RFC 9715, 3.1).
@@ -42,7 +43,7 @@ impl ServerSocket {
     }
 
     fn try_bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = bound(address, false)?;
+        let socket = inherited::take_udp(address).map_or_else(|| bound(address, false), Ok)?;
         let (level, mtu, told) = match address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PKTINFO),
             SocketAddr::V6(_) => (

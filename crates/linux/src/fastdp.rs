@@ -21,6 +21,7 @@ use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use wire::{Cidr, Gather as _, PeerName};
 
+use crate::inherited;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
 use floods::Floods;
 use hook::Hook;
@@ -115,12 +116,35 @@ impl Fastdp {
     }
 
     fn start_on(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
-        let Setup {
-            port,
-            tap,
-            udp_port,
-            ..
-        } = *setup;
+        let (mut fastdp, news, is_taken_over) = Self::load(setup, take_port)?;
+        let port = fastdp.port.index;
+        fastdp.attach(|interface| is_taken_over && interface.index == port)?;
+        // Now the UDP port is taken, if it is free.
+        match Netlink::open()?.change(&fastdp.port, &[LinkProperty::Up(true)]) {
+            Ok(()) => Ok((fastdp, news)),
+            Err(error) if error.errno() == Some(libc::EADDRINUSE) => {
+                Err(FastdpError::PortTaken(setup.udp_port))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Loads programs for the port and the TAP of a daemon that runs. Its own go on until [`Self::take_place`].
+    pub fn succeed(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
+        let find = |netlink: &mut _, setup: &Setup<'_>, ours| {
+            let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Unlike)?;
+            Ok((Some(left), link))
+        };
+        Self::load(setup, find).map(|(fastdp, news, _)| (fastdp, news))
+    }
+
+    /// Puts them into the place of those: no frame meets neither.
+    pub fn take_place(&mut self) -> Result<(), FastdpError> {
+        self.attach(|_| true)
+    }
+
+    /// Programs that do not run yet; and whether they have the tables of others that do.
+    fn load(setup: &Setup<'_>, get_port: GetPort) -> Result<(Self, News, bool), FastdpError> {
         // Before Linux 5.11 tables count as locked memory.
         let all = Rlimit {
             current: None,
@@ -129,8 +153,10 @@ impl Fastdp {
         let _ = setrlimit(Resource::Memlock, all);
         let mut ebpf = EbpfLoader::new().load(OBJECT).map_err(Box::new)?;
         let mut netlink = Netlink::open()?;
-        let tap = netlink.need_link(tap)?;
-        let (left, link, settings) = take_port(&mut netlink, setup, tap.index)?;
+        let tap = netlink.need_link(setup.tap)?;
+        let mut settings = settings(setup, &tap);
+        let (left, link) = get_port(&mut netlink, setup, settings)?;
+        settings.port = link.index;
         let undo = Undo(&link);
         let table = |error| failed("settings", error);
         let mut our = Array::try_from(take(&mut ebpf, "settings")).map_err(table)?;
@@ -165,42 +191,33 @@ impl Fastdp {
             if let Some(range) = setup.goes_on_within {
                 left.confine_to(range);
             }
-            tracing::info!(port, "the kernel goes on as for the daemon before us");
+            tracing::info!(
+                port = setup.port,
+                "the kernel goes on as for the daemon before us"
+            );
             fastdp.take_over(left)?;
         }
-        fastdp.attach(is_taken_over)?;
-        // Now the UDP port is taken, if it is free.
-        match netlink.change(&link, &[LinkProperty::Up(true)]) {
-            Ok(()) => Ok((fastdp, news)),
-            Err(error) if error.errno() == Some(libc::EADDRINUSE) => {
-                Err(FastdpError::PortTaken(udp_port))
-            }
-            Err(error) => Err(error.into()),
+        for (name, ..) in fastdp.places_of_programs() {
+            with_program(&mut fastdp.programs, name, |program| program.load())?;
         }
+        Ok((fastdp, news, is_taken_over))
     }
 
-    /// Has the programs run; on the port perhaps in the place of others.
-    fn attach(&mut self, is_taken_over: bool) -> Result<(), FastdpError> {
-        for (name, interface, direction, is_there) in [
-            ("to_daemon", &self.tap, TcAttachType::Egress, false),
-            ("from_daemon", &self.tap, TcAttachType::Ingress, false),
-            (
-                "weft_inward",
-                &self.port,
-                TcAttachType::Ingress,
-                is_taken_over,
-            ),
-            (
-                "weft_outward",
-                &self.port,
-                TcAttachType::Egress,
-                is_taken_over,
-            ),
-        ] {
-            let hook = Hook::new(name, interface, direction);
+    fn places_of_programs(&self) -> [(&'static str, Link, TcAttachType); 4] {
+        [
+            ("to_daemon", self.tap.clone(), TcAttachType::Egress),
+            ("from_daemon", self.tap.clone(), TcAttachType::Ingress),
+            ("weft_inward", self.port.clone(), TcAttachType::Ingress),
+            ("weft_outward", self.port.clone(), TcAttachType::Egress),
+        ]
+    }
+
+    /// Has the programs run; on interfaces that have others of ours, in their place.
+    fn attach(&mut self, has_others: impl Fn(&Link) -> bool) -> Result<(), FastdpError> {
+        for (name, interface, direction) in self.places_of_programs() {
+            let hook = Hook::new(name, &interface, direction);
             with_program(&mut self.programs, name, |program| {
-                program.load()?;
-                if is_there {
+                if has_others(&interface) {
                     hook.replace(program)
                 } else {
                     hook.attach(program).map(drop)
@@ -348,6 +365,9 @@ struct Undo<'a>(&'a Link);
 
 impl Drop for Undo<'_> {
     fn drop(&mut self) {
+        if inherited::is_borrowed() {
+            return;
+        }
         let removed = Netlink::open().and_then(|mut netlink| netlink.delete_link(self.0));
         if let Err(error) = removed {
             tracing::warn!(interface = self.0.name, %error, "not removed");
@@ -355,40 +375,50 @@ impl Drop for Undo<'_> {
     }
 }
 
+/// Gets the port for programs with these settings, and what others had there.
+type GetPort =
+    fn(&mut Netlink, &Setup<'_>, Settings) -> Result<(Option<Leftover>, Link), FastdpError>;
+
+/// All but the port.
+fn settings(setup: &Setup<'_>, tap: &Link) -> Settings {
+    Settings {
+        us: number(setup.us.to_bytes()),
+        port: 0,
+        tap: tap.index,
+        short_id: NO_SHORT_ID,
+        answers: setup.has_arp_answers.into(),
+        udp_port: setup.udp_port.into(),
+        namespace: namespace(),
+    }
+}
+
 /// Makes the port, or takes over that of a killed daemon with our name, with what it had.
 fn take_port(
     netlink: &mut Netlink,
     setup: &Setup<'_>,
-    tap: u32,
-) -> Result<(Option<Leftover>, Link, Settings), FastdpError> {
-    let Setup {
-        port, udp_port, us, ..
-    } = *setup;
-    let settings = Settings {
-        us: number(us.to_bytes()),
-        port: 0,
-        tap,
-        short_id: NO_SHORT_ID,
-        answers: setup.has_arp_answers.into(),
-        udp_port: udp_port.into(),
-        namespace: namespace(),
-    };
-    let on = |link: &Link| Settings {
-        port: link.index,
-        ..settings
-    };
-    let old = netlink.link(port)?;
-    let old = old.filter(|link| link.kind == LinkKind::Vxlan);
-    let left = old.and_then(|link| Some((Leftover::find(&on(&link), us)?, link)));
-    if let Some((left, link)) = left {
-        let settings = on(&link);
-        return Ok((Some(left), link, settings));
+    ours: Settings,
+) -> Result<(Option<Leftover>, Link), FastdpError> {
+    if let Some((left, link)) = find_port(netlink, setup, ours)? {
+        return Ok((Some(left), link));
     }
-    remove_leftover(port)?;
-    netlink.create_vxlan(port, udp_port)?;
-    let link = netlink.need_link(port)?;
-    let settings = on(&link);
-    Ok((None, link, settings))
+    remove_leftover(setup.port)?;
+    netlink.create_vxlan(setup.port, setup.udp_port)?;
+    Ok((None, netlink.need_link(setup.port)?))
+}
+
+/// That of another daemon with our name, if its programs are like ours.
+fn find_port(
+    netlink: &mut Netlink,
+    setup: &Setup<'_>,
+    ours: Settings,
+) -> Result<Option<(Leftover, Link)>, LinkError> {
+    let old = netlink
+        .link(setup.port)?
+        .filter(|link| link.kind == LinkKind::Vxlan);
+    Ok(old.and_then(|link| {
+        let port = link.index;
+        Some((Leftover::find(&Settings { port, ..ours }, setup.us)?, link))
+    }))
 }
 
 /// Removes the port that a daemon left behind which was killed.

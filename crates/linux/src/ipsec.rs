@@ -103,6 +103,27 @@ impl Ipsec {
         Ok(seal)
     }
 
+    /// All that the daemon before us has made.
+    pub fn inherit(&self) -> Result<Seal, IpsecError> {
+        Ok(Seal(xfrm::objects()?))
+    }
+
+    /// Takes the seal between two hosts out of that, if it is there whole. Its sequence numbers go on.
+    pub fn find(
+        &self,
+        all: &mut Seal,
+        inward: &Association<'_>,
+        outward: &Association<'_>,
+    ) -> Option<Seal> {
+        let [a, b] = inward.objects(Direction::In, self.udp_port);
+        let [c, d] = outward.objects(Direction::Out, self.udp_port);
+        let wanted = vec![a, c, b, d];
+        wanted.iter().all(|object| all.0.contains(object)).then(|| {
+            all.0.retain(|object| !wanted.contains(object));
+            Seal(wanted)
+        })
+    }
+
     /// Puts the table back if it is gone. Whether the kernel still has all of these.
     pub fn reconcile<'s>(&self, seals: impl Iterator<Item = &'s Seal>) -> Result<bool, IpsecError> {
         for (chain, ..) in CHAINS {

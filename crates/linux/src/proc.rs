@@ -81,12 +81,14 @@ pub fn let_go_of_output() -> io::Result<()> {
     let errors = log
         .connect("/dev/log")
         .map_or_else(|_| null.as_raw_fd(), |()| log.as_raw_fd());
-    for (target, output) in [
-        (null.as_raw_fd(), libc::STDOUT_FILENO),
-        (errors, libc::STDERR_FILENO),
-    ] {
+    set_output(&null, &errors)
+}
+
+/// Has standard output and standard error go to these from now on.
+pub fn set_output(output: &dyn AsRawFd, errors: &dyn AsRawFd) -> io::Result<()> {
+    for (target, output) in [(output, libc::STDOUT_FILENO), (errors, libc::STDERR_FILENO)] {
         // SAFETY: both descriptors are open for the length of the call and nothing is borrowed.
-        if unsafe { libc::dup2(target, output) } < 0 {
+        if unsafe { libc::dup2(target.as_raw_fd(), output) } < 0 {
             return Err(io::Error::last_os_error());
         }
     }

@@ -13,6 +13,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::netlink::check_name;
 use crate::netns::{Netns, run_in};
+use crate::parcel::{Contents, Parcel};
 use crate::steering;
 
 const DEVICE: &std::ffi::CStr = c"/dev/net/tun";
@@ -208,6 +209,20 @@ impl Tap {
             );
         }
         Ok(Self { file, takes_udp })
+    }
+
+    /// Puts it into a parcel. The link lasts as long as either process has it.
+    pub fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+        parcel.record.put(&self.takes_udp);
+        parcel.enclose(&self.file);
+    }
+
+    /// Takes it out.
+    pub fn resume(contents: &mut Contents<'_>) -> Option<Self> {
+        Some(Self {
+            takes_udp: contents.record.take()?,
+            file: contents.descriptor()?,
+        })
     }
 
     /// Whether UDP super-frames can be written (and will be read).

@@ -11,6 +11,8 @@
 //! A [`UdpLine`] is one more socket on that address, connected to a single peer: the kernel finds the
 //! route of each datagram anew, unless it knows where a socket sends and from whom it receives.
 
+mod handover;
+
 use std::io;
 use std::mem::{MaybeUninit, size_of, size_of_val};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};

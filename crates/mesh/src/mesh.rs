@@ -16,6 +16,7 @@ mod dials;
 mod duplicates;
 mod footprint;
 mod gossiping;
+mod handover;
 mod links;
 mod news;
 mod operator;

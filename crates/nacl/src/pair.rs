@@ -27,6 +27,11 @@ impl PairSecret {
         Self(*of_link.expose_bytes())
     }
 
+    /// The secret itself, for the process that goes on with it as its first. Do not print or store.
+    pub const fn expose_bytes(&self) -> &[u8; KEY_BYTES] {
+        &self.0
+    }
+
     /// The key for one purpose; it leads neither to the secret nor to that of another.
     pub fn key(&self, purpose: &str) -> SessionKey {
         let mut key = Zeroizing::new([0; KEY_BYTES]);

@@ -28,6 +28,11 @@ impl DirectionKey {
         }
     }
 
+    /// The key of its session, for the process that goes on with it. Do not print or store.
+    pub const fn expose_bytes(&self) -> &[u8; KEY_BYTES] {
+        &self.key
+    }
+
     /// Seals `buf`, which holds [`TAG_BYTES`] of room and then the plaintext. No counter may be
     /// used twice with the same session and prefix.
     ///

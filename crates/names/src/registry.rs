@@ -9,6 +9,7 @@
 
 mod compare;
 mod gossip;
+mod handover;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;

@@ -84,12 +84,7 @@ impl Forwarding {
         }
         self.short_ids_stale = false;
         if std::mem::take(&mut self.table_stale) {
-            let table = ForwardingTable {
-                us: self.us,
-                routes: Arc::clone(&self.routes),
-                neighbours: overlay.neighbours(),
-            };
-            turn.push(Output::Program(Arc::new(table)));
+            turn.push(Output::Program(self.table(overlay)));
         }
         // Behind the table by which nothing more is learned there.
         if !self.gone.is_empty() {
@@ -101,6 +96,15 @@ impl Forwarding {
         for probe in probes.filter(|probe| overlay.is_registered(probe.link)) {
             turn.push(Output::Probe(probe));
         }
+    }
+
+    /// The table as it is.
+    pub(crate) fn table(&self, overlay: &mut Overlay) -> Arc<ForwardingTable> {
+        Arc::new(ForwardingTable {
+            us: self.us,
+            routes: Arc::clone(&self.routes),
+            neighbours: overlay.neighbours(),
+        })
     }
 
     /// Computes the routes anew. Equal ones stay the very same.

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use mesh::{Dialect, GossipContent, Mesh, MeshOutput};
 use names::{
-    Add, CAPABILITY, CHANNEL, MeshView, NamesConfig, NamesOutput, Refusal, Registry, Remove,
-    WEFT_CHANNEL, for_wefts,
+    Add, CAPABILITY, CHANNEL, Change, MeshView, NamesConfig, NamesOutput, Refusal, Registry,
+    Remove, WEFT_CHANNEL, for_wefts,
 };
 use tracing::debug;
+use wire::handover::Reader;
 use wire::message::Delivery;
 
 use crate::channels::NamesChannel;
@@ -39,6 +40,10 @@ impl Names {
 
     pub(crate) fn registry(&self) -> &Registry {
         &self.registry
+    }
+
+    pub(crate) fn resume(&mut self, from: Reader<'_>, now: Instant) -> Option<Vec<Change>> {
+        self.registry.resume(from, now)
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {

@@ -3,6 +3,8 @@
 //! overlay), `allocation`'s (mesh and allocator), `names`' (mesh and registry) and `forwarding`'s (all of
 //! them and the data plane).
 
+mod handover;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -28,6 +30,8 @@ use crate::snapshot::{NodeCounts, NodeSnapshot, by_class};
 use crate::status::NodeStatus;
 use crate::tunnels::Tunnels;
 use crate::turn::Turn;
+
+pub use handover::Resumed;
 
 /// Most entries of names: those of others and our own.
 const NAMES_MAX: usize = ENTRIES_MAX + PEER_ENTRIES_MAX;
@@ -113,6 +117,13 @@ impl Node {
     /// A peer without links. The seed feeds every random choice and key. The first output is a
     /// `Program` that knows nobody but us.
     pub fn new(config: Config, seed: [u8; 32], now: Instant) -> Self {
+        let mut node = Self::of_parts(config, seed, now);
+        node.settle();
+        node
+    }
+
+    /// With parts that have not talked to each other yet.
+    fn of_parts(config: Config, seed: [u8; 32], now: Instant) -> Self {
         let Config {
             mesh: mut mesh_config,
             tunnels: kinds,
@@ -149,7 +160,7 @@ impl Node {
         let mut mesh = Mesh::new(mesh_config, seed, now);
         let allocation = ipam.map(|ipam| Allocation::new(ipam, &mut mesh));
         let names = names.map(|config| Names::new(config, &mut mesh, now));
-        let mut node = Self {
+        Self {
             us,
             mesh,
             tunnels,
@@ -158,9 +169,7 @@ impl Node {
             forwarding: Forwarding::new(us),
             turn: Turn::default(),
             now,
-        };
-        node.settle();
-        node
+        }
     }
 
     /// Something happened.

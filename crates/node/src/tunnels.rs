@@ -9,6 +9,7 @@ use overlay::kind::{Kind, TunnelEvent};
 use overlay::offer::Offer;
 use overlay::tunnel::Local;
 use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput, TunnelStatus};
+use wire::handover::{Reader, Writer};
 use wire::message::OverlayControl;
 use wire::{Cidr, LinkId, PeerName};
 
@@ -126,17 +127,51 @@ impl Tunnels {
 
     /// There is a connection: it gets a tunnel.
     pub(crate) fn add(&mut self, connection: Connection, now: Instant) {
-        let is_trusted = connection.features.trusted && self.trusts(&connection);
         assert!(
-            connection.data_key.is_some() || !self.encrypts || is_trusted,
+            self.is_protected(&connection),
             "a data plane that should be encrypted has a key"
         );
+        let params = self.params(connection);
+        self.touch().handle_connection_added(params, now);
+    }
+
+    /// Whether all could be handed over now.
+    pub(crate) fn are_at_rest(&self) -> bool {
+        self.overlay.is_at_rest()
+    }
+
+    /// Those of a connection, for the process that goes on with it.
+    pub(crate) fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
+        self.overlay.hand_over(link, now)
+    }
+
+    /// A connection goes on with the tunnels and keys that it had there, if it can.
+    pub(crate) fn resume(
+        &mut self,
+        mut connection: Connection,
+        mut from: Reader<'_>,
+        now: Instant,
+    ) -> Option<()> {
+        connection.data_key = Overlay::handed_key(&mut from);
+        let params = self
+            .is_protected(&connection)
+            .then(|| self.params(connection))?;
+        self.touch().resume(params, &mut from, now)
+    }
+
+    /// Whether it has a key, or needs none.
+    fn is_protected(&self, connection: &Connection) -> bool {
+        let is_trusted = connection.features.trusted && self.trusts(connection);
+        connection.data_key.is_some() || !self.encrypts || is_trusted
+    }
+
+    fn params(&self, connection: Connection) -> ConnectionParams {
         let weft = connection.features.weft.as_ref();
         let words = weft.map_or(&[][..], |weft| &weft.capabilities);
         let (capabilities, offer) = (Capabilities::of_words(words), Offer::of_words(words));
         // Wefts that make no offer have none, and nothing guards the way to a trusted subnet against clear text.
         let is_for_ipsec = (weft.is_none() || offer.is_some()) && !self.trusts(&connection);
-        let params = ConnectionParams {
+        ConnectionParams {
             link: connection.link,
             remote: connection.remote,
             remote_label: format!("{}({})", connection.remote, connection.remote_nickname),
@@ -149,8 +184,7 @@ impl Tunnels {
             capabilities,
             offer,
             overlays: connection.features.overlays,
-        };
-        self.touch().handle_connection_added(params, now);
+        }
     }
 
     /// A connection is gone, and its tunnel with it.

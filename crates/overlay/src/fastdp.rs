@@ -20,12 +20,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nacl::EspKey;
 use nacl::pair::PairSecret;
+use nacl::{EspKey, SessionKey};
 use tracing::info;
 use wire::canonical;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 use wire::fastdp::{Announcement, esp_overhead_bytes, overhead_bytes};
+use wire::handover::{Reader, Writer};
 
 use crate::capabilities::Capability;
 use crate::protection::{Cipher, Protection};
@@ -221,6 +222,39 @@ impl Fastdp {
                 body: ours.encode(),
             }),
         }
+    }
+
+    /// What it has found out and agreed on, for the process that goes on with it.
+    pub(crate) fn hand_over(&self, out: &mut Writer) {
+        let key = self.config.protection.key();
+        let encoded =
+            |of: Option<Announcement>| of.as_ref().map(Announcement::encode).unwrap_or_default();
+        out.bytes(key.map_or(&[], |key| key.expose_bytes()))
+            .bytes(&encoded(self.ours))
+            .bytes(&encoded(self.theirs))
+            .put(&self.remote)
+            .put(&(self.heard, self.was_acknowledged))
+            .put(&self.established)
+            .put(&(self.heartbeat_at.is_some(), self.hold_at.is_some()));
+    }
+
+    /// In place of [`Self::confirm`].
+    pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        // That of IPsec came of the link's first.
+        if let Protection::Sealed(key, _) = &mut self.config.protection {
+            *key = Arc::new(SessionKey::from_bytes(*from.key()?));
+        } else {
+            from.bytes().filter(|key| key.is_empty())?;
+        }
+        self.ours = Announcement::parse(from.bytes()?);
+        self.theirs = Announcement::parse(from.bytes()?);
+        self.remote = from.take()?;
+        (self.heard, self.was_acknowledged) = from.take()?;
+        self.established = from.take()?;
+        let (is_beating, is_released): (bool, bool) = from.take()?;
+        self.heartbeat_at = is_beating.then_some(now);
+        self.hold_at = is_released.then(|| now + HEARTBEAT_TIMEOUT);
+        Some(())
     }
 
     /// A control message of the other end's machine.

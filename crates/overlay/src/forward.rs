@@ -15,7 +15,7 @@ use crate::frame::plan::{Hop, Plan, Traffic, UdpPath};
 use crate::frame::ways::Ways;
 use crate::kind::{Kind, Lane};
 use crate::routes::Routes;
-use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
+use crate::sleeve::framing::{Count, SleeveFraming, SleeveTunnel};
 use crate::sleeve::lane::SleeveLane;
 use crate::table::{ForwardingTable, Neighbour};
 use crate::wireguard::WireguardLane;
@@ -91,6 +91,28 @@ impl Compiler {
     /// A compiler that has seen no table.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// How far each tunnel has come. Nothing may be sealed by any afterwards.
+    pub fn counts(&self) -> Vec<(LinkId, Count)> {
+        let tunnels = self.tunnels.iter();
+        tunnels
+            .filter_map(|(link, tunnel)| Some((*link, tunnel.as_ref()?.0.count())))
+            .collect()
+    }
+
+    /// The compiler for the tunnels of another process, of which this is the table. `None` if it does not say how far one of
+    /// them has come: numbers would be used twice.
+    pub fn resume(table: &ForwardingTable, counts: Vec<(LinkId, Count)>) -> Option<Self> {
+        let (counts, mut compiler) = (HashMap::<_, _>::from_iter(counts), Self::new());
+        for neighbour in table.neighbours.values() {
+            if let Some(lane) = neighbour.lanes.sleeve() {
+                let tunnel = SleeveTunnel::resume(lane, *counts.get(&neighbour.link)?);
+                let lasting = (Arc::new(tunnel), Arc::default());
+                compiler.tunnels.insert(neighbour.link, Some(lasting));
+            }
+        }
+        Some(compiler)
     }
 
     /// The next plan of a host without WireGuard.

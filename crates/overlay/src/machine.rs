@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use wire::handover::{Reader, Writer};
+
 use crate::fastdp::Fastdp;
 use crate::kind::{Kind, Lane, LaneEvent, LaneProbe};
 use crate::offer::EncryptedPath;
@@ -83,6 +85,26 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.confirm(now),
             Self::Wireguard(wireguard) => wireguard.prober.confirm(now),
             Self::Fastdp(fastdp) => fastdp.confirm(now),
+        }
+    }
+
+    /// What it has found out, for the process that goes on with it.
+    pub(crate) fn hand_over(&self) -> Writer {
+        let mut out = Writer::default();
+        match self {
+            Self::Sleeve(sleeve) => sleeve.hand_over(&mut out),
+            Self::Wireguard(wireguard) => wireguard.hand_over(&mut out),
+            Self::Fastdp(fastdp) => fastdp.hand_over(&mut out),
+        }
+        out
+    }
+
+    /// In place of [`Self::confirm`]: it goes on from there.
+    pub(crate) fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<()> {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.resume(&mut from, now),
+            Self::Wireguard(wireguard) => wireguard.resume(&mut from, now),
+            Self::Fastdp(fastdp) => fastdp.resume(&mut from, now),
         }
     }
 

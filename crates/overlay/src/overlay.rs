@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use nacl::SessionKey;
 use nacl::pair::Entropy;
 use tracing::debug;
+use wire::handover::{Reader, Writer};
 use wire::message::OverlayControl;
 use wire::{LinkId, PeerName};
 
@@ -144,6 +145,8 @@ struct Connection {
     switch: Switch,
     /// Between Wefts that encrypt.
     renewal: Option<Renewal>,
+    /// The key, if there is one that is not renewed.
+    key: Option<Arc<SessionKey>>,
     terms: Option<Terms>,
     /// What was published last.
     published: Option<Arc<Neighbour>>,
@@ -206,9 +209,76 @@ impl Overlay {
     /// A connection was added: prepares and confirms its tunnels and registers it for its remote,
     /// replacing an older connection's registration.
     pub fn handle_connection_added(&mut self, params: ConnectionParams, now: Instant) {
-        let link = params.link;
+        let (link, renewal) = (params.link, self.renewal(&params, now));
+        match self.prepare(params, renewal) {
+            Ok(mut connection) => {
+                connection.switch.confirm(now);
+                self.register(link, connection, now);
+            }
+            Err(error) => self
+                .outputs
+                .push_back(OverlayOutput::Failed { link, error }),
+        }
+    }
+
+    /// Whether all connections could be handed over now: no keys are being renewed.
+    pub fn is_at_rest(&self) -> bool {
+        let mut renewals = self
+            .connections
+            .values()
+            .filter_map(|of| of.renewal.as_ref());
+        renewals.all(Renewal::is_at_rest)
+    }
+
+    /// A connection for the process that goes on with it, unless its keys are being renewed: first, as bytes, the key that
+    /// it is to be added with, if any.
+    pub fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
+        let Connection {
+            switch,
+            renewal,
+            key,
+            ..
+        } = self.connections.get(&link)?;
+        let mut out = Writer::default();
+        match renewal {
+            Some(renewal) if !renewal.is_at_rest() => return None,
+            Some(renewal) => renewal.hand_over(out.bytes(renewal.secret()), now),
+            None => drop(out.bytes(key.as_ref().map_or(&[], |key| key.expose_bytes()))),
+        }
+        switch.hand_over(&mut out);
+        Some(out)
+    }
+
+    /// That key.
+    pub fn handed_key(from: &mut Reader<'_>) -> Option<Arc<SessionKey>> {
+        Some(Arc::new(SessionKey::from_bytes(*from.key()?)))
+    }
+
+    /// Adds a connection as it was there, by what follows that key. `None`, and nothing has changed, if it cannot be.
+    pub fn resume(
+        &mut self,
+        params: ConnectionParams,
+        from: &mut Reader<'_>,
+        now: Instant,
+    ) -> Option<()> {
+        let (link, mut renewal) = (params.link, self.renewal(&params, now));
+        if let Some(renewal) = &mut renewal {
+            renewal.resume(from, now)?;
+        }
+        let mut connection = self.prepare(params, renewal).ok()?;
+        connection.switch.resume(from, now)?;
+        self.register(link, connection, now);
+        Some(())
+    }
+
+    /// The tunnels of a connection, which do nothing yet.
+    fn prepare(
+        &self,
+        params: ConnectionParams,
+        renewal: Option<Renewal>,
+    ) -> Result<Connection, SwitchError> {
         let common = self.capabilities.common(&params.capabilities);
-        let renewal = self.renewal(&params, &common, now);
+        let key = params.key.clone().filter(|_| renewal.is_none());
         let offers = self.offer.zip(params.offer).filter(|_| renewal.is_some());
         let terms =
             offers.map(|(ours, theirs)| ours.terms(&theirs, common.cipher(), params.outbound));
@@ -231,26 +301,21 @@ impl Overlay {
         };
         let theirs = params.overlays.as_deref();
         let theirs = theirs.filter(|_| !self.kinds.is_empty());
-        let mut switch = match Switch::new(&self.kinds, theirs, &config) {
-            Ok(switch) => switch,
-            Err(error) => {
-                self.outputs
-                    .push_back(OverlayOutput::Failed { link, error });
-                return;
-            }
-        };
-        switch.confirm(now);
-        self.serials += 1;
-        let connection = Connection {
-            serial: self.serials,
+        Ok(Connection {
+            serial: self.serials + 1,
             remote: params.remote,
-            switch,
+            switch: Switch::new(&self.kinds, theirs, &config)?,
             renewal,
+            key,
             terms,
             published: None,
             due: None,
-        };
-        self.registered.insert(params.remote, link);
+        })
+    }
+
+    fn register(&mut self, link: LinkId, connection: Connection, now: Instant) {
+        self.serials = connection.serial;
+        self.registered.insert(connection.remote, link);
         let earlier = self.connections.insert(link, connection);
         assert!(earlier.is_none(), "a connection is added once");
         self.outputs.push_back(OverlayOutput::NeighboursChanged);
@@ -259,12 +324,8 @@ impl Overlay {
 
     /// Of a connection that has a key, if both ends renew it and have indices for their messages. Wefts that know of
     /// renewal link by version 3 or not at all.
-    fn renewal(
-        &self,
-        params: &ConnectionParams,
-        common: &Capabilities,
-        now: Instant,
-    ) -> Option<Renewal> {
+    fn renewal(&self, params: &ConnectionParams, now: Instant) -> Option<Renewal> {
+        let common = self.capabilities.common(&params.capabilities);
         let has_indices = params.overlays.is_some() && !self.kinds.is_empty();
         let key = params.key.as_ref();
         let key = key.filter(|_| has_indices && common.contains(Capability::Renewal))?;

@@ -24,6 +24,8 @@ pub struct Peers {
     told: BTreeMap<LinkId, Told>,
     /// Peers without a connection, and their addresses.
     lingering: BTreeMap<PublicKey, Ipv4Addr>,
+    /// Whether the connections of the next table are those that they have had all along.
+    are_handed_over: bool,
 }
 
 struct Told {
@@ -73,7 +75,13 @@ impl Peers {
             keys: BTreeSet::from([own]),
             told: BTreeMap::new(),
             lingering: left.into_iter().gather(),
+            are_handed_over: false,
         }
+    }
+
+    /// That daemon was not killed, and its connections go on: so do all their sessions.
+    pub const fn go_on(&mut self) {
+        self.are_handed_over = true;
     }
 
     /// Each peer and its connection.
@@ -127,6 +135,7 @@ impl Peers {
                 .map(|id| lane.pairing.range.address(*id));
             self.follow_lane(link, lane, address, &mut changes);
         }
+        self.are_handed_over = false;
         let taken = changes.changed.iter().filter_map(|of| of.address?);
         let taken: BTreeSet<Ipv4Addr> = taken.gather();
         let ousted = self.release(|address| !taken.contains(&address));
@@ -149,7 +158,7 @@ impl Peers {
             return;
         }
         let is_between_kernels = lane.pairing.is_between_kernels();
-        if self.lingering.remove(&key).is_some() && !is_between_kernels {
+        if self.lingering.remove(&key).is_some() && !is_between_kernels && !self.are_handed_over {
             changes.removed.push(key);
         }
         let number = preshared.number;
@@ -157,7 +166,8 @@ impl Peers {
             link,
             key,
             // Who was dialled waits to be called: only then a way back through a NAT is open.
-            endpoint: (before.is_none() && lane.path.outbound).then_some(lane.endpoint),
+            endpoint: (before.is_none() && lane.path.outbound && !self.are_handed_over)
+                .then_some(lane.endpoint),
             preshared: before
                 .is_none_or(|told| told.number != number)
                 .then(|| preshared.clone()),

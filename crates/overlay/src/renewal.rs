@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use nacl::pair::{Entropy, Names, Offer, PairSecret};
 use nacl::{SessionKey, WeakKeyError};
+use wire::handover::{Reader, Writer};
 
 use crate::protection::{Cipher, KeyRing, NamedKey, Preshared, Protection};
 
@@ -126,6 +127,58 @@ impl Renewal {
             outputs: VecDeque::new(),
             config,
         }
+    }
+
+    /// Whether no renewal is under way.
+    pub(crate) const fn is_at_rest(&self) -> bool {
+        matches!(self.stage, Stage::Nothing)
+    }
+
+    /// The newest secret. The process that goes on with it takes it for the link's.
+    pub(crate) const fn secret(&self) -> &[u8; 32] {
+        self.secret.expose_bytes()
+    }
+
+    /// All else that it has at rest.
+    pub(crate) fn hand_over(&self, out: &mut Writer, now: Instant) {
+        let KeyStatus {
+            renewals,
+            awaited,
+            since,
+        } = self.status;
+        out.put(&(renewals, awaited))
+            .put(&now.saturating_duration_since(since))
+            .put(&self.due.is_some())
+            .put(&self.old.len());
+        for (until, old) in &self.old {
+            out.put(&(until.saturating_duration_since(now), old.id))
+                .bytes(old.key.expose_bytes());
+        }
+    }
+
+    /// Goes on from there.
+    pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        let (renewals, awaited): (u64, u64) = from.take()?;
+        let since = now.checked_sub(from.take::<Duration>()?.min(KEY_LIFE))?;
+        self.status = KeyStatus {
+            renewals,
+            awaited,
+            since,
+        };
+        (self.newest.id, self.preshared.number) = (renewals.to_le_bytes()[0], renewals);
+        let wait = if awaited > renewals {
+            PAUSE
+        } else {
+            self.config.wait()
+        };
+        self.due = from.take::<bool>()?.then(|| since + wait);
+        for _ in 0..from.take::<usize>()? {
+            let (left, id): (Duration, u8) = from.take()?;
+            let key = Arc::new(SessionKey::from_bytes(*from.key()?));
+            self.old
+                .push_back((now + left.min(OVERLAP), NamedKey { id, key }));
+        }
+        Some(())
     }
 
     /// The keys as they are now.

@@ -21,6 +21,7 @@
 
 pub mod batches;
 pub mod framing;
+mod handover;
 pub mod lane;
 pub mod pmtu;
 

@@ -4,6 +4,8 @@
 //! Rules and messages: spec/fastdp.md 1. Negotiation, choice and reasons are the same for all kinds;
 //! what a kind is and does is its [`Machine`]'s.
 
+mod handover;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::{Duration, Instant};

@@ -17,6 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use wire::canonical;
+use wire::handover::{Reader, Writer};
 
 use crate::offer::Pairing;
 use crate::protection::{Preshared, Protection};
@@ -128,6 +129,21 @@ impl Wireguard {
             holds: 0,
             owes_change: false,
         })
+    }
+
+    /// What it has found out, for the process that goes on with it.
+    pub(crate) fn hand_over(&self, out: &mut Writer) {
+        self.prober.hand_over(out);
+        out.put(&(self.stage == Stage::Ready));
+    }
+
+    /// In place of confirming its prober.
+    pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        self.prober.resume(from, now)?;
+        if from.take()? {
+            self.stage = Stage::Ready;
+        }
+        Some(())
     }
 
     /// A control message of the other end's machine.

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use linux::fastdp::{Account, Fastdp, FastdpError, News, Places, Rest, Setup, Tables, Way};
+use linux::fastdp::{Account, Fastdp, FastdpError, News, Places, Rest, Tables, Way};
+use linux::inherited;
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::{Class, Envelope};
@@ -68,9 +69,8 @@ struct State {
 }
 
 impl Kernel {
-    /// Has the kernel take packets at this port, and forward nothing yet but what a killed daemon did.
-    pub(crate) fn start(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
-        let (fastdp, news) = Fastdp::start(setup)?;
+    /// Of programs that forward nothing yet but what those of the daemon before us did.
+    pub(crate) fn of((fastdp, news): (Fastdp, News)) -> (Self, News) {
         let places = fastdp.places();
         let state = State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
@@ -88,7 +88,7 @@ impl Kernel {
             garbled: Mutex::default(),
             refusal: ArcSwapOption::empty(),
         };
-        Ok((kernel, news))
+        (kernel, news)
     }
 
     /// Before the first snapshot: what it can seal with.
@@ -111,6 +111,17 @@ impl Kernel {
         self.table.store(Arc::clone(table));
         lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
         self.renew(events);
+    }
+
+    /// Has our programs forward by the first snapshot in the place of those of the daemon before us, with its seals.
+    pub(crate) fn take_place(
+        &self,
+        table: &Arc<ForwardingTable>,
+        events: &Sender,
+    ) -> Result<(), FastdpError> {
+        let _of_lost_connections = lock(&self.state).seals.inherit(table)?;
+        self.program(table, events);
+        lock(&self.state).fastdp.take_place()
     }
 
     /// The short id that the programs have for us.
@@ -303,6 +314,9 @@ impl Kernel {
 
     /// Ends forwarding, and only then what kept it secret. Whether nothing is forwarded any more.
     pub(crate) fn stop(&self) -> bool {
+        if inherited::is_borrowed() {
+            return false;
+        }
         let mut state = lock(&self.state);
         let removed = state.fastdp.remove().map_err(FastdpError::from);
         let has_ended = removed.is_ok();

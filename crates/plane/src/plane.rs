@@ -14,6 +14,8 @@
 //! calls, the threads, and the hand-over: snapshots go in by an atomic swap and are read once per
 //! batch, events come out by a bounded queue. The threads never wait for the control plane.
 
+mod handover;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +25,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{FastdpError, News, Setup, prepare_tap, remove_leftover};
+use linux::fastdp::{Fastdp, FastdpError, News, Setup, prepare_tap, remove_leftover};
+use linux::inherited;
 use linux::ipsec::{self, Ipsec};
 use linux::tap::{Layer, Tap, TapError};
 use linux::udp::UdpError;
@@ -56,6 +59,8 @@ use crate::shared::Shared;
 use crate::sockets::Sockets;
 use crate::wireguard::{Adopted, Session, Wireguard, WireguardConfig};
 use crate::{clock, news, threads};
+
+pub use handover::Successor;
 
 /// Events that may wait for the control plane; more are dropped and counted.
 const EVENTS_MAX: usize = 1024;
@@ -104,6 +109,8 @@ pub struct Plane {
     /// Whether a connection is sealed as those to originals are, so that IPsec is missed.
     has_secretbox: AtomicBool,
     shared: Arc<Shared>,
+    taps: Vec<Arc<Tap>>,
+    sockets: Arc<Sockets>,
     compiler: Mutex<Compiler>,
     probes: Mutex<Probes>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -111,6 +118,23 @@ pub struct Plane {
     thread_counters: Vec<Arc<Counters>>,
     /// Whether somebody waits to end what the kernel keeps for a while.
     is_renewing: Arc<AtomicBool>,
+}
+
+/// What a data plane is made of.
+struct Parts {
+    port_name: &'static str,
+    taps: Vec<Tap>,
+    sockets: Sockets,
+    kernel: Option<(Kernel, News)>,
+    wireguard: Option<(Arc<Wireguard>, Option<Inbox>)>,
+    troubles: Vec<String>,
+}
+
+/// What the threads take that do not run yet.
+struct Work {
+    ports: Vec<Port>,
+    news: Option<(News, Port)>,
+    inbox: Option<Inbox>,
 }
 
 /// What went by one connection.
@@ -143,6 +167,9 @@ pub enum StartError {
     /// The port is taken, or the address is not ours.
     #[error(transparent)]
     Bind(#[from] UdpError),
+    /// The daemon before us has another kind of data plane, or did not hand over all of it.
+    #[error("the data plane that runs cannot be taken over")]
+    Unlike,
     /// The system has no more threads or descriptors for us.
     #[error("starting the data plane's threads")]
     Threads(#[from] io::Error),
@@ -160,12 +187,39 @@ impl Plane {
         let adopted = adopt_wireguard(&config)?;
         let (taps, behind) = open(port_name, &config, adopted.as_ref().map(Adopted::range))?;
         let mut troubles = Vec::from_iter(behind.as_ref().err().cloned());
-        let (kernel, news) = behind.ok().flatten().unzip();
-        let taps: Vec<Arc<Tap>> = taps.into_iter().map(Arc::new).collect();
+        let kernel = behind.ok().flatten();
         silence_ipv6(port_name);
-        let sockets = Arc::new(Sockets::bind(config.listen, config.port, taps.len())?);
-        let (there, queues) = ((kernel.as_ref(), adopted), taps.len());
-        let (wireguard, inbox) = start_wireguard(&config, there, queues, &mut troubles).unzip();
+        let sockets = Sockets::bind(config.listen, config.port, taps.len())?;
+        let there = (kernel.as_ref().map(|(kernel, _)| kernel), adopted);
+        let wireguard = start_wireguard(&config, there, taps.len(), &mut troubles);
+        let parts = Parts {
+            port_name,
+            taps,
+            sockets,
+            kernel,
+            wireguard,
+            troubles,
+        };
+        let (plane, events, work) = Self::of(config, parts)?;
+        plane.run(work)?;
+        Ok((plane, events))
+    }
+
+    /// One whose threads do not run yet.
+    fn of(config: Config, parts: Parts) -> io::Result<(Self, Events, Work)> {
+        let Parts {
+            port_name,
+            taps,
+            sockets,
+            kernel,
+            wireguard,
+            troubles,
+        } = parts;
+        let ((kernel, news), (wireguard, inbox)) = (kernel.unzip(), wireguard.unzip());
+        let (taps, sockets) = (
+            Vec::from_iter(taps.into_iter().map(Arc::new)),
+            Arc::new(sockets),
+        );
         let (sender, events) = events::queue(EVENTS_MAX);
         let table = ForwardingTable {
             us: config.name,
@@ -195,15 +249,11 @@ impl Plane {
         let (probe_port, probe_counters) = port(&taps[0]);
         let ends = taps.iter().flat_map(|tap| [port(tap), port(tap)]);
         let (ports, mut thread_counters): (Vec<_>, Vec<_>) = ends.unzip();
-        let mut threads = threads::spawn_all(&shared, ports)?;
-        if let Some(news) = news {
+        let news = news.map(|news| {
             let (port, counters) = port(&taps[0]);
             thread_counters.push(counters);
-            threads.push(news::spawn(&shared, news, port)?);
-        }
-        if let Some(inbox) = inbox.flatten() {
-            threads.push(threads::spawn_handshakes(&shared, inbox)?);
-        }
+            (news, port)
+        });
         let plane = Self {
             port_name,
             hairpin: HairpinWatch::new(port_name),
@@ -211,14 +261,30 @@ impl Plane {
             no_ipsec: config.no_ipsec,
             has_secretbox: AtomicBool::new(false),
             shared,
+            taps,
+            sockets,
             compiler: Mutex::new(compiler),
             probes: Mutex::new(Probes::new(probe_port)),
-            threads: Mutex::new(threads),
+            threads: Mutex::default(),
             probe_counters,
             thread_counters,
             is_renewing: Arc::default(),
         };
-        Ok((plane, events))
+        let inbox = inbox.flatten();
+        Ok((plane, events, Work { ports, news, inbox }))
+    }
+
+    /// Starts the threads; that of handshakes is the last.
+    fn run(&self, Work { ports, news, inbox }: Work) -> io::Result<()> {
+        let mut threads = lock(&self.threads);
+        *threads = threads::spawn_all(&self.shared, ports)?;
+        if let Some((news, port)) = news {
+            threads.push(news::spawn(&self.shared, news, port)?);
+        }
+        if let Some(inbox) = inbox {
+            threads.push(threads::spawn_handshakes(&self.shared, inbox)?);
+        }
+        Ok(())
     }
 
     /// The ports of the bridge it needs.
@@ -231,6 +297,9 @@ impl Plane {
     /// Looks at what others may have changed: complains of hairpin mode, puts programs back, and ends if its devices are
     /// gone. Blocks for a moment, and wants to be called now and then in the network namespace it was started in.
     pub fn reconcile(&self) {
+        if inherited::is_borrowed() || self.shared.is_stopped() {
+            return;
+        }
         self.hairpin.check();
         if let Some(Err(why)) = self.shared.kernel.as_ref().map(Kernel::reconcile) {
             self.shared.stop(why);
@@ -259,12 +328,21 @@ impl Plane {
 
     /// Publishes a snapshot; the threads follow it from their next batch on.
     pub fn program(&self, table: Arc<ForwardingTable>) {
+        self.program_threads(&table);
+        if let Some(kernel) = &self.shared.kernel {
+            kernel.program(&table, &self.shared.events);
+            self.shared.release_peers();
+            self.renew_later(kernel);
+        }
+    }
+
+    fn program_threads(&self, table: &Arc<ForwardingTable>) {
         let mut compiler = lock(&self.compiler);
         let plan = match &self.shared.wireguard {
             Some(wireguard) => {
-                wireguard.program(&table, |sealer| compiler.compile_with(&table, sealer))
+                wireguard.program(table, |sealer| compiler.compile_with(table, sealer))
             }
-            None => compiler.compile(&table),
+            None => compiler.compile(table),
         };
         drop(compiler);
         self.shared.plan.store(Arc::new(plan));
@@ -275,11 +353,6 @@ impl Plane {
         let has_secretbox =
             lanes.any(|lane| matches!(lane.protection(), Protection::Sealed(_, Cipher::Secretbox)));
         self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
-        if let Some(kernel) = &self.shared.kernel {
-            kernel.program(&table, &self.shared.events);
-            self.shared.release_peers();
-            self.renew_later(kernel);
-        }
     }
 
     /// Has somebody end what the kernel keeps for a while, and write again what it refused.
@@ -591,20 +664,13 @@ fn open_behind_kernel(
     silence_ipv6(SLEEVE_NAME);
     let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
     prepare_tap(SLEEVE_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
-    let setup = Setup {
-        port,
-        tap: SLEEVE_NAME,
-        udp_port: Kind::Fastdp.port(config.port),
-        us: config.name,
-        has_arp_answers: wanted.has_arp_answers,
-        goes_on_within: adopted,
-    };
+    let setup = setup(port, config, wanted, adopted);
     // The name may have been another one.
     let names = [TAP_NAME, TAP_NAME_BESIDE].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    let (kernel, news) = Kernel::start(&setup)?;
+    let (kernel, news) = Kernel::of(Fastdp::start(&setup)?);
     // No programs rely on the seals of a killed daemon any more.
     if adopted.is_some() {
         ipsec::remove_all().map_err(FastdpError::from)?;
@@ -613,6 +679,22 @@ fn open_behind_kernel(
         kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
     }
     Ok((taps, (kernel, news)))
+}
+
+fn setup<'p>(
+    port: &'p str,
+    config: &Config,
+    wanted: &FastdpConfig,
+    goes_on_within: Option<Cidr>,
+) -> Setup<'p> {
+    Setup {
+        port,
+        tap: SLEEVE_NAME,
+        udp_port: Kind::Fastdp.port(config.port),
+        us: config.name,
+        has_arp_answers: wanted.has_arp_answers,
+        goes_on_within,
+    }
 }
 
 /// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.

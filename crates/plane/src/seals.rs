@@ -84,6 +84,27 @@ impl Seals {
         self.tried.len() > before
     }
 
+    /// Takes over those that the daemon before us made for this table. Returns what else it made, which goes when that is
+    /// dropped.
+    pub(crate) fn inherit(&mut self, table: &ForwardingTable) -> Result<Seal, IpsecError> {
+        let Some(ipsec) = &self.ipsec else {
+            return Ok(Seal::default());
+        };
+        let mut all = ipsec.inherit()?;
+        for neighbour in table.neighbours.values() {
+            if let Some(lane) = neighbour.lanes.fastdp()
+                && let Some(esp) = lane.esp
+            {
+                let find = |inward: &Association<'_>, outward: &Association<'_>| {
+                    ipsec.find(&mut all, inward, outward)
+                };
+                let found = with_associations(lane, esp, (table.us, neighbour.remote), find);
+                self.tried.insert(neighbour.link, found.flatten());
+            }
+        }
+        Ok(all)
+    }
+
     /// Puts right what can be. Whether all seals are whole.
     pub(crate) fn reconcile(&self) -> Result<bool, IpsecError> {
         let seals = self.tried.values().flatten();
@@ -99,30 +120,41 @@ impl Seals {
         us: PeerName,
         peer: PeerName,
     ) -> Result<Seal, IpsecError> {
-        let (Some(ipsec), Some(session), Some(IpAddr::V4(here)), IpAddr::V4(there)) = (
-            &self.ipsec,
-            lane.protection.key(),
-            lane.local_ip,
-            lane.remote_address.ip(),
-        ) else {
-            return Err(io::Error::from(ErrorKind::Unsupported).into());
-        };
-        let ours = EspKey::derive(session, us.to_bytes(), &esp.ours.nonce);
-        let theirs = EspKey::derive(session, peer.to_bytes(), &esp.theirs.nonce);
-        let inward = Association {
-            from: there,
-            to: here,
-            spi: esp.ours.spi,
-            key: ours.expose_bytes(),
-        };
-        let outward = Association {
-            from: here,
-            to: there,
-            spi: esp.theirs.spi,
-            key: theirs.expose_bytes(),
-        };
-        ipsec.seal(&inward, &outward)
+        let sealed = self.ipsec.as_ref().and_then(|ipsec| {
+            with_associations(lane, esp, (us, peer), |inward, outward| {
+                ipsec.seal(inward, outward)
+            })
+        });
+        sealed.unwrap_or_else(|| Err(io::Error::from(ErrorKind::Unsupported).into()))
     }
+}
+
+/// Does something with those of a lane, to us and from us. `None`: it cannot have any.
+fn with_associations<T>(
+    lane: &FastdpLane,
+    esp: Esp,
+    (us, peer): (PeerName, PeerName),
+    work: impl FnOnce(&Association<'_>, &Association<'_>) -> T,
+) -> Option<T> {
+    let session = lane.protection.key()?;
+    let (IpAddr::V4(here), IpAddr::V4(there)) = (lane.local_ip?, lane.remote_address.ip()) else {
+        return None;
+    };
+    let ours = EspKey::derive(session, us.to_bytes(), &esp.ours.nonce);
+    let theirs = EspKey::derive(session, peer.to_bytes(), &esp.theirs.nonce);
+    let inward = Association {
+        from: there,
+        to: here,
+        spi: esp.ours.spi,
+        key: ours.expose_bytes(),
+    };
+    let outward = Association {
+        from: here,
+        to: there,
+        spi: esp.theirs.spi,
+        key: theirs.expose_bytes(),
+    };
+    Some(work(&inward, &outward))
 }
 
 /// Whether it has a lane by the kernel that is not in clear.

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::BorrowedFd;
 
+use linux::parcel::{Contents, Parcel};
 use linux::udp::{UdpError, UdpPair, has_ipv6};
 
 /// The UDP sockets of each family we have.
@@ -39,6 +40,31 @@ impl Sockets {
                 });
                 Self { v4: Some(v4), v6 }
             }
+        })
+    }
+
+    /// Puts them into a parcel.
+    pub(crate) fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+        parcel.record.put(&(self.v4.is_some(), self.v6.is_some()));
+        self.v4
+            .iter()
+            .chain(&self.v6)
+            .for_each(|pair| pair.hand_over(parcel));
+    }
+
+    /// Takes them out.
+    pub(crate) fn resume(contents: &mut Contents<'_>) -> Option<Self> {
+        let (has_v4, has_v6) = contents.record.take()?;
+        let mut pair = |is_there| {
+            if is_there {
+                UdpPair::resume(contents).map(Some)
+            } else {
+                Some(None)
+            }
+        };
+        Some(Self {
+            v4: pair(has_v4)?,
+            v6: pair(has_v6)?,
         })
     }
 

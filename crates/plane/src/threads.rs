@@ -106,7 +106,13 @@ pub(crate) fn spawn_handshakes(shared: &Arc<Shared>, inbox: Inbox) -> io::Result
     let own = Arc::clone(shared);
     let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
         let work = || own.wireguard.iter().try_for_each(|of| of.run(&inbox));
-        own.stop(run_to_its_end(NAME, work));
+        match run_to_its_end(NAME, work) {
+            // It was told to, and the others may be wanted for a moment yet.
+            Ended::Stopped => {}
+            why @ (Ended::Failed { .. } | Ended::Panicked { .. } | Ended::Removed(_)) => {
+                own.stop(why)
+            }
+        }
     });
     spawned.inspect_err(|_| shared.stop(Ended::Stopped))
 }

@@ -2,6 +2,7 @@
 //! became of them.
 
 mod ages;
+mod handover;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -117,6 +118,26 @@ enum Means {
     Kernel(Box<kernel::Interface>),
 }
 
+/// What a [`Wireguard`] is made of; with our engine also what its thread is to take.
+struct Parts(Means, Sockets, Option<Inbox>);
+
+impl Parts {
+    fn of_kernel(interface: kernel::Interface, inside: UdpPair) -> Self {
+        let (v4, v6) = (Some(inside), None);
+        Self(Means::Kernel(Box::new(interface)), Sockets { v4, v6 }, None)
+    }
+
+    fn of_engine(private: PrivateKey, sockets: Sockets) -> io::Result<Self> {
+        let (engine, inbox) = Engine::new()?;
+        let settings = Settings {
+            private_key: Some(Some(private)),
+            ..Settings::default()
+        };
+        without_traces(|| engine.device().apply(settings, clock::now()));
+        Ok(Self(Means::Engine(Arc::new(engine)), sockets, Some(inbox)))
+    }
+}
+
 struct State {
     peers: Peers,
     /// What seals for each, and when it got which pre-shared key.
@@ -142,7 +163,7 @@ impl Wireguard {
             Some(Adopted(interface, ..)) => Ok(PrivateKey::from_bytes(interface.private_key())),
             None => entropy().map(|bytes| PrivateKey::from_bytes(&bytes)),
         })?;
-        let (key, range) = (private.public(), config.range);
+        let key = private.public();
         let create = || {
             let private_key = Box::new(private.expose_bytes());
             kernel::Interface::create(setup(config, router_port), private_key)
@@ -153,19 +174,27 @@ impl Wireguard {
             |why| (None, Some(format!("WireGuard runs in user space: {why}"))),
             |made| (made, None),
         );
-        let (means, sockets, inbox) = if let Some((interface, inside)) = made {
-            let (v4, v6) = (Some(inside), None);
-            (Means::Kernel(Box::new(interface)), Sockets { v4, v6 }, None)
-        } else {
-            let sockets = Sockets::bind(listen, port, queues)?;
-            let (engine, inbox) = Engine::new()?;
-            let settings = Settings {
-                private_key: Some(Some(private)),
-                ..Settings::default()
-            };
-            without_traces(|| engine.device().apply(settings, clock::now()));
-            (Means::Engine(Arc::new(engine)), sockets, Some(inbox))
+        let parts = match made {
+            Some((interface, inside)) => Parts::of_kernel(interface, inside),
+            None => Parts::of_engine(private, Sockets::bind(listen, port, queues)?)?,
         };
+        let (wireguard, inbox) = Self::of(config, port, key, parts);
+        Ok((
+            Self {
+                trouble,
+                ..wireguard
+            },
+            inbox,
+        ))
+    }
+
+    fn of(
+        config: &WireguardConfig,
+        port: u16,
+        key: PublicKey,
+        parts: Parts,
+    ) -> (Self, Option<Inbox>) {
+        let (Parts(means, sockets, inbox), range) = (parts, config.range);
         let state = State {
             peers: Peers::after(key, means.left()),
             sealers: BTreeMap::new(),
@@ -183,13 +212,13 @@ impl Wireguard {
                 range,
             },
             sockets: Arc::new(sockets),
-            trouble,
+            trouble: None,
             means,
             state: Mutex::new(state),
             locals: ArcSwap::default(),
             is_stopped: AtomicBool::new(false),
         };
-        Ok((wireguard, inbox))
+        (wireguard, inbox)
     }
 
     /// Our engine, if it is that.

@@ -29,6 +29,11 @@ Examples:
   weft launch --resume               again, with the peers of the last run
 
 The flags of Weave Net that are not listed are accepted too; a warning names those without effect.";
+const UPGRADE: &str = "\
+Links, keys and sockets pass to the new daemon. If that fails, the old one goes on.
+It works from one release to the next, and back.";
+const RELOAD: &str = "\
+All of them count, or none: those that only a restart changes are named.";
 const CONNECT_EXAMPLES: &str = "\
 Examples:
   weft connect third.example.com             one more peer
@@ -142,6 +147,12 @@ pub(crate) enum Verb {
     Supervise(Box<LaunchArgs>),
     /// Stop the daemon; containers stay attached.
     Stop,
+    /// Have this program take the place of the daemon; no traffic stops.
+    #[command(after_help = UPGRADE)]
+    Upgrade,
+    /// Have the daemon read its settings again; no traffic stops.
+    #[command(after_help = RELOAD)]
+    Reload,
     /// Stop the daemon and remove everything it made.
     Reset(ResetArgs),
     /// Connect to more peers, or to others.

@@ -20,6 +20,7 @@ mod encryption;
 mod ending;
 mod failure;
 mod generate;
+mod handover;
 mod help;
 mod hints;
 mod launch;
@@ -99,6 +100,8 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Daemon(args) => launch::daemon(&client, &args, given),
         Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),
+        Verb::Upgrade => handover::upgrade(&client),
+        Verb::Reload => handover::reload(&client),
         Verb::Reset(args) => stop::reset(&client, &args),
         Verb::Connect(args) => verbs::connect(&client, &args),
         Verb::Forget(args) => verbs::forget(&client, &args),

@@ -73,7 +73,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 10] = [
+const FOLLOWED: [(&str, &str); 13] = [
     (
         "DOCKER_CERT_PATH",
         "certificates of the proxy with --tls (~/.docker)",
@@ -83,6 +83,11 @@ const FOLLOWED: [(&str, &str); 10] = [
         "launch refuses a tcp:// engine then: it speaks no TLS to it",
     ),
     ("HOME", "where .docker is"),
+    (
+        "LISTEN_FDS",
+        "daemon: how many sockets the service manager has bound for it",
+    ),
+    ("LISTEN_PID", "daemon: the process that those are for"),
     (
         "NOTIFY_SOCKET",
         "daemon: the service manager that is told when it is ready",
@@ -100,6 +105,10 @@ const FOLLOWED: [(&str, &str); 10] = [
     (
         "WEFT_NO_RESTART",
         "set by launch --no-restart for its daemon",
+    ),
+    (
+        "WEFT_SUCCESSOR",
+        "set by a daemon for the one that takes its place",
     ),
     (
         "WG_TUN_NAME_FILE",

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use linux::inherited;
 use linux::netlink::Netlink;
 use linux::port::Port;
 use rustix::fs::Mode;
@@ -62,29 +63,37 @@ impl Socket {
     /// Makes the one of an interface; what a process left that is gone gives way.
     pub fn bind(path: PathBuf) -> Result<Self, SocketError> {
         let failed = |error| SocketError::System(path.clone(), error);
-        let mut directory = std::fs::DirBuilder::new();
-        directory.recursive(true).mode(0o755);
-        directory
-            .create(path.parent().unwrap_or(&path))
-            .map_err(failed)?;
-        if UnixStream::connect(&path).is_ok() {
-            return Err(SocketError::InUse(path));
-        }
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => {}
-        }
-        // Whoever may connect may ask for the private key.
-        let before = rustix::process::umask(Mode::RWXG | Mode::RWXO);
-        let listener = UnixListener::bind(&path);
-        rustix::process::umask(before);
-        let listener = listener.map_err(failed)?;
+        let listener = match inherited::take_unix(&path) {
+            Some(socket) => socket.into(),
+            None => Self::listen(&path)?,
+        };
         let inode = std::fs::metadata(&path).map_err(failed)?.ino();
         Ok(Self {
             listener,
             path,
             inode,
         })
+    }
+
+    fn listen(path: &Path) -> Result<UnixListener, SocketError> {
+        let failed = |error| SocketError::System(path.to_owned(), error);
+        let mut directory = std::fs::DirBuilder::new();
+        directory.recursive(true).mode(0o755);
+        directory
+            .create(path.parent().unwrap_or(path))
+            .map_err(failed)?;
+        if UnixStream::connect(path).is_ok() {
+            return Err(SocketError::InUse(path.to_owned()));
+        }
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+            _ => {}
+        }
+        // Whoever may connect may ask for the private key.
+        let before = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+        let listener = UnixListener::bind(path);
+        rustix::process::umask(before);
+        listener.map_err(failed)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -156,7 +165,7 @@ fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if self.is_there() {
+        if self.is_there() && inherited::is_ours_to_remove(&self.path) {
             // Who comes next removes it.
             let _ = std::fs::remove_file(&self.path);
         }

@@ -23,6 +23,7 @@ pub mod ethernet;
 pub mod fastdp;
 mod gather;
 pub mod gob;
+pub mod handover;
 pub mod handshake;
 mod intake;
 pub mod ipam;

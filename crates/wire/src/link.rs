@@ -19,6 +19,16 @@ impl LinkId {
         Self(n << 1 | 1)
     }
 
+    /// The one with this [number](Self::number).
+    pub const fn numbered(number: u64) -> Self {
+        Self(number)
+    }
+
+    /// The n that the next link of its direction may have.
+    pub const fn next(self) -> u64 {
+        (self.0 >> 1) + 1
+    }
+
     /// Whether we dialled it.
     pub const fn is_outbound(self) -> bool {
         self.0 & 1 == 0

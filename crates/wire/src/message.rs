@@ -283,6 +283,11 @@ impl FrameReader {
         Ok(Some(&mut frame[FRAME_PREFIX_BYTES..]))
     }
 
+    /// What was pushed and belongs to no frame taken so far.
+    pub fn buffered(&self) -> &[u8] {
+        self.intake.rest()
+    }
+
     /// Bytes held that belong to no frame taken so far. While the other side is a stranger the
     /// caller keeps this small.
     pub fn buffered_bytes(&self) -> usize {

@@ -27,6 +27,8 @@ use crate::output::{Now, Output};
 use crate::peer::Peer;
 use crate::settings::{PeerSettings, Settings};
 
+pub use crate::peer::Conversation;
+
 /// One interface.
 pub struct Device {
     /// Whether the interface is up. One that is down has no sessions, sends nothing and answers nobody.
@@ -79,6 +81,24 @@ impl Device {
     /// What those threads know of a peer, for as long as it is one.
     pub fn lane(&self, key: &PublicKey) -> Option<Arc<Lane>> {
         Some(Arc::clone(&self.peers.get(key)?.lane))
+    }
+
+    /// Its private key, for the process that goes on with it.
+    pub fn identity(&self) -> Option<&PrivateKey> {
+        self.means.identity.as_deref()
+    }
+
+    /// What there is with each peer, likewise.
+    pub fn conversations(&self) -> Vec<(PublicKey, Conversation)> {
+        self.peers
+            .iter()
+            .map(|(key, peer)| (*key, peer.conversation()))
+            .collect()
+    }
+
+    /// Goes on with one of those, if that is a peer. It must have had no handshake here.
+    pub fn resume(&mut self, key: PublicKey, conversation: Conversation, now: Now) {
+        self.with(key, |peer, means| peer.resume(means, conversation, now));
     }
 
     /// Time since 1970 of the last handshake with a peer.

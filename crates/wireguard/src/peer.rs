@@ -33,6 +33,18 @@ const JITTER_MILLIS_MAX: u64 = 333;
 /// Older sessions that are kept. One is enough, but when both ends renew at once each has two of its own.
 const PREVIOUS_MAX: usize = 3;
 
+/// What came of the handshakes with one peer.
+pub struct Conversation {
+    /// Where it is.
+    pub endpoint: Option<Endpoint>,
+    /// The time in its last initiation: none may have an earlier one.
+    pub latest: [u8; 12],
+    /// Time since 1970 of the last handshake.
+    pub shaken: Option<Duration>,
+    /// The oldest first. All but the last are confirmed.
+    pub sessions: Vec<Arc<Session>>,
+}
+
 /// One peer. Its secrets are boxed: what is moved leaves a copy behind that nobody wipes.
 pub(crate) struct Peer {
     key: PublicKey,
@@ -95,6 +107,37 @@ impl Peer {
             times: Timestamps::default(),
             shaken: None,
         }
+    }
+
+    /// All but a handshake that is under way.
+    pub(crate) fn conversation(&self) -> Conversation {
+        let sessions = self.previous.iter().chain(&self.current).chain(&self.next);
+        Conversation {
+            endpoint: self.lane.endpoint(),
+            latest: self.latest,
+            shaken: self.shaken,
+            sessions: sessions.cloned().collect(),
+        }
+    }
+
+    /// Goes on with that of another process.
+    pub(crate) fn resume(&mut self, means: &Means, conversation: Conversation, now: Now) {
+        let Conversation {
+            endpoint,
+            latest,
+            shaken,
+            mut sessions,
+        } = conversation;
+        (self.latest, self.shaken) = (latest, shaken);
+        self.lane.set_endpoint(endpoint);
+        sessions
+            .iter()
+            .for_each(|session| self.publish(means, session));
+        self.wipe_at = (!sessions.is_empty()).then(|| now.up + WIPE_AFTER);
+        self.next = sessions.pop_if(|session| !session.is_confirmed());
+        self.current = sessions.pop();
+        self.previous = sessions.into();
+        self.lane.set_session(self.current.clone());
     }
 
     /// When something has to be done.

@@ -27,6 +27,18 @@ impl Default for ReplayWindow {
 }
 
 impl ReplayWindow {
+    /// One that has had all below this number.
+    pub fn after(next: u64) -> Self {
+        let mut words = [u64::MAX; WORDS];
+        words[(next / 64) as usize % WORDS] = (1 << (next % 64)) - 1;
+        Self { next, words }
+    }
+
+    /// One more than the highest that it has had.
+    pub const fn next(&self) -> u64 {
+        self.next
+    }
+
     /// Takes the number of an *authenticated* message. False: it came before, or is too old to tell.
     #[inline]
     pub fn accept(&mut self, number: u64) -> bool {
@@ -70,6 +82,17 @@ mod tests {
         assert!(window.accept(REJECT_AFTER_MESSAGES - 1));
         assert!(window.accept(REJECT_AFTER_MESSAGES - 8192));
         assert!(!window.accept(REJECT_AFTER_MESSAGES - 8194));
+    }
+
+    #[test]
+    fn a_window_that_goes_on_from_another_takes_only_what_is_newer() {
+        for next in [0, 1, 63, 64, 20_000] {
+            let mut window = ReplayWindow::after(next);
+            assert!((0..next).all(|number| !window.accept(number)));
+            assert!(window.accept(next + 200));
+            assert!((next..next + 200).all(|number| window.accept(number)));
+            assert_eq!(window.next(), next + 201);
+        }
     }
 
     proptest! {

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::aead::{Key, TAG_BYTES, nonce};
+use crate::keys::{KEY_BYTES, Secret};
 use crate::limits::{
     REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
 };
@@ -22,6 +23,8 @@ pub const PADDING_BYTES: usize = 16;
 pub struct Session {
     seal: Key,
     open: Key,
+    /// What those two were made of, for a process that goes on with them.
+    keys: Box<[Secret; 2]>,
     /// What we call it.
     pub(crate) local: u32,
     remote: u32,
@@ -34,6 +37,20 @@ pub struct Session {
     placed: AtomicU64,
     /// Whether the other end is known to have the keys.
     is_confirmed: AtomicBool,
+}
+
+/// A session as another process goes on with it. Never printed.
+pub struct Handed<'k> {
+    /// Of what is sent, and of what is received.
+    pub keys: [&'k [u8; KEY_BYTES]; 2],
+    /// What we call it, and what the other end does.
+    pub indices: (u32, u32),
+    /// Whether we began it, and whether the other end is known to have it.
+    pub standing: (bool, bool),
+    /// When it began, by a clock that both processes have.
+    pub born: Duration,
+    /// One more than the highest number sent, and received.
+    pub numbers: (u64, u64),
 }
 
 /// Why a data message was not taken.
@@ -66,6 +83,7 @@ impl Session {
         Self {
             seal: Key::new(&keys.send),
             open: Key::new(&keys.receive),
+            keys: Box::new([keys.send.clone(), keys.receive.clone()]),
             local,
             remote,
             is_initiator,
@@ -74,6 +92,36 @@ impl Session {
             replay: Mutex::default(),
             placed: AtomicU64::new(0),
             is_confirmed: AtomicBool::new(is_initiator),
+        }
+    }
+
+    /// As it is now. Nothing may be sealed by it afterwards.
+    pub fn hand_over(&self) -> Handed<'_> {
+        let replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
+        Handed {
+            keys: self.keys.each_ref().map(|key| &**key),
+            indices: (self.local, self.remote),
+            standing: (self.is_initiator, self.is_confirmed()),
+            born: self.born,
+            numbers: (self.next.load(Relaxed), replay.next()),
+        }
+    }
+
+    /// Goes on from there.
+    pub fn resume(handed: &Handed<'_>) -> Self {
+        let [send, receive] = handed.keys.map(|key| Secret::new(*key));
+        let ((is_initiator, is_confirmed), (sent, received)) = (handed.standing, handed.numbers);
+        Self {
+            next: AtomicU64::new(sent),
+            replay: Mutex::new(ReplayWindow::after(received)),
+            placed: AtomicU64::new(received),
+            is_confirmed: AtomicBool::new(is_confirmed),
+            ..Self::new(
+                &SessionKeys { send, receive },
+                handed.indices,
+                is_initiator,
+                handed.born,
+            )
         }
     }
 

@@ -238,6 +238,10 @@ impl Server {
     }
 
     fn listen(&mut self, socket: ServerSocket) {
+        // Questions may wait there that the daemon before us would have answered.
+        for change in self.changes.drain(..) {
+            self.zone.apply(change);
+        }
         self.places_made += 1;
         let number = self.places_made;
         let source = epoll::EventData::new_u64(Source::Place(number).number());

@@ -8,8 +8,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use ipam::Refusal;
 use linux::path::TcpPath;
 use node::{Addresses, Ask, Command, NodeCounts, NodeSnapshot, Reply, RequestId};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use wire::LinkId;
+use wire::handover::Writer;
 
 use super::published::Reader;
 
@@ -26,6 +28,24 @@ pub(super) enum Request {
     TakeBack(RequestId),
     /// To ask the kernel about a link.
     Path(LinkId, oneshot::Sender<Option<TcpPath>>),
+    /// To stand still, with all other tasks.
+    Freeze(Freeze),
+}
+
+/// That request.
+pub(super) struct Freeze {
+    /// Whether also if some connection cannot be handed over just now.
+    pub(super) insists: bool,
+    pub(super) reply: oneshot::Sender<Frozen>,
+}
+
+/// A driver that stands still, with all other tasks, until this is dropped.
+pub struct Frozen {
+    /// That of its node.
+    pub record: Writer,
+    /// The links in it, each with what is still to be written to it.
+    pub links: Vec<(LinkId, Arc<TcpStream>, Vec<u8>)>,
+    pub(super) _thaw: oneshot::Sender<()>,
 }
 
 /// Asks the driver; cheap to clone.
@@ -211,6 +231,17 @@ impl Handle {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request::Path(link, reply)).await.ok()?;
         answer.await.ok()?
+    }
+
+    /// Has it stand still, so that another process can go on in its place. Unless we insist, not while some connection would be
+    /// lost by that.
+    pub async fn freeze(&self, insists: bool) -> Option<Frozen> {
+        let (reply, answer) = oneshot::channel();
+        self.requests
+            .send(Request::Freeze(Freeze { insists, reply }))
+            .await
+            .ok()?;
+        answer.await.ok()
     }
 
     /// Transactions made durable since the daemon started.

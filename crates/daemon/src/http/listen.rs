@@ -20,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use linux::inherited;
 use linux::socket_owner::Connection;
 use rustix::fs::{Mode, fchmod};
 use rustix::net::sockopt::set_tcp_user_timeout;
@@ -62,8 +63,10 @@ pub struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // It may have been removed already.
-        let _ = std::fs::remove_file(&self.0);
+        if inherited::is_ours_to_remove(&self.0) {
+            // It may have been removed already.
+            let _ = std::fs::remove_file(&self.0);
+        }
     }
 }
 
@@ -74,12 +77,21 @@ pub async fn bind(address: &str, group: Option<&ControlGroup>) -> io::Result<Lis
     }
     let address = address.strip_prefix("tcp://").unwrap_or(address);
     let candidates: Vec<_> = address.to_socket_addrs()?.collect();
+    if let Some(socket) = candidates.iter().find_map(|at| inherited::take_tcp(*at)) {
+        socket.set_nonblocking(true)?;
+        return Ok(Listener::Tcp(TcpListener::from_std(socket.into())?));
+    }
     Ok(Listener::Tcp(
         TcpListener::bind(candidates.as_slice()).await?,
     ))
 }
 
 fn bind_unix(path: &Path, group: Option<&ControlGroup>) -> io::Result<Listener> {
+    if let Some(socket) = inherited::take_unix(path) {
+        socket.set_nonblocking(true)?;
+        let listener = UnixListener::from_std(OwnedFd::from(socket).into())?;
+        return Ok(Listener::Unix(listener, SocketFile(path.to_owned())));
+    }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,

@@ -152,13 +152,54 @@ fn older_state_is_upgraded_and_a_copy_kept() {
     let store = Store::open(directory.path()).expect("open");
     store.put("old", &"text".to_owned()).expect("put");
     drop(store);
-    let store = Store::open_with(directory.path(), &[rename]).expect("upgrade");
+    let store = Store::open_with(directory.path(), &[rename], 2, "9.0.0").expect("upgrade");
     assert_eq!(
         store.get::<String>("new").expect("get").as_deref(),
         Some("text")
     );
     assert_eq!(store.get::<u32>(SCHEMA_KEY).expect("get"), Some(2));
-    assert!(directory.path().join("weft.redb.schema-1").exists());
+    assert!(
+        directory
+            .path()
+            .join(format!("weft.redb.{RELEASE}-schema-1"))
+            .exists()
+    );
+}
+
+/// Release 2 reads the second schema, and release 3 writes it.
+#[test]
+fn one_step_back_works_two_are_refused_by_name_and_no_backup_comes_back_by_itself() {
+    let directory = Scratch::new("releases");
+    let open = |release| {
+        let upgrades: &[Upgrade] = if release == 3 { &[|_| Ok(())] } else { &[] };
+        Store::open_with(
+            directory.path(),
+            upgrades,
+            release.min(2),
+            &format!("{release}.0.0"),
+        )
+    };
+    let mut last = None;
+    for (step, release) in [1, 2, 1, 2, 3, 2].into_iter().enumerate() {
+        let store = open(release).expect("a neighbour wrote it");
+        assert_eq!(store.get("step").expect("get"), last);
+        store.put("step", last.insert(step)).expect("put");
+    }
+    drop(open(3).expect("forwards"));
+    let refusal = open(1).expect_err("two steps back").to_string();
+    assert!(
+        refusal.contains("schema version 2, written by weft 3.0.0"),
+        "{refusal}"
+    );
+    for backup in ["1.0.0-schema-1", "2.0.0-schema-1", "3.0.0-schema-2"] {
+        assert!(
+            directory
+                .path()
+                .join(format!("weft.redb.{backup}"))
+                .exists(),
+            "{backup}"
+        );
+    }
 }
 
 #[test]

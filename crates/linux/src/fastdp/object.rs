@@ -15,6 +15,9 @@ pub enum FastdpError {
     /// Another program has the UDP port.
     #[error("UDP port {0} is in use; end what has it, then stop and launch again")]
     PortTaken(u16),
+    /// A daemon runs whose programs ours cannot take the place of.
+    #[error("the eBPF programs that run are not like ours")]
+    Unlike,
     /// The kernel has no VXLAN.
     #[error(transparent)]
     Link(#[from] LinkError),

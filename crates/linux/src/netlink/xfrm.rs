@@ -92,17 +92,7 @@ impl Object {
 impl Association<'_> {
     /// Gives it to the kernel (spec/fastdp.md 4.4).
     pub(crate) fn add(&self) -> io::Result<Object> {
-        let state = record(
-            224,
-            &[
-                (56, &self.id()),
-                (80, &self.from.octets()),
-                (96, &UNLIMITED),
-                (208, &REQUEST_ID),
-                (212, &INET),
-                (216, &[EXTENDED_SEQUENCE_NUMBERS]),
-            ],
-        );
+        let state = self.state();
         let key_bits = 8 * self.key.len() as u32;
         let cipher = record(
             108,
@@ -132,8 +122,37 @@ impl Association<'_> {
         Ok(Object::association(&state).expect("it is ours"))
     }
 
+    /// What it and [its policy](Self::require) are known by, once the kernel has them.
+    pub(crate) fn objects(&self, direction: Direction, udp_port: u16) -> [Object; 2] {
+        let policy = Object::policy(&self.policy(direction, udp_port));
+        [Object::association(&self.state()), policy].map(|object| object.expect("it is ours"))
+    }
+
+    /// `struct xfrm_usersa_info`.
+    fn state(&self) -> Vec<u8> {
+        let state = record(
+            224,
+            &[
+                (56, &self.id()),
+                (80, &self.from.octets()),
+                (96, &UNLIMITED),
+                (208, &REQUEST_ID),
+                (212, &INET),
+                (216, &[EXTENDED_SEQUENCE_NUMBERS]),
+            ],
+        );
+        state.to_vec()
+    }
+
     /// Adds the policy that datagrams to this port, to or from the other host, pass by this association or not at all.
     pub(crate) fn require(&self, direction: Direction, udp_port: u16) -> io::Result<Object> {
+        let body = self.policy(direction, udp_port);
+        exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
+        Ok(Object::policy(&body).expect("it is ours"))
+    }
+
+    /// `struct xfrm_userpolicy_info`, and its template.
+    fn policy(&self, direction: Direction, udp_port: u16) -> Vec<u8> {
         let (address_at, prefix_at, other) = match direction {
             Direction::Out => (0, 42, self.to),
             Direction::In => (16, 43, self.from),
@@ -162,9 +181,7 @@ impl Association<'_> {
                 (52, &any_algorithm),
             ],
         );
-        let body = [&policy[..], &head(TEMPLATE, 64), &template].concat();
-        exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
-        Ok(Object::policy(&body).expect("it is ours"))
+        [&policy[..], &head(TEMPLATE, 64), &template].concat()
     }
 
     /// `struct xfrm_id`.

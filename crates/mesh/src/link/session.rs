@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use nacl::{DirectionKey, NONCE_PREFIX_BYTES, SessionKey, TAG_BYTES};
 use wire::gob::{GobError, StreamReader};
+use wire::handover::{self, Writer};
 use wire::message::{FrameError, FrameReader, encode_frame_v1, frame_prefix};
 
 /// Nonce byte 0, bit 7: the sender is the end that dialled.
@@ -80,6 +81,37 @@ impl Session {
             theirs,
             received: 0,
         });
+    }
+
+    /// Key, counters and the beginning of the next message. `None` in version 1, whose stream has types to remember.
+    pub(crate) fn hand_over(&self) -> Option<Writer> {
+        let (Reader::V2(reader), None) = (&self.reader, &self.put_back) else {
+            return None;
+        };
+        let mut out = Writer::default();
+        out.bytes(reader.buffered()).put(&self.keys.is_some());
+        if let Some(keys) = &self.keys {
+            out.bytes(keys.ours.expose_bytes())
+                .put(&(keys.sent, keys.received));
+        }
+        Some(out)
+    }
+
+    /// Goes on from there.
+    pub(crate) fn resume(mut from: handover::Reader<'_>, outbound: bool) -> Option<Self> {
+        let mut session = Self::new(2);
+        session.push(from.bytes()?);
+        if from.take()? {
+            session.encrypt(&SessionKey::from_bytes(*from.key()?), outbound);
+            let keys = session.keys.as_mut()?;
+            (keys.sent, keys.received) = from.take()?;
+        }
+        Some(session)
+    }
+
+    /// Whether messages are sealed.
+    pub(crate) const fn is_sealed(&self) -> bool {
+        self.keys.is_some()
     }
 
     /// Adds bytes from the link.

@@ -106,6 +106,11 @@ impl Dials {
         });
     }
 
+    /// There is such a link already: no dial gets its number.
+    pub(super) fn pass(&mut self, link: LinkId) {
+        self.next = self.next.max(link.next());
+    }
+
     /// The shell answered: what was dialled, if anything.
     pub(super) fn take(&mut self, link: LinkId) -> Option<Attempt> {
         self.pending.remove(&link).map(|dial| dial.attempt)

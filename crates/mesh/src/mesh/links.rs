@@ -298,14 +298,10 @@ impl Links<'_> {
     fn offer(&mut self, id: LinkId, remote: SocketAddr, seed: LinkSeed) -> Offer {
         let config = self.config;
         let own = self.topology.peers.own();
-        let mut capabilities = config.weft_capabilities.clone();
-        capabilities.push(DELTA.to_owned());
         let versions = config.versions();
-        capabilities.extend((versions.max == 3).then(|| VERSION_3.to_owned()));
-        capabilities.sort_unstable();
         let weft = WeftFeature {
             version: WEFT_FEATURE_VERSION,
-            capabilities,
+            capabilities: announced_words(config),
         };
         let (key_seed, conn_id) = self.keys.draw(seed);
         Offer {
@@ -463,19 +459,25 @@ impl Links<'_> {
             Some(old) => self.settle_duplicate(old, id, now)?,
             None => self.check_limit()?,
         }
+        let connection = Box::new(self.join(id, now));
+        self.outputs.push(MeshOutput::ConnectionAdded(connection));
+        Ok(())
+    }
+
+    /// Makes an introduced link our connection to a peer that we have none to. Returns what the overlay is told.
+    pub(super) fn join(&mut self, id: LinkId, now: Instant) -> Connection {
+        let name = self.table.introduced(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
         let adjacency = Adjacency::new(link.remote, id.is_outbound());
         self.dials.maker.connection_created(id, link.remote);
         let own = self.topology.peers.change_own();
         own.set_adjacency(name, adjacency);
         self.table.join(name, id);
-        let connection = Box::new(self.describe(id));
-        self.outputs.push(MeshOutput::ConnectionAdded(connection));
         self.topology.announce_with_us(name);
         self.dials.look_again();
         self.topology.request_routes(now);
         self.topology.announce_soon(now);
-        Ok(())
+        self.describe(id)
     }
 
     /// There is a connection to the peer of a new link: ends one of the two.
@@ -602,4 +604,13 @@ impl Links<'_> {
         maker.connection_ended(id, link.remote, ending, error, now, self.rng);
         link
     }
+}
+
+/// The capability words of our introductions, in order.
+pub(super) fn announced_words(config: &MeshConfig) -> Vec<String> {
+    let mut words = config.weft_capabilities.clone();
+    words.push(DELTA.to_owned());
+    words.extend((config.versions().max == 3).then(|| VERSION_3.to_owned()));
+    words.sort_unstable();
+    words
 }

@@ -2,6 +2,7 @@
 //! special frames. Whole clusters and faults are the simulator's (`sim`).
 
 mod allocation;
+mod handover;
 mod names;
 
 use std::collections::BTreeMap;

@@ -42,6 +42,16 @@ impl Seen {
         fresh
     }
 
+    /// The highest that is there.
+    fn last(&self) -> Option<usize> {
+        let mut pieces = self.pieces.iter().enumerate().rev();
+        pieces.find_map(|(place, piece)| {
+            let words = piece.as_deref()?;
+            let word = words.iter().rposition(|word| *word != 0)?;
+            Some(place * PIECE_NUMBERS + word * 64 + words[word].ilog2() as usize)
+        })
+    }
+
     fn clear(&mut self, spare: &mut Vec<Piece>) {
         for piece in &mut self.pieces {
             spare.extend(piece.take());
@@ -52,13 +62,27 @@ impl Seen {
 /// Window over one sequence space.
 #[derive(Default)]
 struct Space {
+    /// All below this counts as seen.
+    floor: u64,
     window: u64,
     current: Seen,
     lower: Seen,
 }
 
 impl Space {
+    /// One more than the highest seen.
+    fn next(&self) -> u64 {
+        let last = self
+            .current
+            .last()
+            .map(|last| self.window * HALF_WINDOW + last as u64);
+        last.map_or(self.floor, |last| last + 1)
+    }
+
     fn accept(&mut self, number: u64, spare: &mut Vec<Piece>) -> bool {
+        if number < self.floor {
+            return false;
+        }
         let window = number / HALF_WINDOW;
         let offset = (number % HALF_WINDOW) as usize;
         if window > self.window {
@@ -94,6 +118,18 @@ impl ReplayWindow {
         Self::default()
     }
 
+    /// One more than the highest number of each space: without DF, and with.
+    pub fn next(&self) -> (u64, u64) {
+        (self.non_df.next(), self.df.next())
+    }
+
+    /// A window that has seen all below those.
+    pub fn after((non_df, df): (u64, u64)) -> Self {
+        let mut window = Self::default();
+        (window.non_df.floor, window.df.floor) = (non_df, df);
+        window
+    }
+
     /// Takes the counter field of an *authenticated* datagram (bit 63 = DF space). False: it was
     /// seen before or is too old, drop silently.
     pub fn accept(&mut self, counter_field: u64) -> bool {
@@ -113,6 +149,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_window_that_goes_on_from_another_takes_only_what_is_newer() {
+        let (mut old, df) = (ReplayWindow::new(), 1 << 63);
+        let seen = [5, HALF_WINDOW + 70_000, df | 9];
+        assert!(seen.into_iter().all(|field| old.accept(field)));
+        let mut new = ReplayWindow::after(old.next());
+        assert_eq!(new.next(), (HALF_WINDOW + 70_001, 10));
+        assert!(seen.into_iter().all(|field| !new.accept(field)));
+        assert!(new.accept(HALF_WINDOW + 70_001) && new.accept(df | 10));
+    }
 
     #[test]
     fn vectors_accept_and_reject_as_the_original() {

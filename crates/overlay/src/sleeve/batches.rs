@@ -16,6 +16,7 @@
 use std::time::{Duration, Instant};
 
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
+use wire::handover::{Reader, Writer};
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
 use crate::frame::train::RUN_DATAGRAMS_MAX;
@@ -73,6 +74,33 @@ impl Batches {
     /// Whether datagrams may leave in batches.
     pub fn are_carried(&self) -> bool {
         self.state == State::Carried
+    }
+
+    /// Whether they are carried, if that is known, and how it was tried.
+    pub(super) fn hand_over(&self, out: &mut Writer) {
+        let known = (self.are_carried() || self.are_refused()).then(|| self.are_carried());
+        out.put(&(known, self.mtu_bytes))
+            .put(&(self.whole.frame_bytes, self.whole.count));
+    }
+
+    /// As if that had been found just now.
+    pub(super) fn resume(from: &mut Reader<'_>, now: Instant) -> Option<Self> {
+        let ((known, mtu_bytes), (frame_bytes, count)) = from.take()?;
+        let due = (count > 0).then(|| now + TRY_INTERVAL);
+        let found = |are_carried| Self {
+            state: if are_carried {
+                State::Carried
+            } else {
+                State::Refused
+            },
+            mtu_bytes,
+            whole: BatchTest { frame_bytes, count },
+            due,
+            answered_at: Some(now),
+            whole_at: due,
+            ..Self::default()
+        };
+        Some(Option::map_or_else(known, Self::default, found))
     }
 
     /// Whether they were seen not to get through.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use nacl::{DirectionKey, GcmKey, OpenError, SessionKey};
 use wire::PeerName;
+use wire::handover::{Field, Reader, Writer};
 use wire::sleeve::{
     COUNTER_DF_BIT, DatagramError, FRAME_HEADER_BYTES, FrameClass, Frames, HEARTBEAT_BYTES,
     PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES, classify_frame, is_all_zero, nonce_prefix,
@@ -53,6 +54,28 @@ struct Numbers {
     next: [AtomicU64; 2],
     /// Used by the receiving thread only; the lock is never contended.
     replay: Mutex<ReplayWindow>,
+}
+
+/// How far a tunnel has counted, each without DF and with: what it sent, where the numbers of its key end, what it received.
+#[derive(Debug, Clone, Copy)]
+pub struct Count {
+    next: (u64, u64),
+    ends: (u64, u64),
+    received: (u64, u64),
+}
+
+impl Field for Count {
+    fn write(&self, out: &mut Writer) {
+        out.put(&self.next).put(&self.ends).put(&self.received);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Option<Self> {
+        Some(Self {
+            next: from.take()?,
+            ends: from.take()?,
+            received: from.take()?,
+        })
+    }
 }
 
 /// Each with its name as it stands in the counter field.
@@ -125,6 +148,28 @@ impl SleeveTunnel {
     /// A fresh tunnel: counters at zero, nothing received.
     pub fn new(lane: &SleeveLane) -> Self {
         Self::keyed(&lane.protection, lane.outbound)
+    }
+
+    /// How far it has come. Nothing may be sealed by it afterwards.
+    pub fn count(&self) -> Count {
+        let Numbers { next, replay } = &*self.numbers;
+        Count {
+            next: next.each_ref().map(|next| next.load(Relaxed)).into(),
+            ends: self.ends.into(),
+            received: replay.lock().unwrap_or_else(PoisonError::into_inner).next(),
+        }
+    }
+
+    /// The tunnel of another process, going on from there.
+    pub fn resume(lane: &SleeveLane, count: Count) -> Self {
+        let numbers = Arc::new(Numbers {
+            next: <[u64; 2]>::from(count.next).map(AtomicU64::new),
+            replay: Mutex::new(ReplayWindow::after(count.received)),
+        });
+        Self {
+            ends: count.ends.into(),
+            ..Self::going_on(numbers, &lane.protection, lane.outbound)
+        }
     }
 
     /// The same by all that it needs of a lane.

@@ -26,6 +26,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
+use wire::handover::{Reader, Writer};
 use wire::sleeve::{
     FRAGMENTATION_TEST_BYTES, HEARTBEAT_BYTES, PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES,
     UNDERLAY_IPV4_BYTES, UNDERLAY_IPV6_BYTES,
@@ -207,6 +208,24 @@ impl PathMtu {
     pub fn anew(&self, remote: IpAddr) -> Self {
         let overhead = self.overhead - self.underlay_header + underlay_header_bytes(remote);
         Self::with_overhead(remote, overhead)
+    }
+
+    /// The MTU in use, and what the kernel said.
+    pub(super) fn hand_over(&self, out: &mut Writer) {
+        out.put(&(self.mtu, self.reported)).put(&self.is_settled);
+    }
+
+    /// Takes that for true, and confirms it.
+    pub(super) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        let mtu;
+        ((mtu, self.reported), self.is_settled) = from.take()?;
+        if (REPORT_FLOOR_BYTES..INITIAL_MTU_BYTES).contains(&mtu) {
+            self.set_limits(mtu);
+            self.outputs.clear();
+            (self.good, self.announced) = (testable(mtu), Some(mtu));
+            (self.confirm_at, self.grow_at) = (Some(now), Some(now + GROWTH_INTERVAL));
+        }
+        Some(())
     }
 
     /// Overlay MTU to forward by, bytes.

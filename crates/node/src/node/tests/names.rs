@@ -7,7 +7,7 @@ use super::allocation::{allocating, peer};
 use super::*;
 use crate::command::{Addresses, Ask, Register};
 
-fn naming(n: u8, is_weft: bool) -> Config {
+pub(super) fn naming(n: u8, is_weft: bool) -> Config {
     let mut config = config(n, "");
     config.mesh.announce_weft = is_weft;
     config.names = Some(NamesConfig {
@@ -17,7 +17,7 @@ fn naming(n: u8, is_weft: bool) -> Config {
     config
 }
 
-fn add(hostname: &str, container: &str) -> Add {
+pub(super) fn add(hostname: &str, container: &str) -> Add {
     Add {
         hostname: Hostname::parse(hostname).unwrap(),
         container: container.to_owned(),
@@ -27,7 +27,7 @@ fn add(hostname: &str, container: &str) -> Add {
 }
 
 impl Pair {
-    fn told(&mut self, n: usize) -> Vec<String> {
+    pub(super) fn told(&mut self, n: usize) -> Vec<String> {
         let changes = std::mem::take(&mut self.names[n]);
         let changes = changes.into_iter().map(|change| match change {
             Change::Appeared(live) => format!("+{}", live.hostname),
@@ -36,7 +36,7 @@ impl Pair {
         changes.collect()
     }
 
-    fn tell(&mut self, n: usize, id: u64, ask: impl Ask) {
+    pub(super) fn tell(&mut self, n: usize, id: u64, ask: impl Ask) {
         let (id, command) = (RequestId(id), ask.command());
         self.input(n, Input::Command { id, command });
     }

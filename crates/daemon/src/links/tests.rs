@@ -1,0 +1,188 @@
+//! Links on the loopback interface.
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::*;
+
+fn unexpected(event: &LinkEvent) -> ! {
+    panic!("unexpected {event:?}")
+}
+
+#[test]
+fn system_errors_read_as_in_the_original() {
+    let error = io::Error::from_raw_os_error(113);
+    assert_eq!(words(&error), "no route to host");
+    let error = io::Error::from_raw_os_error(111);
+    assert_eq!(words(&error), "connection refused");
+}
+
+#[tokio::test]
+async fn bytes_cross_a_link_and_closing_it_resets_the_other_end() {
+    let (mut links, mut events) = Links::new(None, Tasks::default());
+    let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
+    let address = listener.local_addr().expect("bound");
+    let _accept = accept(
+        vec![listener],
+        links.events(),
+        watch::channel(BTreeSet::new()).1,
+        &Tasks::default(),
+    );
+    let out = LinkId::outbound(1);
+    links.dial(out, address);
+    let mut inbound = None;
+    let mut outbound = false;
+    while inbound.is_none() || !outbound {
+        match events.recv().await.expect("events") {
+            LinkEvent::Accepted(stream, _) => inbound = Some(links.adopt(stream)),
+            LinkEvent::Dialled(link, Ok(stream)) => {
+                links.run(link, stream);
+                outbound = true;
+            }
+            other => unexpected(&other),
+        }
+    }
+    links.send(out, b"hello".to_vec()).expect("room");
+    let (mut read, mut flushed) = (false, false);
+    while !(read && flushed) {
+        match events.recv().await.expect("events") {
+            LinkEvent::Bytes(link, bytes) => {
+                assert_eq!((Some(link), bytes.as_slice()), (inbound, &b"hello"[..]));
+                read = true;
+            }
+            LinkEvent::Written(link, messages) => flushed = links.written(link, messages),
+            other => unexpected(&other),
+        }
+    }
+    links.close(out);
+    match events.recv().await.expect("events") {
+        LinkEvent::Ended(link, error) => {
+            assert_eq!(Some(link), inbound);
+            assert!(error.contains("connection reset by peer"), "{error}");
+        }
+        other => unexpected(&other),
+    }
+}
+
+/// Who is refused learns by whom. The kernel resets a socket that is dropped with bytes unread, and forgets
+/// what it has not sent.
+#[tokio::test]
+async fn last_words_arrive_whole_even_if_the_other_end_had_said_more_than_was_read() {
+    let any = "127.0.0.1:0".parse().expect("an address");
+    // More than the other end takes at once.
+    let words = vec![7; 100_000];
+    for unread in [&b""[..], b"more than was read"] {
+        let (mut links, _events) = Links::new(None, Tasks::default());
+        let listener = open_listener(any).expect("listen");
+        let other = TcpSocket::new_v4().expect("a socket");
+        other.set_recv_buffer_size(4096).expect("a small buffer");
+        let address = listener.local_addr().expect("bound");
+        let mut other = other.connect(address).await.expect("connect");
+        other.write_all(unread).await.expect("room");
+        let (stream, _) = listener.accept().await.expect("a connection");
+        configure(&stream).expect("a socket");
+        // Nothing is awaited until the link has gone, so nobody reads or writes before.
+        let link = links.adopt(stream);
+        links.send(link, words.clone()).expect("room");
+        links.part(link);
+        let mut heard = Vec::new();
+        let end = other.read_to_end(&mut heard).await;
+        assert_eq!(heard.len(), words.len(), "{end:?}");
+        end.expect("an end without a reset");
+    }
+}
+
+/// F38: however fast they come, and however fast the machine is.
+#[tokio::test]
+async fn twenty_connections_are_let_in_at_once_and_then_one_every_50_ms() {
+    const VISITORS: u32 = 30;
+    let (links, mut events) = Links::new(None, Tasks::default());
+    let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
+    let address = listener.local_addr().expect("bound");
+    let begin = clock::now();
+    let _accept = accept(
+        vec![listener],
+        links.events(),
+        watch::channel(BTreeSet::new()).1,
+        &Tasks::default(),
+    );
+    let mut visitors = Vec::new();
+    for _ in 0..VISITORS {
+        visitors.push(TcpStream::connect(address).await.expect("connect"));
+    }
+    for _ in 0..VISITORS {
+        match events.recv().await.expect("events") {
+            LinkEvent::Accepted(..) => {}
+            other => unexpected(&other),
+        }
+    }
+    let took = clock::now() - begin;
+    let least = Duration::from_millis(50) * (VISITORS - 20);
+    assert!(took >= least, "{VISITORS} were let in within {took:?}");
+}
+
+#[tokio::test]
+async fn a_refused_dial_says_so() {
+    let (mut links, mut events) = Links::new(None, Tasks::default());
+    let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
+    let address = listener.local_addr().expect("bound");
+    drop(listener);
+    links.dial(LinkId::outbound(1), address);
+    match events.recv().await.expect("events") {
+        LinkEvent::Dialled(_, Err(error)) => {
+            assert_eq!(
+                error,
+                format!("dial tcp :0->{address}: connect: connection refused")
+            );
+        }
+        other => unexpected(&other),
+    }
+}
+
+#[tokio::test]
+async fn a_peer_that_does_not_read_fills_its_queue() {
+    let (mut links, mut events) = Links::new(None, Tasks::default());
+    let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
+    links.dial(LinkId::outbound(1), listener.local_addr().expect("bound"));
+    let Some(LinkEvent::Dialled(link, Ok(stream))) = events.recv().await else {
+        panic!("not connected");
+    };
+    links.run(link, stream);
+    let sent = (0..QUEUE_MESSAGES_MAX + 2)
+        .take_while(|_| links.send(link, vec![0; 1 << 20]).is_ok())
+        .count();
+    assert!(sent <= 65, "{sent} megabytes queued");
+}
+
+#[tokio::test]
+async fn a_link_that_is_handed_over_in_the_middle_of_a_message_says_every_byte_once() {
+    let (mut old, _events) = Links::new(None, Tasks::default());
+    let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
+    let mut other = TcpStream::connect(listener.local_addr().expect("bound"))
+        .await
+        .expect("connect");
+    let link = old.adopt(listener.accept().await.expect("a connection").0);
+    // More than the kernel takes.
+    let words: Vec<u8> = (0..8_000_000_u32).flat_map(u32::to_be_bytes).collect();
+    for part in words.chunks(20_000_000) {
+        old.send(link, part.to_vec()).expect("room");
+    }
+    let mut heard = vec![0; words.len()];
+    other
+        .read_exact(&mut heard[..1])
+        .await
+        .expect("the beginning");
+    let _pause = old.pause();
+    let (stream, unsent) = old.hand_over(link).expect("it stands");
+    assert!((1..words.len()).contains(&unsent.len()));
+
+    let (mut new, _events) = Links::new(None, Tasks::default());
+    let copy = SockRef::from(&*stream).try_clone().expect("a descriptor");
+    new.resume(
+        link,
+        TcpStream::from_std(copy.into()).expect("a socket"),
+        unsent,
+    )
+    .expect("room");
+    other.read_exact(&mut heard[1..]).await.expect("the rest");
+    assert!(heard == words);
+}

@@ -1,0 +1,171 @@
+//! Sockets that this process was given instead of binding them: by the service manager (sd_listen_fds(3)), or by the daemon
+//! whose place it takes (docs/handover.md). Whoever is about to bind one looks here first.
+//!
+//! Like descriptors themselves they are the whole process's, and so is the word that nothing [is ours yet](is_borrowed).
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::net::sockopt::socket_acceptconn;
+use socket2::{SockAddr, Socket, Type};
+
+use crate::parcel::{Contents, Parcel};
+
+/// Where those of the service manager begin.
+const FIRST_OF_MANAGER: RawFd = 3;
+/// More than any unit of ours has.
+const OF_MANAGER_MAX: RawFd = 64;
+
+static STOCK: Mutex<Stock> = Mutex::new(Stock {
+    sockets: Vec::new(),
+    of_manager: Vec::new(),
+});
+static IS_BORROWED: AtomicBool = AtomicBool::new(false);
+
+struct Stock {
+    /// Those that nobody has taken yet.
+    sockets: Vec<Socket>,
+    /// The files of those that the service manager listens at when we do not.
+    of_manager: Vec<PathBuf>,
+}
+
+/// Takes those of the service manager, if it has any for us. To be called once, before anything is opened.
+pub fn take_from_manager() {
+    let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
+    let is_for_us = number("LISTEN_PID") == Some(rustix::process::getpid().as_raw_pid());
+    let count = number("LISTEN_FDS").filter(|_| is_for_us).unwrap_or(0);
+    let mut stock = stock();
+    for number in FIRST_OF_MANAGER..FIRST_OF_MANAGER + count.min(OF_MANAGER_MAX) {
+        if copy_of(number).is_err() {
+            continue;
+        }
+        // SAFETY: it is open, and as we have opened nothing yet it is one that we were given, which nobody else knows.
+        let given = unsafe { OwnedFd::from_raw_fd(number) };
+        // If not, programs that we run have it too.
+        let _ = fcntl_setfd(&given, FdFlags::CLOEXEC);
+        let socket = Socket::from(given);
+        let address = socket.local_addr().ok();
+        stock.of_manager.extend(
+            address
+                .as_ref()
+                .and_then(SockAddr::as_pathname)
+                .map(Path::to_owned),
+        );
+        stock.sockets.push(socket);
+    }
+}
+
+/// Copies of all sockets at which this process waits for clients: those that listen, and for each of them that of datagrams
+/// on the same address, unless it is one of several.
+pub fn served() -> io::Result<Vec<Socket>> {
+    let entries = std::fs::read_dir("/proc/self/fd")?.flatten();
+    let numbers =
+        Vec::from_iter(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()));
+    let (mut listening, mut datagrams) = (Vec::new(), Vec::new());
+    // A copy may get a number that is yet to be looked at; then there are two of it, and the second is never taken.
+    for socket in numbers
+        .into_iter()
+        .filter_map(|number| copy_of(number).ok())
+        .map(Socket::from)
+    {
+        if socket_acceptconn(&socket) == Ok(true) {
+            listening.push(socket);
+        } else if socket.r#type().is_ok_and(|kind| kind == Type::DGRAM)
+            && socket.reuse_port().is_ok_and(|is| !is)
+        {
+            datagrams.push(socket);
+        }
+    }
+    let address = |socket: &Socket| socket.local_addr().ok()?.as_socket();
+    let addresses = Vec::from_iter(listening.iter().filter_map(address));
+    datagrams.retain(|socket| address(socket).is_some_and(|at| addresses.contains(&at)));
+    listening.append(&mut datagrams);
+    Ok(listening)
+}
+
+/// Puts those into a parcel.
+pub fn hand_over<'d>(served: &'d [Socket], parcel: &mut Parcel<'d>) {
+    let text = |path: &PathBuf| path.to_string_lossy().into_owned();
+    let of_manager = Vec::from_iter(stock().of_manager.iter().map(text));
+    parcel.record.put(&of_manager).put(&served.len());
+    served.iter().for_each(|socket| parcel.enclose(socket));
+}
+
+/// Takes them out. From now on all [is borrowed](is_borrowed).
+pub fn borrow(contents: &mut Contents<'_>) -> Option<()> {
+    IS_BORROWED.store(true, Ordering::Release);
+    let (of_manager, count): (Vec<String>, usize) = contents.record.take()?;
+    let mut stock = stock();
+    stock
+        .of_manager
+        .extend(of_manager.into_iter().map(PathBuf::from));
+    for _ in 0..count {
+        stock.sockets.push(contents.descriptor()?);
+    }
+    Some(())
+}
+
+/// Whether another daemon still works with the files, devices and programs that we are to have. Then nothing of them is
+/// removed or put right, whatever becomes of us.
+pub fn is_borrowed() -> bool {
+    IS_BORROWED.load(Ordering::Acquire)
+}
+
+/// It does not any more.
+pub fn take_possession() {
+    IS_BORROWED.store(false, Ordering::Release);
+}
+
+/// Whether the file of a socket that we listen at is to go with it.
+pub fn is_ours_to_remove(path: &Path) -> bool {
+    !is_borrowed() && !stock().of_manager.iter().any(|theirs| theirs == path)
+}
+
+/// The one that listens at this file. It may block or not.
+pub fn take_unix(path: &Path) -> Option<Socket> {
+    take(Type::STREAM, &|address| address.as_pathname() == Some(path))
+}
+
+/// The one that listens at this address, likewise.
+pub fn take_tcp(wanted: SocketAddr) -> Option<Socket> {
+    take(Type::STREAM, &|address| address.as_socket() == Some(wanted))
+}
+
+/// The one of datagrams at this address.
+pub fn take_udp(wanted: SocketAddr) -> Option<Socket> {
+    take(Type::DGRAM, &|address| address.as_socket() == Some(wanted))
+}
+
+/// Closes those that nobody wanted: their clients would wait for ever.
+pub fn close_rest() {
+    stock().sockets.clear();
+}
+
+fn take(kind: Type, is_wanted: &dyn Fn(&SockAddr) -> bool) -> Option<Socket> {
+    let sockets = &mut stock().sockets;
+    let place = sockets.iter().position(|socket| {
+        socket.r#type().is_ok_and(|is| is == kind)
+            && socket.local_addr().is_ok_and(|at| is_wanted(&at))
+    })?;
+    Some(sockets.swap_remove(place))
+}
+
+fn stock() -> MutexGuard<'static, Stock> {
+    STOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Another descriptor for whatever has this number now.
+fn copy_of(number: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: the call takes numbers alone, and changes nothing of what the first stands for.
+    let copy = unsafe { libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 0) };
+    if copy < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new, and nobody else's.
+    Ok(unsafe { OwnedFd::from_raw_fd(copy) })
+}

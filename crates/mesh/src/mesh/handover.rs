@@ -1,0 +1,154 @@
+//! Going on in another process as the same incarnation, with the same links, so that no peer notices (docs/handover.md).
+//!
+//! Gossip that waits is not handed over: the successor tells each neighbour all it knows, as on a new link.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use wire::handover::{Reader, Writer};
+use wire::handshake::Features;
+use wire::{LinkId, topology};
+
+use super::Mesh;
+use super::links::announced_words;
+use super::topology::Topology;
+use crate::link::outbox::Outbox;
+use crate::link::session::Session;
+use crate::link::{HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
+use crate::peers::{Peer, PeerTable, SHORT_IDS};
+use crate::{Connection, MeshConfig};
+
+impl Mesh {
+    /// The links of our connections.
+    pub fn connections(&self) -> Vec<LinkId> {
+        self.table.connections().map(|(_, link)| link).collect()
+    }
+
+    /// The topology, with our own entry.
+    pub fn hand_over(&self, out: &mut Writer) {
+        let peers = &self.topology.peers;
+        let names: Vec<_> = peers.names().collect();
+        out.bytes(&topology::encode(&peers.summaries(&names)));
+    }
+
+    /// Takes that over, before anything else happens. Then come the [links](Self::resume_link), then
+    /// [`Self::finish_resuming`] with the version of our entry that this returns.
+    pub fn resume(&mut self, from: &mut Reader<'_>) -> Option<u64> {
+        let (all, us) = (topology::decode(from.bytes()?).ok()?, self.config.name);
+        let own = all.iter().find(|entry| entry.name == us)?;
+        let short_id = own.short_id.filter(|id| *id < SHORT_IDS)?;
+        let mut peers = PeerTable::new(us, &self.config.nickname, own.uid, short_id);
+        for entry in all.iter().filter(|entry| entry.name != us) {
+            peers.accept(entry.name, Peer::from_summary(entry));
+        }
+        self.topology = Topology::new(peers, &mut self.rng);
+        own.version.checked_add(1)
+    }
+
+    /// All of a connection's link, unless it cannot go on elsewhere.
+    pub fn hand_over_link(&self, id: LinkId) -> Option<Writer> {
+        let link = self.table.get(id)?;
+        let introduced = link.introduced().filter(|introduced| introduced.added)?;
+        let session = introduced.session.hand_over()?;
+        let is_established = self.lists_established(self.config.name, introduced.remote())?;
+        let mut out = Writer::default();
+        out.put(&(link.local, link.remote))
+            .bytes(&in_common(&introduced.features, &self.config).encode_v2())
+            .part(Some(&session))
+            .put(&introduced.version)
+            .put(&introduced.uid)
+            .put(&introduced.mutually_trusted)
+            .put(&introduced.between_wefts)
+            .put(&introduced.uses_control_index)
+            .put(&is_established);
+        Some(out)
+    }
+
+    /// Goes on with such a link; the connection has no key. `None`, and nothing has changed, if its ends agreed on something
+    /// that we do not announce.
+    pub fn resume_link(
+        &mut self,
+        id: LinkId,
+        mut from: Reader<'_>,
+        now: Instant,
+    ) -> Option<Connection> {
+        let (local, remote) = from.take()?;
+        let features = Features::decode_v2(from.bytes()?).ok()?;
+        let session = Session::resume(from.part()??, id.is_outbound())?;
+        let is_new = self.table.get(id).is_none()
+            && self.table.connection_to(features.name).is_none()
+            && features.name != self.config.name;
+        if !is_new || in_common(&features, &self.config) != features {
+            return None;
+        }
+        let introduced = Introduced {
+            is_sealed: session.is_sealed(),
+            session,
+            version: from.take()?,
+            features: Arc::new(features),
+            key: None,
+            uid: from.take()?,
+            mutually_trusted: from.take()?,
+            between_wefts: from.take()?,
+            uses_control_index: from.take()?,
+            added: false,
+            // The last may have been almost a whole interval ago.
+            heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
+            blocked_at: None,
+        };
+        let is_established = from.take()?;
+        if introduced.is_sealed != self.config.password.is_some() {
+            return None;
+        }
+        self.topology.peers.hold(&introduced.features);
+        let link = Link {
+            local,
+            remote,
+            may_introduce: true,
+            phase: Phase::Introduced(Box::new(introduced)),
+            deadline: now + READ_DEADLINE,
+            outbox: Outbox::default(),
+            unflushed_bytes: 0,
+            farewell: None,
+        };
+        self.table.insert(id, link);
+        self.dials.pass(id);
+        let connection = self.links().join(id, now);
+        self.links().set_established(id, is_established, now);
+        Some(connection)
+    }
+
+    /// All links are there: routes are as they were, and neighbours hear of us.
+    pub fn finish_resuming(&mut self, version: u64, now: Instant) {
+        let peers = &mut self.topology.peers;
+        peers.rise_above(version.max(peers.own().version));
+        self.topology.announce_soon(now);
+        self.topology.collect_soon(now);
+        self.calculate_routes();
+        for link in self.connections() {
+            self.gossip().welcome(link, true);
+        }
+        self.settle(now);
+    }
+}
+
+/// What the other end announced, less what we do not: a successor that can do more must not use it on this link. Overlays
+/// are in our order, by which messages number them.
+fn in_common(theirs: &Features, ours: &MeshConfig) -> Features {
+    // What follows a colon is each end's own.
+    let stem = |word: &String| word.split(':').next().map(str::to_owned);
+    let known: Vec<_> = announced_words(ours).iter().map(stem).collect();
+    let mut common = theirs.clone();
+    if let Some(weft) = &mut common.weft {
+        weft.capabilities.retain(|word| known.contains(&stem(word)));
+    }
+    if let Some(overlays) = common
+        .overlays
+        .as_mut()
+        .filter(|_| !ours.overlays.is_empty())
+    {
+        let shared = ours.overlays.iter().filter(|name| overlays.contains(name));
+        *overlays = shared.cloned().collect();
+    }
+    common
+}

@@ -1,0 +1,52 @@
+//! Going on in another process with the same names, so that no question gets another answer meanwhile (docs/handover.md).
+//!
+//! Hidden shelves stay behind. Which of our names were given, the shell says again.
+
+use std::time::Instant;
+
+use wire::handover::{Reader, Writer};
+use wire::nameserver::Entry;
+
+use super::{Registry, from_wire};
+use crate::Change;
+
+impl Registry {
+    /// The entries of all peers that can be reached.
+    pub fn hand_over(&self) -> Writer {
+        let mut out = Writer::default();
+        out.put(&self.floor).put(&self.seen().count());
+        for (origin, shelf) in self.seen() {
+            out.put(&origin)
+                .put(&self.shelves[&origin].incarnation)
+                .put(&shelf.len());
+            for (key, state) in shelf.iter() {
+                out.bytes(key.hostname.as_str().as_bytes())
+                    .bytes(key.container.as_bytes())
+                    .put(&key.address.octets())
+                    .put(&(state.told.version, state.told.tombstone.cast_unsigned()));
+            }
+        }
+        out
+    }
+
+    /// Takes them over, before anything else happens. Returns the names that live, which are in no output.
+    pub fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<Vec<Change>> {
+        self.floor = from.take()?;
+        for _ in 0..from.take::<usize>()? {
+            let origin = from.take()?;
+            self.shelves.entry(origin).or_default().incarnation = from.take()?;
+            for _ in 0..from.take::<usize>()? {
+                let (key, told) = from_wire(&Entry {
+                    origin,
+                    hostname: from.take()?,
+                    container: from.take()?,
+                    address: from.take::<[u8; 4]>()?.into(),
+                    version: from.take::<u64>()?.cast_signed(),
+                    tombstone: from.take::<u64>()?.cast_signed(),
+                })?;
+                self.put(origin, key, told, now);
+            }
+        }
+        Some(std::mem::take(&mut self.changes))
+    }
+}

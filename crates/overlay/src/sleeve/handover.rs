@@ -1,0 +1,60 @@
+//! What a tunnel has found out, for the process that goes on with it (docs/handover.md). Timers begin anew.
+
+use std::time::Instant;
+
+use wire::handover::{Reader, Writer};
+
+use super::batches::Batches;
+use super::{
+    BLOCKED_AFTER, DEAF_AFTER, FRAGMENTATION_TEST_INTERVAL, HEARTBEAT_TIMEOUT, Sleeve, State,
+};
+
+impl Sleeve {
+    pub(crate) fn hand_over(&self, out: &mut Writer) {
+        out.put(&self.address)
+            .put(&(self.directions.out, self.directions.inward))
+            .put(&(self.was_acknowledged, self.stack_frag))
+            .put(&self.is_live())
+            .put(&(self.ask_at.is_some(), self.is_on_hold()));
+        self.pmtu.hand_over(out);
+        self.batches.hand_over(out);
+    }
+
+    /// In place of [`Self::confirm`].
+    pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        self.address = from.take()?;
+        (self.directions.out, self.directions.inward) = from.take()?;
+        (self.was_acknowledged, self.stack_frag) = from.take()?;
+        self.state = if from.take()? {
+            State::Live
+        } else {
+            State::Failed
+        };
+        let (was_heard, is_on_hold): (bool, bool) = from.take()?;
+        if let Some(address) = self.address {
+            self.pmtu = self.pmtu.anew(address.ip());
+        }
+        self.pmtu.resume(from, now)?;
+        self.batches = Batches::resume(from, now)?;
+
+        let works = self.directions.out && self.directions.inward;
+        self.directions.said = works.then_some(Ok(()));
+        self.blocked_at = (!works && !is_on_hold).then(|| now + BLOCKED_AFTER);
+        self.ask_at = was_heard.then(|| now + DEAF_AFTER);
+        self.dead_at = (!is_on_hold).then(|| now + HEARTBEAT_TIMEOUT);
+        self.heartbeat_at = Some(now);
+        if self.was_acknowledged {
+            // A test may have been under way.
+            let wait = if self.stack_frag {
+                FRAGMENTATION_TEST_INTERVAL
+            } else {
+                BLOCKED_AFTER
+            };
+            self.fragmentation_test_at = Some(now + wait);
+            if self.pmtu.full_size().is_none() {
+                self.pmtu.discover(now);
+            }
+        }
+        Some(())
+    }
+}

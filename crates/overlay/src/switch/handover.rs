@@ -1,0 +1,59 @@
+//! The tunnels of a connection and their health, for the process that goes on with them (docs/handover.md).
+
+use std::time::Instant;
+
+use wire::handover::{Reader, Writer};
+
+use super::{Switch, choose};
+use crate::machine::Machine;
+use crate::tunnel::Direction;
+
+/// By their numbers in a record.
+const BLOCKED: [Option<Direction>; 4] = [
+    None,
+    Some(Direction::Outward),
+    Some(Direction::Inward),
+    Some(Direction::Both),
+];
+
+impl Switch {
+    pub(crate) fn hand_over(&self, out: &mut Writer) {
+        out.put(&self.established).put(&self.entries.len());
+        for entry in &self.entries {
+            let health = entry.health;
+            let blocked = BLOCKED.iter().position(|of| *of == health.blocked);
+            out.bytes(entry.kind.name().as_bytes())
+                .put(&(health.working, health.on_hold))
+                .put(&(health.established, blocked.unwrap_or_default()))
+                .put(&(entry.is_in_reserve, entry.has_worked))
+                .put(&(entry.is_heard, entry.trusted_at.is_some()))
+                .part(entry.machine.as_ref().map(Machine::hand_over).as_ref());
+        }
+    }
+
+    /// In place of [`Self::confirm`]. `None` if its tunnels are others, or in another order.
+    pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        self.established = from.take()?;
+        from.take().filter(|count| self.entries.len().eq(count))?;
+        for entry in &mut self.entries {
+            from.bytes()
+                .filter(|name| *name == entry.kind.name().as_bytes())?;
+            let (blocked, is_on_probation): (usize, bool);
+            (entry.health.working, entry.health.on_hold) = from.take()?;
+            (entry.health.established, blocked) = from.take()?;
+            (entry.is_in_reserve, entry.has_worked) = from.take()?;
+            (entry.is_heard, is_on_probation) = from.take()?;
+            entry.health.blocked = *BLOCKED.get(blocked)?;
+            entry.trusted_at = self
+                .probation
+                .filter(|_| is_on_probation)
+                .map(|time| now + time);
+            match from.part()? {
+                Some(part) => entry.machine.as_mut()?.resume(part, now)?,
+                None => entry.machine = None,
+            }
+        }
+        self.best = Some(choose(&self.health())?);
+        Some(())
+    }
+}

@@ -1,0 +1,161 @@
+//! A data plane going on in another process (docs/handover.md).
+//!
+//! ```text
+//!  the one that runs                       its successor
+//!  hand_over ───── TAP, sockets ─────────► Successor::prepare    programs are loaded, nothing is touched
+//!  give_way ────── numbers, sessions ────► go_on                 between these two frames wait in the kernel
+//!  its process ends                        take_place            our programs replace its
+//! ```
+
+use std::sync::{Arc, PoisonError};
+
+use linux::fastdp::{Fastdp, FastdpError};
+use linux::ipsec::Ipsec;
+use linux::parcel::{Contents, Parcel};
+use linux::tap::Tap;
+use overlay::forward::Compiler;
+use overlay::table::ForwardingTable;
+use wire::PeerName;
+use wire::ethernet::MacAddr;
+use wire::handover::{Reader, Writer};
+
+use super::{Config, Parts, Plane, StartError, Work, setup};
+use crate::bridge_port::{TAP_NAME, TAP_NAME_BESIDE};
+use crate::events::{Events, lock};
+use crate::kernel::Kernel;
+use crate::sockets::Sockets;
+use crate::wireguard::Wireguard;
+
+/// A data plane that is to take the place of one that runs.
+pub struct Successor {
+    /// It. Nothing may be published to it or sent by it before it has.
+    pub plane: Arc<Plane>,
+    work: Option<Work>,
+}
+
+impl Plane {
+    /// Puts devices and sockets into a parcel, and goes on with them.
+    pub fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+        let wireguard = self.shared.wireguard.as_deref();
+        parcel
+            .record
+            .put(&(self.port_name == TAP_NAME, self.taps.len()))
+            .put(&(self.has_fastdp(), wireguard.is_some()))
+            .put(&self.troubles);
+        self.taps.iter().for_each(|tap| tap.hand_over(parcel));
+        self.sockets.hand_over(parcel);
+        wireguard.into_iter().for_each(|of| of.hand_over(parcel));
+    }
+
+    /// Ends the threads, and says how far they came. Nothing may be published or sent afterwards, and the process has to end
+    /// without dropping this.
+    pub fn give_way(&self) -> Writer {
+        let wireguard = self.shared.wireguard.as_deref();
+        // It gives way to all others, so frames are not kept waiting for its end.
+        if let Some(wireguard) = wireguard.filter(|of| of.engine().is_some()) {
+            wireguard.stop();
+            lock(&self.threads).pop().map(|thread| thread.join());
+        }
+        let macs = self
+            .shared
+            .macs
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entries();
+        self.shutdown();
+        let mut out = Writer::default();
+        out.put(&lock(&self.compiler).counts())
+            .part(wireguard.and_then(Wireguard::hand_over_sessions).as_ref())
+            .put(&Vec::from_iter(
+                macs.iter().map(|entry| (entry.mac.0, entry.peer)),
+            ));
+        out
+    }
+}
+
+impl Successor {
+    /// Of the same kind as the one in the parcel, whatever else this host could have.
+    pub fn prepare(
+        config: Config,
+        contents: &mut Contents<'_>,
+    ) -> Result<(Self, Events), StartError> {
+        let (mut parts, has_fastdp) = unpack(&config, contents).ok_or(StartError::Unlike)?;
+        if has_fastdp {
+            let wanted = config.fastdp.as_ref().ok_or(StartError::Unlike)?;
+            let setup = setup(parts.port_name, &config, wanted, None);
+            let (kernel, _) = parts.kernel.insert(Kernel::of(Fastdp::succeed(&setup)?));
+            if let Some(trusted) = &wanted.ipsec_outside {
+                kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
+            }
+            if let Some((wireguard, None)) = &parts.wireguard {
+                kernel.tunnel_within(wireguard.interface.range.cidr());
+            }
+        }
+        let (plane, events, work) = Plane::of(config, parts)?;
+        Ok((
+            Self {
+                plane: Arc::new(plane),
+                work: Some(work),
+            },
+            events,
+        ))
+    }
+
+    /// Has the threads forward by this table from where those of the other one [stopped](Plane::give_way).
+    pub fn go_on(
+        &mut self,
+        table: &Arc<ForwardingTable>,
+        mut from: Reader<'_>,
+    ) -> Result<(), StartError> {
+        let plane = &self.plane;
+        let compiler = from
+            .take()
+            .and_then(|counts| Compiler::resume(table, counts));
+        *lock(&plane.compiler) = compiler.ok_or(StartError::Unlike)?;
+        plane.program_threads(table);
+        if let (Some(Some(sessions)), Some(wireguard)) = (from.part(), &plane.shared.wireguard) {
+            wireguard.resume_sessions(sessions);
+        }
+        let mut macs = plane
+            .shared
+            .macs
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        for (mac, peer) in from.take::<Vec<(_, PeerName)>>().unwrap_or_default() {
+            macs.learn(MacAddr(mac), peer, 0);
+        }
+        drop(macs);
+        Ok(plane.run(self.work.take().ok_or(StartError::Unlike)?)?)
+    }
+
+    /// Has the kernel forward by it too. The other process must be gone: it would put its programs back.
+    pub fn take_place(self, table: &Arc<ForwardingTable>) -> Result<Arc<Plane>, StartError> {
+        if let Some(kernel) = &self.plane.shared.kernel {
+            kernel.take_place(table, &self.plane.shared.events)?;
+        }
+        Ok(self.plane)
+    }
+}
+
+/// All but the kernel's programs, and whether there are any.
+fn unpack(config: &Config, contents: &mut Contents<'_>) -> Option<(Parts, bool)> {
+    let ((is_usual, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
+        contents.record.take()?;
+    let parts = Parts {
+        port_name: if is_usual { TAP_NAME } else { TAP_NAME_BESIDE },
+        troubles: contents.record.take()?,
+        taps: (0..queues.max(1))
+            .map(|_| Tap::resume(contents))
+            .collect::<Option<_>>()?,
+        sockets: Sockets::resume(contents)?,
+        kernel: None,
+        wireguard: if has_wireguard {
+            let (wireguard, inbox) =
+                Wireguard::succeed(config.wireguard.as_ref()?, config.port, contents)?;
+            Some((Arc::new(wireguard), inbox))
+        } else {
+            None
+        },
+    };
+    Some((parts, has_fastdp))
+}

@@ -1,0 +1,115 @@
+//! WireGuard going on in another process (docs/handover.md). The kernel's has all there is to know itself. Of our engine key and
+//! sockets go first, and its sessions once nothing is sealed by them any more.
+
+use std::sync::Arc;
+
+use ::wireguard::device::Conversation;
+use ::wireguard::keys::{PrivateKey, PublicKey};
+use ::wireguard::lane::Endpoint;
+use ::wireguard::session::{Handed, Session};
+use linux::parcel::{Contents, Parcel};
+use overlay::kind::Kind;
+use wg::clock;
+use wg::engine::{Inbox, without_traces};
+use wire::handover::{Reader, Writer};
+
+use super::{Adopted, Parts, Wireguard, WireguardConfig};
+use crate::events::lock;
+use crate::sockets::Sockets;
+
+impl Wireguard {
+    /// Puts what goes first into a parcel.
+    pub(crate) fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+        parcel.record.put(&self.interface.is_kernel);
+        if let Some(engine) = self.engine() {
+            let device = engine.device();
+            let private = device.identity().expect("it got one at its start");
+            without_traces(|| parcel.record.bytes(&*private.expose_bytes()));
+            self.sockets.hand_over(parcel);
+        }
+    }
+
+    /// The same interface, beside a router with this port.
+    pub(crate) fn succeed(
+        config: &WireguardConfig,
+        router_port: u16,
+        contents: &mut Contents<'_>,
+    ) -> Option<(Self, Option<Inbox>)> {
+        let (key, parts) = without_traces(|| {
+            Some(if contents.record.take()? {
+                let Adopted(interface, inside, _) = Adopted::find(config, router_port)?;
+                let key = PrivateKey::from_bytes(interface.private_key()).public();
+                (key, Parts::of_kernel(interface, inside))
+            } else {
+                let private = PrivateKey::from_bytes(contents.record.key()?);
+                (
+                    private.public(),
+                    Parts::of_engine(private, Sockets::resume(contents)?).ok()?,
+                )
+            })
+        })?;
+        let (wireguard, inbox) = Self::of(config, Kind::Wireguard.port(router_port), key, parts);
+        lock(&wireguard.state).peers.go_on();
+        Some((wireguard, inbox))
+    }
+
+    /// The sessions of our engine, all of whose threads have ended.
+    pub(crate) fn hand_over_sessions(&self) -> Option<Writer> {
+        let (all, mut out) = (self.engine()?.device().conversations(), Writer::default());
+        out.put(&all.len());
+        for (key, conversation) in all {
+            let endpoint = conversation.endpoint.map(|at| (at.address, at.local));
+            out.put(&(key.0, endpoint))
+                .put(&(conversation.latest, conversation.shaken));
+            out.put(&conversation.sessions.len());
+            for session in &conversation.sessions {
+                let Handed {
+                    keys,
+                    indices,
+                    standing,
+                    born,
+                    numbers,
+                } = session.hand_over();
+                out.bytes(keys[0])
+                    .bytes(keys[1])
+                    .put(&(indices, standing))
+                    .put(&(born, numbers));
+            }
+        }
+        Some(out)
+    }
+
+    /// Goes on with them, once it has its peers. What is missing is made up for by a handshake.
+    pub(crate) fn resume_sessions(&self, mut from: Reader<'_>) -> Option<()> {
+        let (mut device, now) = (self.engine()?.device(), clock::now());
+        for _ in 0..from.take::<usize>()? {
+            let (key, endpoint): (_, Option<_>) = from.take()?;
+            let endpoint = endpoint.map(|(address, local)| Endpoint { address, local });
+            let (latest, shaken) = from.take()?;
+            let mut sessions = Vec::new();
+            for _ in 0..from.take::<usize>()? {
+                let keys = [from.key()?, from.key()?];
+                let ((indices, standing), (born, numbers)) = from.take()?;
+                let handed = Handed {
+                    keys,
+                    indices,
+                    standing,
+                    born,
+                    numbers,
+                };
+                sessions.push(without_traces(|| Arc::new(Session::resume(&handed))));
+            }
+            device.resume(
+                PublicKey(key),
+                Conversation {
+                    endpoint,
+                    latest,
+                    shaken,
+                    sessions,
+                },
+                now,
+            );
+        }
+        Some(())
+    }
+}
