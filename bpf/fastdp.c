@@ -576,10 +576,13 @@ int weft_outward(struct __sk_buff *skb)
 	struct ethernet ethernet;
 	u32 zero = 0;
 
-	/* It has an outer header already: we gave it one. */
 	long failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0);
-	if (failed != NOT_THERE)
-		return !failed && key.id == TO_SPREAD ? spread(skb) : PASS;
+	if (failed && failed != NOT_THERE)
+		failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, KEY_IPV6);
+	/* It has an outer header already, which we gave it. This host's answers to ARP have one too, without a time to live: the
+	 * kernel turns that of the question round, and leaves the tunnel id as it is. */
+	if (!failed && key.ttl)
+		return key.id == TO_SPREAD ? spread(skb) : PASS;
 	struct settings *our = lookup(&settings, &zero);
 	if (!our || load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
 		return drop(MALFORMED_FRAME);

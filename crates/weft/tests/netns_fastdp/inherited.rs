@@ -35,6 +35,18 @@ fn t130_subnets_stay_apart_and_a_host_is_reached_only_while_exposed() {
     assert_no_pings(&a.namespace, "10.32.0.254");
 }
 
+/// Nobody has heard of this address, so nobody answers in its place.
+#[test]
+fn a_host_answers_by_itself_who_asks_from_elsewhere_for_its_address() {
+    let Some(lab) = Lab::plain() else { return };
+    let (hosts, [a, _b]) = pair(&lab);
+    hosts[1]
+        .namespace
+        .ip(&["address", "add", "10.32.0.253/24", "dev", "weave"]);
+    let pings = lab::traffic::ping(&a.namespace, "10.32.0.253", 5, &[]);
+    assert!(pings.received > 0, "{pings:?}");
+}
+
 #[test]
 fn t130_an_exposed_host_forwards_an_address_of_its_own_to_a_container_elsewhere() {
     let Some(lab) = Lab::plain() else { return };
