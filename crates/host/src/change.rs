@@ -45,7 +45,7 @@ impl fmt::Display for Thing {
 pub struct Repair {
     /// What.
     pub thing: Thing,
-    /// What is wrong with it, as words after its name: "was down".
+    /// What is wrong with it, as words after its name: "was down". None if nobody took anything away.
     pub why: String,
     /// What puts it right.
     pub change: Change,

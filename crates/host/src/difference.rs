@@ -240,12 +240,12 @@ fn inside_repair(wanted: &Wanted, facts: &Facts, port: &Link) -> Option<Repair> 
         [one] => Some(format!("lost its address {one}")),
         more => Some(format!("lost {} addresses", more.len())),
     };
-    let unguarded = guard.then(|| "lost its multicast rules".to_owned());
+    let unguarded = (guard && !inside.is_adopted).then(|| "lost its multicast rules".to_owned());
     let unrouted = inside
         .lacks_route
         .then(|| "lost its multicast route".to_owned());
     let why: Vec<String> = lost.into_iter().chain(unguarded).chain(unrouted).collect();
-    (!why.is_empty()).then(|| Repair {
+    (guard || !why.is_empty()).then(|| Repair {
         thing: Thing::Inside(port.name.clone()),
         why: why.join(", "),
         change: Change::MendInside {

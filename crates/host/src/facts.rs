@@ -38,6 +38,8 @@ pub struct Inside {
     pub addresses: Vec<Cidr>,
     /// The rules that keep other subnets' multicast out.
     pub guard: Rules,
+    /// Whether it was there before us, and has not been seen with those since: they are not lost then, but yet to be made.
+    pub is_adopted: bool,
     /// Whether its interface is up without the multicast route it was given.
     pub lacks_route: bool,
 }

@@ -27,7 +27,7 @@ const CALM: Duration = Duration::from_secs(60);
 /// Something the operator should hear.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// It was made or changed while the host was set up.
+    /// It was made or changed while the host was set up, or for the first time.
     SetUp {
         /// What.
         thing: Thing,
@@ -210,7 +210,7 @@ impl Keeper {
                 } else {
                     LOOK_PAUSE
                 };
-                if !self.is_set_up {
+                if !self.is_set_up || why.is_empty() {
                     self.notices.push_back(Notice::SetUp { thing });
                 } else if !record.follows_bridge && record.times.is_power_of_two() {
                     let times = record.times;
@@ -239,7 +239,12 @@ impl Keeper {
 
     /// What was not as it should be at the last look and is not known to have been put right.
     pub fn troubles(&self) -> impl Iterator<Item = Trouble> + '_ {
-        let wrong = self.records.iter().filter(|(_, record)| record.is_wrong);
+        let is_trouble =
+            |record: &Record| record.is_wrong && (!record.why.is_empty() || record.error.is_some());
+        let wrong = self
+            .records
+            .iter()
+            .filter(move |(_, record)| is_trouble(record));
         wrong.map(|(thing, record)| Trouble {
             thing: thing.clone(),
             why: record.why.clone(),

@@ -74,6 +74,8 @@ pub(crate) struct Given {
     way: Way,
     /// How its interface is made, with the addresses and the multicast route it was given.
     config: AttachConfig,
+    /// See [`Inside::is_adopted`].
+    is_adopted: bool,
 }
 
 impl Given {
@@ -213,6 +215,7 @@ impl Containers {
                     multicast_route: false,
                     ..config.clone()
                 },
+                is_adopted: false,
             })),
             place: (id, config.interface.clone()),
             port: port.name.clone(),
@@ -253,6 +256,7 @@ impl Containers {
         let mut given = container.lock();
         given.add(&config.addresses);
         given.note_route(config.multicast_route);
+        given.is_adopted = true;
     }
 
     /// One address, or all, is no longer for a holder, whatever it has on its interfaces.
@@ -434,7 +438,7 @@ fn far_end(inner: &mut Netlink, port: &Link) -> Result<Option<Link>, LinkError> 
 
 /// What is there, and whether that is so much that it should not be asked for often.
 fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
-    let is_routed = given.config.multicast_route;
+    let (is_routed, is_adopted) = (given.config.multicast_route, given.is_adopted);
     let look = || {
         let mut inner = Netlink::open().ok()?;
         let link = far_end(&mut inner, port).ok()??;
@@ -456,11 +460,14 @@ fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
         let inside = Inside {
             addresses,
             guard,
+            is_adopted,
             lacks_route,
         };
         Some((inside, is_crowded))
     };
-    run_in(&follow(&mut given.way)?, look).ok()?
+    let seen = run_in(&follow(&mut given.way)?, look).ok()??;
+    given.is_adopted &= seen.0.guard != Rules::InPlace;
+    Some(seen)
 }
 
 /// Lets the interface hear multicast of these subnets only: of those it was `given` first, then of those
