@@ -30,7 +30,7 @@ use wire::PeerName;
 
 use crate::driver::{Frozen, Handle};
 use crate::http::listen::{self, Listener};
-use crate::notify::{self, notify};
+use crate::notify;
 use crate::store::{Lock, Store};
 use crate::{supervise, task};
 use successor::Successor;
@@ -161,7 +161,8 @@ impl Estate<'_> {
         }
         successor.exchange(&second, RESUMING_MAX).await?;
 
-        notify(&supervise::successor_notice(successor.id(), &program));
+        let notice = supervise::successor_notice(successor.id(), &program);
+        notify::try_notify(&notice).context("naming the successor to who watches the daemon")?;
         crate::log::write_counts();
         let (mut last, log) = (Parcel::default(), io::stderr());
         last.enclose(&log);

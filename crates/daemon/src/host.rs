@@ -213,7 +213,9 @@ impl Host {
             inside: (clock::now(), false),
             plugged: news::Sender::default(),
         };
-        host.set_up()?;
+        if !linux::inherited::is_borrowed() {
+            host.set_up()?;
+        }
         Ok(host)
     }
 

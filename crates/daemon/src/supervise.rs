@@ -352,26 +352,19 @@ async fn watch(
     was_ready: &mut bool,
 ) -> anyhow::Result<End> {
     let mut log_period = tokio::time::interval(LOG_PERIOD);
-    let (mut message, mut successor) = (vec![0; 8192], None);
+    let (mut message, mut heard) = (vec![0; 8192], Heard::default());
     loop {
         tokio::select! {
             status = daemon.wait() => {
                 let status = status.context("waiting for the daemon")?;
-                // Its last word may not have been heard yet.
-                while let Ok((length, _)) = recv(notify, &mut message[..], RecvFlags::DONTWAIT) {
-                    successor = read_successor(&message[..length]).or(successor);
+                match heard.successor(notify, plan)? {
+                    Some(successor) => *daemon = successor,
+                    None => return Ok(End::Died(status)),
                 }
-                let Some((id, program)) = successor.take() else {
-                    return Ok(End::Died(status));
-                };
-                let Some(running) = take_over(id).context("watching the new daemon")? else {
-                    return Ok(End::Died(None));
-                };
-                (*daemon, plan.program) = (running, program);
             }
             received = notify.recv(&mut message) => {
                 let message = &message[..received.unwrap_or(0)];
-                successor = read_successor(message).or(successor);
+                heard.hear(message, plan);
                 if message.starts_with(b"READY=1") && !*was_ready {
                     *was_ready = true;
                     say_ready();
@@ -380,9 +373,46 @@ async fn watch(
             _ = log_period.tick() => limit_log(&plan.run_dir.join(LOG_NAME)),
             () = endings.recv() => {
                 stop(daemon).await?;
+                if let Some(mut successor) = heard.successor(notify, plan)? {
+                    stop(&mut successor).await?;
+                }
                 return Ok(End::Stopped);
             }
         }
+    }
+}
+
+/// What a daemon has said of its successor.
+#[derive(Default)]
+struct Heard {
+    id: Option<u32>,
+    /// It is the one to be started again once it has been ready.
+    program: Option<PathBuf>,
+}
+
+impl Heard {
+    fn hear(&mut self, message: &[u8], plan: &mut Plan) {
+        if let Some((id, program)) = read_successor(message) {
+            (self.id, self.program) = (Some(id), Some(program));
+        } else if let Some(program) = self.program.take_if(|_| message.starts_with(b"READY=1")) {
+            plan.program = program;
+        }
+    }
+
+    /// Of a daemon that has ended, whose last word may not have been heard yet.
+    fn successor(
+        &mut self,
+        notify: &UnixDatagram,
+        plan: &mut Plan,
+    ) -> anyhow::Result<Option<Running>> {
+        let mut message = vec![0; 8192];
+        while let Ok((length, _)) = recv(notify, &mut message[..], RecvFlags::DONTWAIT) {
+            self.hear(&message[..length], plan);
+        }
+        self.id
+            .take()
+            .map_or(Ok(None), take_over)
+            .context("watching the new daemon")
     }
 }
 

@@ -24,6 +24,7 @@ const OF_MANAGER_MAX: RawFd = 64;
 static STOCK: Mutex<Stock> = Mutex::new(Stock {
     sockets: Vec::new(),
     of_manager: Vec::new(),
+    taken: Vec::new(),
 });
 static IS_BORROWED: AtomicBool = AtomicBool::new(false);
 
@@ -32,6 +33,8 @@ struct Stock {
     sockets: Vec<Socket>,
     /// The files of those that the service manager listens at when we do not.
     of_manager: Vec<PathBuf>,
+    /// Files that we listen at.
+    taken: Vec<PathBuf>,
 }
 
 /// Takes those of the service manager, if it has any for us. To be called once, before anything is opened.
@@ -128,6 +131,7 @@ pub fn is_ours_to_remove(path: &Path) -> bool {
 
 /// The one that listens at this file. It may block or not.
 pub fn take_unix(path: &Path) -> Option<Socket> {
+    stock().taken.push(path.to_owned());
     take(Type::STREAM, &|address| address.as_pathname() == Some(path))
 }
 
@@ -141,9 +145,16 @@ pub fn take_udp(wanted: SocketAddr) -> Option<Socket> {
     take(Type::DGRAM, &|address| address.as_socket() == Some(wanted))
 }
 
-/// Closes those that nobody wanted: their clients would wait for ever.
+/// Closes those that nobody wanted, and removes their files: clients would wait there.
 pub fn close_rest() {
-    stock().sockets.clear();
+    let rest = std::mem::take(&mut stock().sockets);
+    for address in rest.iter().flat_map(Socket::local_addr) {
+        let file = address.as_pathname().filter(|file| is_ours_to_remove(file));
+        // It may be gone; or we listen there, by another copy.
+        if let Some(file) = file.filter(|file| !stock().taken.iter().any(|taken| taken == file)) {
+            let _ = std::fs::remove_file(file);
+        }
+    }
 }
 
 fn take(kind: Type, is_wanted: &dyn Fn(&SockAddr) -> bool) -> Option<Socket> {

@@ -44,6 +44,8 @@ pub struct Surroundings {
 pub struct Kernel {
     ports: Ports,
     surroundings: Surroundings,
+    /// Whether the firewall is that of the daemon before us, and better than ours until we know those.
+    is_inherited: bool,
     /// The table as it was loaded, and how the kernel lists it.
     loaded: Option<(HostRules, String)>,
     /// The table that [`Change::LoadTable`] loads, as of the last look.
@@ -100,6 +102,7 @@ impl Kernel {
         Self {
             ports,
             surroundings: Surroundings::default(),
+            is_inherited: crate::inherited::is_borrowed(),
             loaded: None,
             rules,
             forwarding: Rules::Unseen,
@@ -111,7 +114,7 @@ impl Kernel {
 
     /// Learns of others; `false` if it is known.
     pub fn know(&mut self, surroundings: Surroundings) -> bool {
-        let is_news = self.surroundings != surroundings;
+        let is_news = std::mem::take(&mut self.is_inherited) || self.surroundings != surroundings;
         self.surroundings = surroundings;
         is_news
     }
@@ -187,7 +190,7 @@ impl Kernel {
         };
         let is_news = self.rules != rules;
         self.rules = rules;
-        if firewall || is_news {
+        if (firewall || is_news) && !self.is_inherited {
             self.look_at_firewall(wanted);
         }
         let link = links.iter().find(|link| link.name == *bridge);

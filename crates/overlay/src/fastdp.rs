@@ -617,7 +617,7 @@ mod tests {
     #[test]
     fn a_sealed_tunnel_waits_for_one_announcement_and_keeps_to_it_and_to_its_address() {
         let mut config = config("192.0.2.2:6783", false);
-        let key = nacl::SessionKey::from_bytes([7; 32]);
+        let key = SessionKey::from_bytes([7; 32]);
         config.protection = Protection::Sealed(key.into(), Cipher::Secretbox);
         config.ipsec_as = Some(wire::PeerName::from_bytes([1; 6]));
         let (mut near, now) = (Fastdp::new(config).expect("it is usable"), base());
@@ -663,7 +663,7 @@ mod tests {
         let other = unusable(config("192.0.2.2:7000", true));
         assert_eq!(other, Unusable::OtherPort(7000));
         let mut sealed = config("192.0.2.2:6783", true);
-        let key = nacl::SessionKey::from_bytes([7; 32]);
+        let key = SessionKey::from_bytes([7; 32]);
         sealed.protection = Protection::Sealed(key.into(), Cipher::AesGcm);
         assert_eq!(unusable(sealed), Unusable::Encrypted);
     }

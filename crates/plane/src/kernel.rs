@@ -119,7 +119,17 @@ impl Kernel {
         table: &Arc<ForwardingTable>,
         events: &Sender,
     ) -> Result<(), FastdpError> {
-        let _of_lost_connections = lock(&self.state).seals.inherit(table)?;
+        let mut state = lock(&self.state);
+        let _of_lost_connections = state.seals.inherit(table)?;
+        // Their seals end here, so there is no grace for them.
+        let neighbours = Vec::from_iter(state.fastdp.tables().neighbours.values().copied());
+        for lost in neighbours
+            .into_iter()
+            .filter(|peer| !table.neighbours.contains_key(peer))
+        {
+            state.graceful_restart.part_from(lost);
+        }
+        drop(state);
         self.program(table, events);
         lock(&self.state).fastdp.take_place()
     }

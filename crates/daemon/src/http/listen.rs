@@ -81,9 +81,14 @@ pub async fn bind(address: &str, group: Option<&ControlGroup>) -> io::Result<Lis
         socket.set_nonblocking(true)?;
         return Ok(Listener::Tcp(TcpListener::from_std(socket.into())?));
     }
-    Ok(Listener::Tcp(
-        TcpListener::bind(candidates.as_slice()).await?,
-    ))
+    match TcpListener::bind(candidates.as_slice()).await {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse && inherited::is_borrowed() => {
+            Err(io::Error::other(
+                "the port is in use; if by this daemon, only a restart changes its address",
+            ))
+        }
+        bound => bound.map(Listener::Tcp),
+    }
 }
 
 fn bind_unix(path: &Path, group: Option<&ControlGroup>) -> io::Result<Listener> {

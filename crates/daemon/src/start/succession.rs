@@ -1,6 +1,7 @@
 //! The start of a daemon that takes the place of one that runs: the successor's half of `handover`.
 //!
-//! Whatever takes time comes first, while the other one still works; whatever can fail comes before the other one gives way.
+//! Whatever takes time comes first, while the other one still works; and whatever can be tried without touching the host,
+//! before the other one gives way.
 
 use std::fs::File;
 use std::io::Read;
@@ -85,7 +86,6 @@ pub(super) async fn begin(
     let store = Arc::new(Store::open(&host.state_dir)?);
     add_services(&mut node_config, config, &store)?;
     let mut host_side = Host::new(host_config(config, name), store.clone())?;
-    host_side.keep_ports(ports_of(&successor.plane))?;
     let seed = random::bytes()?;
     let resumed = without_traces(|| resume(node_config, seed, &mut second.contents(), peers));
     let (node, table, mut succession) = resumed.context(UNREADABLE)?;
@@ -93,6 +93,7 @@ pub(super) async fn begin(
     let (plane, client) = take_place(&channel, successor, &table)?;
     succession.client = client;
     lock.sign().context("signing the lock")?;
+    host_side.keep_ports(ports_of(&plane))?;
     let plane = host_plane(plane, events, config);
     let side = HostSide {
         node,
@@ -203,11 +204,11 @@ fn take_place(
     let (log, client) = (last.descriptor::<OwnedFd>(), last.descriptor());
     // The end of the channel is that of its process.
     let _ = (&*channel).read(&mut [0]);
+    inherited::take_possession();
     let nowhere = File::options().write(true).open("/dev/null")?;
     linux::proc::set_output(&nowhere, &log.context(UNREADABLE)?).context("taking over the log")?;
     went_on.context(UNREADABLE)??;
     let plane = successor.take_place(table)?;
-    inherited::take_possession();
     tracing::info!("went on in the place of the daemon that ran");
     Ok((plane, client))
 }

@@ -34,7 +34,8 @@ impl Switch {
     /// In place of [`Self::confirm`]. `None` if its tunnels are others, or in another order.
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         self.established = from.take()?;
-        from.take().filter(|count| self.entries.len().eq(count))?;
+        from.take::<usize>()
+            .filter(|count| *count == self.entries.len())?;
         for entry in &mut self.entries {
             from.bytes()
                 .filter(|name| *name == entry.kind.name().as_bytes())?;
