@@ -29,6 +29,7 @@ pub mod links;
 pub mod log;
 mod name_routes;
 mod notify;
+pub mod original;
 pub mod peer_name;
 pub mod plugin;
 pub mod process;

@@ -20,7 +20,7 @@ use crate::random;
 use crate::store::{Store, StoreError};
 
 /// Name of the record with the peer name.
-const PEER_NAME: &str = "peer_name";
+pub(crate) const PEER_NAME: &str = "peer_name";
 /// Name of the record with the mark of the machine it was used on.
 const MACHINE: &str = "machine";
 /// How long a running daemon may take to say its name.

@@ -10,7 +10,6 @@ mod drivers;
 mod guests;
 mod messages;
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -28,8 +27,9 @@ use crate::config::PluginOptions;
 use crate::docker::{Docker, Offer};
 use crate::http::App;
 use crate::http::listen::{self, Listener};
+use crate::store::{Store, StoreError};
 use crate::task::{Task, Tasks};
-use drivers::{Complaint, Plugin};
+use drivers::{Complaint, NETWORKS, Plugin};
 
 /// What engines and drivers say they speak.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";
@@ -91,11 +91,17 @@ impl Bound {
     }
 
     /// Starts serving; it lasts as long as the tasks returned.
-    pub fn start(self, app: &Arc<App>, tasks: &Tasks) -> Vec<Task> {
+    pub fn start(
+        self,
+        app: &Arc<App>,
+        store: &Arc<Store>,
+        tasks: &Tasks,
+    ) -> Result<Vec<Task>, StoreError> {
         let plugin = Arc::new(Plugin {
             app: Arc::clone(app),
             offer: self.offer,
-            networks: Mutex::new(BTreeMap::new()),
+            networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
+            store: Arc::clone(store),
         });
         let mut kept = Vec::new();
         for (listener, kind) in self.sockets {
@@ -116,7 +122,7 @@ impl Bound {
             let follow = guests::follow(plugin, tasks.clone());
             kept.push(tasks.keep("Docker networks", follow));
         }
-        kept
+        Ok(kept)
     }
 }
 

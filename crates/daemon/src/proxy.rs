@@ -23,6 +23,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use ipam::ContainerEvent;
@@ -31,6 +32,7 @@ use wait::Variant;
 use crate::config::ProxyOptions;
 use crate::docker::{Docker, Follower, Heard};
 use crate::http::App;
+use crate::store::Store;
 use crate::task::{Task, Tasks};
 use changes::Changes;
 use joins::Joins;
@@ -38,6 +40,12 @@ use listen::Sockets;
 
 /// Directories with the program that containers wait by, below that of our state.
 const DIRECTORIES: [&str; 3] = ["w", "w-nomcast", "w-noop"];
+
+/// Name of the record with the directories in which containers of the original find that program, each with the name of the
+/// one of ours that it stands for.
+pub(crate) const FOREIGN_DIRECTORIES: &str = "wait_directories";
+/// How often it is looked whether those are still there: they are volumes, which go with the original's containers.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Whether something in the directory of our state is one of those.
 pub fn is_program_directory(name: &OsStr) -> bool {
@@ -86,15 +94,19 @@ impl Bound {
     pub fn start(
         self,
         app: &Arc<App>,
-        state_dir: &Path,
+        (state_dir, store): (&Path, &Store),
         tasks: &Tasks,
     ) -> anyhow::Result<Vec<Task>> {
+        let multicast_route = self.options.multicast_route;
         for name in DIRECTORIES {
-            let directory = state_dir.join(name);
-            let program = wait::program(variant(name, self.options.multicast_route));
-            install(&directory, &program)
-                .with_context(|| format!("writing the wait program to {}", directory.display()))?;
+            install_program(&state_dir.join(name), name, multicast_route)?;
         }
+        let directories = store.get(FOREIGN_DIRECTORIES)?.unwrap_or_default();
+        let foreign = Arc::new(Foreign {
+            directories,
+            multicast_route,
+        });
+        foreign.install(|_| true);
         let Self {
             sockets,
             options,
@@ -110,8 +122,11 @@ impl Bound {
             listeners, files, ..
         } = sockets;
         dress(&files, &docker);
-        let watch = follow_engine(docker.clone(), joins.clone(), files);
+        let watch = follow_engine(docker.clone(), joins.clone(), files, Arc::clone(&foreign));
         let mut kept = vec![tasks.keep("docker starts", watch)];
+        if !foreign.directories.is_empty() {
+            kept.push(tasks.spawn("wait programs", foreign.keep()));
+        }
         let changes = Arc::new(Changes::new(app, docker, options, joins, state_dir));
         for (listener, tls) in listeners {
             let serving = listen::serve(Arc::clone(&changes), listener, tls);
@@ -119,6 +134,43 @@ impl Bound {
         }
         Ok(kept)
     }
+}
+
+/// Where containers of the original find their program.
+struct Foreign {
+    directories: Vec<(PathBuf, String)>,
+    multicast_route: bool,
+}
+
+impl Foreign {
+    async fn keep(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            self.put_back();
+        }
+    }
+
+    fn put_back(&self) {
+        self.install(|directory| !directory.join("w").exists());
+    }
+
+    fn install(&self, is_wanted: impl Fn(&Path) -> bool) {
+        for (directory, name) in self
+            .directories
+            .iter()
+            .filter(|(directory, _)| is_wanted(directory))
+        {
+            if let Err(error) = install_program(directory, name, self.multicast_route) {
+                tracing::warn!("{error:#}");
+            }
+        }
+    }
+}
+
+/// Writes what the directory of ours with this name has into some directory.
+pub fn install_program(directory: &Path, name: &str, multicast_route: bool) -> anyhow::Result<()> {
+    install(directory, &wait::program(variant(name, multicast_route)))
+        .with_context(|| format!("writing the wait program to {}", directory.display()))
 }
 
 /// Writes the program where containers can run it, unless it is there. Those that run it go on with the old one.
@@ -156,6 +208,7 @@ async fn follow_engine(
     docker: Docker,
     joins: Joins,
     sockets: Vec<PathBuf>,
+    foreign: Arc<Foreign>,
 ) -> Result<(), Infallible> {
     let mut engine = Follower::new(docker.clone());
     loop {
@@ -166,7 +219,10 @@ async fn follow_engine(
                 joins.look_at_all(running);
             }
             Heard::Event(id, ContainerEvent::Started) => joins.look(id),
-            Heard::Event(id, ContainerEvent::Died | ContainerEvent::Destroyed) => joins.forget(&id),
+            Heard::Event(id, ContainerEvent::Died | ContainerEvent::Destroyed) => {
+                joins.forget(&id);
+                foreign.put_back();
+            }
         }
     }
 }

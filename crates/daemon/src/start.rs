@@ -55,9 +55,6 @@ use crate::task::{End, Task, Tasks};
 use crate::{clock, config, data_plane, encrypted_paths, random, resolve};
 use succession::Succession;
 
-/// Prefix of the names of the records of address allocation.
-const IPAM_ROWS: &str = "ipam/";
-
 /// How long a daemon that ends by itself stays to answer those who wait.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
 
@@ -122,11 +119,6 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
     let signals = Signals::watch()?;
     let tasks = Tasks::default();
     let terms = Terms::of(&config);
-    let begun = if handover::is_successor() {
-        succession::begin(&mut config, &terms, &tasks).await?
-    } else {
-        begin(&mut config, &tasks).await?
-    };
     let Begun {
         lock,
         store,
@@ -136,15 +128,8 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         clients,
         side,
         mut origin,
-    } = begun;
-    let Config {
-        mesh,
-        host,
-        http,
-        dns,
-        ..
-    } = config;
-
+    } = begin(&mut config, &terms, &tasks).await?;
+    let (mesh, host, http, dns) = (config.mesh, config.host, config.http, config.dns);
     let plane = Arc::clone(&side.plane.plane);
     let _end = EndOfFastdp(Arc::clone(&plane));
     let mut links = Links::new(mesh.listen, tasks.clone());
@@ -181,7 +166,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
     ));
     app.register_present(&store, is_restart(&host.run_dir))
         .await;
-    let _servers = clients.serve(&app, &host, http.control_group.as_ref(), &tasks)?;
+    let _servers = clients.serve(&app, (&host, &store), http.control_group.as_ref(), &tasks)?;
     host_side::watch(side.host, Arc::clone(&plane), &tasks)?;
     let (offer, password) = (side.offer, mesh.password);
     let estate = Estate {
@@ -197,8 +182,16 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
     stay(&app, &host.run_dir, (estate, client), signals, &tasks).await
 }
 
+async fn begin(config: &mut Config, terms: &Terms, tasks: &Tasks) -> anyhow::Result<Begun> {
+    if handover::is_successor() {
+        succession::begin(config, terms, tasks).await
+    } else {
+        begin_alone(config, tasks).await
+    }
+}
+
 /// Of a host where no daemon runs.
-async fn begin(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun> {
+async fn begin_alone(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun> {
     let of_docker = (config.proxy.take(), config.plugin.take());
     let Config {
         mesh,
@@ -361,16 +354,16 @@ impl Clients {
     fn serve(
         self,
         app: &Arc<App>,
-        host: &HostOptions,
+        (host, store): (&HostOptions, &Arc<Store>),
         control_group: Option<&ControlGroup>,
         tasks: &Tasks,
     ) -> anyhow::Result<Vec<Task>> {
         let mut kept = serve_http(self.http, app, control_group, tasks);
         if let Some(proxy) = self.proxy {
-            kept.extend(proxy.start(app, &host.state_dir, tasks)?);
+            kept.extend(proxy.start(app, (&host.state_dir, store), tasks)?);
         }
         if let Some(plugin) = self.plugin {
-            kept.extend(plugin.start(app, tasks));
+            kept.extend(plugin.start(app, store, tasks)?);
         }
         Ok(kept)
     }
@@ -728,7 +721,7 @@ fn restore_ipam(
         init: options.init.clone(),
         reclaim_after: options.reclaim_after,
     };
-    let rows = store.rows(IPAM_ROWS)?;
+    let rows = store.rows(ipam::rows::PREFIX)?;
     Ipam::new(config, rows, random::bytes()?, clock::now())
         .map_err(|error| anyhow::anyhow!(advice::damaged(&error)))
 }

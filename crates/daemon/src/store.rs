@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct Store {
     path: PathBuf,
     /// `None` while it is [closed](Self::close).
     database: RwLock<Option<Database>>,
-    schema: u32,
+    schema: AtomicU32,
     commits: AtomicU64,
 }
 
@@ -291,13 +291,18 @@ impl Store {
         Self::open_with(directory, UPGRADES, SCHEMA_READ, RELEASE)
     }
 
+    /// Opens a copy of a state file as it is.
+    pub fn look_at(copy: &Path) -> Result<Self, StoreError> {
+        Self::of(copy, SCHEMA_READ)
+    }
+
     /// A store on another kind of disk, which is empty.
     #[cfg(test)]
     pub(crate) fn on(disk: impl redb::StorageBackend) -> Result<Self, redb::DatabaseError> {
         Ok(Self {
             path: PathBuf::from("memory"),
             database: Some(Database::builder().create_with_backend(disk)?).into(),
-            schema: 1,
+            schema: 1.into(),
             commits: AtomicU64::new(0),
         })
     }
@@ -308,11 +313,16 @@ impl Store {
         known: u32,
         ours: &str,
     ) -> Result<Self, StoreError> {
+        let store = Self::of(&directory.join(FILE_NAME), known)?;
+        store.make_ours(upgrades, known, ours).map(|()| store)
+    }
+
+    /// Of a state that any release may have written: refused, or copied and brought up to date.
+    fn make_ours(&self, upgrades: &[Upgrade], known: u32, ours: &str) -> Result<(), StoreError> {
         let written = 1 + u32::try_from(upgrades.len()).expect("few upgrades");
-        let path = directory.join(FILE_NAME);
-        let mut store = Self::of(&path, written)?;
-        let found: u32 = store.get(SCHEMA_KEY)?.unwrap_or(0);
-        let release = store
+        let path = self.path.clone();
+        let found: u32 = self.get(SCHEMA_KEY)?.unwrap_or(0);
+        let release = self
             .get(RELEASE_KEY)?
             .unwrap_or_else(|| "unknown".to_owned());
         if found > known {
@@ -323,14 +333,15 @@ impl Store {
                 release,
             });
         }
-        store.schema = found.max(written);
-        if found == store.schema && release == ours {
-            return Ok(store);
+        let schema = found.max(written);
+        self.schema.store(schema, Ordering::Relaxed);
+        if found == schema && release == ours {
+            return Ok(());
         }
         if found > 0 {
-            store.close();
+            self.close();
             let named = release.replace(|letter: char| !letter.is_ascii_alphanumeric(), ".");
-            let backup = directory.join(format!("{FILE_NAME}.{named}-schema-{found}"));
+            let backup = path.with_file_name(format!("{FILE_NAME}.{named}-schema-{found}"));
             let copied =
                 std::fs::copy(&path, &backup).and_then(|_| File::open(&backup)?.sync_all());
             tracing::info!(backup = %backup.display(), "state of another release");
@@ -338,27 +349,26 @@ impl Store {
                 path: backup,
                 cause,
             })?;
-            store.reopen()?;
+            self.open_file()?;
         }
-        let mut batch = store.batch();
-        batch.put(SCHEMA_KEY, &store.schema);
+        let mut batch = self.batch();
+        batch.put(SCHEMA_KEY, &schema);
         batch.put(RELEASE_KEY, &ours);
-        store.transact(|transaction| {
+        self.transact(|transaction| {
             for upgrade in upgrades.iter().skip(found.saturating_sub(1) as usize) {
                 if found > 0 {
                     upgrade(transaction)?;
                 }
             }
             write(transaction, &batch)
-        })?;
-        Ok(store)
+        })
     }
 
     fn of(path: &Path, schema: u32) -> Result<Self, StoreError> {
         Ok(Self {
             path: path.to_owned(),
             database: Some(create(path)?).into(),
-            schema,
+            schema: schema.into(),
             commits: AtomicU64::new(0),
         })
     }
@@ -371,8 +381,13 @@ impl Store {
             .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// After that.
+    /// After that, also if the other one was of another release.
     pub fn reopen(&self) -> Result<(), StoreError> {
+        self.open_file()?;
+        self.make_ours(UPGRADES, SCHEMA_READ, RELEASE)
+    }
+
+    fn open_file(&self) -> Result<(), StoreError> {
         *self
             .database
             .write()
@@ -475,7 +490,7 @@ impl Store {
     /// Nothing to be written yet.
     pub fn batch(&self) -> Batch {
         Batch {
-            schema: self.schema,
+            schema: self.schema.load(Ordering::Relaxed),
             records: BTreeMap::new(),
         }
     }
@@ -578,7 +593,24 @@ fn write(transaction: &WriteTransaction, batch: &Batch) -> Result<(), redb::Erro
 fn create(path: &Path) -> Result<Database, StoreError> {
     let is_old = std::fs::metadata(path).is_ok_and(|found| found.len() > 0);
     let open = || -> Result<Database, redb::DatabaseError> {
-        let mut database = Database::create(path)?;
+        if !is_old {
+            // One that is killed in the making could never be opened.
+            let fresh = path.with_added_extension("new");
+            File::create(&fresh)?;
+            drop(Database::create(&fresh)?);
+            std::fs::rename(fresh, path)?;
+            File::open(path.with_file_name("."))?.sync_all()?;
+        }
+        let mut database = Database::create(path);
+        // A daemon that ends gives the directory back a moment before the file.
+        for _ in 0..ENDING_TRIES {
+            if !matches!(database, Err(redb::DatabaseError::DatabaseAlreadyOpen)) {
+                break;
+            }
+            std::thread::sleep(LOCK_PAUSE);
+            database = Database::create(path);
+        }
+        let mut database = database?;
         if is_old {
             database.check_integrity()?;
         }

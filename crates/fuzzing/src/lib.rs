@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod database;
 pub mod datapath;
 mod frames;
 pub mod framing;
@@ -34,7 +35,8 @@ pub mod tunnel;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 20] = [
+pub const TARGETS: [Target; 21] = [
+    ("database", database::run),
     ("datapath", datapath::run),
     ("framing", framing::run),
     ("gob", gob::run),

@@ -19,6 +19,7 @@ mod gossip;
 mod holdings;
 mod objections;
 mod occupants;
+mod original;
 mod ranges;
 mod reclaim;
 mod requests;
@@ -27,6 +28,8 @@ mod strangers;
 mod takeback;
 mod unsettled;
 mod waiting;
+
+pub use original::{ExportError, export, import};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

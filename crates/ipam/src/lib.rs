@@ -28,7 +28,7 @@ pub mod snapshot;
 pub mod space;
 pub mod status;
 
-pub use allocator::{Ipam, WAITING_MAX};
+pub use allocator::{ExportError, Ipam, WAITING_MAX, export, import};
 pub use config::{Init, IpamConfig};
 pub use container::{ContainerEvent, GRACE};
 pub use output::{CHANNEL, IpamOutput, WEFT_CHANNEL};

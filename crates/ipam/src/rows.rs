@@ -1,5 +1,8 @@
 //! Durable rows: what survives a restart, as names and values the shell stores without reading.
 
+/// How the names of all begin.
+pub const PREFIX: &str = "ipam/";
+
 /// One row to be written or removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowWrite {

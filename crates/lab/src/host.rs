@@ -10,6 +10,7 @@ use rustix::process::Signal;
 
 use crate::namespace::{Namespace, run, signal, text};
 use crate::patience::{wait_for, wait_until};
+use crate::program::search_path;
 
 /// A host; its daemon keeps everything in a directory of its own.
 pub struct Host {
@@ -155,6 +156,16 @@ impl Host {
         let mut command = self.command();
         command.envs(self.environment.borrow().iter().cloned());
         command
+    }
+
+    /// Runs lines of the shell on this host, with that environment and with `weft` in the path.
+    pub fn shell(&self, script: &str) -> Answer {
+        let mut command = self.namespace.entered("sh");
+        self.dress(&mut command);
+        let directory = PathBuf::from(&*self.program.borrow()).with_file_name("");
+        command.env("PATH", format!("{}:{}", directory.display(), search_path()));
+        command.envs(self.environment.borrow().iter().cloned());
+        Answer::new(&run(command.args(["-ec", script])))
     }
 
     fn dress(&self, command: &mut Command) {
@@ -327,7 +338,7 @@ impl Host {
 }
 
 /// The `weft` that Cargo built for the running test program, which lies in `deps` beside it.
-fn built_weft() -> PathBuf {
+pub fn built_weft() -> PathBuf {
     let own = std::env::current_exe().expect("a process knows its program");
     let profile = own.ancestors().nth(2).expect("a directory of Cargo's");
     profile.join("weft")

@@ -31,9 +31,15 @@ pub mod weaver;
 #[cfg(feature = "harness")]
 pub mod capture;
 #[cfg(feature = "harness")]
+pub mod contained;
+#[cfg(feature = "harness")]
 pub mod docker;
 #[cfg(feature = "harness")]
+pub mod guide;
+#[cfg(feature = "harness")]
 pub mod host;
+#[cfg(feature = "harness")]
+pub mod machine;
 #[cfg(feature = "harness")]
 pub mod mix;
 #[cfg(feature = "harness")]

@@ -47,6 +47,14 @@ impl Namespace {
         Ok(Self { name })
     }
 
+    /// That of a process, such as a container's, which ends with this value too.
+    pub fn of_process(pid: &str) -> Self {
+        let name = format!("{}-of", next_id());
+        program::output(program::command("ip").args(["netns", "attach", &name, pid]))
+            .expect("the process runs");
+        Self { name }
+    }
+
     /// Its name for `ip netns`.
     pub fn name(&self) -> &str {
         &self.name

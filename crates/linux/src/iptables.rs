@@ -108,15 +108,19 @@ pub fn remove_forwarding() -> Result<(), IptablesError> {
     Ok(())
 }
 
-/// Removes chains and rules the original made (`spec/cli-api.md` section 9).
-pub fn remove_original(bridge: &str) -> Result<(), IptablesError> {
+/// Removes chains and rules the original made (`spec/cli-api.md` section 9), but for those about these ports.
+pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), IptablesError> {
     for program in programs() {
         for table in ["filter", "nat", "mangle"] {
             let Some(listing) = list(program, table, None)? else {
                 continue;
             };
             for (chain, rule) in original_rules(&listing, bridge) {
-                call(program, table, "-D", &[chain.as_str()], &rule)?;
+                let is_kept =
+                    |w: &[String]| w[0] == "--dport" && kept_ports.contains(&w[1].as_str());
+                if !rule.windows(2).any(is_kept) {
+                    call(program, table, "-D", &[chain.as_str()], &rule)?;
+                }
             }
             // Chains may jump to each other: empty all before deleting any.
             let chains = original_chains(&listing);
@@ -193,6 +197,7 @@ fn original_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
                 "Block non-local access to Weave Net control port",
             )
             || closes_port
+            || says("--mark", "0x20000/0x20000") && says("--pol", "none")
     };
     let rules = listing.lines().filter_map(rule_of);
     rules

@@ -32,6 +32,7 @@ mod namespace_id;
 pub mod netlink;
 pub mod netns;
 pub mod nft;
+pub mod original;
 pub mod overlap;
 pub mod parcel;
 pub mod path;

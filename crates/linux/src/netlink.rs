@@ -6,7 +6,9 @@
 
 mod address;
 mod chain;
+mod generic;
 mod link;
+pub(crate) mod openvswitch;
 mod plain;
 mod raw;
 mod route;

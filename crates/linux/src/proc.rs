@@ -47,6 +47,21 @@ pub fn hide_memory() -> io::Result<()> {
     Ok(())
 }
 
+/// Has names looked up in `/etc/hosts` and by DNS alone, which are part of the C library. One that is linked statically would
+/// load the modules that `nsswitch.conf` names, and those are made for another. To be called before there are threads.
+#[cfg(target_env = "gnu")]
+pub fn load_no_resolvers() {
+    // SAFETY: it is declared as in nss.h.
+    unsafe extern "C" {
+        fn __nss_configure_lookup(
+            database: *const libc::c_char,
+            services: *const libc::c_char,
+        ) -> libc::c_int;
+    }
+    // SAFETY: both are strings that end, and last.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+}
+
 /// Starts a program in a session of its own, so that it outlives the terminal and its signals.
 pub fn spawn_session(command: &mut Command) -> io::Result<Child> {
     // SAFETY: between fork and exec only `setsid` runs, which is async-signal-safe and allocates

@@ -9,6 +9,7 @@ use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
+use crate::original::{self, OriginalError};
 use crate::wireguard::{self, WireguardError};
 
 /// What could not be removed.
@@ -17,6 +18,9 @@ pub enum ResetError {
     /// A link, or the list of links.
     #[error(transparent)]
     Link(#[from] LinkError),
+    /// A link that may be the original's.
+    #[error(transparent)]
+    Original(#[from] OriginalError),
     /// Our own firewall table.
     #[error(transparent)]
     Nft(#[from] NftError),
@@ -51,7 +55,10 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
             ipsec::remove_all().unwrap_or_else(|error| note(error.into()));
             wireguard::remove_all().unwrap_or_else(|error| note(error.into()));
         }
-        Ok(failed) => failed.into_iter().map(ResetError::Link).for_each(&mut note),
+        Ok(failed) => failed
+            .into_iter()
+            .map(ResetError::Original)
+            .for_each(&mut note),
         Err(error) => note(error.into()),
     }
     match nft::remove() {
@@ -62,7 +69,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     }
     for done in [
         iptables::remove_forwarding(),
-        iptables::remove_original(bridge),
+        iptables::remove_original(bridge, &[]),
     ] {
         if let Err(error) = done {
             note(error.into());
@@ -71,13 +78,13 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     errors
 }
 
-fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<LinkError>, LinkError> {
+fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<OriginalError>, LinkError> {
     let mut netlink = Netlink::open()?;
     let mut failed = Vec::new();
     for link in netlink.links()? {
         let name = link.name.as_str();
         let is_ours = name == bridge || own_links.contains(&name) || is_of_original(name);
-        if is_ours && let Err(error) = netlink.delete_link(&link) {
+        if is_ours && let Err(error) = original::remove_link(&mut netlink, &link) {
             failed.push(error);
         }
     }

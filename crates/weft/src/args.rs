@@ -86,7 +86,14 @@ Examples:
   eval $(weft env --restore)         and no more";
 const CONFIG_EXAMPLES: &str = "\
 Examples:
-  docker $(weft config) run ...";
+  docker $(weft config) run ...
+  weft config check                  /etc/weft/weft.toml
+  weft config check new.toml";
+const TAKEOVER_EXAMPLES: &str = "\
+Examples:
+  weft takeover                      what would be done, and what undoes it
+  weft takeover --yes                do it, or go on where it was interrupted
+  weft takeover --undo --yes         back to Weave Net, with the addresses as they are by then";
 const REPORT_EXAMPLES: &str = "\
 Examples:
   weft report -f '{{.Router.Name}}'
@@ -147,6 +154,9 @@ pub(crate) enum Verb {
     Supervise(Box<LaunchArgs>),
     /// Stop the daemon; containers stay attached.
     Stop,
+    /// Take the place of Weave Net on this host; containers keep running.
+    #[command(after_help = TAKEOVER_EXAMPLES)]
+    Takeover(TakeoverArgs),
     /// Have this program take the place of the daemon; no traffic stops.
     #[command(after_help = UPGRADE)]
     Upgrade,
@@ -201,9 +211,9 @@ pub(crate) enum Verb {
     /// Print what makes Docker clients of this shell talk to us.
     #[command(after_help = ENV_EXAMPLES)]
     Env(EnvArgs),
-    /// Print what makes one Docker client talk to us.
+    /// Print what makes one Docker client talk to us; or check a file of settings.
     #[command(after_help = CONFIG_EXAMPLES)]
-    Config,
+    Config(ConfigArgs),
     /// Make a WireGuard interface, which `wg`, `ip` and `wg-quick` configure.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),
@@ -247,6 +257,53 @@ pub(crate) struct WgArgs {
     /// What the interface is to be called.
     #[arg(value_name = "IFNAME")]
     pub(crate) interface: String,
+}
+
+/// Words of `config`.
+#[derive(Args)]
+pub(crate) struct ConfigArgs {
+    /// What is to be done about settings instead.
+    #[arg(value_enum)]
+    pub(crate) action: Option<ConfigAction>,
+    /// The file to check instead of the daemon's.
+    pub(crate) file: Option<String>,
+}
+
+/// What `config` does about settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ConfigAction {
+    /// Say what is wrong with a file, by line and key.
+    Check,
+    /// Print the JSON Schema of such files.
+    Schema,
+}
+
+/// Words of `takeover`.
+#[derive(Args)]
+pub(crate) struct TakeoverArgs {
+    /// Do it, instead of showing it.
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Give the host back to Weave Net.
+    #[arg(long)]
+    pub(crate) undo: bool,
+    /// The container of its router.
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "WEAVE_CONTAINER_NAME",
+        default_value = "weave"
+    )]
+    pub(crate) container: String,
+    /// Its database is this and data.db, if its router does not tell.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) db_prefix: Option<String>,
+    /// Its passphrase is in this file, if its router does not tell.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) password_file: Option<String>,
+    /// It has none, if its router does not tell.
+    #[arg(long)]
+    pub(crate) no_password: bool,
 }
 
 /// Words of `reset`.

@@ -244,7 +244,7 @@ fn read_whole(mut file: File) -> io::Result<String> {
     Ok(text)
 }
 
-fn read_password(path: &str) -> Result<Option<Password>, Failure> {
+pub(crate) fn read_password(path: &str) -> Result<Option<Password>, Failure> {
     let mut text = if path == "-" {
         read_input().context("reading the passphrase")?
     } else {

@@ -29,7 +29,7 @@ fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
         Ok(Ok(())) => return client.say(&json!({ "pid": daemon() }), ""),
         Ok(Err(why)) => (
             1,
-            why,
+            why.trim_start_matches("weft: ").to_owned(),
             "nothing has changed, and the daemon goes on".to_owned(),
         ),
         Err(_) if daemon().is_none() => (

@@ -30,7 +30,7 @@ use crate::failure::{Failure, Outcome};
 use crate::passphrase;
 use crate::privilege::need_root;
 use crate::variables::{RUN_DIR, STATE_DIR, run_dir, state_dir};
-use crate::{absence, hints};
+use crate::{absence, hints, systemd};
 
 /// Exit status when a daemon runs already.
 const EXIT_RUNNING: u8 = 3;
@@ -101,7 +101,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
 }
 
 /// What is wrong with the command line alone is said before anybody is asked anything, or started.
-fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Outcome {
+pub(crate) fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Outcome {
     options.config_without_password()?;
     daemon::log::check(&options.log_filter()).map_err(anyhow::Error::from)?;
     for peer in &args.peers {
@@ -160,7 +160,10 @@ fn start_supervisor(
         .with_context(|| format!("opening {}", log_path.display()))?;
     let log_start = log.metadata().context("looking at the log")?.len();
 
-    let mut command = Command::new(std::env::current_exe().context("finding this program")?);
+    // The daemon reads a file that its settings name by itself, each time.
+    let password = password.filter(|_| !given.from_file.contains("password-file"));
+    let mut command =
+        systemd::in_own_unit(&std::env::current_exe().context("finding this program")?);
     command.arg("supervise");
     if args.launch.no_restart {
         command.arg("--no-restart");

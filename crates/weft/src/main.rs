@@ -33,7 +33,10 @@ mod patience;
 mod ping;
 mod privilege;
 mod proxy;
+mod settings;
 mod stop;
+mod systemd;
+mod takeover;
 mod usage;
 mod variables;
 mod verbs;
@@ -43,13 +46,15 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use args::parse::{Given, Invocation, WrongUse};
-use args::{PageArgs, Verb};
+use args::{ConfigAction, PageArgs, Verb};
 use called::CalledAs;
 use client::Client;
 use failure::Outcome;
 use mistake::Mistake;
 
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    linux::proc::load_no_resolvers();
     let mut words = std::env::args_os();
     let name = words.next().and_then(|word| word.into_string().ok());
     let program = CalledAs::called(name.as_deref());
@@ -69,14 +74,11 @@ fn main() -> ExitCode {
         .and_then(|words| args::parse::parse(program, &words, &|name| std::env::var_os(name)));
     let client = |verb: Option<&str>, json| Client::new(program, called::codes(verb), json);
     match parsed {
-        Ok(Invocation {
-            name,
-            verb,
-            given,
-            json,
-        }) => {
-            let client = client(Some(&name), json);
-            match run(client, verb, &given) {
+        Ok(invocation) => {
+            let name = invocation.name.clone();
+            let client = client(Some(&name), invocation.json);
+            let complete = settings::add_file(program, invocation);
+            match complete.and_then(|Invocation { verb, given, .. }| run(client, verb, &given)) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(failure) => ending::report(&client, Some(&name), failure),
             }
@@ -100,6 +102,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Daemon(args) => launch::daemon(&client, &args, given),
         Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),
+        Verb::Takeover(args) => takeover::takeover(&client, &args),
         Verb::Upgrade => handover::upgrade(&client),
         Verb::Reload => handover::reload(&client),
         Verb::Reset(args) => stop::reset(&client, &args),
@@ -118,7 +121,11 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::DnsLookup(args) => names::lookup(&client, &args),
         Verb::DnsArgs => names::args(&client),
         Verb::Env(args) => proxy::env(&client, &args),
-        Verb::Config => proxy::config(&client),
+        Verb::Config(args) => match args.action {
+            None => proxy::config(&client),
+            Some(ConfigAction::Check) => settings::check(&client, args.file),
+            Some(ConfigAction::Schema) => settings::schema(&client),
+        },
         Verb::Prime => verbs::prime(&client),
         Verb::Rmpeer(args) => verbs::rmpeer(&client, &args),
         Verb::Wg(args) => wireguard::wg(&client, &args),

@@ -14,7 +14,7 @@ use crate::config::{plugin, proxy};
 use crate::failure::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables::{run_dir, state_dir};
-use crate::{absence, hints};
+use crate::{absence, hints, systemd};
 
 /// How long a daemon that hands its addresses over goes on running (spec/ipam.md 7).
 const FAREWELL: Duration = Duration::from_millis(500);
@@ -108,8 +108,9 @@ fn hand_over(client: &Client) {
 }
 
 /// Ends supervisor and daemon and waits until they are gone; whether there was one.
-fn end_daemon() -> Result<bool, Failure> {
-    let mut found = false;
+pub(crate) fn end_daemon() -> Result<bool, Failure> {
+    let mut found = Lock::holder(&state_dir()).is_some();
+    systemd::stop_service()?;
     // The supervisor first: it ends its daemon, and would start another one.
     if let Some(pid) = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK) {
         found = true;

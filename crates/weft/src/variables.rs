@@ -1,7 +1,7 @@
 //! Variables of the environment that no flag stands for. Those that stand for a flag are declared with it
 //! (`env` in `args`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use daemon::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 
@@ -73,7 +73,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 13] = [
+const FOLLOWED: [(&str, &str); 15] = [
     (
         "DOCKER_CERT_PATH",
         "certificates of the proxy with --tls (~/.docker)",
@@ -83,6 +83,10 @@ const FOLLOWED: [(&str, &str); 13] = [
         "launch refuses a tcp:// engine then: it speaks no TLS to it",
     ),
     ("HOME", "where .docker is"),
+    (
+        "INVOCATION_ID",
+        "launch: it runs in a unit of systemd, and makes none of its own",
+    ),
     (
         "LISTEN_FDS",
         "daemon: how many sockets the service manager has bound for it",
@@ -97,6 +101,7 @@ const FOLLOWED: [(&str, &str); 13] = [
         "PATH",
         "where nft and iptables are, before the usual places",
     ),
+    ("WEAVE_CONTAINER_NAME", "takeover: as --container"),
     ("WEAVE_CIDR", "of a container: its addresses, or none"),
     (
         "WEAVE_WAIT_SECS",
@@ -152,6 +157,21 @@ pub(crate) fn state_dir() -> PathBuf {
 /// Where sockets and run files are.
 pub(crate) fn run_dir() -> PathBuf {
     directory(&RUN_DIR, DEFAULT_RUN_DIR)
+}
+
+/// Whether this is the one daemon of its machine, to which the usual files and units belong.
+pub(crate) fn has_usual_directories() -> bool {
+    state_dir() == Path::new(DEFAULT_STATE_DIR) && run_dir() == Path::new(DEFAULT_RUN_DIR)
+}
+
+/// Where settings are, unless a file is named.
+pub(crate) fn settings_file() -> PathBuf {
+    let directory = if has_usual_directories() {
+        "/etc/weft".into()
+    } else {
+        state_dir()
+    };
+    directory.join("weft.toml")
 }
 
 fn directory(variable: &Variable, default: &str) -> PathBuf {

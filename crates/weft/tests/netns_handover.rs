@@ -74,7 +74,7 @@ fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
     };
     if full.is_some() {
         let seen = steady::during(&a.namespace, to, load, || (0..4).for_each(|_| rest()));
-        lab::say(&format!("{path}without upgrades: {seen:?}"));
+        lab::say(&format!("{path}without upgrades: {seen:?}\n"));
     }
     let seen = steady::during(&a.namespace, to, load, || {
         for program in [&this, &previous] {
@@ -87,7 +87,7 @@ fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
             }
         }
     });
-    full.inspect(|_| lab::say(&format!("{path}with four: {seen:?}")));
+    full.inspect(|_| lab::say(&format!("{path}with four: {seen:?}\n")));
     assert!(seen.lost * 1000 <= seen.sent, "{seen:?}");
     assert_eq!(hosts.each_ref().map(|host| settled(host, path)), before);
 }
@@ -221,6 +221,43 @@ fn the_new_program_is_the_one_that_is_started_again_and_stopped() {
     a.weft(&["stop"]).ok();
     assert_eq!(a.processes(), []);
     assert!(!a.path("run/weft.handover.sock").exists());
+}
+
+#[test]
+fn a_reload_takes_all_of_the_file_or_nothing_and_names_what_needs_a_restart() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b, c] = lab.hosts(["a", "b", "c"]);
+    let write = |text: &str| std::fs::write(a.path("state/weft.toml"), text).expect("written");
+    let first = "no-discovery = true\npeers = [\"192.168.77.2\"]\n";
+    write(first);
+    [&b, &c, &a]
+        .iter()
+        .for_each(|host| host.launch(&[BY_WIREGUARD]));
+    let (before, daemon) = (settled(&b, " wireguard "), a.daemon_pid());
+    let second = "no-discovery = true\npeers = [\"192.168.77.2\", \"192.168.77.3\"]\nstatus-addr = \"127.0.0.1:7782\"\n";
+    let answers = |port: u16| a.shell(&format!("curl -sf 127.0.0.1:{port}/status")).code == 0;
+    for (more, why) in [
+        ("mtu = 1300", "only a restart changes mtu"),
+        ("mtu = true", "weft.toml:4: mtu: expected a number"),
+    ] {
+        write(&format!("{second}{more}"));
+        let answer = a.weft(&["reload"]);
+        assert!(answer.code == 1 && answer.err.contains(why), "{answer:?}");
+        assert_eq!(
+            (a.daemon_pid(), answers(6782), answers(7782)),
+            (daemon, true, false)
+        );
+        assert_eq!(a.status("targets").trim(), "192.168.77.2");
+    }
+    assert_eq!(settled(&b, " wireguard "), before);
+    write(second);
+    a.weft(&["reload"]).ok();
+    assert_eq!((answers(6782), answers(7782)), (false, true));
+    a.wait_established(2);
+    write(first);
+    a.weft(&["reload"]).ok();
+    assert_eq!(a.status("targets").trim(), "192.168.77.2");
+    assert_eq!(report(&a)["Connections"][0]["Address"], "192.168.77.2:6783");
 }
 
 fn upgrade(host: &Host, program: &Path) {

@@ -16,6 +16,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+pub mod bolt;
 pub mod cidr;
 mod compact;
 pub mod delta;

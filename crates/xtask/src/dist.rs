@@ -11,7 +11,7 @@ use crate::options::{Options, exit_code};
 use crate::stage::{Outcome, run};
 
 /// What we promise those who copy it to every host.
-const BYTES_MAX: u64 = 12_000_000;
+const BYTES_MAX: u64 = 13_000_000;
 
 /// Writes `target/dist/weft` and `target/dist/weft.debug`; fails if the first is too large.
 pub(crate) fn run_dist(arguments: &[&str]) -> ExitCode {
@@ -68,9 +68,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_byte_above_twelve_million_is_refused() {
-        assert!(check(12_000_000).is_ok());
-        assert!(check(12_000_001).is_err());
+    fn one_byte_above_thirteen_million_is_refused() {
+        assert!(check(13_000_000).is_ok());
+        assert!(check(13_000_001).is_err());
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! `kernels/hosts.sh` is the script, `kernels/init.sh` what makes a machine of a kernel. Given the path of an original,
 //! `kernels/mixes.sh` runs as well, where kernels forward between both: this machine's may lack what the original needs.
 //! `kernels/wireguard.sh` has a kernel's WireGuard as the peer of ours, and `kernels/paths.sh` has daemons use it.
+//! `kernels/takeover.sh` takes the place of originals that have Open vSwitch.
 
 mod guest;
 
@@ -24,12 +25,16 @@ use crate::stage::{Outcome, own_program};
 use crate::stopwatch::Stopwatch;
 use guest::{Guest, Load};
 
+pub(crate) use guest::MIRROR;
+
 /// What is tried, in the words of a shell.
 const SCRIPT: &str = include_str!("kernels/hosts.sh");
 /// What is tried with originals and with the kernel's WireGuard, and on which kernel.
 const MIXES: &str = include_str!("kernels/mixes.sh");
 const WIREGUARD: &str = include_str!("kernels/wireguard.sh");
 const PATHS: &str = include_str!("kernels/paths.sh");
+const TAKEOVER: &str = include_str!("kernels/takeover.sh");
+const NAMES: [&str; 5] = ["hosts", "paths", "wireguard", "mixes", "takeover"];
 /// What stands in front of those with cables.
 const LINE: &str = include_str!("kernels/line.sh");
 const MIXED: usize = 1;
@@ -52,6 +57,8 @@ const DEBIAN: [(&str, &str); 4] = [
 struct Plan {
     /// Kernels by the start of their version; none for all.
     only: Vec<String>,
+    /// One of [`NAMES`]; none for all.
+    script: Option<String>,
     weft: Option<PathBuf>,
     /// How long an emulated machine sleeps, in seconds.
     asleep: u64,
@@ -77,6 +84,7 @@ impl Plan {
     fn read(arguments: &[&str]) -> Outcome<Self> {
         let mut plan = Self {
             only: Vec::new(),
+            script: None,
             weft: None,
             asleep: ASLEEP,
         };
@@ -84,6 +92,15 @@ impl Plan {
         while let Some(name) = options.next_name() {
             match name {
                 "--kernel" => plan.only.push(options.value()?.to_owned()),
+                "--script" => match options.value()? {
+                    name if NAMES.contains(&name) => plan.script = Some(name.to_owned()),
+                    name => {
+                        return Err(format!(
+                            "there is no script {name}, but {}",
+                            NAMES.join(", ")
+                        ));
+                    }
+                },
                 "--asleep" => plan.asleep = options.number()?,
                 "--weft" => plan.weft = Some(PathBuf::from(options.value()?)),
                 _ => return options.unknown(),
@@ -94,6 +111,10 @@ impl Plan {
 
     fn wants(&self, version: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|asked| is_release(version, asked))
+    }
+
+    fn runs(&self, script: &str) -> bool {
+        self.script.as_ref().is_none_or(|only| only == script)
     }
 
     fn run(self) -> Outcome<bool> {
@@ -119,44 +140,57 @@ impl Plan {
         let xtask = PathBuf::from(own_program());
 
         let mut reports = Vec::new();
-        if self.wants(own) {
+        if self.wants(own) && self.runs("hosts") {
             println!("\n== this machine's own kernel");
             reports.push(run_script(&mut on_this_machine(&weft, &xtask))?);
         }
         for (version, suite) in DEBIAN.iter().filter(|(version, _)| self.wants(version)) {
             println!("\n== kernel {version} of Debian {suite}, emulated");
             let guest = Guest::get(version, suite)?;
-            let load = Load::new(SCRIPT, &weft, &xtask);
-            reports.push(run_script(&mut guest.command(&load, self.asleep)?)?);
-            let script = format!("{LINE}\n{PATHS}");
-            let load = Load::new(&script, &weft, &xtask);
-            reports.push(run_script(&mut guest.command(&load, 0)?)?);
-        }
-        let (version, suite) = DEBIAN[MIXED];
-        if self.wants(version) {
-            println!("\n== with the WireGuard of kernel {version}, emulated");
-            let guest = Guest::get(version, suite)?;
-            let load = Load::new(WIREGUARD, &weft, &xtask);
-            reports.push(run_script(&mut guest.command(&load, 0)?)?);
-        }
-        match weaver::path() {
-            _ if !self.wants(version) => {}
-            None => println!("\nskipped: kernels between Weft and originals; {PEER} names none"),
-            Some(original) => {
-                let guest = Guest::get(version, suite)?;
-                for (how, sealed) in [("in clear", ""), ("by IPsec", "yes")] {
-                    println!("\n== with originals {how}, on kernel {version}, emulated");
-                    let script = format!("SEALED={sealed}\n{}\n{LINE}\n{MIXES}", become_original());
-                    let load = Load::new(&script, &weft, &xtask).with_original(&original)?;
-                    reports.push(run_script(&mut guest.command(&load, 0)?)?);
+            let paths = format!("{LINE}\n{PATHS}");
+            for (name, script, asleep) in [("hosts", SCRIPT, self.asleep), ("paths", &paths, 0)] {
+                if self.runs(name) {
+                    let load = Load::new(script, &weft, &xtask);
+                    reports.push(run_script(&mut guest.command(&load, asleep)?)?);
                 }
             }
+        }
+        if self.wants(DEBIAN[MIXED].0) {
+            reports.extend(self.run_with_peers(&weft, &xtask)?);
         }
         println!();
         for report in &reports {
             println!("{report}");
         }
         Ok(reports.iter().all(|report| report.failure.is_none()))
+    }
+
+    /// The scripts that have another's program as a peer, on one kernel.
+    fn run_with_peers(&self, weft: &Path, xtask: &Path) -> Outcome<Vec<Report>> {
+        let (version, suite) = DEBIAN[MIXED];
+        let (guest, mut reports) = (Guest::get(version, suite)?, Vec::new());
+        if self.runs("wireguard") {
+            println!("\n== with the WireGuard of kernel {version}, emulated");
+            reports.push(run_script(
+                &mut guest.command(&Load::new(WIREGUARD, weft, xtask), 0)?,
+            )?);
+        }
+        let Some(original) = weaver::path() else {
+            println!("\nskipped: kernels between Weft and originals; {PEER} names none");
+            return Ok(reports);
+        };
+        let all = [
+            ("mixes", "in clear", "", MIXES),
+            ("mixes", "by IPsec", "yes", MIXES),
+            ("takeover", "that are taken over", "yes", TAKEOVER),
+        ];
+        for (_, how, sealed, script) in all.into_iter().filter(|(name, ..)| self.runs(name)) {
+            println!("\n== with originals {how}, on kernel {version}, emulated");
+            let script = format!("SEALED={sealed}\n{}\n{LINE}\n{script}", become_original());
+            let load = Load::new(&script, weft, xtask).with_original(&original)?;
+            reports.push(run_script(&mut guest.command(&load, 0)?)?);
+        }
+        Ok(reports)
     }
 }
 

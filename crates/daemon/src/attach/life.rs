@@ -17,6 +17,8 @@ use crate::task::{Task, Tasks, wait_to_be_stopped};
 
 /// News that wait to be taken in.
 const NEWS_MAX: usize = 256;
+/// How long a start waits for the engine, which at boot may have a socket and wait for us. It says later what runs.
+const ENGINE_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// What is heard of beside the looks at the host.
 enum News {
@@ -89,7 +91,10 @@ impl Follow {
     /// Of those whose engine cannot be asked nothing is given back.
     async fn prune(&self, life: &Life) -> Result<(), AddressError> {
         let running = match &self.docker {
-            Some(docker) => docker.running().await,
+            Some(docker) => {
+                let asked = tokio::time::timeout(ENGINE_PATIENCE, docker.running()).await;
+                asked.unwrap_or_else(|_| Err(DockerError::Refused("not up yet".to_owned())))
+            }
             None => Err(DockerError::Refused("not used".to_owned())),
         };
         if let Err(error) = &running {

@@ -20,6 +20,7 @@ use super::messages::{
 };
 use crate::docker::Offer;
 use crate::http::App;
+use crate::store::Store;
 use crate::{random, task};
 
 /// Both drivers, behind whichever socket.
@@ -28,7 +29,12 @@ pub(super) struct Plugin {
     pub(super) offer: Arc<Offer>,
     /// Whether multicast leaves by those networks that were made since we began.
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
+    /// Keeps those: an engine that starts its containers at boot answers nobody until they run.
+    pub(super) store: Arc<Store>,
 }
+
+/// Name of the record with them.
+pub(super) const NETWORKS: &str = "docker_networks";
 
 /// Why a call has no answer.
 #[derive(Debug)]
@@ -85,7 +91,7 @@ impl Plugin {
             "FreeNetwork" => Ok(Value::Null),
             "DeleteNetwork" => {
                 let request: CreateNetwork = read(body)?;
-                self.networks().remove(&request.network);
+                self.change_networks(|all| all.remove(&request.network));
                 Ok(json!({}))
             }
             "Leave" => Ok(json!({})),
@@ -119,11 +125,19 @@ impl Plugin {
     }
 
     fn note(&self, network: &str, is_multicast: bool) {
-        self.networks().insert(network.to_owned(), is_multicast);
+        self.change_networks(|all| all.insert(network.to_owned(), is_multicast));
+    }
+
+    fn change_networks(&self, change: impl FnOnce(&mut BTreeMap<String, bool>) -> Option<bool>) {
+        let mut networks = self.networks();
+        change(&mut networks);
+        if let Err(error) = self.store.put(NETWORKS, &*networks) {
+            tracing::warn!(%error, "after a restart the engine is asked about its networks");
+        }
     }
 
     /// Whether multicast leaves by a network; the engine remembers it for those of earlier days.
-    async fn is_multicast(&self, network: &str) -> Result<bool, Complaint> {
+    pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, Complaint> {
         let options = &self.offer.options;
         if options.is_managed {
             return Ok(options.multicast);

@@ -77,6 +77,8 @@ struct Settings {
 /// Its place in one network.
 #[derive(Debug, Deserialize)]
 struct Seat {
+    #[serde(rename = "NetworkID", default)]
+    network: String,
     #[serde(rename = "EndpointID", default)]
     endpoint: String,
     #[serde(rename = "IPAddress", default)]
@@ -119,6 +121,8 @@ impl Plugin {
             let address = seat.address.parse::<Ipv4Addr>().ok();
             if let Some(address) = address.filter(|_| is_there) {
                 is_ours = true;
+                // The original may have made it: now is the time to ask, not at the next boot.
+                let _ = self.is_multicast(&seat.network).await;
                 self.register(&guest, seat, address).await;
             }
         }

@@ -170,7 +170,7 @@ fn older_state_is_upgraded_and_a_copy_kept() {
 #[test]
 fn one_step_back_works_two_are_refused_by_name_and_no_backup_comes_back_by_itself() {
     let directory = Scratch::new("releases");
-    let open = |release| {
+    let open = |release: u32| {
         let upgrades: &[Upgrade] = if release == 3 { &[|_| Ok(())] } else { &[] };
         Store::open_with(
             directory.path(),
@@ -179,7 +179,7 @@ fn one_step_back_works_two_are_refused_by_name_and_no_backup_comes_back_by_itsel
             &format!("{release}.0.0"),
         )
     };
-    let mut last = None;
+    let mut last: Option<usize> = None;
     for (step, release) in [1, 2, 1, 2, 3, 2].into_iter().enumerate() {
         let store = open(release).expect("a neighbour wrote it");
         assert_eq!(store.get("step").expect("get"), last);

@@ -219,6 +219,23 @@ impl Store {
         Ok((store, Ok(saved)))
     }
 
+    /// Whose rows these are, and about which range; `None` if there are none.
+    pub(super) fn owner(
+        rows: &[(String, Vec<u8>)],
+    ) -> Result<Option<(PeerName, Subnet)>, RestoreError> {
+        let owner = |(_, header): &(String, Vec<u8>)| {
+            let header: HeaderRow = parse(HEADER, header)?;
+            Ok((
+                parse_name(HEADER, &header.peer)?,
+                parse_subnet(&header.range)?,
+            ))
+        };
+        rows.iter()
+            .find(|(name, _)| name == HEADER)
+            .map(owner)
+            .transpose()
+    }
+
     /// The ring as it is stored.
     pub(super) fn ring(&self) -> &[Entry] {
         &self.ring

@@ -5,16 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use netlink_sys::protocols::NETLINK_GENERIC;
 use zeroize::Zeroizing;
 
-use super::raw::{exchange, head, record};
-
-/// Who knows the number of each family, what to ask it, and its attributes.
-const CONTROLLER: u16 = 16;
-const GET_FAMILY: u8 = 3;
-const FAMILY_ID: u16 = 1;
-const FAMILY_NAME: u16 = 2;
+use super::generic::{Bytes, ask, attribute, attributes, family, find, nest};
+use super::raw::record;
 
 // Commands.
 const GET_DEVICE: u8 = 0;
@@ -39,14 +33,10 @@ const FAMILY: u16 = 1;
 const ADDRESS: u16 = 2;
 const PREFIX_BITS: u16 = 3;
 
-/// Marks an attribute that consists of attributes.
-const NESTED: u16 = 0x8000;
 /// Peers in one message: their attribute stays below 64 KiB.
 const PEERS_MAX: usize = 128;
 const INET: u16 = libc::AF_INET as u16;
 const INET6: u16 = libc::AF_INET6 as u16;
-
-type Bytes = Zeroizing<Vec<u8>>;
 
 /// The static key of an interface.
 pub type PrivateKey = Box<Zeroizing<[u8; 32]>>;
@@ -86,13 +76,7 @@ pub(crate) struct Family(u16);
 impl Family {
     /// Finds it; the kernel loads the module for that.
     pub(crate) fn find() -> io::Result<Self> {
-        let mut id = None;
-        let name = attribute(FAMILY_NAME, b"wireguard\0");
-        ask((CONTROLLER, GET_FAMILY), NLM_F_ACK, &[name], |answer| {
-            id = find(answer, FAMILY_ID).and_then(|id| id.try_into().ok());
-        })?;
-        let id = id.ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self(u16::from_ne_bytes(id)))
+        family("wireguard").map(Self)
     }
 
     /// Gives an interface its key and port. The same again change nothing.
@@ -216,53 +200,10 @@ fn read_socket_address(bytes: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-/// Sends a command of a family, and shows the attributes of each answer.
-fn ask(
-    (family, command): (u16, u8),
-    flags: u16,
-    all: &[Bytes],
-    mut each: impl FnMut(&[u8]),
-) -> io::Result<()> {
-    const VERSION: u8 = 1;
-    let body = joined(&[command, VERSION, 0, 0], all);
-    exchange((NETLINK_GENERIC, family), flags, &body, |answer| {
-        each(answer.get(4..).unwrap_or_default());
-    })
-}
-
-fn attribute(kind: u16, value: &[u8]) -> Bytes {
-    let bytes = u16::try_from(value.len()).expect("no message of ours is that long");
-    let fields = [(0, &head(kind, bytes)[..]), (4, value)];
-    record((4 + value.len()).next_multiple_of(4), &fields)
-}
-
-fn nest(kind: u16, all: &[Bytes]) -> Bytes {
-    attribute(kind | NESTED, &joined(&[], all))
-}
-
-fn joined(first: &[u8], all: &[Bytes]) -> Bytes {
-    let parts = std::iter::once(first).chain(all.iter().map(|part| &part[..]));
-    Zeroizing::new(parts.collect::<Vec<_>>().concat())
-}
-
-/// Kind and value of each, as far as they are whole.
-fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    std::iter::from_fn(move || {
-        let &[a, b, c, d] = rest.first_chunk()?;
-        let bytes = usize::from(u16::from_ne_bytes([a, b]));
-        let value = rest.get(4..bytes)?;
-        rest = rest.get(bytes.next_multiple_of(4)..).unwrap_or_default();
-        Some((u16::from_ne_bytes([c, d]) & !NESTED, value))
-    })
-}
-
-fn find(all: &[u8], wanted: u16) -> Option<&[u8]> {
-    attributes(all).find_map(|(kind, value)| (kind == wanted).then_some(value))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::netlink::generic::joined;
 
     #[test]
     fn a_peer_is_read_as_it_is_written_and_nothing_cut_short_is() {

@@ -10,6 +10,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_XFRM;
 use zeroize::Zeroizing;
 
+use super::generic::find;
 use super::raw::{self, head, record};
 
 const REQUEST_ID: [u8; 4] = u32::from_be_bytes(*b"weft").to_ne_bytes();
@@ -32,7 +33,10 @@ const GET_POLICY: u16 = 21;
 // Attributes.
 const TEMPLATE: u16 = 5;
 const AEAD: u16 = 18;
+const MARK: u16 = 21;
 const REPLAY_STATE: u16 = 23;
+/// Value and mask of the original's policies (spec/fastdp.md 4.4).
+const MARK_OF_ORIGINAL: u32 = 0x2_0000;
 
 /// One direction between two hosts.
 pub struct Association<'k> {
@@ -205,6 +209,38 @@ pub(crate) fn objects() -> io::Result<Vec<Object>> {
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
         all.extend(Object::policy(policy))
     })?;
+    Ok(all)
+}
+
+/// What the original has made there, associations first. Its policies are known by their mark, and its associations by being
+/// of its kind between two hosts that such a policy is for.
+pub(crate) fn of_original() -> io::Result<Vec<Object>> {
+    let (mut policies, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
+    let mark = [MARK_OF_ORIGINAL; 2].map(u32::to_ne_bytes).concat();
+    exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
+        if policy.get(168..).and_then(|all| find(all, MARK)) == Some(&mark) {
+            let id = record(64, &[(0, &policy[..56]), (60, &[policy[160]])]);
+            policies.push(Object {
+                kind: DELETE_POLICY,
+                id: [&id[..], &head(MARK, 8), &mark].concat(),
+            });
+            pairs.extend(
+                [[0..4, 16..20], [16..20, 0..4]].map(|ends| ends.map(|end| policy[end].to_vec())),
+            );
+        }
+    })?;
+    exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
+        // No request id, transport mode.
+        let is_alike =
+            state.get(208..215) == Some(&[&[0; 4], &INET[..], &[0]].concat()) && state[76] == ESP;
+        if is_alike && pairs.contains(&[56..60, 80..84].map(|end| state[end].to_vec())) {
+            all.push(Object {
+                kind: DELETE_ASSOCIATION,
+                id: [&state[56..76], &INET, &[ESP, 0]].concat(),
+            });
+        }
+    })?;
+    all.append(&mut policies);
     Ok(all)
 }
 

@@ -36,6 +36,9 @@ pub(crate) struct DaemonArgs {
     /// Host names or addresses, with a port if it is not 6783.
     #[arg(value_name = "PEER")]
     pub(crate) peers: Vec<String>,
+    /// Settings under the names of these flags, which win over them; empty for none [default: /etc/weft/weft.toml].
+    #[arg(long, value_name = "FILE", env = "WEFT_CONFIG")]
+    pub(crate) config: Option<String>,
     #[command(flatten, next_help_heading = "Mesh")]
     pub(crate) mesh: MeshFlags,
     #[command(flatten, next_help_heading = "Encryption")]

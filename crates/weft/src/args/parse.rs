@@ -4,7 +4,7 @@
 //! between and after other words, and the last of several. clap takes a narrower language, so words
 //! are brought into it by one step that knows nothing but the declaration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -28,20 +28,32 @@ pub(crate) struct Invocation {
     pub(crate) json: bool,
 }
 
+/// What stands for the words that are no flags.
+pub(crate) const PEERS: &str = "peers";
+
 /// The flags on the command line by name, with the values that count: what was typed, not what it means.
 #[derive(Default)]
-pub(crate) struct Given(BTreeMap<String, Vec<String>>);
+pub(crate) struct Given {
+    flags: BTreeMap<String, Vec<String>>,
+    /// Those that were not typed but come from the file of settings; perhaps [`PEERS`].
+    pub(crate) from_file: BTreeSet<String>,
+}
 
 impl Given {
     /// Whether a flag was given.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.flags.contains_key(name)
+    }
+
+    /// The values of one; none if it was not.
+    pub(crate) fn values(&self, name: &str) -> &[String] {
+        self.flags.get(name).map_or(&[], Vec::as_slice)
     }
 
     /// As the original's first log line shows flags, secrets blotted out.
     pub(crate) fn shown(&self) -> String {
         let shown: Vec<String> = self
-            .0
+            .flags
             .iter()
             .map(|(name, values)| match name.as_str() {
                 "password" | "token" => format!("{name}:<redacted>"),
@@ -51,16 +63,21 @@ impl Given {
         format!("map[{}]", shown.join(" "))
     }
 
-    /// The command line again, without the flags named.
+    /// The command line again, without the flags named, and without what the file says: that is read anew.
     pub(crate) fn without(&self, names: &[&str], words: &[String]) -> Vec<String> {
         let mut again: Vec<String> = self
-            .0
+            .flags
             .iter()
-            .filter(|(name, _)| !names.contains(&name.as_str()))
+            .filter(|(name, _)| !names.contains(&name.as_str()) && !self.from_file.contains(*name))
             .flat_map(|(name, values)| values.iter().map(move |v| format!("--{name}={v}")))
             .collect();
         again.push("--".to_owned());
-        again.extend(words.iter().cloned());
+        again.extend(
+            words
+                .iter()
+                .filter(|_| !self.from_file.contains(PEERS))
+                .cloned(),
+        );
         again
     }
 
@@ -76,7 +93,10 @@ impl Given {
             let first = if is_list { 0 } else { values.len() - 1 };
             Some((name(arg)?, values[first..].to_vec()))
         };
-        Self(verb.get_arguments().filter_map(typed).collect())
+        Self {
+            flags: verb.get_arguments().filter_map(typed).collect(),
+            from_file: BTreeSet::new(),
+        }
     }
 }
 
@@ -165,7 +185,7 @@ pub(crate) fn parse(
 
 /// The value of the variable that stands for a flag. An empty one counts as absent, but for the one
 /// that the original switches a listener off by.
-fn variable(arg: &Arg, environment: Environment<'_>) -> Option<OsString> {
+pub(crate) fn variable(arg: &Arg, environment: Environment<'_>) -> Option<OsString> {
     let name = arg.get_env()?;
     environment(name).filter(|value| !value.is_empty() || name == variables::STATUS_ADDR)
 }
@@ -198,7 +218,7 @@ fn convention(arg: Arg, variable: Option<OsString>) -> Arg {
     }
 }
 
-fn is_switch(arg: &Arg) -> bool {
+pub(crate) fn is_switch(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue)
 }
 
@@ -212,7 +232,7 @@ fn boolean(text: &str) -> Result<bool, &'static str> {
 }
 
 /// A flag's name without its dashes; words that are not flags have none.
-fn name(arg: &Arg) -> Option<String> {
+pub(crate) fn name(arg: &Arg) -> Option<String> {
     match arg.get_long() {
         Some(long) => Some(long.to_owned()),
         None => arg.get_short().map(String::from),

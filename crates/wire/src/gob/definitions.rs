@@ -28,6 +28,16 @@ pub mod nameserver {
     pub const GOSSIP: i64 = 65;
 }
 
+/// Ids of the types in [`STORED_RING`], [`STORED_OWNED`] and [`STORED_STRINGS`].
+pub mod stored {
+    /// Struct Ring.
+    pub const RING: i64 = 65;
+    /// The map.
+    pub const OWNED: i64 = 68;
+    /// The slice.
+    pub const STRINGS: i64 = 65;
+}
+
 /// Definition of the features map.
 pub const FEATURES: [u8; 15] = hex("0eff81040102ff8200010c010c0000");
 
@@ -78,6 +88,24 @@ pub const NAMESERVER_GOSSIP: [u8; 170] = hex(
      4416464720106000108486f73746e616d65010c00010756657273696f6e0104000109546f6d6273746f6e65010400\
      0000",
 );
+
+/// Definitions of Ring alone.
+pub const STORED_RING: [u8; 176] = hex(
+    "45ff810301010452696e6701ff82000105010553746172740106000103456e640106000104506565720106000107\
+     456e747269657301ff86000105536565647301ff8800000016ff8502010107656e747269657301ff860001ff8400\
+     0034ff83030102ff840001040105546f6b656e010600010450656572010600010756657273696f6e010600010446\
+     72656501060000001dff870201010f5b5d6d6573682e506565724e616d6501ff880001060000",
+);
+
+/// Definitions of the map of owned addresses.
+pub const STORED_OWNED: [u8; 128] = hex(
+    "0fff87040102ff8800010c01ff82000027ff81030102ff82000102010b4973436f6e7461696e6572010200010543\
+     6964727301ff860000001dff850201010e5b5d616464726573732e4349445201ff860001ff84000029ff83030101\
+     044349445201ff8400010201044164647201060001095072656669784c656e0104000000",
+);
+
+/// Definition of a slice of strings.
+pub const STORED_STRINGS: [u8; 13] = hex("0cff81020102ff8200010c0000");
 
 /// Bytes from lower-case hex; blanks are skipped. Evaluated by the compiler, which rejects a
 /// length that does not match.

@@ -1,11 +1,103 @@
-//! Values of the original's database (spec/gob.md 6.6), each a gob stream of its own. Weft only
-//! reads them, to keep addresses across an upgrade in place.
+//! The original's database (spec/ipam.md 8): a [bucket](crate::bolt) whose values are each a gob stream of their own
+//! (spec/gob.md 6.6). It is read when a host is taken over, and written when it is given back.
 
 use std::collections::BTreeMap;
 
-use super::{Ring, bounded, name_of, take_ring};
+use super::{Ring, bounded, name_of, put_ring, take_ring};
 use crate::PeerName;
-use crate::gob::{GobError, Stream};
+use crate::bolt::{self, BoltError, Bucket};
+use crate::gob::{self, Encoder, GobError, Stream, definitions};
+
+const BUCKET: &[u8] = b"top";
+const VERSION: &str = "version";
+const PEER_NAME: &str = "peername";
+const RING: &str = "ring";
+const OWNED: &str = "ownedAddresses";
+const DIRECT_PEERS: &str = "directPeers";
+/// Major and minor; another major is another format.
+const FORMAT: [u8; 2] = [1, 0];
+
+/// All of it that matters outside Kubernetes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Database {
+    /// Whose it is, and the ring; both once there has been one.
+    pub ring: Option<(PeerName, Ring)>,
+    /// By identifier.
+    pub owned: BTreeMap<String, Owned>,
+    /// Targets as they were typed.
+    pub direct_peers: Vec<String>,
+}
+
+/// Why a file is not taken for one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DatabaseError {
+    /// Its pages.
+    #[error(transparent)]
+    File(#[from] BoltError),
+    /// Its bucket is not that of Weave Net 2.
+    #[error("it is the database of another program, or of a version that is not known")]
+    Version,
+    /// One of its values.
+    #[error("it is damaged: {0}: {1}")]
+    Value(&'static str, GobError),
+}
+
+impl Database {
+    /// Reads a whole file.
+    pub fn decode(file: &[u8]) -> Result<Self, DatabaseError> {
+        fn value<T>(
+            bucket: &Bucket<'_>,
+            key: &'static str,
+            decode: fn(&[u8]) -> Result<T, GobError>,
+        ) -> Result<Option<T>, DatabaseError> {
+            let decoded = bucket.get(key.as_bytes()).map(|value| decode(value));
+            decoded
+                .transpose()
+                .map_err(|error| DatabaseError::Value(key, error))
+        }
+        let bucket = bolt::read(file, BUCKET)?;
+        if bucket
+            .get(VERSION.as_bytes())
+            .and_then(|format| format.first())
+            != FORMAT.first()
+        {
+            return Err(DatabaseError::Version);
+        }
+        // The name is written first.
+        let name = value(&bucket, PEER_NAME, decode_peer_name)?;
+        let nameless = DatabaseError::Value(PEER_NAME, GobError::Truncated);
+        let ring = value(&bucket, RING, decode_ring)?
+            .map(|ring| name.map(|name| (name, ring)).ok_or(nameless));
+        Ok(Self {
+            ring: ring.transpose()?,
+            owned: value(&bucket, OWNED, decode_owned)?.unwrap_or_default(),
+            direct_peers: value(&bucket, DIRECT_PEERS, decode_direct_peers)?.unwrap_or_default(),
+        })
+    }
+
+    /// A whole file.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut values = vec![
+            (VERSION, FORMAT.to_vec()),
+            (OWNED, encode_owned(&self.owned)),
+            (DIRECT_PEERS, encode_direct_peers(&self.direct_peers)),
+        ];
+        if let Some((name, ring)) = &self.ring {
+            let (mut of_name, mut of_ring) = (Vec::new(), Encoder::new());
+            gob::put_uint_message(&mut of_name, name.to_u64());
+            of_ring.definitions(&definitions::STORED_RING);
+            of_ring.record(definitions::stored::RING, |record| put_ring(record, ring));
+            values.extend([(PEER_NAME, of_name), (RING, of_ring.finish())]);
+        }
+        bolt::write(
+            BUCKET,
+            &values
+                .iter()
+                .map(|(key, value)| (key.as_bytes(), &value[..]))
+                .collect(),
+        )
+    }
+}
 
 /// Most identifiers, and most addresses of one, that are read.
 const OWNED_MAX: usize = 256 * 1024;
@@ -59,4 +151,37 @@ pub fn decode_direct_peers(value: &[u8]) -> Result<Vec<String>, GobError> {
     targets
         .map(|target| target.as_str("directPeers").map(str::to_owned))
         .collect()
+}
+
+fn encode_owned(owned: &BTreeMap<String, Owned>) -> Vec<u8> {
+    let mut encoder = Encoder::new();
+    encoder.definitions(&definitions::STORED_OWNED);
+    encoder.value(definitions::stored::OWNED, |out| {
+        gob::put_uint(out, owned.len() as u64);
+        for (ident, held) in owned {
+            gob::put_string(out, ident);
+            gob::put_record(out, |record| {
+                record.bool(0, held.is_container);
+                record.list(1, held.cidrs.len(), |out| {
+                    for (address, prefix_len) in &held.cidrs {
+                        gob::put_record(out, |cidr| {
+                            cidr.uint(0, u64::from(*address));
+                            cidr.int(1, i64::from(*prefix_len));
+                        });
+                    }
+                });
+            });
+        }
+    });
+    encoder.finish()
+}
+
+fn encode_direct_peers(peers: &[String]) -> Vec<u8> {
+    let mut encoder = Encoder::new();
+    encoder.definitions(&definitions::STORED_STRINGS);
+    encoder.value(definitions::stored::STRINGS, |out| {
+        gob::put_uint(out, peers.len() as u64);
+        peers.iter().for_each(|peer| gob::put_string(out, peer));
+    });
+    encoder.finish()
 }

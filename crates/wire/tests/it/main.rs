@@ -5,6 +5,7 @@
 )]
 
 mod capture;
+mod database;
 mod ethernet;
 mod gob;
 mod handshake;

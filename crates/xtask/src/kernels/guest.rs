@@ -16,7 +16,7 @@ use crate::tidy::workspace_root;
 /// What turns a kernel into a system.
 const INIT: &str = include_str!("init.sh");
 
-const MIRROR: &str = "http://deb.debian.org/debian";
+pub(crate) const MIRROR: &str = "http://deb.debian.org/debian";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Of a kernel's package, what is needed.
@@ -76,6 +76,9 @@ impl<'a> Load<'a> {
         let firewall = find("iptables-legacy").ok_or("please install iptables")?;
         self.files
             .push((original.to_owned(), "bin/original".to_owned()));
+        let tool = Some(original.with_file_name("weaveutil")).filter(|tool| tool.exists());
+        self.files
+            .extend(tool.map(|tool| (tool, "bin/weaveutil".to_owned())));
         self.files.push((firewall, "bin/iptables".to_owned()));
         let parts = explain(Path::new(FIREWALL_PARTS), fs::read_dir(FIREWALL_PARTS))?;
         for part in parts.flatten().map(|part| part.path()) {

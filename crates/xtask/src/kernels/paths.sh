@@ -127,6 +127,27 @@ transfer y w 1
 untripped "after kill -9"
 echo "ok two kernels forward while a daemon is killed, and the next one goes on with its interface"
 
+outlasts_upgrades() { # what carries
+	on in-y ping -q -i 0.05 10.32.0.2 >"$HERE/pings" 2>&1 &
+	for host in x y; do must weft $host upgrade; done
+	kill -INT $(ip netns pids in-y)
+	wait $!
+	# The last one may be on its way.
+	awk '/transmitted/ { exit $1 < 10 || $1 - $4 > 1 }' "$HERE/pings" || fail "pings over upgrades by $1: $(cat "$HERE/pings")"
+	must says x y "$1"
+	transfer x y 3
+	untripped "at upgrades"
+}
+outlasts_upgrades 'wireguard (kernel)'
+[ "$(key x)" = "$before" ] || fail "the successor has another key"
+transfer y w 1
+must on y nft "add table inet lab { chain in { type filter hook input priority 0; iifname to-x udp dport 6785 drop; }; }"
+both x y ' fastdp .*cipher=aes-256-gcm'
+outlasts_upgrades ' fastdp '
+must on y nft delete table inet lab
+both x y 'wireguard (kernel)'
+echo "ok both ends are upgraded under the kernel's WireGuard and under IPsec, and no ping is lost"
+
 for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1000; done
 both x y 'wireguard (kernel).* mtu=878 '
 transfer x y 3

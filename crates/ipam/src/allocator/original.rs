@@ -1,0 +1,217 @@
+//! Durable rows out of what the original keeps, and back (spec/ipam.md 8), for a host that changes hands.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use wire::ipam::Ring;
+use wire::ipam::stored::Owned;
+use wire::{Ipv4Cidr, PeerName};
+
+use super::store::{Saved, Store, damaged};
+use crate::address::Subnet;
+use crate::rows::{RestoreError, RowWrite};
+
+/// Who holds which addresses, by identifier.
+type Holders = BTreeMap<String, Owned>;
+
+/// Why the original must not go on from these rows: it has no word for something in them, and would give out addresses that
+/// are in use.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ExportError {
+    /// They cannot be read.
+    #[error(transparent)]
+    Damaged(#[from] RestoreError),
+    /// It would vote anew.
+    #[error("the peers are still agreeing on how to divide the addresses")]
+    Election,
+    /// It would take the ring for the whole truth.
+    #[error("this peer lost its state once, and has not heard from all others since")]
+    Blank,
+    /// It would use them at once.
+    #[error("this peer was given addresses that it may not use yet")]
+    Fenced,
+    /// It would take them for free.
+    #[error("{0} is in a range of this peer, and in use at peer {1}")]
+    Occupied(Ipv4Addr, PeerName),
+    /// It would forget them.
+    #[error("{0} is in use here, and in a range of another peer")]
+    Displaced(Ipv4Cidr),
+    /// It would end the links of those who tell it otherwise.
+    #[error("part of the ring is not known to its owner {0} yet")]
+    Unheard(PeerName),
+}
+
+/// The rows of an allocator that has had this ring and these holders all along, and the range that they are about. What is
+/// held outside that range is left out. Whether the ring makes sense, [`Ipam::new`](crate::Ipam::new) says.
+pub fn import(
+    us: PeerName,
+    ring: &Ring,
+    holders: &Holders,
+) -> Result<(Subnet, Vec<RowWrite>), RestoreError> {
+    let size = ring
+        .end
+        .checked_sub(ring.start)
+        .filter(|size| size.is_power_of_two());
+    let range = size.and_then(|size| {
+        Ipv4Cidr::new(
+            ring.start.into(),
+            u8::try_from(size.leading_zeros() + 1).ok()?,
+        )
+    });
+    let universe = range.and_then(|range| Subnet::new(range).ok());
+    let universe = universe.ok_or_else(|| damaged("ring", "its range is no subnet"))?;
+    let mut store = Store::default();
+    store.put_ring(us, universe, &ring.entries, &ring.seeds);
+    for (ident, held) in holders {
+        let cidrs = held
+            .cidrs
+            .iter()
+            .filter(|(address, _)| universe.contains(*address));
+        for cidr in cidrs.filter_map(|(address, length)| Ipv4Cidr::new((*address).into(), *length))
+        {
+            store.put_owned(cidr, Some((ident.clone(), held.is_container)));
+        }
+    }
+    Ok((universe, store.take_changes()))
+}
+
+/// The ring, if there is one, and the holders that these rows tell of.
+pub fn export(rows: Vec<(String, Vec<u8>)>) -> Result<(Option<Ring>, Holders), ExportError> {
+    let Some((us, universe)) = Store::owner(&rows)? else {
+        return Ok((None, Holders::new()));
+    };
+    let saved = Store::open(rows, us, universe)?
+        .1
+        .expect("they are their owner's");
+    if let Some(obstacle) = obstacle(&saved) {
+        return Err(obstacle);
+    }
+    let mut holders = Holders::new();
+    for holding in saved.owned {
+        let held = holders.entry(holding.ident).or_default();
+        held.is_container = holding.is_container;
+        held.cidrs
+            .push((holding.cidr.address().to_bits(), holding.cidr.prefix_len()));
+    }
+    let range = universe.range();
+    let ring = Ring {
+        start: range.start,
+        end: range.end,
+        peer: us,
+        entries: saved.entries,
+        seeds: saved.seeds,
+    };
+    Ok((Some(ring).filter(|ring| !ring.entries.is_empty()), holders))
+}
+
+fn obstacle(saved: &Saved) -> Option<ExportError> {
+    let occupied =
+        |(address, user): (&u32, &PeerName)| ExportError::Occupied((*address).into(), *user);
+    let unheard = saved.cuts.iter().find(|cut| !cut.is_heard);
+    let has_ring = !saved.entries.is_empty();
+    let all = [
+        saved.election.as_ref().map(|_| ExportError::Election),
+        (has_ring && saved.remembers_nothing).then_some(ExportError::Blank),
+        (!saved.fence.is_empty() || !saved.unknown.is_empty()).then_some(ExportError::Fenced),
+        saved.occupants.first_key_value().map(occupied),
+        saved
+            .displaced
+            .first()
+            .map(|holding| ExportError::Displaced(holding.cidr)),
+        unheard.map(|cut| ExportError::Unheard(cut.owner)),
+    ];
+    all.into_iter().flatten().next()
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::Range;
+    use wire::ipam::Entry;
+
+    use super::*;
+
+    const START: u32 = 0x0a20_0000;
+    const US: PeerName = PeerName::from_u64(1);
+
+    fn sample() -> (Ring, Holders) {
+        let entry = |token, peer| Entry {
+            token,
+            peer: PeerName::from_u64(peer),
+            version: 3,
+            free: 100,
+        };
+        let entries = vec![entry(START, 1), entry(START + 128, 2)];
+        let ring = Ring {
+            start: START,
+            end: START + 256,
+            peer: US,
+            entries,
+            seeds: vec![US],
+        };
+        let held = Owned {
+            is_container: true,
+            cidrs: vec![(START + 1, 24), (START + 2, 25)],
+        };
+        (ring, [("web".to_owned(), held)].into())
+    }
+
+    fn rows(more: impl FnOnce(&mut Store)) -> Vec<(String, Vec<u8>)> {
+        let ((ring, holders), mut store) = (sample(), Store::default());
+        let (universe, rows) = import(US, &ring, &holders).unwrap();
+        assert_eq!(universe.to_string(), "10.32.0.0/24");
+        more(&mut store);
+        rows.into_iter()
+            .chain(store.take_changes())
+            .map(|row| (row.name, row.value.unwrap()))
+            .collect()
+    }
+
+    #[test]
+    fn what_is_imported_is_exported_as_it_was() {
+        let (ring, holders) = sample();
+        assert_eq!(export(rows(|_| {})), Ok((Some(ring), holders)));
+    }
+
+    #[test]
+    fn what_the_original_has_no_word_for_is_not_exported() {
+        let other = PeerName::from_u64(2);
+        let cidr = "10.32.0.200/24".parse().unwrap();
+        let fenced = rows(|store| store.put_fence(&[(Range::new(START, START + 8), other)]));
+        assert_eq!(export(fenced), Err(ExportError::Fenced));
+        let occupied = rows(|store| store.put_occupants(&[(START + 9, other)].into()));
+        assert_eq!(
+            export(occupied),
+            Err(ExportError::Occupied((START + 9).into(), other))
+        );
+        let displaced = rows(|store| store.put_displaced(cidr, Some(("db".to_owned(), true))));
+        assert_eq!(export(displaced), Err(ExportError::Displaced(cidr)));
+        assert_eq!(
+            export(rows(|store| store.put_blank(true))),
+            Err(ExportError::Blank)
+        );
+    }
+
+    #[test]
+    fn a_ring_over_what_is_no_subnet_is_not_imported() {
+        let (ring, holders) = sample();
+        for (start, end) in [
+            (START, START + 255),
+            (START + 1, START + 257),
+            (START, START),
+            (START, 0),
+        ] {
+            assert!(
+                import(
+                    US,
+                    &Ring {
+                        start,
+                        end,
+                        ..ring.clone()
+                    },
+                    &holders
+                )
+                .is_err()
+            );
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! A machine that boots: the real systemd as the first process of namespaces of its own, on a copy of this machine's files that
+//! lasts from boot to boot. Nothing else does: interfaces, rules, processes and `/run` end with each.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use crate::host::Answer;
+use crate::namespace::{next_id, run};
+use crate::patience::{LONG, try_for, wait_for, wait_until};
+use crate::program::{command, output, signal};
+use crate::{Lab, say, skip};
+
+const SCRIPT: &str = include_str!("machine.sh");
+
+/// One that runs or is off.
+pub struct Machine {
+    directory: PathBuf,
+    /// Of its control groups.
+    name: String,
+    /// What waits for its first process.
+    running: Option<Child>,
+    _lab: Lab,
+}
+
+impl Machine {
+    /// With these packages of Debian, which are installed on it alone; `None`, loudly, where that cannot be.
+    pub fn new(packages: &[&str]) -> Option<Self> {
+        let lab = Lab::plain()?;
+        let machine = Self {
+            directory: lab.directory().join("machine"),
+            name: next_id(),
+            running: None,
+            _lab: lab,
+        };
+        let made = Answer::new(&run(machine.step("make").args(packages)));
+        // What mount and apt-get end with.
+        if [32, 100].contains(&made.code) {
+            skip(&format!(
+                "no machine with systemd can be made here: {}",
+                made.err.lines().next_back().unwrap_or_default()
+            ));
+            return None;
+        }
+        made.ok();
+        Some(machine)
+    }
+
+    /// Where its directory `/root` is for us; commands run there.
+    pub fn home(&self) -> PathBuf {
+        self.directory.join("home")
+    }
+
+    /// Starts it, and waits until all its units are up.
+    pub fn boot(&mut self) {
+        let log =
+            File::create(self.directory.join("console")).expect("the lab's directory is writable");
+        let mut boot = self.step("boot");
+        boot.stdout(log.try_clone().expect("a file")).stderr(log);
+        self.running = Some(boot.spawn().expect("it starts"));
+        wait_for("the end of the boot", || {
+            self.first_process().ok_or("no process")?;
+            let said = self.try_run("systemctl is-system-running").out;
+            ["running", "degraded"]
+                .contains(&said.trim())
+                .then_some(())
+                .ok_or(said)
+        });
+    }
+
+    /// Shuts it down in order.
+    pub fn shut_down(&mut self) {
+        self.try_run("systemctl poweroff");
+        let mut child = self.running.take().expect("it runs");
+        wait_until("the machine to be off", || {
+            !matches!(child.try_wait(), Ok(None))
+        });
+    }
+
+    /// Pulls its plug.
+    pub fn cut_power(&mut self) {
+        signal(self.first_process().as_slice(), "KILL");
+        if let Some(mut child) = self.running.take() {
+            let _ = child.wait();
+        }
+    }
+
+    /// Runs lines of the shell on it.
+    pub fn try_run(&self, script: &str) -> Answer {
+        let first = self.first_process().expect("it runs").to_string();
+        // Among its control groups, as somebody who has logged in.
+        Answer::new(&run(self
+            .step("enter")
+            .args([&first, &format!("cd\n{script}")])))
+    }
+
+    /// Those have to succeed; returns what they printed.
+    pub fn run(&self, script: &str) -> String {
+        let answer = self.try_run(script);
+        assert_eq!(answer.code, 0, "{script}\n{}{}", answer.out, answer.err);
+        answer.out
+    }
+
+    /// Runs them until they do.
+    pub fn wait(&self, script: &str) -> String {
+        wait_for(script, || {
+            let answer = self.try_run(script);
+            if answer.code == 0 {
+                Ok(answer.out)
+            } else {
+                Err(answer.out + &answer.err)
+            }
+        })
+    }
+
+    fn step(&self, step: &str) -> Command {
+        let mut shell = command("sh");
+        shell
+            .args(["-ec", SCRIPT, SCRIPT, step, &self.name])
+            .arg(&self.directory);
+        shell
+    }
+
+    fn first_process(&self) -> Option<u32> {
+        let outer = self.running.as_ref()?.id();
+        let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children")).ok()?;
+        let pid = children.split(' ').next()?.parse().ok()?;
+        let is_booted = Path::new(&format!("/proc/{pid}/root/run/systemd/private")).exists();
+        let is_systemd = fs::read_to_string(format!("/proc/{pid}/comm")).ok()? == "systemd\n";
+        (is_systemd && is_booted).then_some(pid)
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            say(&fs::read_to_string(self.directory.join("console")).unwrap_or_default());
+            if self.first_process().is_some() {
+                say(&self.try_run("journalctl -b -n 80 -o cat").out);
+            }
+        }
+        if let Some(child) = &mut self.running {
+            // It takes the first process along.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        let _ = try_for("its control groups to be empty", LONG, || {
+            output(&mut self.step("remove"))
+        });
+    }
+}

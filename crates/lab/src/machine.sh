@@ -1,0 +1,86 @@
+# The steps in the life of a machine (`machine.rs`): STEP NAME DIRECTORY [WORD...]. `$0` is this text.
+step=$1 name=$2 here=$3
+shift 3
+root=$here/root
+
+hierarchies() { grep ' - cgroup2\? ' /proc/self/mountinfo | cut -d ' ' -f 5; }
+
+groups() { # one in each hierarchy, below that of the test: its limits hold for the machine
+	for hierarchy in $(hierarchies); do
+		case $(stat -f -c %T "$hierarchy") in
+		cgroup2fs) own=$(sed -n 's/^0:://p' /proc/$PPID/cgroup) ;;
+		*) own=$(sed -n "s/^[0-9]*:\(name=\)\?${hierarchy##*/}://p" /proc/$PPID/cgroup) ;;
+		esac
+		echo "$hierarchy$own/$name"
+	done
+}
+
+join() { # a part of those
+	for group in $(groups); do
+		for level in "$group" "$group/$1"; do
+			mkdir -p "$level"
+			for limit in cpuset.cpus cpuset.mems; do
+				[ ! -e "$level/cgroup.clone_children" ] || [ ! -e "$level/$limit" ] || echo "$(cat "$level/../$limit")" >"$level/$limit"
+			done
+		done
+		echo $$ >"$level/cgroup.procs"
+	done
+}
+
+assemble() {
+	mkdir -p "$root" "$here/upper" "$here/work" "$here/home" "$here/docker"
+	mount -t overlay -o "lowerdir=/,upperdir=$here/upper,workdir=$here/work" overlay "$root"
+	mkdir -p "$root/var/lib/docker"
+	mount --bind "$here/docker" "$root/var/lib/docker"
+	mount --bind "$here/home" "$root/root"
+	mount -t proc proc "$root/proc"
+	for part in dev run tmp; do mount -t tmpfs -o mode=755 tmpfs "$root/$part"; done
+	chmod 1777 "$root/tmp"
+	mkdir "$root/dev/net" "$root/dev/pts" "$root/dev/shm"
+	for device in null zero full random urandom tty net/tun; do cp -a /dev/$device "$root/dev/$device"; done
+	mount -t devpts -o newinstance,ptmxmode=666 devpts "$root/dev/pts"
+	ln -s pts/ptmx "$root/dev/ptmx"
+	ln -s /proc/self/fd "$root/dev/fd"
+}
+
+case $step in
+make) exec unshare --mount --pid --kill-child sh -ec "$0" "$0" install "$name" "$here" "$@" ;;
+install)
+	assemble
+	cp --remove-destination /etc/resolv.conf "$root/etc/resolv.conf"
+	printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$root/usr/sbin/policy-rc.d"
+	exec chroot "$root" sh -ec '
+		get() { DEBIAN_FRONTEND=noninteractive apt-get -qq -o Dpkg::Options::=--force-unsafe-io --no-install-recommends "$@"; }
+		get install systemd dbus "$@" || { get update && get install systemd dbus "$@"; }
+		# Nothing that this machine starts or has set up is to be had there, and nothing that touches the kernel.
+		rm -rf /etc/systemd/* /etc/fstab /etc/init.d /etc/docker /etc/weft /var/lib/weft /usr/local/bin/weft /etc/NetworkManager \
+			/lib/systemd/system-generators /lib/systemd/system/*.target.wants /usr/sbin/policy-rc.d /etc/machine-id
+		systemd-machine-id-setup
+		systemctl add-wants sysinit.target systemd-journald.service dbus.socket' sh "$@"
+	;;
+boot)
+	join machine
+	exec unshare --mount --pid --net --uts --ipc --cgroup --kill-child sh -ec "$0" "$0" init "$name" "$here"
+	;;
+init)
+	assemble
+	mount -t sysfs -o ro sysfs "$root/sys"
+	for part in fs kernel vm; do mount --bind -o ro "$root/proc/sys/$part" "$root/proc/sys/$part"; done
+	[ "$(hierarchies)" = /sys/fs/cgroup ] || mount -t tmpfs -o mode=755 tmpfs "$root/sys/fs/cgroup"
+	grep '^[^ ]* /sys/fs/cgroup[^ ]* cgroup2\? ' /proc/mounts | while read -r _ place kind options _; do
+		mkdir -p "$root$place"
+		mount -t "$kind" -o "$options" "$kind" "$root$place"
+	done
+	ip link set lo up
+	cd "$root"
+	pivot_root . mnt
+	umount -l mnt
+	mount --make-rshared /
+	exec env -i container=lab /lib/systemd/systemd --unit=multi-user.target
+	;;
+enter)
+	join machine/session
+	exec nsenter --target "$1" --all env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin sh -ec "$2"
+	;;
+remove) for group in $(groups); do [ ! -d "$group" ] || find "$group" -depth -type d -exec rmdir {} +; done ;;
+esac

@@ -1,0 +1,82 @@
+//! Generic netlink: families by name, and messages that are attributes behind a command (`linux/genetlink.h`).
+
+use std::io;
+
+use netlink_packet_core::NLM_F_ACK;
+use netlink_sys::protocols::NETLINK_GENERIC;
+use zeroize::Zeroizing;
+
+use super::raw::{exchange, head, record};
+
+/// Who knows the number of each family, what to ask it, and its attributes.
+const CONTROLLER: u16 = 16;
+const GET_FAMILY: u8 = 3;
+const FAMILY_ID: u16 = 1;
+const FAMILY_NAME: u16 = 2;
+/// Marks an attribute that consists of attributes.
+const NESTED: u16 = 0x8000;
+
+/// Part of a message, which may hold a key.
+pub(super) type Bytes = Zeroizing<Vec<u8>>;
+
+/// The number of a family; the kernel loads its module for that.
+pub(super) fn family(name: &str) -> io::Result<u16> {
+    let mut id = None;
+    ask(
+        (CONTROLLER, GET_FAMILY),
+        NLM_F_ACK,
+        &[text(FAMILY_NAME, name)],
+        |answer| {
+            id = find(answer, FAMILY_ID).and_then(|id| id.try_into().ok());
+        },
+    )?;
+    Ok(u16::from_ne_bytes(id.ok_or(io::ErrorKind::InvalidData)?))
+}
+
+pub(super) fn text(kind: u16, text: &str) -> Bytes {
+    attribute(kind, &[text.as_bytes(), &[0]].concat())
+}
+
+/// Sends a command of a family, and shows the attributes of each answer.
+pub(super) fn ask(
+    (family, command): (u16, u8),
+    flags: u16,
+    all: &[Bytes],
+    mut each: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    const VERSION: u8 = 1;
+    let body = joined(&[command, VERSION, 0, 0], all);
+    exchange((NETLINK_GENERIC, family), flags, &body, |answer| {
+        each(answer.get(4..).unwrap_or_default());
+    })
+}
+
+pub(super) fn attribute(kind: u16, value: &[u8]) -> Bytes {
+    let bytes = u16::try_from(value.len()).expect("no message of ours is that long");
+    let fields = [(0, &head(kind, bytes)[..]), (4, value)];
+    record((4 + value.len()).next_multiple_of(4), &fields)
+}
+
+pub(super) fn nest(kind: u16, all: &[Bytes]) -> Bytes {
+    attribute(kind | NESTED, &joined(&[], all))
+}
+
+pub(super) fn joined(first: &[u8], all: &[Bytes]) -> Bytes {
+    let parts = std::iter::once(first).chain(all.iter().map(|part| &part[..]));
+    Zeroizing::new(parts.collect::<Vec<_>>().concat())
+}
+
+/// Kind and value of each, as far as they are whole.
+pub(super) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let &[a, b, c, d] = rest.first_chunk()?;
+        let bytes = usize::from(u16::from_ne_bytes([a, b]));
+        let value = rest.get(4..bytes)?;
+        rest = rest.get(bytes.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes([c, d]) & !NESTED, value))
+    })
+}
+
+pub(super) fn find(all: &[u8], wanted: u16) -> Option<&[u8]> {
+    attributes(all).find_map(|(kind, value)| (kind == wanted).then_some(value))
+}

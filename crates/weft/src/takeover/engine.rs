@@ -1,0 +1,104 @@
+//! The few things that a takeover asks of Docker.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use api::client::{Endpoint, RequestError};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::variables;
+
+/// Longer than an engine takes to notice that a container has ended.
+const ENDING: Duration = Duration::from_secs(2);
+
+/// One of the original's.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Container {
+    pub(super) engine: String,
+    pub(super) id: String,
+    pub(super) name: String,
+    /// When it was found.
+    pub(super) was_running: bool,
+    /// As the engine writes it.
+    pub(super) restart_policy: Value,
+}
+
+/// Where the engine itself is: after `weave env` clients talk to the original's proxy, which is about to end.
+pub(super) fn address() -> String {
+    let is_proxied = std::env::var_os("ORIG_DOCKER_HOST").is_some();
+    let told = variables::read(if is_proxied {
+        "ORIG_DOCKER_HOST"
+    } else {
+        "DOCKER_HOST"
+    });
+    told.unwrap_or_else(|| daemon::docker::DEFAULT_ADDRESS.to_owned())
+}
+
+/// All it says of a container; `None` if there is no such one, or no engine on this host.
+pub(super) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<Value>> {
+    let is_name = container
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter));
+    anyhow::ensure!(is_name, "{container:?} is no name of a container");
+    match call(engine, "GET", &format!("{container}/json"), None) {
+        Err(error) if is_absent(&error) => Ok(None),
+        body => body?
+            .map(|body| serde_json::from_str(&body).context("Docker is not understood"))
+            .transpose(),
+    }
+}
+
+impl Container {
+    /// Whether it is there.
+    pub(super) fn set_restart_policy(&self, policy: &Value) -> anyhow::Result<bool> {
+        let update = || self.post("update", Some(json!({ "RestartPolicy": policy })));
+        // It is refused while the container ends, which a takeover that was killed may have asked for.
+        update().or_else(|_| {
+            std::thread::sleep(ENDING);
+            update()
+        })
+    }
+
+    /// Likewise.
+    pub(super) fn stop(&self) -> anyhow::Result<bool> {
+        self.post("stop?t=10", None)
+    }
+
+    /// Likewise.
+    pub(super) fn start(&self) -> anyhow::Result<bool> {
+        self.post("start", None)
+    }
+
+    fn post(&self, action: &str, body: Option<Value>) -> anyhow::Result<bool> {
+        Ok(call(&self.engine, "POST", &format!("{}/{action}", self.id), body)?.is_some())
+    }
+}
+
+fn call(
+    engine: &str,
+    method: &str,
+    path: &str,
+    body: Option<Value>,
+) -> anyhow::Result<Option<String>> {
+    let endpoint = match engine.strip_prefix("tcp://") {
+        Some(address) => Endpoint::Tcp(address.trim_end_matches('/').to_owned()),
+        None => Endpoint::Unix(engine.trim_start_matches("unix://").into()),
+    };
+    let body = body.map(|body| body.to_string());
+    let body = body.as_deref().map(|body| ("application/json", body));
+    let answer = endpoint
+        .request(method, &format!("/containers/{path}"), None, body)
+        .context("asking Docker")?;
+    match answer.status {
+        // Or it is so already.
+        200..300 | 304 => Ok(Some(answer.body)),
+        404 => Ok(None),
+        _ => bail!("Docker refused: {}", answer.body.trim()),
+    }
+}
+
+/// An engine that has a socket and does not answer may start the original at any time: that is an error.
+fn is_absent(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(RequestError::Connect { source, .. }) if source.kind() == std::io::ErrorKind::NotFound)
+}

@@ -1,0 +1,218 @@
+//! What a takeover is to do, as it was found before anything was changed, and how far it has come. No secret is in it.
+
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use linux::original::Switch;
+use serde::{Deserialize, Serialize};
+use wire::ipam::stored::Database;
+
+use super::engine::Container;
+use super::router::Router;
+use crate::variables::state_dir;
+
+const JOURNAL_NAME: &str = "weft.takeover.json";
+/// Far more than the original's database ever has, bytes.
+const DATABASE_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Journal {
+    pub(super) plan: Plan,
+    /// Steps.
+    pub(super) done: usize,
+    /// Whether ring and addresses are in our state, so that the original's database may be outdated.
+    pub(super) has_state: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Plan {
+    /// What was found, for people.
+    pub(super) summary: String,
+    /// Of the peer.
+    pub(super) name: String,
+    pub(super) container: Option<Container>,
+    pub(super) database: PathBuf,
+    /// The container that keeps the volume with that, and its path there.
+    pub(super) volume: Option<(Container, String)>,
+    /// If not, a ring in it is of other days.
+    pub(super) allocates: bool,
+    /// The text of the file of settings.
+    pub(super) settings: String,
+    pub(super) settings_file: PathBuf,
+    pub(super) passphrase_file: Option<PathBuf>,
+    pub(super) bridge: String,
+    pub(super) switch: Option<Layout>,
+    /// The datapath that it would make by its flags.
+    pub(super) datapath: Option<String>,
+    /// Whether it had a datapath in the place of a bridge. It makes one, and never starts on one that is there.
+    pub(super) is_unbridged: bool,
+    /// Where its containers find the wait program, and which of our directories each stands for.
+    pub(super) wait_directories: Vec<(PathBuf, String)>,
+    pub(super) multicast_route: bool,
+    /// Whether it has drivers for Docker.
+    pub(super) has_drivers: bool,
+    /// What is not done, and why.
+    pub(super) left: Vec<String>,
+}
+
+/// A [`Switch`] as it is written down.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Layout {
+    mac: [u8; 6],
+    mtu_bytes: u32,
+    datapath: Option<String>,
+    ports: Vec<String>,
+    exposed: Vec<String>,
+}
+
+impl Journal {
+    pub(super) fn read() -> anyhow::Result<Option<Self>> {
+        let path = state_dir().join(JOURNAL_NAME);
+        let read = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        };
+        read.with_context(|| format!("reading {}", path.display()))
+    }
+
+    /// Durable when this returns.
+    pub(super) fn write(&mut self, done: usize) -> anyhow::Result<()> {
+        self.done = done;
+        replace(
+            &state_dir().join(JOURNAL_NAME),
+            &serde_json::to_vec(self)?,
+            0o600,
+        )
+    }
+
+    pub(super) fn remove(&self) -> anyhow::Result<()> {
+        remove(&state_dir().join(JOURNAL_NAME))
+    }
+}
+
+impl Plan {
+    pub(super) fn read_database(&self) -> anyhow::Result<Database> {
+        Ok(read_database(&self.database, self.allocates)?.0)
+    }
+
+    /// Where the original will look for it: its containers are stopped, and whoever tidies up removes those.
+    pub(super) fn find_database(&mut self) -> anyhow::Result<()> {
+        let Some((keeper, path)) = &self.volume else {
+            return Ok(());
+        };
+        for name in self
+            .container
+            .iter()
+            .map(|router| &router.id)
+            .chain([&keeper.name])
+        {
+            if let Some(found) =
+                Router::of_name(&keeper.engine, name)?.and_then(|of| of.our_path(path))
+            {
+                self.database = found;
+                return Ok(());
+            }
+        }
+        let hint = format!(
+            "docker create --name {} --label weavevolumes -v /weavedb weaveworks/weavedb",
+            keeper.name
+        );
+        bail!(
+            "the container that kept the database of Weave Net is gone\n{}",
+            crate::hints::line(&hint)
+        )
+    }
+
+    pub(super) fn switch(&self) -> Option<Switch> {
+        let layout = self.switch.as_ref()?;
+        Some(Switch {
+            name: self.bridge.clone(),
+            mac: wire::ethernet::MacAddr(layout.mac),
+            mtu_bytes: layout.mtu_bytes,
+            datapath: layout.datapath.clone(),
+            ports: layout.ports.clone(),
+            exposed: layout
+                .exposed
+                .iter()
+                .filter_map(|cidr| cidr.parse().ok())
+                .collect(),
+        })
+    }
+}
+
+impl From<Switch> for Layout {
+    fn from(switch: Switch) -> Self {
+        let Switch {
+            mac,
+            mtu_bytes,
+            datapath,
+            ports,
+            exposed,
+            ..
+        } = switch;
+        Self {
+            mac: mac.0,
+            mtu_bytes,
+            datapath,
+            ports,
+            exposed: exposed.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// The original's database, if Weft can go on from it, and the range of its ring.
+pub(super) fn read_database(
+    path: &Path,
+    allocates: bool,
+) -> anyhow::Result<(Database, Option<ipam::address::Subnet>)> {
+    let read = || {
+        let file = std::fs::metadata(path)?;
+        anyhow::ensure!(
+            file.is_file() && file.len() <= DATABASE_BYTES_MAX,
+            "it is no file, or far too large"
+        );
+        let mut database = Database::decode(&std::fs::read(path)?)?;
+        if !allocates {
+            database = Database {
+                direct_peers: database.direct_peers,
+                ..Database::default()
+            };
+        }
+        daemon::original::check(&database).map(|range| (database, range))
+    };
+    read().with_context(|| {
+        format!(
+            "{} is not taken for the database of Weave Net",
+            path.display()
+        )
+    })
+}
+
+/// Has a file be the old one or the new one, whole, at any moment and after any crash.
+pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
+    let (fresh, directory) = (path.with_added_extension("new"), path.with_file_name(""));
+    remove(&fresh)?;
+    let write = || {
+        std::fs::create_dir_all(&directory)?;
+        let mut file = std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&fresh)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&fresh, path)?;
+        std::fs::File::open(&directory)?.sync_all()
+    };
+    write().with_context(|| format!("writing {}", path.display()))
+}
+
+/// Not an error if it is gone.
+pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("removing {}", path.display())),
+    }
+}

@@ -1,0 +1,352 @@
+//! The steps of a takeover, and what undoes each. Any of them may be done again, whatever part of it or of its undo was done.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, bail, ensure};
+use daemon::original::Changed;
+use daemon::store::Lock;
+use linux::original::{self, DEFAULT_DATAPATH, Switch};
+use mesh::Password;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::plan::{Journal, Plan, remove, replace};
+use super::router;
+use crate::variables::state_dir;
+use crate::{config, settings, stop, systemd};
+
+/// What the original's wait program is called while ours has its place.
+const KEPT_PROGRAM: &str = "w.weave";
+
+/// In their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Settings,
+    RestartPolicy,
+    Stop,
+    State,
+    Leftovers,
+    WaitProgram,
+    Start,
+}
+
+impl Step {
+    /// Those that a plan has.
+    pub(super) fn all(plan: &Plan) -> Vec<Self> {
+        let all = [
+            (Self::Settings, true),
+            (Self::RestartPolicy, plan.container.is_some()),
+            (Self::Stop, true),
+            (Self::State, true),
+            (Self::Leftovers, true),
+            (Self::WaitProgram, !plan.wait_directories.is_empty()),
+            (Self::Start, true),
+        ];
+        all.into_iter()
+            .filter_map(|(step, applies)| applies.then_some(step))
+            .collect()
+    }
+
+    /// What it does, and what its undo does.
+    pub(super) fn words(self, plan: &Plan) -> (String, String) {
+        let both = |forth: &str, back: &str| (forth.to_owned(), back.to_owned());
+        let (settings, database) = (plan.settings_file.display(), plan.database.display());
+        match (self, &plan.container) {
+            (Self::Settings, _) => {
+                let passphrase = plan.passphrase_file.as_ref();
+                let passphrase = passphrase
+                    .map(|file| format!(", and the passphrase to {} (mode 0600)", file.display()));
+                (
+                    format!(
+                        "write the settings to {settings}{}",
+                        passphrase.unwrap_or_default()
+                    ),
+                    "lay what was written beside".to_owned(),
+                )
+            }
+            (Self::RestartPolicy, _) => both(
+                "keep Docker from starting Weave Net again",
+                "give its container the restart policy it had",
+            ),
+            (Self::Stop, Some(container)) => (
+                format!("stop the container {}", container.name),
+                "start it".to_owned(),
+            ),
+            (Self::Stop, None) => both(
+                "stop its router, if it runs",
+                "nothing: it is for you to start it",
+            ),
+            (Self::State, _) => (
+                format!("take name, peers, ring and addresses from {database}"),
+                format!("write them to {database} as they are by then"),
+            ),
+            (Self::Leftovers, _) if plan.is_unbridged => both(
+                "replace its datapath by a bridge with the same ports; remove its IPsec, firewall rules and sockets",
+                "remove our firewall rules, and make a datapath behind the bridge: Weave Net starts on no datapath without one",
+            ),
+            (Self::Leftovers, _) => both(
+                "remove its datapath, IPsec, firewall rules and sockets; bridge and containers stay as they are",
+                "remove our firewall rules; make an empty datapath if it had one, else end checksum offload in containers",
+            ),
+            (Self::WaitProgram, _) => both(
+                "put our wait program where its containers find /w/w",
+                "put its own back",
+            ),
+            (Self::Start, _) => both("start Weft", "stop Weft"),
+        }
+    }
+
+    pub(super) fn run(
+        self,
+        journal: &mut Journal,
+        password: Option<&Password>,
+    ) -> anyhow::Result<()> {
+        let plan = &journal.plan;
+        match self {
+            Self::Settings => {
+                if let Some((path, password)) = plan.passphrase_file.as_ref().zip(password) {
+                    // What reads it takes one end of a line away, of either kind.
+                    let end: &[u8] = if password.expose().ends_with('\r') {
+                        b"\r\n"
+                    } else {
+                        b"\n"
+                    };
+                    replace(
+                        path,
+                        &Zeroizing::new([password.expose().as_bytes(), end].concat()),
+                        0o600,
+                    )?;
+                }
+                replace(&plan.settings_file, plan.settings.as_bytes(), 0o644)
+            }
+            Self::RestartPolicy => plan
+                .container
+                .iter()
+                .try_for_each(|of| of.set_restart_policy(&json!({ "Name": "no" })).map(drop)),
+            Self::Stop => {
+                plan.switch()
+                    .iter()
+                    .try_for_each(|of| of.set_tunnels_up(false))?;
+                plan.container
+                    .iter()
+                    .try_for_each(|of| of.stop().map(drop))?;
+                router::processes()
+                    .into_iter()
+                    .try_for_each(daemon::supervise::end_process)
+                    .context("stopping its router")
+            }
+            Self::State => take_state(journal),
+            Self::Leftovers => {
+                plan.switch().iter().try_for_each(Switch::clear)?;
+                config::plugin::remove_stale_sockets();
+                Ok(original::remove_protections(&plan.bridge)?)
+            }
+            Self::WaitProgram => plan
+                .wait_directories
+                .iter()
+                .try_for_each(|(directory, name)| {
+                    let (program, kept) = (directory.join("w"), directory.join(KEPT_PROGRAM));
+                    if program.exists() && !kept.exists() {
+                        std::fs::hard_link(&program, &kept)
+                            .with_context(|| format!("keeping {}", program.display()))?;
+                    }
+                    daemon::proxy::install_program(directory, name, plan.multicast_route)
+                }),
+            Self::Start => refuse_beside_router().and_then(|()| start(plan)),
+        }
+    }
+
+    pub(super) fn undo(self, journal: &mut Journal) -> anyhow::Result<()> {
+        let plan = &journal.plan;
+        match self {
+            Self::Settings => {
+                let mut files = plan.passphrase_file.iter().chain([&plan.settings_file]);
+                files.try_for_each(|file| rename(file, &file.with_added_extension("given-back")))
+            }
+            Self::RestartPolicy => plan
+                .container
+                .iter()
+                .try_for_each(|of| of.set_restart_policy(&of.restart_policy).map(drop)),
+            Self::Stop => {
+                // By its flags it would only fail.
+                if plan.is_unbridged && Self::all(plan).get(journal.done) == Some(&self) {
+                    journal.plan.container = None;
+                }
+                let plan = &journal.plan;
+                // The engine may still be at it, and would take a start for done.
+                if plan.container.is_some() && Self::all(plan).get(journal.done) == Some(&self) {
+                    self.run(journal, None)?;
+                }
+                if !journal
+                    .plan
+                    .container
+                    .as_ref()
+                    .map_or(Ok(true), |of| of.start())?
+                {
+                    journal.plan.container = None;
+                }
+                Ok(journal
+                    .plan
+                    .switch()
+                    .iter()
+                    .try_for_each(|of| of.set_tunnels_up(true))?)
+            }
+            Self::State => give_state_back(journal),
+            Self::Leftovers => give_kernel_back(plan),
+            Self::WaitProgram => plan.wait_directories.iter().try_for_each(|(directory, _)| {
+                rename(&directory.join(KEPT_PROGRAM), &directory.join("w"))?;
+                // It stays if both were the same file.
+                remove(&directory.join(KEPT_PROGRAM))
+            }),
+            Self::Start => stop_weft(journal),
+        }
+    }
+}
+
+/// An error if the original could not go on from what Weft knows.
+pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
+    changed(journal)?;
+    let advice = "let all peers reach each other, and try again when 'weft status' shows no trouble with addresses";
+    daemon::original::export(&state_dir())
+        .map(drop)
+        .map_err(|error| {
+            anyhow::anyhow!(
+                "Weave Net would give out addresses twice: {error:#}\n{}",
+                crate::hints::line(advice)
+            )
+        })
+}
+
+/// An error if neither our state nor its database knows all.
+fn changed(journal: &Journal) -> anyhow::Result<Changed> {
+    let advice = crate::hints::line(
+        "run 'weft reset --force' and 'weave reset' here, 'rmpeer' for this peer elsewhere, and launch anew",
+    );
+    ensure!(
+        !journal.has_state || daemon::reset::has_state(&state_dir()),
+        "the state of Weft is gone, and the database of Weave Net is outdated\n{advice}"
+    );
+    let changed =
+        daemon::original::changed(&state_dir(), journal.plan.read_database().ok().as_ref())?;
+    ensure!(
+        !(changed.by_original && changed.by_us),
+        "both Weft and Weave Net have run as this peer since the takeover, and neither knows all addresses\n{advice}"
+    );
+    Ok(changed)
+}
+
+fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
+    refuse_beside_router()?;
+    if changed(journal)?.by_original {
+        retire(journal)?;
+    }
+    let plan = &journal.plan;
+    daemon::original::import(
+        &state_dir(),
+        plan.name.parse()?,
+        &plan.read_database()?,
+        &plan.wait_directories,
+    )?;
+    journal.has_state = true;
+    Ok(())
+}
+
+fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
+    let changed = changed(journal)?;
+    let goes_on = changed.by_original || !changed.by_us && !router::processes().is_empty();
+    if let Some(database) = daemon::original::export(&state_dir())?.filter(|_| !goes_on) {
+        refuse_beside_router()?;
+        replace(&journal.plan.database, &database.encode(), 0o660)?;
+    }
+    retire(journal)
+}
+
+fn retire(journal: &mut Journal) -> anyhow::Result<()> {
+    journal.has_state = false;
+    journal.write(journal.done)?;
+    daemon::original::retire(&state_dir())
+}
+
+/// Two that allocate as one peer give out addresses twice.
+fn refuse_beside_router() -> anyhow::Result<()> {
+    ensure!(
+        router::processes().is_empty(),
+        "something has started Weave Net again: stop and disable that"
+    );
+    Ok(())
+}
+
+fn start(plan: &Plan) -> anyhow::Result<()> {
+    if systemd::has_service() {
+        return systemd::enable_service(plan.has_drivers);
+    }
+    let mut launch = Command::new(std::env::current_exe().context("finding this program")?);
+    launch
+        .arg("launch")
+        .arg("--config")
+        .arg(&plan.settings_file)
+        .stdin(Stdio::inherit());
+    // What the operator's shell has for the original would win over the file.
+    let keys = settings::all_keys();
+    for variable in keys
+        .iter()
+        .filter_map(|key| key.arg.get_env())
+        .chain(["WEAVE_PASSWORD".as_ref()])
+    {
+        launch.env_remove(variable);
+    }
+    let launched = launch.output().context("launching Weft")?;
+    if !launched.status.success() && Lock::holder(&state_dir()).is_none() {
+        bail!(
+            "{}",
+            String::from_utf8_lossy(&launched.stderr)
+                .trim()
+                .trim_start_matches("weft: ")
+        );
+    }
+    Ok(())
+}
+
+/// Unless it turns out at the last moment that the original could not go on.
+fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
+    let was_running = stop::end_daemon().map_err(|failure| anyhow::anyhow!("{failure}"))?;
+    if let Err(refusal) = refuse_to_undo(journal) {
+        if was_running {
+            start(&journal.plan)?;
+        }
+        return Err(refusal);
+    }
+    systemd::disable_service()?;
+    daemon::start::end_forwarding()
+}
+
+fn give_kernel_back(plan: &Plan) -> anyhow::Result<()> {
+    original::remove_our_rules()?;
+    let datapath = match plan.switch() {
+        Some(before) if before.is_datapath() => Some(DEFAULT_DATAPATH.to_owned()),
+        Some(before) => before.datapath,
+        // It takes no bridge of another kind than it would have made.
+        None => plan
+            .datapath
+            .clone()
+            .filter(|_| original::can_have_datapaths()),
+    };
+    // After a boot there may be none, and then it makes all.
+    let bridge = Switch::find(&plan.bridge, "")?.filter(|now| !now.is_datapath());
+    Ok(bridge.into_iter().try_for_each(|now| {
+        Switch {
+            datapath: datapath.clone(),
+            ..now
+        }
+        .restore()
+    })?)
+}
+
+/// Not an error if it is gone.
+fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    if from.exists() {
+        std::fs::rename(from, to).with_context(|| format!("renaming {}", from.display()))?;
+    }
+    Ok(())
+}

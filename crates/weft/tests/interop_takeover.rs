@@ -1,0 +1,225 @@
+//! Live: three hosts of the original, in its containers and with a passphrase, become Wefts one by one and go back, by the
+//! commands of docs/migration.md. `WEFT_PEER_WEAVER` names its router and `WEFT_PEER_WAIT` its wait program.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use lab::contained::{self, Router};
+use lab::docker::{Engine, IMAGE};
+use lab::guide::Guide;
+use lab::host::Host;
+use lab::namespace::{Namespace, next_id};
+use lab::original::find_original;
+use lab::patience::{Stopwatch, wait_for, wait_until};
+use lab::steady::{self, Load, Seen};
+use lab::traffic::wait_ping;
+use lab::{Lab, names};
+
+const PROXY: &str = "tcp://127.0.0.1:12375";
+/// What is promised for the streams of a host that changes.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Less than the shortest change takes.
+const NO_PAUSE: Duration = Duration::from_millis(500);
+
+struct Place {
+    engine: Engine,
+    host: Rc<Host>,
+    /// Where its names are answered.
+    server: String,
+    /// The socket of its drivers.
+    socket: String,
+}
+
+/// A container of Docker's.
+struct Guest {
+    namespace: Namespace,
+    name: String,
+    address: String,
+}
+
+impl Place {
+    fn new(host: &Rc<Host>, number: u8, programs: (&Path, &Path)) -> Option<Self> {
+        let (engine, server) = (Engine::start(host, number)?, format!("172.21.{number}.1"));
+        let socket = format!("/run/docker/plugins/weave{}.sock", next_id());
+        let flags = format!(
+            "--name {} --nickname {} --ipalloc-range 10.32.0.0/12 --dns-listen-address {server}:53 --proxy -H {PROXY} --no-rewrite-hosts \
+             --plugin --plugin-socket '' --plugin-mesh-socket {socket} 192.168.77.1 192.168.77.2 192.168.77.3",
+            host.peer_name(),
+            host.name()
+        );
+        host.shell(&contained::launch(
+            Router::Real(programs.0, programs.1),
+            &host.path("original"),
+            &flags,
+        ))
+        .ok();
+        Some(Self {
+            engine,
+            host: Rc::clone(host),
+            server,
+            socket,
+        })
+    }
+
+    /// Whichever router it has.
+    fn wait_connected(&self) {
+        wait_for(&format!("two connections of {}", self.host.name()), || {
+            let status = self
+                .host
+                .shell("curl -s 127.0.0.1:6784/status/connections")
+                .out;
+            let is_connected = status.matches(" established ").count() == 2;
+            is_connected
+                .then_some(())
+                .ok_or_else(|| status + &self.host.shell("docker logs --tail 20 weave").err)
+        });
+    }
+
+    fn start(&self, name: &str, by: &str) -> Guest {
+        let run = format!(
+            "docker {by} -d --stop-timeout 0 --name {name} -h {name}.weave.local {IMAGE} sleep 100000"
+        );
+        self.host.shell(&run).ok();
+        self.guest(name)
+    }
+
+    fn start_by_proxy(&self, name: &str) -> Guest {
+        self.start(
+            &format!("{name}-{}", self.host.name()),
+            &format!("-H {PROXY} run"),
+        )
+    }
+
+    fn guest(&self, name: &str) -> Guest {
+        let namespace =
+            Namespace::of_process(
+                &self
+                    .engine
+                    .docker(&["inspect", "-f", "{{.State.Pid}}", name]),
+            );
+        let address = wait_for("its address", || {
+            let all = namespace.ip(&["-o", "-4", "address"]);
+            let own = all.split(' ').find_map(|word| word.strip_suffix("/12"));
+            own.map(str::to_owned).ok_or_else(|| all.clone())
+        });
+        Guest {
+            namespace,
+            name: name.to_owned(),
+            address,
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.host
+            .shell("docker stop weave; docker ps -q | xargs -r docker kill");
+        // Other engines of this machine would ask there.
+        let _ = std::fs::remove_file(&self.socket);
+    }
+}
+
+#[test]
+fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_talk() {
+    let Some((router, lab)) = find_original().zip(Lab::encrypted()) else {
+        return;
+    };
+    let Some(wait) = std::env::var_os("WEFT_PEER_WAIT").map(PathBuf::from) else {
+        return lab::skip("needs WEFT_PEER_WAIT, the path of the original's wait program");
+    };
+    let hosts = lab.hosts(["a", "b", "c"]);
+    let places = hosts
+        .iter()
+        .zip(60..)
+        .map(|(host, number)| Place::new(host, number, (&router, &wait)));
+    let Some(places) = places.collect::<Option<Vec<_>>>() else {
+        return;
+    };
+    let mut guide = Guide::new(include_str!("../../../docs/migration.md"));
+    let (forth, back) = (
+        guide.take("Look") + &guide.take("Change over"),
+        guide.take("Go back"),
+    );
+    places.iter().for_each(Place::wait_connected);
+    let mut guests = Vec::from_iter(places.iter().map(|place| place.start_by_proxy("first")));
+    wait_until("the network of the plugin", || {
+        hosts[1].shell("docker network inspect weave").code == 0
+    });
+    guests.push(places[1].start("plugged", "run --net weave"));
+    assert_all_well(&places, &guests);
+
+    let rest = || std::thread::sleep(Duration::from_secs(3));
+    lab::say(&format!(
+        "without a change: {:?}\n",
+        during_streams(&guests[..3], 0, &rest)
+    ));
+    for (round, commands) in [("weft", &forth), ("back", &back)] {
+        for (at, place) in places.iter().enumerate() {
+            let seen = during_streams(&guests[..3], 0, &|| {
+                let watch = Stopwatch::start();
+                place.host.shell(commands).ok();
+                places.iter().for_each(Place::wait_connected);
+                lab::say(&format!(
+                    "{round} {}: all are connected after {watch}\n",
+                    place.host.name()
+                ));
+                assert!(watch.elapsed() < PAUSE_MAX * 2);
+            });
+            lab::say(&format!("  {seen:?}\n"));
+            assert!(seen.iter().all(|seen| seen.longest_pause < PAUSE_MAX));
+            assert!(
+                seen[(at + 1) % 3].longest_pause < NO_PAUSE,
+                "between the two others"
+            );
+            assert!(!place.host.weft(&["log"]).ok().contains("bridge-not-ours"));
+            guests.push(place.start_by_proxy(round));
+            guests.push(place.start(&format!("{round}-plugged-{at}"), "run --net weave"));
+            assert_all_well(&places, &guests);
+        }
+        // By our program first, then by its own again. They end with their namespaces.
+        for (at, place) in places.iter().enumerate() {
+            let name = guests.remove(at).name;
+            place.engine.docker(&["restart", &name]);
+            guests.insert(at, place.guest(&name));
+        }
+        assert_all_well(&places, &guests);
+    }
+}
+
+/// Streams from each of the guests to the next, from this one on; what each saw.
+fn during_streams(guests: &[Guest], at: usize, work: &dyn Fn()) -> Vec<Seen> {
+    let Some(from) = guests.get(at) else {
+        work();
+        return Vec::new();
+    };
+    let (to, mut rest) = (&guests[(at + 1) % guests.len()], Vec::new());
+    let seen = steady::during(
+        &from.namespace,
+        (&to.namespace, &to.address),
+        Load::LIGHT,
+        || rest = during_streams(guests, at + 1, work),
+    );
+    [vec![seen], rest].concat()
+}
+
+/// Each has an address of its own, at which it is reached, and its name on every host.
+fn assert_all_well(places: &[Place], guests: &[Guest]) {
+    assert_eq!(
+        BTreeSet::from_iter(guests.iter().map(|guest| &guest.address)).len(),
+        guests.len()
+    );
+    for guest in guests {
+        for (place, first) in places.iter().zip(guests) {
+            wait_ping(&first.namespace, &guest.address);
+            let name = format!("{}.weave.local", guest.name);
+            names::wait_answer(
+                &place.host.namespace,
+                &place.server,
+                &[&name],
+                &[&guest.address],
+            );
+        }
+    }
+}
