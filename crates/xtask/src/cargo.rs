@@ -35,22 +35,35 @@ pub(crate) fn build_release() -> Outcome<PathBuf> {
     build_weft("release")
 }
 
+/// Builds one that needs no library, and has no trace of where it was built; says where it is.
+pub(crate) fn build_static() -> Outcome<PathBuf> {
+    println!("building weft, static");
+    build_with(
+        "release",
+        &[
+            "-Ctarget-feature=+crt-static",
+            "-Clink-arg=-Wl,--build-id=none",
+        ],
+    )
+}
+
 /// Builds the binary, with cargo saying what it is at, and says where it is.
 pub(crate) fn build_weft(profile: &str) -> Outcome<PathBuf> {
+    build_with(profile, &[])
+}
+
+/// The flags are for the last crate alone, so all others are shared.
+fn build_with(profile: &str, flags: &[&str]) -> Outcome<PathBuf> {
     // Functions that came out the same are kept once: a hundredth of the size. Only on x86-64 Rust brings a linker that can.
-    let words: [&[&str]; 2] = if profile == "release" && cfg!(target_arch = "x86_64") {
-        [
-            &["rustc", "--bin", "weft"],
-            &["--", "-Clink-arg=-Wl,--icf=all"],
-        ]
-    } else {
-        [&["build"], &[]]
-    };
-    let output = cargo(words[0])
+    let can_fold = profile == "release" && cfg!(target_arch = "x86_64");
+    let folding = can_fold.then_some("-Clink-arg=-Wl,--icf=all");
+    let output = cargo(&["rustc", "--bin", "weft"])
         .args(["--profile", profile, "--package", "weft"])
         // What is wrong is for people, on standard error.
         .arg("--message-format=json-render-diagnostics")
-        .args(words[1])
+        .arg("--")
+        .args(folding)
+        .args(flags)
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;

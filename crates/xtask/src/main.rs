@@ -1,4 +1,4 @@
-//! Repository commands: `cargo xtask tidy|bpf|test|demo|dist|race|allocations|attaching|starts|upkeep|lookups|tunnels|crash|soak|fuzz|histories`.
+//! Repository commands: `cargo xtask tidy|bpf|test|demo|dist|package|race|allocations|attaching|starts|upkeep|lookups|tunnels|crash|soak|fuzz|histories`.
 //!
 //! Depends on next to nothing but the standard library, so that it builds in seconds on a fresh clone.
 //!
@@ -26,6 +26,7 @@ mod histories;
 mod kernels;
 mod lookups;
 mod options;
+mod package;
 mod promtool;
 mod race;
 mod reliability;
@@ -49,15 +50,19 @@ usage: cargo xtask <command>
                        three hosts and their containers on this machine, explained step by step;
                        --keep leaves them running, --remove removes what was kept; demos with
                        different names can run at the same time
-  dist [--weft PATH]   the release binary, stripped, and its symbols, in target/dist; fails above 12 MB
+  dist [--weft PATH]   the release binary, stripped, and its symbols, in target/dist; fails above 13 MB
+  package [--check] [--weft PATH] [--into DIRECTORY]
+                       a package for Debian and Ubuntu and an image for Docker, of a static binary, in target/dist.
+                       --check: lintian; installed, upgraded and purged in a fresh Debian 11; a second build is equal
   test [word]...       every test there is, or the test programs whose name contains a word, and only
                        those are built; ends with a summary and `N passed, N failed, N skipped`
-  test --vm [--kernel VERSION]... [--asleep SECONDS] [--weft PATH]
+  test --vm [--kernel VERSION]... [--script NAME] [--asleep SECONDS] [--weft PATH]
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
                        sleep (for 30 s); or on the kernels of these versions only. If WEFT_PEER_WEAVER names the
                        original router's daemon, also both in one network by the kernel alone, on 6.1. There
-                       the kernel's WireGuard is also a peer of `weft wg`
+                       the kernel's WireGuard is also a peer of `weft wg`, and originals are taken over. --script: only
+                       that one of crates/xtask/src/kernels
   race [--rounds N] [--seconds N] [--only PART,...] [--check] [--write] [--weft PATH] [--weight N]
                        throughput, CPU cost and round trips beside the raw network, and beside the
                        original router if WEFT_PEER_WEAVER names its daemon. Parts: tcp, flows,
@@ -114,6 +119,7 @@ fn main() -> ExitCode {
     match words.as_slice() {
         ["demo", plan @ ..] => demo::run_demo(plan),
         ["dist", plan @ ..] => dist::run_dist(plan),
+        ["package", plan @ ..] => package::run_package(plan),
         ["allocations", plan @ ..] => allocations::run_allocations(plan),
         ["attaching", plan @ ..] => attaching::run_attaching(plan),
         ["starts", plan @ ..] => starts::run_starts(plan),

@@ -86,6 +86,20 @@ pub(crate) const FOR_KERNELS: &[Program] = &[
     program("qemu-system-x86_64", "qemu-system-x86"),
 ];
 
+/// What `package` drives, and puts into the image.
+pub(crate) const FOR_PACKAGES: &[Program] = &[
+    program("dpkg-deb", "dpkg"),
+    program("objcopy", "binutils"),
+    program("nft", "nftables"),
+    program("iptables", "iptables"),
+];
+
+/// What `package --check` drives.
+pub(crate) const FOR_PACKAGE_CHECKS: &[Program] = &[
+    program("lintian", "lintian"),
+    program("debootstrap", "debootstrap"),
+];
+
 /// The Docker engine; installed without starting a service of it.
 pub(crate) const DOCKER: &[Program] = &[
     program("dockerd", "docker.io"),

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-/// The test program that runs `weft` though it is of another crate, so that Cargo does not build that for it.
-const DEMO: &str = "xtask netns_demo";
+/// The test programs that run `weft` though they are of another crate, so that Cargo does not build that for them.
+const WITH_WEFT: [&str; 2] = ["xtask netns_demo", "xtask docker_machine"];
 /// Builds it all the same. With a test among them, foreign crates get the features they have for tests.
 const WEFT_FOR_DEMO: &str = "build --workspace --bin weft --test netns_demo";
 
@@ -170,7 +170,10 @@ pub(super) fn build(all: &[Target], wanted: &[Target]) -> Result<Vec<(Target, Pa
         let messages = String::from_utf8_lossy(&output.stdout);
         built.extend(messages.lines().filter_map(read_artifact));
     }
-    if wanted.iter().any(|target| target.name() == DEMO) {
+    if wanted
+        .iter()
+        .any(|target| WITH_WEFT.contains(&target.name().as_str()))
+    {
         println!("building: cargo {WEFT_FOR_DEMO}");
         let status = crate::cargo::cargo(&[])
             .args(WEFT_FOR_DEMO.split(' '))

@@ -1,0 +1,233 @@
+//! The packages on a machine that boots, with the real systemd, Docker, networkd and NetworkManager: by the commands of
+//! docs/operations.md and docs/migration.md.
+//!
+//! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
+
+use std::path::Path;
+
+use lab::contained::{self, DATABASE, RANGE, Router};
+use lab::docker::IMAGE;
+use lab::guide::Guide;
+use lab::machine::Machine;
+use lab::patience::Stopwatch;
+use lab::program::{command, output};
+
+const DAEMON: &str = "systemctl show --value --property MainPID weft";
+/// What stays the same for as long as no container is started again.
+const INTERFACE: &str = "docker exec proxied ip -o link show ethwe";
+
+#[test]
+fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
+    let Some(mut machine) = Machine::new(&["docker.io", "network-manager"]) else {
+        return;
+    };
+    let mut guide = Guide::new(include_str!("../../../docs/operations.md"));
+    bring_packages(&machine.home());
+    machine.boot();
+    machine.run(&format!(
+        r#"mkdir /etc/docker; echo '{{"storage-driver": "vfs", "shutdown-timeout": 1}}' >/etc/docker/daemon.json
+        systemctl enable --now docker
+        cp --parents -t "$(mktemp -d image.XXX)" $(which busybox) $(ldd $(which busybox) 2>/dev/null | grep -o '/[^ ]*')
+        cd image.*; mkdir -p bin; for name in sh sleep ip ping; do ln -s $(which busybox) bin/$name; done
+        tar -c . | docker import - {IMAGE}"#
+    ));
+    machine.run(&guide.take("Install"));
+    assert_eq!(
+        machine.run("systemd-analyze verify weft.service weft-plugin.socket 2>&1"),
+        ""
+    );
+    machine.run("! systemctl is-active weft && test -s /usr/share/man/man1/weft-takeover.1.gz");
+    machine.run("! systemctl start weft");
+    // Without a passphrase there is the fast datapath.
+    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft reset");
+    for heading in [
+        "Settings",
+        "Start at boot",
+        "Ports and firewall",
+        "Capabilities",
+    ] {
+        machine.run(&guide.take(heading));
+    }
+    machine.wait("docker network inspect weave");
+    let idle = format!("-d --restart always --stop-timeout 0 {IMAGE} sleep 100000");
+    machine.run(&format!("docker $(weft config) run --name proxied {idle}; docker run --net weave -h plugged.weave.local --name plugged {idle}"));
+    assert_attached(&machine);
+    assert_hardening_takes_nothing(&machine);
+    change_in_place(&machine, &mut guide);
+    assert_left_alone(&machine);
+    boot_in_any_order(&mut machine);
+    run_otherwise(&machine, &mut guide);
+    machine.run(&format!(
+        "docker rm -f proxied plugged; systemctl start weft\n{}",
+        guide.take("Uninstall")
+    ));
+    assert_eq!(machine.run("find /etc /usr/bin /usr/lib/systemd /usr/share/man /var/lib/weft/* -name '*weft*' 2>&- || true"), "");
+    assert!(!machine.run("ip link; nft list ruleset").contains("weave"));
+    take_over(&mut machine);
+}
+
+fn bring_packages(home: &Path) {
+    let mut bring = command(env!("CARGO_BIN_EXE_xtask"));
+    bring
+        .args(["package", "--weft"])
+        .arg(lab::host::built_weft())
+        .arg("--into");
+    // The sources may have come without their history.
+    bring.envs([
+        ("DEBFULLNAME", "Weft"),
+        ("DEBEMAIL", "root@localhost"),
+        ("SOURCE_DATE_EPOCH", "1700000000"),
+    ]);
+    if let Some(directory) = std::env::var_os("WEFT_PACKAGES") {
+        bring = command("cp");
+        bring.arg("-rT").arg(directory);
+    }
+    output(bring.arg(home)).expect("the packages are made");
+}
+
+fn assert_attached(machine: &Machine) {
+    machine.wait("docker exec proxied ping -c 1 -W 1 plugged");
+}
+
+fn assert_hardening_takes_nothing(machine: &Machine) {
+    machine.run(
+        "ip netns add bare; address=$(weft attach --netns bare); weft expose; ping -c 1 $address; weft ping $address
+        weft detach --netns bare; weft hide; docker exec proxied busybox grep '^10.32' /etc/hosts",
+    );
+    let said = machine.run("weft status; journalctl -o cat -u weft");
+    assert!(
+        said.contains("Encryption: enabled")
+            && !said.contains("not permitted")
+            && !said.contains("Read-only"),
+        "{said}"
+    );
+}
+
+/// Each time there is another process, which systemd knows for the daemon.
+fn change_in_place(machine: &Machine, guide: &mut Guide) {
+    let interface = machine.run(INTERFACE);
+    for heading in ["Change settings", "Upgrade", "Upgrade"] {
+        let before = machine.run(DAEMON);
+        machine.run(&guide.take(heading));
+        assert_ne!(machine.run(DAEMON), before);
+        machine.run(&format!(
+            "test $(readlink /proc/$({DAEMON})/exe) = /usr/bin/weft"
+        ));
+        assert_attached(machine);
+    }
+    assert_eq!(
+        machine.run("systemctl show --value --property NRestarts weft"),
+        "0\n"
+    );
+    let said = machine.run("journalctl -o cat -u weft");
+    assert!(
+        !said.contains("WARN: ") && !said.contains("not permitted"),
+        "{said}"
+    );
+    machine.run(&format!("kill -9 $({DAEMON})"));
+    assert_attached(machine);
+    let attached = machine.wait("weft ps");
+    machine.run(&format!(
+        "{}rm -r /etc/weft /var/lib/weft/weft.redb\n{}",
+        guide.take("Backup"),
+        guide.take("Restore")
+    ));
+    assert_attached(machine);
+    assert_eq!(
+        (machine.run(INTERFACE), machine.run("weft ps")),
+        (interface, attached)
+    );
+}
+
+/// By managers that are told to take every interface, and do take Docker's.
+fn assert_left_alone(machine: &Machine) {
+    machine.run(
+        r"mkdir -p /run/systemd/network
+        printf '[Match]\nName=!lo docker*\n[Network]\nKeepMaster=yes\n' >/run/systemd/network/10-all.network",
+    );
+    for (manager, list) in [
+        (
+            "systemd-networkd",
+            "networkctl list --no-legend | awk '{ print $2, $5 }'",
+        ),
+        (
+            "NetworkManager",
+            "nmcli -t -f device,state device | tr : ' '",
+        ),
+    ] {
+        machine.run(&format!("systemctl start {manager}"));
+        machine.wait(&format!(
+            "{list} | grep '^veth[0-9a-f]' | grep -v 'unmanaged\\|pending'"
+        ));
+        let ours = machine.run(&format!("{list} | grep '^we\\|^vethw'"));
+        assert!(
+            ours.lines().count() >= 4 && ours.lines().all(|line| line.ends_with(" unmanaged")),
+            "{manager}: {ours}"
+        );
+        assert_attached(machine);
+        machine.run(&format!("systemctl stop {manager}"));
+    }
+}
+
+fn boot_in_any_order(machine: &mut Machine) {
+    let boot = |machine: &mut Machine, how: &str| {
+        let watch = Stopwatch::start();
+        machine.boot();
+        assert_attached(machine);
+        lab::say(&format!(
+            "{how}: containers reach each other {watch} after the boot began\n"
+        ));
+        assert!(watch.elapsed().as_secs() < 60);
+    };
+    machine.shut_down();
+    boot(machine, "Weft first");
+    machine.run("rm /etc/systemd/system/multi-user.target.wants/weft.service");
+    machine.cut_power();
+    boot(machine, "Docker first, after a cut of power");
+    machine.run("systemctl enable weft");
+}
+
+fn run_otherwise(machine: &Machine, guide: &mut Guide) {
+    machine.run(&format!(
+        "weft stop; test $({DAEMON}) = 0\n{}",
+        guide.take("Without systemd")
+    ));
+    machine.run("systemctl list-units --state running | grep 'weft-launched.*scope'; weft reload");
+    assert_attached(machine);
+    machine.run(&guide.take("Without systemd"));
+
+    let (start, status) = (guide.take("In a container"), guide.take("In a container"));
+    machine.run(&start);
+    let said = machine.wait(&status);
+    assert!(!said.contains("firewall"), "{said}");
+    machine.run("docker restart proxied; docker exec weft weft expose; docker exec weft nft list tables | grep weft");
+    machine.run("docker exec weft iptables -S | grep weave; docker cp weft:/usr/share/doc/nftables/copyright .");
+    machine.wait("docker exec proxied ping -c 1 -W 1 $(docker exec weft weft expose)");
+    machine.run(&format!(
+        "docker rm -f weft\n{}",
+        start.replace("--name", "--tmpfs /usr/sbin --name")
+    ));
+    machine.wait(&format!("{} | grep 'firewall.*nft'", status.trim()));
+    machine.run("docker rm -f weft");
+}
+
+/// With the usual directories and the service, which the tests of `takeover` itself are without.
+fn take_over(machine: &mut Machine) {
+    let mut guide = Guide::new(include_str!("../../../docs/migration.md"));
+    std::fs::write(machine.home().join("recorded.db"), DATABASE).expect("written");
+    let (router, flags) = (
+        Router::StandIn(Path::new("recorded.db")),
+        format!("--ipalloc-range {RANGE} --proxy --plugin"),
+    );
+    machine.run(&format!(
+        "dpkg -i weft_*.deb\n{}",
+        contained::launch(router, Path::new("/root/original"), &flags)
+    ));
+    machine.run(&(guide.take("Look") + &guide.take("Change over")));
+    machine.shut_down();
+    machine.boot();
+    machine.run("systemctl is-active weft; weft status peers | grep ^00:00:00:00:00:01; test -z \"$(docker ps -q)\"");
+    machine.run(&guide.take("Go back"));
+    machine
+        .run("! systemctl is-enabled weft && ! systemctl is-active weft && docker ps | grep weave");
+}
