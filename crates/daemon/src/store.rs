@@ -345,11 +345,11 @@ impl Store {
             let copied =
                 std::fs::copy(&path, &backup).and_then(|_| File::open(&backup)?.sync_all());
             tracing::info!(backup = %backup.display(), "state of another release");
+            self.open_file()?;
             copied.map_err(|cause| StoreError::File {
                 path: backup,
                 cause,
             })?;
-            self.open_file()?;
         }
         let mut batch = self.batch();
         batch.put(SCHEMA_KEY, &schema);
@@ -384,7 +384,11 @@ impl Store {
     /// After that, also if the other one was of another release.
     pub fn reopen(&self) -> Result<(), StoreError> {
         self.open_file()?;
-        self.make_ours(UPGRADES, SCHEMA_READ, RELEASE)
+        match self.make_ours(UPGRADES, SCHEMA_READ, RELEASE) {
+            // The other one has just made a copy; no room for a second is no reason to end.
+            Err(StoreError::File { path, .. }) if path != self.path => Ok(()),
+            outcome => outcome,
+        }
     }
 
     fn open_file(&self) -> Result<(), StoreError> {

@@ -17,6 +17,7 @@ use std::fmt::Write as _;
 
 use anyhow::anyhow;
 use daemon::store::Lock;
+use mesh::Password;
 use serde_json::json;
 
 use crate::args::TakeoverArgs;
@@ -34,11 +35,12 @@ const LOCK_TRIES: u32 = 100;
 
 pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
     need_root(client.program)?;
-    if args.yes {
-        take_lock()?;
-    }
+    let lock = args.yes.then(take_lock).transpose()?;
     let (mut journal, password) = match Journal::read()? {
-        Some(journal) if args.undo || journal.done > 0 => (journal, None),
+        Some(mut journal) if args.undo || journal.done > 0 => {
+            journal.plan.look_again()?;
+            (journal, None)
+        }
         None if args.undo => {
             return Err(anyhow!("this host was not taken over: there is nothing to undo").into());
         }
@@ -53,6 +55,10 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
             )
         })?,
     };
+    // The programs that we run get it as their input: one of them may outlive us, and start a daemon yet.
+    lock.map(rustix::stdio::dup2_stdin)
+        .transpose()
+        .map_err(anyhow::Error::from)?;
     let steps = Step::all(&journal.plan);
     let order: Vec<usize> = if args.undo {
         journal.plan.find_database()?;
@@ -64,7 +70,20 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
         // But for the first, which had the passphrase.
         (journal.done.min(1)..steps.len()).collect()
     };
-    for at in order.iter().copied().filter(|_| args.yes) {
+    if args.yes {
+        walk(&mut journal, (&steps, &order), args, password.as_ref())?;
+    }
+    say(client, args, &journal, (&steps, &order))
+}
+
+/// Does these of the steps, or undoes them.
+fn walk(
+    journal: &mut Journal,
+    (steps, order): (&[Step], &[usize]),
+    args: &TakeoverArgs,
+    password: Option<&Password>,
+) -> anyhow::Result<()> {
+    for at in order.iter().copied() {
         let (step, (forth, back)) = (steps[at], steps[at].words(&journal.plan));
         journal.write(if args.undo { at.min(journal.done) } else { at })?;
         eprintln!(
@@ -74,9 +93,9 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
             if args.undo { back } else { forth }
         );
         let done = if args.undo {
-            step.undo(&mut journal)
+            step.undo(journal)
         } else {
-            step.run(&mut journal, password.as_ref())
+            step.run(journal, password)
         };
         done.map_err(|error| {
             anyhow!(
@@ -87,22 +106,19 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
             )
         })?;
     }
-    match (args.yes, args.undo) {
-        (true, true) => journal.remove()?,
-        (true, false) => journal.write(steps.len())?,
-        (false, _) => {}
+    if args.undo {
+        journal.remove()
+    } else {
+        journal.write(steps.len())
     }
-    say(client, args, &journal, (&steps, &order))
 }
 
-/// Keeps it as our standard input, which the programs that we run get too: one of them may outlive us, and start a daemon yet.
-fn take_lock() -> anyhow::Result<()> {
+fn take_lock() -> anyhow::Result<Lock> {
     let take = || Lock::take_named(&state_dir(), LOCK_NAME);
     let lock = (1..LOCK_TRIES)
         .find_map(|_| take().ok())
         .map_or_else(take, Ok);
-    let lock = lock.map_err(|error| anyhow!("another takeover is under way: {error}"))?;
-    Ok(rustix::stdio::dup2_stdin(lock)?)
+    lock.map_err(|error| anyhow!("another takeover is under way: {error}"))
 }
 
 /// What is to be done, or was.

@@ -294,7 +294,8 @@ fn what_the_original_gives_out_after_an_interrupted_takeover_is_never_forgotten(
     assert!(place.read().owned.contains_key("10.40.5.1"));
 
     place.interrupt(&[], 5, Duration::ZERO);
-    place.engine.docker(&["start", "weave"]);
+    let anew = "docker rename weave former; docker run -d --name weave --restart always --net host --volumes-from former lab/busybox /entry/weaver";
+    place.host.shell(anew).ok();
     give_out(2);
     place.takeover("--yes").ok();
     place.assert_is_weft();
@@ -364,7 +365,14 @@ fn what_cannot_be_taken_over_or_given_back_is_refused_by_name_and_nothing_change
     place.host.shell("rm $WEFT_STATE_DIR/weft.passphrase").ok();
     place.assert_is_original();
 
-    place.takeover("--yes").ok();
+    place
+        .host
+        .shell("echo piped-in | weft takeover --yes --password-file -")
+        .ok();
+    place
+        .host
+        .shell("grep -x piped-in $WEFT_STATE_DIR/weft.passphrase")
+        .ok();
     place
         .host
         .shell("weft stop; rm $WEFT_STATE_DIR/weft.redb")

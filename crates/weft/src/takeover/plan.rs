@@ -97,6 +97,22 @@ impl Plan {
         Ok(read_database(&self.database, self.allocates)?.0)
     }
 
+    /// It may have been launched since: then it has another container, and its datapath again.
+    pub(super) fn look_again(&mut self) -> anyhow::Result<()> {
+        if let Some(known) = &mut self.container
+            && let Some(new) =
+                Router::of_name(&known.engine, &known.name)?.and_then(|router| router.container)
+            && new.id != known.id
+        {
+            *known = new;
+        }
+        let now = Switch::find(&self.bridge, self.datapath.as_deref().unwrap_or_default())?;
+        if let Some(now) = now.filter(|now| now.datapath.is_some()) {
+            self.switch = Some(now.into());
+        }
+        Ok(())
+    }
+
     /// Where the original will look for it: its containers are stopped, and whoever tidies up removes those.
     pub(super) fn find_database(&mut self) -> anyhow::Result<()> {
         let Some((keeper, path)) = &self.volume else {

@@ -168,30 +168,7 @@ impl Step {
                 .container
                 .iter()
                 .try_for_each(|of| of.set_restart_policy(&of.restart_policy).map(drop)),
-            Self::Stop => {
-                // By its flags it would only fail.
-                if plan.is_unbridged && Self::all(plan).get(journal.done) == Some(&self) {
-                    journal.plan.container = None;
-                }
-                let plan = &journal.plan;
-                // The engine may still be at it, and would take a start for done.
-                if plan.container.is_some() && Self::all(plan).get(journal.done) == Some(&self) {
-                    self.run(journal, None)?;
-                }
-                if !journal
-                    .plan
-                    .container
-                    .as_ref()
-                    .map_or(Ok(true), |of| of.start())?
-                {
-                    journal.plan.container = None;
-                }
-                Ok(journal
-                    .plan
-                    .switch()
-                    .iter()
-                    .try_for_each(|of| of.set_tunnels_up(true))?)
-            }
+            Self::Stop => start_original(journal),
             Self::State => give_state_back(journal),
             Self::Leftovers => give_kernel_back(plan),
             Self::WaitProgram => plan.wait_directories.iter().try_for_each(|(directory, _)| {
@@ -319,6 +296,36 @@ fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
     }
     systemd::disable_service()?;
     daemon::start::end_forwarding()
+}
+
+fn start_original(journal: &mut Journal) -> anyhow::Result<()> {
+    if Step::all(&journal.plan).get(journal.done) == Some(&Step::Stop) {
+        // The engine may still be stopping it, and would take a start for done.
+        if journal.plan.container.is_some() {
+            Step::Stop.run(journal, None)?;
+        }
+        let plan = &mut journal.plan;
+        if router::processes().is_empty() {
+            // Its flows may have outlived it, and would send in clear.
+            plan.switch().iter().try_for_each(Switch::clear)?;
+            give_kernel_back(plan)?;
+        } else {
+            plan.switch()
+                .iter()
+                .try_for_each(|of| of.set_tunnels_up(true))?;
+        }
+        // By its flags it would only fail.
+        plan.container.take_if(|_| plan.is_unbridged);
+    }
+    if !journal
+        .plan
+        .container
+        .as_ref()
+        .map_or(Ok(true), |of| of.start())?
+    {
+        journal.plan.container = None;
+    }
+    Ok(())
 }
 
 fn give_kernel_back(plan: &Plan) -> anyhow::Result<()> {
