@@ -19,16 +19,16 @@ const TRIAL: &str = r#"
     mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t tmpfs tmpfs /run
     mkdir -p /dev/net; [ -e /dev/net/tun ] || mknod /dev/net/tun c 10 200; ip link set lo up
     files() { find / -xdev ! -path '/var/lib/dpkg/*' ! -path '/var/log/*' ! -path '/tmp/*' | sort; }
+    echo '127.0.0.9 peer' >/etc/hosts
     files >/tmp/before
     dpkg -i /tmp/weft.deb
-    weft launch --ipalloc-init consensus=1 localhost:1
-    weft status targets | grep 127.0.0.1
+    weft launch --ipalloc-init consensus=1 peer:1
+    weft status connections | grep 127.0.0.9
     weft expose
     dpkg -i /tmp/weft.deb
     weft log | grep 'handing over'
     weft reset
     dpkg --purge weft
-    rmdir /var/lib/weft 2>/dev/null || true
     files | diff /tmp/before -
     ldd --version | sed 1q
 "#;
