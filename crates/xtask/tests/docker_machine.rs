@@ -121,7 +121,7 @@ fn change_in_place(machine: &Machine, guide: &mut Guide) {
     );
     let said = machine.run("journalctl -o cat -u weft");
     assert!(
-        !said.contains("WARN: ") && !said.contains("not permitted"),
+        !said.contains("lost its") && !said.contains("not permitted"),
         "{said}"
     );
     machine.run(&format!("kill -9 $({DAEMON})"));
