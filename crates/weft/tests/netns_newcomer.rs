@@ -402,6 +402,9 @@ help | 0 | /text
 man | 0 | /text
 completion bash | 0 | /text
 wg far-too-long-for-an-interface | 1 | /error
+takeover | 1 | /error
+upgrade | 0 | /pid
+reload | 0 | /pid
 stop | 0 | /stopped | true
 reset --force | 0 | /stopped | false"#;
 
