@@ -210,6 +210,7 @@ fn hop(
         limits: Limits {
             mtu_bytes: lane.mtu_bytes,
             may_be_fragmented: lane.stack_frag,
+            routers_fragment: path.is_some_and(|path| path.to.is_ipv4()),
         },
         path,
         traffic: Traffic::default(),

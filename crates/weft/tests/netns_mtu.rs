@@ -256,6 +256,15 @@ impl Path {
         if self.mtu() >= IPV6_MTU_MIN {
             wait_arrival(one, ADDRESSES_IPV6[1], &["-s", "3000"]);
             wait_arrival(two, ADDRESSES_IPV6[0], &["-s", "3000"]);
+            paced(one, two, ADDRESSES_IPV6[1], MEBIBYTE, Pace::Fast);
+            paced(two, one, ADDRESSES_IPV6[0], MEBIBYTE, Pace::Fast);
+        } else {
+            let told = format!("Packet too big: mtu={}", self.mtu());
+            wait_for("the least of IPv6 to arrive, or to be refused", || {
+                let pings = ping(one, ADDRESSES_IPV6[1], 1, &["-s", "1232"]);
+                let is_clear = pings.received == 1 || pings.text.contains(&told);
+                if is_clear { Ok(()) } else { Err(pings.text) }
+            });
         }
         let mtu = format!("mtu={}", self.mtu());
         // The kernel may carry where all that containers send fits.

@@ -234,6 +234,7 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
     let trusted = Limits {
         mtu_bytes: 1438,
         may_be_fragmented: true,
+        routers_fragment: true,
     };
     let untrusted = Limits {
         may_be_fragmented: false,
@@ -258,6 +259,11 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
         ..untrusted
     };
     assert_eq!(choose_path(Ipv6, big, narrow, false), Path::NonDf);
+    let over_ipv6 = Limits {
+        routers_fragment: false,
+        ..narrow
+    };
+    assert_eq!(choose_path(Ipv6, big, over_ipv6, false), Path::AnswerTooBig);
     assert_eq!(choose_path(MayFragment, fits, untrusted, false), Path::Df);
     assert_eq!(
         choose_path(MayFragment, big, untrusted, false),

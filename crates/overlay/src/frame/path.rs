@@ -62,6 +62,8 @@ pub struct Limits {
     pub mtu_bytes: usize,
     /// Whether datagrams that the network fragments were seen to arrive.
     pub may_be_fragmented: bool,
+    /// Whether routers on the way cut what our kernel has left too long, as those of IPv4 do.
+    pub routers_fragment: bool,
 }
 
 /// Chooses the path of a frame of `frame_bytes` through a tunnel.
@@ -75,6 +77,8 @@ pub fn choose_path(class: IpClass, frame_bytes: usize, limits: Limits, is_copy: 
         IpClass::Ipv6 if limits.may_be_fragmented => Path::NonDf,
         IpClass::Ipv6 if fits => Path::Df,
         IpClass::Ipv6 if limits.mtu_bytes >= IPV6_MTU_MIN_BYTES && !is_copy => Path::AnswerTooBig,
+        // It would be lost on the way, and nobody would see why.
+        IpClass::Ipv6 if !limits.routers_fragment && !is_copy => Path::AnswerTooBig,
         IpClass::Ipv6 | IpClass::NonIp => Path::NonDf,
         IpClass::MayFragment if limits.may_be_fragmented => Path::NonDf,
         IpClass::MayFragment if fits => Path::Df,
