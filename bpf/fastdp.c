@@ -535,7 +535,7 @@ int weft_shortcut(struct __sk_buff *skb)
 	/* Never from the cache: a way is taken away just before its seal. */
 	u64 peer = flow->to;
 	struct way *way = lookup(&ways, &peer);
-	if (!way || way->by != BY_VXLAN)
+	if (!way || !way->by)
 		return PASS;
 	count(SHORTCUTS_OUT);
 	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT, time);
@@ -551,21 +551,22 @@ INLINE int hand_in(struct __sk_buff *skb, u32 port)
 	return redirect_peer(port, 0);
 }
 
-/* Has a frame out of a VXLAN packet with this tunnel id reach a machine that is here. */
-INLINE int deliver(struct __sk_buff *skb, const union header *header, u32 id, struct place *from, const struct place *to, u64 time)
+/* Has a frame from the daemon, or out of a VXLAN packet with this tunnel id, reach a machine that is here. */
+INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const union header *header, u32 id, struct place *from,
+		   const struct place *to, u32 hook, u64 time)
 {
 	u32 port = to->port;
 	struct flow *flow = slot(&flows_in, skb, header);
 	sample(port);
 	if (flow && from && !is_past(to->bridged, time, PORT_LIFE) && is_leased(&header->ethernet, port, time)) {
 		if (!is_past(from->reminded, time, REMINDER)) {
-			keep(flow, header, id, port);
+			if (hook == AT_INWARD)
+				keep(flow, header, id, port);
 			return hand_in(skb, port);
 		}
 		from->reminded = time;
 	}
-	count(FRAMES_IN);
-	return PASS;
+	return finish(skb, our, 0, 0, hook);
 }
 
 /* A frame out of the bridge. */
@@ -639,7 +640,7 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	struct place *place = is_group(to) ? 0 : find(to, time);
 	if (!place || place->peer != us)
 		return flood(skb, our, origin, via, hook);
-	return hook == AT_INWARD ? deliver(skb, &header, id, source, place, time) : finish(skb, our, origin, 0, hook);
+	return deliver(skb, our, &header, id, source, place, hook, time);
 }
 
 /* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */

@@ -39,7 +39,7 @@ pub(crate) fn succeed(
     Ok((successor, events))
 }
 
-/// Also whether the fast datapath is of use to any connection.
+/// Also whether any connection can go by VXLAN.
 fn config(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -47,13 +47,17 @@ fn config(
     node_config: &mut node::Config,
 ) -> anyhow::Result<(plane::Config, bool)> {
     let no_ipsec = probe_ipsec(mesh, host);
-    let wireguard = encrypted_paths::wireguard(mesh, host);
     node_config.has_ipsec = host.fastdp && mesh.password.is_some() && no_ipsec.is_none();
     let has_vxlan =
         node_config.has_ipsec || mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
-    let has_work = has_vxlan || wireguard.as_ref().is_some_and(|of| of.prefers_kernel);
-    let fastdp =
-        (host.fastdp && has_work).then(|| fastdp_config(mesh, host, node_config.has_ipsec));
+    let wireguard = encrypted_paths::wireguard(mesh, host);
+    let carries = has_vxlan || wireguard.as_ref().is_some_and(|of| of.prefers_kernel);
+    let fastdp = host.fastdp.then(|| plane::FastdpConfig {
+        gso_max_bytes: gso_max_bytes(mesh, host),
+        has_arp_answers: host.arp_answers,
+        carries,
+        guarded_outside: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
+    });
     let plane_config = plane::Config {
         bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
         listen: mesh.listen,
@@ -84,15 +88,6 @@ fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
         .err()?;
     tracing::info!(%why, "no IPsec");
     Some(why.to_string())
-}
-
-/// How the kernel is to forward.
-fn fastdp_config(mesh: &MeshOptions, host: &HostOptions, seals: bool) -> plane::FastdpConfig {
-    plane::FastdpConfig {
-        gso_max_bytes: gso_max_bytes(mesh, host),
-        has_arp_answers: host.arp_answers,
-        ipsec_outside: seals.then(|| mesh.trusted_subnets.clone()),
-    }
 }
 
 /// Has peers know whether the kernel forwards.

@@ -95,8 +95,10 @@ pub struct FastdpConfig {
     pub gso_max_bytes: u32,
     /// Whether questions for known addresses are answered on this host.
     pub has_arp_answers: bool,
-    /// Whether it seals by IPsec, and then the only subnets that are reached in clear.
-    pub ipsec_outside: Option<Vec<Cidr>>,
+    /// Whether it can carry frames to anybody. If not, its programs only take them past the bridge, and nobody misses them.
+    pub carries: bool,
+    /// Whether its port is shut to all that IPsec has not sealed, and then the only subnets that are reached in clear.
+    pub guarded_outside: Option<Vec<Cidr>>,
 }
 
 /// A running data plane. Dropping it ends the threads and removes the TAP.
@@ -636,12 +638,18 @@ fn open(
     config: &Config,
     adopted: Option<Cidr>,
 ) -> Result<(Vec<Tap>, Behind), TapError> {
-    let behind = |wanted| open_behind_kernel(port, config, wanted, adopted);
-    Ok(match config.fastdp.as_ref().map(behind) {
-        None => (open_as_port(port, config)?, Ok(None)),
-        Some(Ok((taps, kernel))) => (taps, Ok(Some(kernel))),
-        Some(Err(why)) => (open_as_port(port, config)?, Err(complain(&why))),
-    })
+    let Some(wanted) = &config.fastdp else {
+        return Ok((open_as_port(port, config)?, Ok(None)));
+    };
+    let behind = match open_behind_kernel(port, config, wanted, adopted) {
+        Ok((taps, kernel)) => return Ok((taps, Ok(Some(kernel)))),
+        Err(why) if wanted.carries => Err(complain(&why)),
+        Err(why) => {
+            tracing::info!(%why, "all frames take the bridge");
+            Ok(None)
+        }
+    };
+    Ok((open_as_port(port, config)?, behind))
 }
 
 /// Makes a TAP that is itself the port of the bridge.
@@ -675,7 +683,7 @@ fn open_behind_kernel(
     if adopted.is_some() {
         ipsec::remove_all().map_err(FastdpError::from)?;
     }
-    if let Some(trusted) = &wanted.ipsec_outside {
+    if let Some(trusted) = &wanted.guarded_outside {
         kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
     }
     Ok((taps, (kernel, news)))

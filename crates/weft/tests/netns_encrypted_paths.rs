@@ -44,7 +44,8 @@ fn wireguard_carries_on_one_more_port_and_status_says_all_about_it() {
             .status("connections")
             .contains("choice=wireguard:asked-by-peer")
     );
-    assert!(hosts[0].weft(&["status"]).ok().contains("udp=6783,6785\n"));
+    let summary = hosts[0].weft(&["status"]).ok();
+    assert!(summary.contains("udp=6783,6784,6785\n"), "{summary}");
     let ours = "port 6783 or udp dst port 6784 or (udp src port 6785 and udp dst port 6785)";
     let others = format!("net 192.168.77.0/24 and ip[6:2] & 0x1fff = 0 and not ({ours} or igmp)");
     assert_eq!(capture.matching(&others), "");

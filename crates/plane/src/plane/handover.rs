@@ -84,7 +84,7 @@ impl Successor {
             let wanted = config.fastdp.as_ref().ok_or(StartError::Unlike)?;
             let setup = setup(parts.port_name, &config, wanted, None);
             let (kernel, _) = parts.kernel.insert(Kernel::of(Fastdp::succeed(&setup)?));
-            if let Some(trusted) = &wanted.ipsec_outside {
+            if let Some(trusted) = &wanted.guarded_outside {
                 kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
             }
             if let Some((wireguard, None)) = &parts.wireguard {

@@ -41,9 +41,28 @@ fn pair_with(lab: &Lab, flags: &[&str]) -> ([Rc<Host>; 2], [Container; 2]) {
     hosts[0].launch(flags);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| wait_by(host, "fastdp", 1));
-    let containers = [("10.32.0.1/24", &hosts[0]), ("10.32.0.2/24", &hosts[1])]
-        .map(|(address, host)| lab.attached(host, "c", &[address]));
+    let containers = one_each(lab, &hosts);
     (hosts, containers)
+}
+
+/// The same in a lab that encrypts, joined by the daemons on this path. Only the first has programs.
+fn sealed_pair(lab: &Lab, path: &str) -> ([Rc<Host>; 2], [Container; 2]) {
+    let hosts = lab.hosts(["a", "b"]);
+    hosts[0].set_environment("WEFT_WIREGUARD", "userspace");
+    switch_off(&hosts[1]);
+    hosts[0].launch(&["--encrypted-path", path]);
+    hosts[1].join(&[&hosts[0]]);
+    for host in &hosts {
+        host.wait_status("connections", |said| said.contains(" reason=preferred "));
+    }
+    let containers = one_each(lab, &hosts);
+    wait_ping(&containers[0].namespace, "10.32.0.2");
+    (hosts, containers)
+}
+
+fn one_each(lab: &Lab, hosts: &[Rc<Host>; 2]) -> [Container; 2] {
+    [("10.32.0.1/24", &hosts[0]), ("10.32.0.2/24", &hosts[1])]
+        .map(|(address, host)| lab.attached(host, "c", &[address]))
 }
 
 /// Does something while one connection to the second container carries some megabytes a second, all of which have to arrive.
@@ -99,11 +118,12 @@ fn frames_in(container: &Container) -> u64 {
     said.trim().parse().expect("a number")
 }
 
-/// Broadcasts in VXLAN packets of nobody, to the first host.
-fn send_strange_frames(count: usize) {
+/// Broadcasts in VXLAN packets with this tunnel id, to the first host.
+fn send_strange_frames(tunnel_id: u32, count: usize) {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
     let mut packet = [0; 8 + 60];
     packet[0] = 8;
+    packet[4..8].copy_from_slice(&(tunnel_id << 8).to_be_bytes());
     packet[8..14].fill(0xff);
     packet[14] = 2;
     packet[20..22].copy_from_slice(&[0x88, 0xb5]);
@@ -445,13 +465,47 @@ fn what_a_killed_daemon_left_is_in_nobodys_way() {
     hosts[0].kill_everything();
     // Who is no neighbour is not let in.
     let before = frames_in(&a);
-    hosts[1].namespace.within(|| send_strange_frames(100));
+    hosts[1].namespace.within(|| send_strange_frames(0, 100));
     std::thread::sleep(Duration::from_millis(200));
     assert!(frames_in(&a) < before + 50);
     switch_off(&hosts[0]);
     hosts[0].launch(&[]);
     hosts.iter().for_each(|host| wait_by(host, "sleeve", 1));
     wait_ping(&a.namespace, "10.32.0.2");
+}
+
+/// F26.
+#[test]
+fn vxlan_in_the_name_and_from_the_address_of_a_neighbour_that_encrypts_is_not_let_in() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let (hosts, _containers) = sealed_pair(&lab, "wireguard");
+    let id = short_id(&hosts[0]) << 12 | short_id(&hosts[1]);
+    let forge = || hosts[1].namespace.within(|| send_strange_frames(id, 100));
+    forge();
+    let guard = meddling::shell(&hosts[0], "nft list chain inet weft_esp_guard input");
+    assert!(guard.contains("counter packets 100 "), "{guard}");
+    wait_until("without the guard the programs drop them", || {
+        meddling::shell(&hosts[0], "nft delete table inet weft_esp_guard || true");
+        let before = counter(&hosts[0], "dropped_unknown_sender");
+        forge();
+        counter(&hosts[0], "dropped_unknown_sender") >= before + 100
+    });
+}
+
+#[test]
+fn programs_that_would_carry_nothing_are_not_missed() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let host = lab.host("a");
+    if host.namespace.within(linux::ipsec::probe).is_ok() {
+        return lab::skip("this kernel has IPsec, by which they would carry");
+    }
+    host.set_environment("WEFT_WIREGUARD", "userspace");
+    let taken = || std::net::UdpSocket::bind("0.0.0.0:6784").expect("free");
+    let _taken = host.namespace.within(taken);
+    host.launch(&[]);
+    let status = host.weft(&["status"]).ok();
+    assert!(!status.contains("6784"), "{status}");
+    assert!(!meddling::shell(&host, "nft list tables").contains("guard"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use crate::meddling::shell;
-use crate::{MEGABYTE, counter, pair};
+use crate::{MEGABYTE, counter, pair, sealed_pair};
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::patience::wait_until;
@@ -42,6 +42,27 @@ fn busy_pair() -> Option<(Lab, [Rc<Host>; 2], [Container; 2])> {
     wait_ping(&containers[0].namespace, "10.32.0.2");
     wait_shortcuts(&hosts[0], &containers, true, "at first");
     Some((lab, hosts, containers))
+}
+
+/// With the plaintext tripwire.
+#[test]
+fn frames_that_the_daemon_seals_go_past_the_bridge_too_until_somebody_filters() {
+    for path in ["wireguard", "sleeve"] {
+        let Some(lab) = Lab::encrypted().filter(|_| has_shortcuts()) else {
+            return;
+        };
+        let (hosts, containers) = sealed_pair(&lab, path);
+        let [a, b] = containers.each_ref().map(|container| &container.namespace);
+        wait_shortcuts(&hosts[0], &containers, true, path);
+        for (space, address) in [(a, "fd32::1/64"), (b, "fd32::2/64")] {
+            space.ip(&["address", "add", address, "dev", "ethwe", "nodad"]);
+        }
+        let before = counter(&hosts[0], "kernel_shortcuts_in");
+        transfer(b, a, "fd32::1", 4 * MEGABYTE);
+        assert!(counter(&hosts[0], "kernel_shortcuts_in") > before);
+        shell(&hosts[0], "nft add table bridge theirs");
+        wait_shortcuts(&hosts[0], &containers, false, path);
+    }
 }
 
 #[test]
