@@ -20,8 +20,8 @@ const SLEEVE_CIPHER: &str = "WEFT_SLEEVE_CIPHER";
 const PASSWORD: &str = "race-password-with-enough-letters";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// By how much that of a container is smaller than that of the cable where WireGuard carries its frames, bytes.
-const FRAMES_IN_WIREGUARD_BYTES: u32 = 110;
+/// By how much the usual MTU of a container, 1376, is smaller than that of the usual cable, bytes.
+const USUAL_ROOM_BYTES: u32 = 124;
 /// By how much the MTU of an interface of WireGuard is smaller than that of the cable, bytes: over IPv6.
 const WIREGUARD_BYTES: u32 = 80;
 /// By how much that of Nebula's is unless it is told otherwise.
@@ -74,6 +74,8 @@ pub(super) fn lanes(
             | Contestant::WeftSecretbox
             | Contestant::WeftByDefault
             | Contestant::WeftByWireguard
+            | Contestant::WeftByWireguardBridged
+            | Contestant::WeftBySleeve
             | Contestant::WeftFastdp => Some(weft(&network, &binaries.weft)?),
             Contestant::OriginalPlain | Contestant::OriginalEncrypted => {
                 let weaver = weaver.as_deref();
@@ -121,6 +123,10 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         if network.contestant == Contestant::WeftFastdp {
             let mtu = network.underlay.mtu() - VXLAN_BYTES;
             launch.arg(format!("--mtu={mtu}"));
+        } else if network.contestant.is_launched_as_usual() {
+            let mtu = network.underlay.mtu() - USUAL_ROOM_BYTES;
+            launch.arg(format!("--mtu={mtu}"));
+            launch.env("WEFT_WIREGUARD", "userspace");
         } else {
             // As the original is run: containers learn what the path carries, whatever it is.
             launch.env("WEAVE_NO_FASTDP", "1");
@@ -136,6 +142,9 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         );
         if let Some(cipher) = network.contestant.sleeve_cipher() {
             launch.env(SLEEVE_CIPHER, cipher);
+        }
+        if network.contestant == Contestant::WeftByWireguardBridged {
+            network.shell(host, "nft add table bridge theirs")?;
         }
         run(&mut network.pinned(host, &launch))?;
     }
@@ -277,7 +286,7 @@ fn wireguard(network: &Network<'_>, program: &[&OsStr]) -> Outcome<Lane> {
         }
         let is_narrow = network.contestant == Contestant::WeftWireguardNarrow;
         let overhead_bytes = if is_narrow {
-            FRAMES_IN_WIREGUARD_BYTES
+            USUAL_ROOM_BYTES
         } else {
             WIREGUARD_BYTES
         };

@@ -351,7 +351,7 @@ impl Network<'_> {
         route(3, "192.168.99.0/24", "192.168.98.2")
     }
 
-    fn shell(&self, host: usize, script: &str) -> Outcome<()> {
+    pub(super) fn shell(&self, host: usize, script: &str) -> Outcome<()> {
         let mut shell = self.stage.command(&self.host(host), "sh");
         run(shell.args(["-c", script])).map(drop)
     }

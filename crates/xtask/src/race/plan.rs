@@ -39,6 +39,10 @@ pub(super) enum Contestant {
     WeftByDefault,
     /// Encrypted, by our WireGuard engine.
     WeftByWireguard,
+    /// The same beside somebody's firewall table, so that no frame has a shortcut.
+    WeftByWireguardBridged,
+    /// Encrypted, by sleeve, and else as those.
+    WeftBySleeve,
     /// `weft wg` with the MTU that containers have then.
     WeftWireguardNarrow,
     /// In clear, by the kernel.
@@ -247,8 +251,9 @@ impl Part {
             Self::Paths => &[
                 Contestant::Raw,
                 Contestant::WeftByDefault,
-                Contestant::WeftEncrypted,
+                Contestant::WeftBySleeve,
                 Contestant::WeftByWireguard,
+                Contestant::WeftByWireguardBridged,
                 Contestant::WeftWireguardNarrow,
                 Contestant::OriginalEncrypted,
             ],
@@ -336,8 +341,9 @@ impl Part {
             }
             Self::Paths => {
                 "One TCP stream, four, and round trips between containers on two hosts with a passphrase: by the path that the \
-                 daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. `weft wg` \
-                 has no bridge and no VXLAN, and the MTU that containers have there."
+                 daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. Here \
+                 Wefts are launched without `--no-fastdp`, so containers have the usual MTU of 1376, and shortcuts past the bridge \
+                 (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too."
             }
             Self::Overhead => {
                 "One TCP stream, whose packets fill the tunnel's MTU, while `perf` samples both cores by the clock. The \
@@ -350,8 +356,10 @@ impl Part {
 
 impl Contestant {
     #[cfg(test)]
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 20] = [
         Self::WeftByDefault,
+        Self::WeftBySleeve,
+        Self::WeftByWireguardBridged,
         Self::WeftByWireguard,
         Self::WeftWireguardNarrow,
         Self::Raw,
@@ -382,6 +390,8 @@ impl Contestant {
             Self::WeftSecretbox => "weft sleeve secretbox",
             Self::WeftByDefault => "weft default path",
             Self::WeftByWireguard => "weft by wireguard",
+            Self::WeftByWireguardBridged => "weft by wireguard, no shortcuts",
+            Self::WeftBySleeve => "weft by sleeve",
             Self::WeftWireguardNarrow => "weft wg, same MTU",
             Self::WeftFastdp => "weft fast datapath",
             Self::OriginalPlain => "original plain",
@@ -406,6 +416,8 @@ impl Contestant {
             Self::WeftSecretbox => "ws",
             Self::WeftByDefault => "wd",
             Self::WeftByWireguard => "ww",
+            Self::WeftByWireguardBridged => "wb",
+            Self::WeftBySleeve => "wv",
             Self::WeftWireguardNarrow => "wn",
             Self::WeftFastdp => "wf",
             Self::OriginalPlain => "op",
@@ -423,23 +435,21 @@ impl Contestant {
     }
 
     pub(super) const fn is_encrypted(self) -> bool {
-        matches!(
-            self,
-            Self::BeforeEncrypted
-                | Self::WeftEncrypted
-                | Self::WeftSecretbox
-                | Self::WeftByDefault
-                | Self::WeftByWireguard
-                | Self::OriginalEncrypted
-        )
+        self.sleeve_cipher().is_some() || matches!(self, Self::OriginalEncrypted)
+    }
+
+    /// Whether its daemons are launched as users do: with the kernel's programs, and the MTU that goes with them.
+    pub(super) fn is_launched_as_usual(self) -> bool {
+        Part::Paths.contestants().contains(&self)
     }
 
     /// The path that its daemons are asked for.
     pub(super) fn encrypted_path(self) -> Option<&'static str> {
-        if self == Self::WeftByWireguard {
+        if matches!(self, Self::WeftByWireguard | Self::WeftByWireguardBridged) {
             return Some("wireguard");
         }
-        matches!(self, Self::WeftEncrypted | Self::WeftSecretbox).then_some("sleeve")
+        let by_sleeve = [Self::WeftEncrypted, Self::WeftSecretbox, Self::WeftBySleeve];
+        by_sleeve.contains(&self).then_some("sleeve")
     }
 
     /// The ciphers its daemons are told to offer, whatever the user's own environment says.
@@ -448,6 +458,8 @@ impl Contestant {
             Self::BeforeEncrypted
             | Self::WeftEncrypted
             | Self::WeftByDefault
+            | Self::WeftBySleeve
+            | Self::WeftByWireguardBridged
             | Self::WeftByWireguard => Some("auto"),
             Self::WeftSecretbox => Some("secretbox"),
             Self::Raw
@@ -518,7 +530,7 @@ impl Comparison {
     pub(super) const DEFAULT_TO_SLEEVE: Self = Self {
         words: "The default path to sleeve",
         weft: Contestant::WeftByDefault,
-        other: Contestant::WeftEncrypted,
+        other: Contestant::WeftBySleeve,
     };
 
     pub(super) const DEFAULT_TO_WIREGUARD: Self = Self {
