@@ -94,3 +94,19 @@ fn conditions() -> String {
     let build = std::fs::metadata("/proc/self/exe").map(|file| (file.len(), file.mtime()));
     format!("{:?} {}", build.ok(), String::from_iter(telling))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scratch::Scratch;
+
+    #[test]
+    fn costs_are_remembered_for_this_processor_and_build_only() {
+        let directory = Scratch::new("costs");
+        let store = Store::open(directory.path()).expect("open");
+        for (then, is_believed) in [(conditions(), true), ("others".to_owned(), false)] {
+            store.put(COSTS, &(then, [1_u32; 3])).expect("put");
+            assert_eq!(costs(&store).wireguard_ns == 1, is_believed);
+        }
+    }
+}

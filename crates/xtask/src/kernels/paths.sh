@@ -3,11 +3,13 @@
 #
 #   w (our engine) ═ x (kernel) ═ y (kernel) ═ IPv6 ═ z (our engine)
 #
-# Called as `hosts.sh` is, and answers alike. Each cable counts what is on it besides the two ports and ESP.
+# Called as `hosts.sh` is, and answers alike. Each cable counts datagrams besides those of the two ports, and whatever
+# has the pattern in it that containers ping with.
 set -u
 : "${WEFT:?}" "${XTASK:?}"
 HERE=$(mktemp -d)
 TRIES=120
+MARKED="ping -s 300 -p a5"
 export WEAVE_PASSWORD=a-long-passphrase-for-these-four-hosts
 echo "kernel $(uname -r), encrypted paths"
 
@@ -29,7 +31,7 @@ both() { # host, host, what both say of each other
 	try "$1 says of $2: $3" says "$1" "$2" "$3"
 	try "$2 says of $1: $3" says "$2" "$1" "$3"
 }
-reaches() { try "$1 reaches $2" on "in-$1" ping -c 1 -W 2 "10.32.0.$2"; }
+reaches() { try "$1 reaches $2" on "in-$1" $MARKED -c 1 -W 2 "10.32.0.$2"; }
 transfer() { # from, to, its number
 	reaches "$1" "$3"
 	on "in-$2" "$XTASK" traffic receive "10.32.0.$3" >"$HERE/received" 2>&1 &
@@ -39,13 +41,13 @@ transfer() { # from, to, its number
 daemon() { for pid in $(ip netns pids "$1"); do grep -qa daemon "/proc/$pid/cmdline" && echo "$pid"; done; }
 watch() { # host, its cable
 	must on "$1" nft "add table netdev tripwire { chain $2 { type filter hook ingress device $2 priority 0;
-		th dport { 6783, 6785 } accept; tcp sport 6783 accept; ip frag-off & 0x1fff != 0 accept; frag frag-off != 0 accept;
+		@nh,1920,64 0xa5a5a5a5a5a5a5a5 counter; th dport { 6783, 6785, 40000 } accept; tcp sport 6783 accept; ip frag-off & 0x1fff != 0 accept; frag frag-off != 0 accept;
 		meta l4proto udp counter; }; }"
 }
 untripped() {
 	for host in w x y z; do
 		must on $host nft list table netdev tripwire
-		! grep -q 'packets [1-9]' "$HERE/said" || fail "other datagrams came to $host: $1"
+		! grep -q 'packets [1-9]' "$HERE/said" || fail "clear text or other datagrams came to $host: $1"
 	done
 }
 start() { # host, number, words
@@ -92,7 +94,7 @@ try "verification" weft x verify-encryption
 untripped "under TCP"
 echo "ok TCP passes, also over two relays, without a daemon where all frames fit; verify-encryption is content"
 
-on in-w ping -q -c 60 -i 0.2 -W 5 10.32.0.3 >"$HERE/pings" 2>&1 &
+on in-w $MARKED -q -c 60 -i 0.2 -W 5 10.32.0.3 >"$HERE/pings" 2>&1 &
 must weft x rotate-keys
 said '(w): renewed'
 said '(y): \(agreed\|renewed\)'
@@ -111,12 +113,27 @@ both x y 'wireguard (kernel)'
 untripped "at failover"
 echo "ok IPsec stands in while the port is blocked, and gives way again"
 
+# What a NAT in front of y would do, that has forgotten the old address and port.
+must ip -n y address add 192.168.2.7/24 dev to-x
+must on y nft "add table inet lab {
+	chain out { type filter hook output priority 0; oifname to-x udp sport 6785 ip saddr set 192.168.2.7 udp sport set 40000; };
+	chain in { type filter hook input priority 0; iifname to-x udp dport 6785 drop; udp dport 40000 udp dport set 6785; }; }"
+try "the kernel follows" says x y 'wireguard (kernel).* endpoint=192.168.2.7:40000 '
+transfer x y 3
+must says x y 'wireguard (kernel)'
+must on y nft delete table inet lab
+must ip -n y address delete 192.168.2.7/24 dev to-x
+try "the kernel follows back" says x y 'wireguard (kernel).* endpoint=192.168.2.2:6785 '
+both x y 'wireguard (kernel)'
+untripped "while an end roams"
+echo "ok the kernel follows a peer whose address and port are translated"
+
 key() { on "$1" wg show weft-wg public-key; }
 knows() { on "$1" wg show weft-wg peers | grep -qF "$2"; }
 is_back() { [ -n "$(daemon x)" ] && [ "$(daemon x)" != "$killed" ] && says x y 'wireguard (kernel)'; }
 before=$(key x) killed=$(daemon x)
 # They end within the ten seconds of grace, which an emulated start may not.
-on in-y ping -q -c 35 -i 0.2 -W 5 10.32.0.2 >"$HERE/pings" 2>&1 &
+on in-y $MARKED -q -c 35 -i 0.2 -W 5 10.32.0.2 >"$HERE/pings" 2>&1 &
 must kill -9 "$killed"
 try "the next daemon" is_back
 wait $!
@@ -128,7 +145,7 @@ untripped "after kill -9"
 echo "ok two kernels forward while a daemon is killed, and the next one goes on with its interface"
 
 outlasts_upgrades() { # what carries
-	on in-y ping -q -i 0.05 10.32.0.2 >"$HERE/pings" 2>&1 &
+	on in-y $MARKED -q -i 0.05 10.32.0.2 >"$HERE/pings" 2>&1 &
 	for host in x y; do must weft $host upgrade; done
 	kill -INT $(ip netns pids in-y)
 	wait $!
@@ -151,6 +168,7 @@ echo "ok both ends are upgraded under the kernel's WireGuard and under IPsec, an
 for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1000; done
 both x y 'wireguard (kernel).* mtu=878 '
 transfer x y 3
+transfer y x 2
 for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1500; done
 echo "ok a narrower path is found, and carries"
 
@@ -158,12 +176,13 @@ must date -s "@$(($(date +%s) - 86400))"
 killed=$(daemon y)
 must kill -9 "$killed"
 # The static keys stay, so each end has seen later timestamps of the other's.
-is_met() { [ "$(daemon y)" != "$killed" ] && says y z 'wireguard (kernel).* handshake=[0-9]s'; }
-try "the next daemon of y" is_met
+is_ready() { [ "$(daemon y)" != "$killed" ] && weft y status; }
+try "the next daemon of y" is_ready
+within 60000 "a handshake with it" says y z 'wireguard (kernel).* handshake=[0-9]s'
 both y z wireguard
 reaches z 3
 must date -s "@$(($(date +%s) + 86400))"
-echo "ok after the clock went back a day, the next link has its handshake"
+echo "ok after the clock went back a day, the next link has its handshake, $took ms after its daemon answered"
 
 # Without a daemon to put things right, each protection is left alone.
 short_id() { weft x report -f "{{range .Router.Peers}}{{if eq .NickName \"$1\"}}{{.ShortID}}{{end}}{{end}}"; }
@@ -187,7 +206,7 @@ must on x nft delete table inet weft_esp_guard
 must on x nft delete table inet weft_wireguard_guard
 gets_in || fail "the forged packets would not get in anyway"
 must ip -n x link delete weft-wg
-on in-x ping -c 2 -W 1 10.32.0.3 >/dev/null
+on in-x $MARKED -c 2 -W 1 10.32.0.3 >/dev/null
 untripped "without interface and firewall"
 kill -CONT "$paused"
 sleep 2
@@ -195,6 +214,9 @@ both x y 'wireguard (kernel)'
 reaches x 3
 untripped "after the interface was deleted"
 echo "ok forged VXLAN is kept out by the guard; without guard and interface nothing leaves, and both come back"
+
+must on w $MARKED -c 1 192.168.1.2
+on x nft list table netdev tripwire | grep -q '@nh.* packets [1-9]' || fail "the tripwire sees nothing"
 
 leftovers() { { ip -n "$1" link; ip -n "$1" route; on "$1" nft list tables; } | grep 'weft-wg\|169\.254\|guard'; }
 before=$(key x)
