@@ -9,7 +9,10 @@ use lab::traffic::{assert_pings, transfer, wait_ping};
 
 /// Two encrypted hosts with a container each.
 fn pair(lab: &Lab) -> ([Rc<Host>; 2], [Container; 2]) {
-    let hosts = lab.hosts(["a", "b"]);
+    pair_of(lab, lab.hosts(["a", "b"]))
+}
+
+fn pair_of(lab: &Lab, hosts: [Rc<Host>; 2]) -> ([Rc<Host>; 2], [Container; 2]) {
     hosts[0].launch(&[]);
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| host.wait_established(1));
@@ -71,7 +74,10 @@ fn a_killed_daemon_comes_back_with_its_peers_and_containers() {
 #[test]
 fn a_daemon_whose_data_plane_dies_says_so_and_is_started_again() {
     let Some(lab) = Lab::encrypted() else { return };
-    let (hosts, containers) = pair(&lab);
+    let hosts = lab.hosts(["a", "b"]);
+    // So the port of the bridge is what its threads read.
+    hosts[1].set_environment("WEFT_FASTDP", "off");
+    let (hosts, containers) = pair_of(&lab, hosts);
     let first = hosts[1].daemon_pid();
     hosts[1].namespace.ip(&["link", "del", "vethwe-bridge"]);
     wait_until("another daemon", || {

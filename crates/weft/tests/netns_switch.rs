@@ -201,7 +201,11 @@ enum Sign {
 #[test]
 fn a_mac_that_shows_up_on_another_host_is_followed_there() {
     let Some(lab) = Lab::encrypted() else { return };
-    let hosts = triangle(&lab);
+    let hosts = lab.hosts(["a", "b", "c"]);
+    for host in &hosts {
+        host.set_environment("WEFT_FASTDP", "off");
+    }
+    join_triangle(&hosts);
     follow_macs(&lab, &hosts);
     let log = std::fs::read_to_string(hosts[2].path("run/weft.log")).expect("a log");
     let moves = log.lines().filter(|line| line.contains("moved here"));
