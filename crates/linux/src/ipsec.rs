@@ -163,7 +163,7 @@ pub fn remove_all() -> Result<(), IpsecError> {
     // Who has never sealed may not be able to ask, or allowed to.
     if is_there() {
         xfrm::objects()?.iter().try_for_each(Object::remove)?;
-        nft::load(&nft::removing(GUARD))?;
+        nft::remove_guard(GUARD)?;
     }
     Ok(())
 }

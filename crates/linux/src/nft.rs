@@ -204,6 +204,18 @@ pub fn remove() -> Result<(), NftError> {
     load(&removing(HOST_TABLE))
 }
 
+/// Removes the guard of a tunnel that is gone. Without `nft` it stays, which keeps no daemon from running: it only drops what is
+/// for the kernel's tunnels, and those that need it cannot be had then.
+pub(crate) fn remove_guard(table: &str) -> Result<(), NftError> {
+    match load(&removing(table)) {
+        Err(error @ NftError::Missing) => {
+            tracing::warn!(table, %error, "a guard is left behind");
+            Ok(())
+        }
+        removed => removed,
+    }
+}
+
 fn list() -> Result<String, NftError> {
     let args = ["list", "table", "inet", "weft"];
     let output = run(&args, "")?;
@@ -343,7 +355,7 @@ fn refused(output: &Output) -> NftError {
 }
 
 /// Adding before deleting makes the deletion succeed whether or not the table exists.
-pub(crate) fn removing(table: &str) -> String {
+fn removing(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 

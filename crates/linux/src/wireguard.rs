@@ -285,7 +285,7 @@ pub fn remove_all() -> Result<(), WireguardError> {
         netlink.delete_fence(fence)?;
     }
     if CHAINS.into_iter().any(has_rules) {
-        nft::load(&nft::removing(GUARD))?;
+        nft::remove_guard(GUARD)?;
     }
     Ok(())
 }
