@@ -7,7 +7,8 @@
 //! `kernels/hosts.sh` is the script, `kernels/init.sh` what makes a machine of a kernel. Given the path of an original,
 //! `kernels/mixes.sh` runs as well, where kernels forward between both: this machine's may lack what the original needs.
 //! `kernels/wireguard.sh` has a kernel's WireGuard as the peer of ours, and `kernels/paths.sh` has daemons use it.
-//! `kernels/takeover.sh` takes the place of originals that have Open vSwitch.
+//! `kernels/takeover.sh` takes the place of originals that have Open vSwitch. `kernels/snapshot.sh` restores a machine
+//! from a snapshot, and so has peers outside of it, in namespaces of this one.
 
 mod guest;
 
@@ -34,7 +35,15 @@ const MIXES: &str = include_str!("kernels/mixes.sh");
 const WIREGUARD: &str = include_str!("kernels/wireguard.sh");
 const PATHS: &str = include_str!("kernels/paths.sh");
 const TAKEOVER: &str = include_str!("kernels/takeover.sh");
-const NAMES: [&str; 5] = ["hosts", "paths", "wireguard", "mixes", "takeover"];
+const SNAPSHOT: &str = include_str!("kernels/snapshot.sh");
+const NAMES: [&str; 6] = [
+    "hosts",
+    "paths",
+    "snapshot",
+    "wireguard",
+    "mixes",
+    "takeover",
+];
 /// What stands in front of those with cables.
 const LINE: &str = include_str!("kernels/line.sh");
 const MIXED: usize = 1;
@@ -142,7 +151,7 @@ impl Plan {
         let mut reports = Vec::new();
         if self.wants(own) && self.runs("hosts") {
             println!("\n== this machine's own kernel");
-            reports.push(run_script(&mut on_this_machine(&weft, &xtask))?);
+            reports.push(run_script(&mut on_this_machine(SCRIPT, &weft, &xtask))?);
         }
         for (version, suite) in DEBIAN.iter().filter(|(version, _)| self.wants(version)) {
             println!("\n== kernel {version} of Debian {suite}, emulated");
@@ -153,6 +162,13 @@ impl Plan {
                     let load = Load::new(script, &weft, &xtask);
                     reports.push(run_script(&mut guest.command(&load, asleep)?)?);
                 }
+            }
+            if self.runs("snapshot") {
+                let script = format!("{LINE}\n{SNAPSHOT}");
+                let machine = guest.command(&Load::new(&script, &weft, &xtask), 0)?;
+                let mut outside = on_this_machine(&script, &weft, &xtask);
+                outside.arg("sh").arg(machine.get_program());
+                reports.push(run_script(outside.args(machine.get_args()))?);
             }
         }
         if self.wants(DEBIAN[MIXED].0) {
@@ -215,11 +231,11 @@ fn is_release(version: &str, asked: &str) -> bool {
     rest.is_some_and(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
-fn on_this_machine(weft: &Path, xtask: &Path) -> Command {
+fn on_this_machine(script: &str, weft: &Path, xtask: &Path) -> Command {
     let mut command = limited("sh", 0);
     // Others use this machine too: whatever the environment says, its clock is left alone.
     command
-        .args(["-c", SCRIPT])
+        .args(["-c", script])
         .env("ALONE", "no")
         .env("WEFT", weft)
         .env("XTASK", xtask);

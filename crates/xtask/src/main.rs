@@ -59,7 +59,7 @@ usage: cargo xtask <command>
   test --vm [--kernel VERSION]... [--script NAME] [--asleep SECONDS] [--weft PATH]
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
-                       sleep (for 30 s); or on the kernels of these versions only. If WEFT_PEER_WEAVER names the
+                       sleep (for 30 s), snapshots; or on these versions only. If WEFT_PEER_WEAVER names the
                        original router's daemon, also both in one network by the kernel alone, on 6.1. There
                        the kernel's WireGuard is also a peer of `weft wg`, and originals are taken over. --script: only
                        that one of crates/xtask/src/kernels

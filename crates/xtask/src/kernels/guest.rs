@@ -20,7 +20,7 @@ pub(crate) const MIRROR: &str = "http://deb.debian.org/debian";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Of a kernel's package, what is needed.
-const PARTS: [&str; 12] = [
+const PARTS: [&str; 13] = [
     "*/boot/vmlinuz-*",
     "*/modules.builtin*",
     "*/modules.order",
@@ -29,11 +29,15 @@ const PARTS: [&str; 12] = [
     "*/kernel/lib/*",
     "*/kernel/net/*",
     "*/kernel/drivers/net/dummy.ko*",
+    "*/kernel/drivers/net/ethernet/intel/e1000/*",
     "*/kernel/drivers/net/tun.ko*",
     "*/kernel/drivers/net/veth.ko*",
     "*/kernel/drivers/net/vxlan*",
     "*/kernel/drivers/net/wireguard/*",
 ];
+
+/// The file beside a kernel that says which parts were taken of it.
+const TAKEN: &str = "parts";
 
 /// Archives beside a kernel: its modules, and what it starts with, which is these and the programs.
 const MODULES: &str = "modules.cpio";
@@ -95,14 +99,17 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// The newest patch of a kernel that a release has, or the one that was fetched earlier.
+    /// The newest patch of a kernel that a release has, or the one that was fetched earlier with the same parts.
     pub(super) fn get(version: &str, suite: &str) -> Outcome<Self> {
         let directory = workspace_root().join("target/vm").join(version);
-        if !directory.is_dir() {
+        let parts = PARTS.join("\n");
+        if !fs::read_to_string(directory.join(TAKEN)).is_ok_and(|taken| taken == parts) {
             println!("    fetching it into {}", directory.display());
             let part = directory.with_extension("part");
             let _ = fs::remove_dir_all(&part);
             fetch(&part, version, suite)?;
+            explain(&part, fs::write(part.join(TAKEN), parts))?;
+            let _ = fs::remove_dir_all(&directory);
             explain(&part, fs::rename(&part, &directory))?;
         }
         Ok(Self { directory })
