@@ -52,6 +52,24 @@ fn wireguard_carries_on_one_more_port_and_status_says_all_about_it() {
 }
 
 #[test]
+fn no_device_but_the_tap_sends_what_our_engine_seals() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let [a, b] = pair(&lab, &hosts, BY_WIREGUARD, WIREGUARD);
+    // Somebody may care about frames in the bridge, so none takes a shortcut.
+    hosts[0].namespace.run("nft", &["add table bridge lab"]);
+    transfer(&a.namespace, &b.namespace, "10.32.0.2", 3 * MEGABYTE);
+    let links = hosts[0].namespace.run("ip", &["-d", "-j", "-s", "link"]);
+    let links: Vec<Value> = serde_json::from_str(&links).expect("a list");
+    let senders = links.iter().filter(|link| {
+        let bytes = link["stats64"]["tx"]["bytes"].as_u64();
+        bytes.expect("a count") > MEGABYTE as u64 && link["ifname"] != "eth0"
+    });
+    let kinds = senders.map(|link| link["linkinfo"]["info_data"]["type"].as_str());
+    assert_eq!(kinds.collect::<Vec<_>>(), [Some("tap")], "{links:?}");
+}
+
+#[test]
 fn both_ends_choose_alike_by_costs_that_a_restart_does_not_change() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
