@@ -24,6 +24,14 @@ pub fn unix_time() -> Duration {
         .unwrap_or_default()
 }
 
+/// Waits until then; for ever if there is no such time.
+pub async fn sleep_until(at: Option<Instant>) {
+    match at {
+        Some(at) => tokio::time::sleep_until(at.into()).await,
+        None => std::future::pending().await,
+    }
+}
+
 /// Notices that the time of day was set: that it is not where the monotonic clock says.
 #[derive(Debug, Clone, Copy)]
 pub struct Course {

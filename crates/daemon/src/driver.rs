@@ -35,7 +35,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use wire::{LinkId, canonical};
 
-use crate::clock::{self, Course};
+use crate::clock::{self, Course, sleep_until};
 use crate::given_names;
 use crate::links::{LinkEvent, Links};
 use crate::log::{self, Cause};
@@ -351,7 +351,11 @@ impl Driver {
                 self.links.close(link);
                 Input::LinkClosed { link, error }
             }
-            LinkEvent::Bytes(..) | LinkEvent::Ended(..) => return,
+            LinkEvent::Stale(link, error) if self.links.contains(link) => {
+                self.links.close(link);
+                Input::LinkStale { link, error }
+            }
+            LinkEvent::Bytes(..) | LinkEvent::Ended(..) | LinkEvent::Stale(..) => return,
         };
         self.feed(input);
     }
@@ -374,6 +378,7 @@ impl Driver {
             | Input::LinkBytes { link, .. }
             | Input::LinkFlushed { link }
             | Input::LinkClosed { link, .. }
+            | Input::LinkStale { link, .. }
             | Input::Tunnel(TunnelEvent { link, .. }) => *link,
             Input::Learned(_) | Input::Command { .. } | Input::Clock(_) | Input::Cancelled(_) => {
                 return None;
@@ -471,11 +476,4 @@ impl Drop for Driver {
 fn start_of(stream: &TcpStream) -> io::Result<(SocketAddr, SocketAddr, LinkSeed)> {
     let (local, remote) = (stream.local_addr()?, stream.peer_addr()?);
     Ok((canonical(local), canonical(remote), random::link_seed()?))
-}
-
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at.into()).await,
-        None => std::future::pending().await,
-    }
 }

@@ -6,6 +6,7 @@
 //! have linger 0 and are dropped whole.
 
 mod lobby;
+mod stale;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use wire::LinkId;
 
 use linux::inherited;
-use linux::path::TcpPath;
+use linux::path::{TcpAnswers, TcpPath};
 use mesh::TokenBucket;
 use mesh::status::no_answer;
 use rustix::io::Errno;
@@ -32,6 +33,7 @@ use crate::clock;
 use crate::task::{Pause, Task, Tasks, wait_to_be_stopped};
 use lobby::Lobby;
 pub(crate) use lobby::source_of;
+use stale::Watch;
 
 /// Events waiting for the driver; with `READ_BYTES` each, 4 MiB at most.
 const EVENTS_MAX: usize = 256;
@@ -54,6 +56,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// After so long without a word from the other end it is looked whether the address of ours that a link uses is still
 /// there. Nobody else tells: the kernel goes on trying for a quarter of an hour.
 const SILENCE: Duration = Duration::from_secs(4);
+/// Why a link ends whose answers TCP refuses.
+const OUT_OF_STEP: &str = "the two ends are out of step, as after one was restored from a snapshot";
 /// How long the last words of a link may take.
 const PARTING: Duration = Duration::from_secs(2);
 /// Segment sizes of links, bytes: they fit any path (576 for IPv4, 1280 for IPv6, less 64 and 80 of
@@ -106,6 +110,8 @@ pub enum LinkEvent {
     Written(LinkId, usize),
     /// The link ended.
     Ended(LinkId, String),
+    /// It did so as the answer to a write (`stale`).
+    Stale(LinkId, String),
 }
 
 /// All links of this peer.
@@ -430,7 +436,15 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
             Err(error) => break ends.describe("read", &error),
         }
     };
-    let _ = events.send(LinkEvent::Ended(link, error)).await;
+    let _ = events.send(end_of(link, &stream, error)).await;
+}
+
+fn end_of(link: LinkId, stream: &TcpStream, error: String) -> LinkEvent {
+    if stale::was_given_up(TcpAnswers::of(stream)) {
+        LinkEvent::Stale(link, error)
+    } else {
+        LinkEvent::Ended(link, error)
+    }
 }
 
 async fn write(
@@ -440,10 +454,26 @@ async fn write(
     events: mpsc::Sender<LinkEvent>,
 ) {
     let ends = Ends::of(&stream);
-    while let Some(message) = queue.recv().await {
+    let mut watch = Watch::default();
+    loop {
+        let message = tokio::select! {
+            message = queue.recv() => message,
+            () = clock::sleep_until(watch.due()) => {
+                if !watch.is_out_of_step(TcpAnswers::of(&*stream), clock::now()) {
+                    continue;
+                }
+                let error = format!("write tcp{}: {OUT_OF_STEP}", ends.0);
+                let _ = events.send(LinkEvent::Stale(link, error)).await;
+                return;
+            }
+        };
+        let Some(message) = message else {
+            break;
+        };
+        watch.handle_write(clock::now());
         if let Err(error) = write_all(&stream, &message, &written_bytes).await {
             let error = ends.describe("write", &error);
-            let _ = events.send(LinkEvent::Ended(link, error)).await;
+            let _ = events.send(end_of(link, &stream, error)).await;
             return;
         }
         if events.send(LinkEvent::Written(link, 1)).await.is_err() {

@@ -291,13 +291,13 @@ impl World {
     fn close(&mut self, input: &mut Unstructured<'_>) -> Result<()> {
         if let Some(link) = self.link(input)? {
             self.shell.links.remove(&link);
-            let error = if input.arbitrary()? {
-                "EOF"
+            self.shell.input(if input.arbitrary()? {
+                let error = "EOF".to_owned();
+                Input::LinkClosed { link, error }
             } else {
-                "connection reset by peer"
-            };
-            let error = error.to_owned();
-            self.shell.input(Input::LinkClosed { link, error });
+                let error = "connection reset by peer".to_owned();
+                Input::LinkStale { link, error }
+            });
         }
         Ok(())
     }

@@ -12,10 +12,16 @@ use crate::arp::link_address;
 
 /// Of a frame no more is read, bytes: headers, and what ICMP quotes of others.
 const HEAD_BYTES: usize = 128;
-/// Places in `struct tcp_info`, in words of 32 bits: `tcpi_pmtu`, `tcpi_rtt`, `tcpi_min_rtt`.
+/// Places in `struct tcp_info`, in words of 32 bits: `tcpi_unacked`, `_last_data_sent`, `_last_ack_recv`, `_pmtu`, `_rtt`,
+/// `_segs_in`, `_min_rtt`, `_data_segs_in`.
+const UNACKNOWLEDGED: usize = 6;
+const SINCE_WRITE: usize = 11;
+const SINCE_ACKNOWLEDGEMENT: usize = 14;
 const PATH_MTU: usize = 15;
 const SMOOTHED: usize = 17;
+const SEGMENTS_IN: usize = 35;
 const LEAST: usize = 37;
+const DATA_SEGMENTS_IN: usize = 38;
 
 /// What the kernel has measured on a TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,24 +37,55 @@ pub struct TcpPath {
 impl TcpPath {
     /// That of a socket, if it has timed anything.
     pub fn of(socket: impl AsFd) -> Option<Self> {
-        let mut words = [0_u32; LEAST + 1];
-        let mut bytes = libc::socklen_t::try_from(size_of_val(&words)).ok()?;
-        // SAFETY: the kernel writes at most `bytes` bytes, which is the size of `words`, and any bits are a `u32`.
-        let result = unsafe {
-            libc::getsockopt(
-                socket.as_fd().as_raw_fd(),
-                libc::IPPROTO_TCP,
-                libc::TCP_INFO,
-                words.as_mut_ptr().cast(),
-                &raw mut bytes,
-            )
-        };
-        (result == 0 && words[LEAST] != u32::MAX).then(|| Self {
+        let words = tcp_info(socket)?;
+        (words[LEAST] != u32::MAX).then(|| Self {
             least: Duration::from_micros(words[LEAST].into()),
             smoothed: Duration::from_micros(words[SMOOTHED].into()),
             mtu_bytes: words[PATH_MTU] as usize,
         })
     }
+}
+
+/// What has come of the writes to a TCP connection. Times go by the kernel's ticks, of up to 10 ms.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TcpAnswers {
+    /// Segments that were sent and are not acknowledged.
+    pub unacknowledged: u32,
+    /// Since data was sent last, or sent again.
+    pub since_write: Duration,
+    /// Since a segment was last taken for an acknowledgement, even of nothing new.
+    pub since_acknowledgement: Duration,
+    /// Segments without data that have arrived, those that were refused too; the count wraps.
+    pub bare_segments: u32,
+}
+
+impl TcpAnswers {
+    /// Those of a socket, also after its connection has ended.
+    pub fn of(socket: impl AsFd) -> Option<Self> {
+        let words = tcp_info(socket)?;
+        Some(Self {
+            unacknowledged: words[UNACKNOWLEDGED],
+            since_write: Duration::from_millis(words[SINCE_WRITE].into()),
+            since_acknowledgement: Duration::from_millis(words[SINCE_ACKNOWLEDGEMENT].into()),
+            bare_segments: words[SEGMENTS_IN].wrapping_sub(words[DATA_SEGMENTS_IN]),
+        })
+    }
+}
+
+fn tcp_info(socket: impl AsFd) -> Option<[u32; DATA_SEGMENTS_IN + 1]> {
+    let mut words = [0_u32; DATA_SEGMENTS_IN + 1];
+    let mut bytes = libc::socklen_t::try_from(size_of_val(&words)).ok()?;
+    // SAFETY: the kernel writes at most `bytes` bytes, which is the size of `words`, and any bits are a `u32`.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_fd().as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            words.as_mut_ptr().cast(),
+            &raw mut bytes,
+        )
+    };
+    (result == 0).then_some(words)
 }
 
 /// Sends frames from an interface, and hears ARP replies and what is sent to one IPv4 address.

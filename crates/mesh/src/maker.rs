@@ -76,6 +76,8 @@ impl DirectPeer {
 pub(crate) enum Ending {
     /// Worth another try.
     Ordinary,
+    /// It had been over for a while, so the other end may have tired of dialling.
+    Stale,
     /// The other end is ourselves.
     SelfConnection,
     /// The other end has our name and is not us.
@@ -183,7 +185,7 @@ pub(crate) struct Maker {
     attempts_max: usize,
     /// By what was typed.
     direct: BTreeMap<String, Vec<SocketAddr>>,
-    /// Neighbours of the process before us that have not been dialled and have not come.
+    /// Neighbours of the process before us, or of links that were stale, that have not been dialled and have not come.
     former: BTreeSet<SocketAddr>,
     targets: BTreeMap<SocketAddr, Target>,
     connections: BTreeMap<LinkId, SocketAddr>,
@@ -213,7 +215,7 @@ impl Maker {
         for ip in former.iter().filter(|_| self.discovery) {
             let address = canonical(SocketAddr::new(*ip, self.port));
             self.former.insert(address);
-            self.targets.insert(address, Target::new(now));
+            self.targets.entry(address).or_insert(Target::new(now));
         }
     }
 
@@ -301,13 +303,16 @@ impl Maker {
             self.terminations += 1;
         }
         if !link.is_outbound() {
+            if ending == Ending::Stale {
+                self.recall(&[remote.ip()], now);
+            }
             return;
         }
         let Some(target) = self.targets.get_mut(&remote) else {
             return;
         };
         let lasted = |least| target.due.is_some_and(|due| now > due + least);
-        let was_good = lasted(GOOD_AFTER);
+        let was_good = lasted(GOOD_AFTER) || ending == Ending::Stale && lasted(WORTH_AFTER);
         if target.state == State::Connected && lasted(WORTH_AFTER) {
             target.soon_until = Some(now + SOON_FOR);
             target.interval = INTERVAL_MIN;
@@ -317,8 +322,8 @@ impl Maker {
         match ending {
             Ending::SelfConnection => target.due = None,
             Ending::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
-            Ending::Ordinary if was_good => target.retry_now(now),
-            Ending::Ordinary => target.retry_later(now, rng),
+            Ending::Ordinary | Ending::Stale if was_good => target.retry_now(now),
+            Ending::Ordinary | Ending::Stale => target.retry_later(now, rng),
         }
     }
 

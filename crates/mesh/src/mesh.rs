@@ -21,6 +21,7 @@ mod links;
 mod news;
 mod operator;
 mod outputs;
+mod roll_call;
 mod snapshot;
 mod table;
 mod timers;
@@ -45,6 +46,7 @@ use duplicates::Superseded;
 use gossiping::{Gossip, GossipState, Malformed};
 use links::{Links, Progress};
 use outputs::Outputs;
+use roll_call::RollCall;
 use table::LinkTable;
 use timers::{Duty, Timers};
 use topology::Topology;
@@ -63,6 +65,7 @@ pub struct Mesh {
     keys: KeySource,
     topology: Topology,
     table: LinkTable,
+    roll_call: RollCall,
     dials: Dials,
     superseded: Superseded,
     /// Others with our name.
@@ -97,6 +100,7 @@ impl Mesh {
             rng,
             keys,
             table: LinkTable::default(),
+            roll_call: RollCall::default(),
             superseded: Superseded::default(),
             clones: Clones::default(),
             gossip: GossipState::new(now),
@@ -183,7 +187,19 @@ impl Mesh {
 
     /// A link ended: end of file (`EOF`) or an error.
     pub fn handle_link_closed(&mut self, link: LinkId, error: &str, now: Instant) {
-        self.links().closed(link, error, now);
+        self.links().closed(link, error, Ending::Ordinary, now);
+        self.settle(now);
+    }
+
+    /// A link ended as the answer to a write: its other end had given it up, or is out of step with ours. We may have been
+    /// away, so its peer is dialled at once, whoever had dialled, and all other links are written to.
+    pub fn handle_link_stale(&mut self, link: LinkId, error: &str, now: Instant) {
+        if !self.table.find_introduced(link).is_some_and(|it| it.added) {
+            return self.handle_link_closed(link, error, now);
+        }
+        self.links().closed(link, error, Ending::Stale, now);
+        self.roll_call
+            .call_all(&mut self.table, now, &mut self.outputs);
         self.settle(now);
     }
 
@@ -324,6 +340,7 @@ impl Mesh {
     fn timers(&self) -> Timers<'_> {
         Timers {
             links: &self.table,
+            roll_call: &self.roll_call,
             dials: &self.dials,
             clones: &self.clones,
             topology: &self.topology,
@@ -336,6 +353,7 @@ impl Mesh {
         let (rng, outputs) = (&mut self.rng, &mut self.outputs);
         match duty {
             Duty::Links => self.links().tend(now),
+            Duty::RollCall => self.roll_call.call_next(&mut self.table, now, outputs),
             Duty::Dials => self.links().make_room(now),
             Duty::Clone => self.clones.forget(self.config.name),
             Duty::Routes => self.calculate_routes(),
@@ -423,6 +441,7 @@ impl Mesh {
     /// What follows every input: dial, tell about short ids, send what waits.
     fn settle(&mut self, now: Instant) {
         self.links().judge_rivals(now);
+        self.roll_call.follow(&self.table, now);
         if self.dials.take_stale() {
             self.links().dial(now);
         }

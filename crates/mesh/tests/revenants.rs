@@ -54,8 +54,9 @@ fn time_to_reconnect(seed: u8, answers: bool, is_missed: bool) -> u64 {
     net.run(secs(20));
     let [kept, lost] = [0, 1].map(|peer| net.only_link(peer));
     net.vanish(1);
-    let now = net.now;
     if is_missed {
+        net.run(secs(3));
+        let now = net.now;
         net.meshes[0].connection_blocked(kept, now);
         net.run(secs(1));
     }

@@ -60,6 +60,13 @@ pub enum Input {
         /// Why.
         error: String,
     },
+    /// A link ended as the answer to a write: its other end had given it up, or is out of step with ours.
+    LinkStale {
+        /// The link.
+        link: LinkId,
+        /// How that showed.
+        error: String,
+    },
     /// News from the data plane about a tunnel.
     Tunnel(TunnelEvent),
     /// The data plane learned where addresses are.

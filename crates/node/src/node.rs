@@ -196,6 +196,7 @@ impl Node {
             Input::LinkBytes { link, bytes } => self.mesh.handle_link_bytes(link, &bytes, now),
             Input::LinkFlushed { link } => self.mesh.handle_link_flushed(link, now),
             Input::LinkClosed { link, error } => self.mesh.handle_link_closed(link, &error, now),
+            Input::LinkStale { link, error } => self.mesh.handle_link_stale(link, &error, now),
             Input::Tunnel(event) => self.tunnels.handle_event(event, now),
             Input::Learned(sightings) => self.forwarding.check_sightings(&sightings),
             Input::Command { id, command } => return self.handle_command(id, command, now),

@@ -50,3 +50,22 @@ fn a_machine_suspended_for_an_hour_under_traffic_is_a_peer_again_within_seconds(
     }
     come_to_rest(&mut world, &plan).expect("all is as before");
 }
+
+/// Nothing is sent that could show it, and the first site was given nobody to dial.
+#[test]
+fn an_idle_machine_that_slept_has_its_links_again_within_seconds_whoever_had_dialled() {
+    for (sites, sleeper) in [(2, 0), (2, 1), (8, 0), (8, 7)] {
+        let plan = Plan::undisturbed(sites);
+        let mut world = World::new(&plan, Setting::seeded(1), None);
+        come_to_rest(&mut world, &plan).expect("the sites find each other");
+        world.befall(&Fault::Suspend(sleeper)).unwrap();
+        world.run_until(world.now() + HOUR / 4).unwrap();
+        world.befall(&Fault::Resume(sleeper)).unwrap();
+        world.run_until(world.now() + BACK_MAX).unwrap();
+        for other in (0..sites).filter(|other| *other != sleeper) {
+            let is_reached = send(&mut world, other, sleeper, other as u64);
+            assert!(is_reached, "{sleeper} of {sites} from {other}");
+        }
+        come_to_rest(&mut world, &plan).expect("all is as before");
+    }
+}

@@ -131,7 +131,7 @@ impl Links<'_> {
     }
 
     /// A link ended: end of file (`EOF`) or an error.
-    pub(super) fn closed(&mut self, id: LinkId, error: &str, now: Instant) {
+    pub(super) fn closed(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) {
         let Some(link) = self.table.get(id) else {
             return;
         };
@@ -147,7 +147,7 @@ impl Links<'_> {
                     (error, Ending::Ordinary)
                 }
             }
-            None => (link.end_text(error), Ending::Ordinary),
+            None => (link.end_text(error), ending),
         };
         self.forget(id, &error, ending, now);
     }

@@ -2,6 +2,7 @@
 //! on a link and what may be sent; who is told what is decided elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Instant;
 
 use tracing::{debug, info, warn};
@@ -93,6 +94,14 @@ impl LinkTable {
     /// All our connections, ascending by peer.
     pub(super) fn connections(&self) -> impl Iterator<Item = (PeerName, LinkId)> + '_ {
         self.connections.iter().map(|(name, id)| (*name, *id))
+    }
+
+    /// The connection that follows the one to a peer, the first one following the last.
+    pub(super) fn connection_after(&self, name: Option<PeerName>) -> Option<(PeerName, LinkId)> {
+        let from = name.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.connections.range((from, Bound::Unbounded));
+        let (name, id) = later.chain(&self.connections).next()?;
+        Some((*name, *id))
     }
 
     pub(super) fn connection_count(&self) -> usize {

@@ -5,12 +5,14 @@ use std::time::Instant;
 use super::clones::Clones;
 use super::dials::Dials;
 use super::gossiping::GossipState;
+use super::roll_call::RollCall;
 use super::table::LinkTable;
 use super::topology::Topology;
 
 /// The deadlines of all parts of the mesh, to be read.
 pub(super) struct Timers<'a> {
     pub(super) links: &'a LinkTable,
+    pub(super) roll_call: &'a RollCall,
     pub(super) dials: &'a Dials,
     pub(super) clones: &'a Clones,
     pub(super) topology: &'a Topology,
@@ -22,6 +24,8 @@ pub(super) struct Timers<'a> {
 pub(super) enum Duty {
     /// Links that were silent too long, and heartbeats.
     Links,
+    /// The link whose turn it is to show that it is not stale.
+    RollCall,
     /// Dials nobody answered.
     Dials,
     /// A clone there was no sign of.
@@ -42,8 +46,9 @@ pub(super) enum Duty {
 
 impl Duty {
     /// All of them, in the order in which they are done.
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Links,
+        Self::RollCall,
         Self::Dials,
         Self::Clone,
         Self::Routes,
@@ -58,6 +63,7 @@ impl Duty {
     fn reason(self) -> &'static str {
         match self {
             Self::Links => "heartbeat or deadline of a link",
+            Self::RollCall => "roll call",
             Self::Dials => "dial deadline",
             Self::Clone => "a clone that is gone",
             Self::Routes => "route calculation",
@@ -87,6 +93,7 @@ impl Timers<'_> {
         let topology = self.topology.due();
         match duty {
             Duty::Links => self.links.due(),
+            Duty::RollCall => self.roll_call.due(),
             Duty::Dials => self.dials.deadline(),
             Duty::Clone => self.clones.due(self.links.connection_count() == 0),
             Duty::Routes => topology.routes,

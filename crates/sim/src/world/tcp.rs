@@ -195,7 +195,7 @@ impl World {
             return Ok(());
         }
         if !to.is_open {
-            return self.reset(id, 1 - end);
+            return self.reset_with(id, 1 - end, |link, error| Input::LinkStale { link, error });
         }
         let receiver = &mut stream.ends[end];
         let waiting = receiver.incoming.len();
@@ -281,6 +281,16 @@ impl World {
 
     /// A reset arrives at an end.
     pub(super) fn reset(&mut self, id: StreamId, end: usize) -> Result<(), Violation> {
+        self.reset_with(id, end, |link, error| Input::LinkClosed { link, error })
+    }
+
+    /// The same, and what the shell makes of it.
+    fn reset_with(
+        &mut self,
+        id: StreamId,
+        end: usize,
+        input: fn(LinkId, String) -> Input,
+    ) -> Result<(), Violation> {
         self.trace(|| format!("stream {id} resets end {end}"));
         let Some(stream) = self.streams.get_mut(id) else {
             return Ok(());
@@ -309,7 +319,7 @@ impl World {
         }
         if was_open {
             let error = "connection reset by peer".to_owned();
-            return self.input(site, run, Input::LinkClosed { link, error });
+            return self.input(site, run, input(link, error));
         }
         Ok(())
     }

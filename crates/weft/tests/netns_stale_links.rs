@@ -1,0 +1,80 @@
+//! Kernel tests of links that are stale, as after a machine slept or was restored from a snapshot; a firewall stands in for
+//! that. `cargo xtask test --vm --script snapshot` has real ones, and says how long it takes.
+//!
+//! ```text
+//!   a ◄── b
+//! ```
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use lab::Lab;
+use lab::host::Host;
+use lab::patience::holds_for;
+use lab::traffic::wait_ping;
+
+#[test]
+fn a_link_whose_ends_are_out_of_step_is_named_and_made_anew() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let hosts = connected(&lab);
+    let ends = [0, 1].map(|at| lab.attached(&hosts[at], "c", &[&format!("10.32.0.{}/24", at + 1)]));
+    let old = dialling_port(&hosts[0]);
+    let astray = |end| format!("tcp {end} {old} tcp sequence set 1");
+    filter(&hosts[0], "input", &astray("sport"));
+    filter(&hosts[1], "input", &astray("dport"));
+    hosts[0].wait_status("connections", |status| {
+        status.contains(" established ") && !status.contains(&format!(":{old} "))
+    });
+    wait_ping(&ends[0].namespace, "10.32.0.2");
+    let logs = hosts.each_ref().map(|host| host.weft(&["log"]).ok());
+    assert!(logs.concat().contains("are out of step"), "{logs:?}");
+}
+
+#[test]
+fn a_link_outlasts_the_loss_of_all_that_goes_one_way() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let hosts = connected(&lab);
+    let old = dialling_port(&hosts[0]);
+    filter(&hosts[0], "input", "tcp dport 6783 drop");
+    holds_for(Duration::from_secs(6), "the link", || {
+        let logs = hosts.each_ref().map(|host| host.weft(&["log"]).ok());
+        !logs.concat().contains("shutting down")
+    });
+    hosts[0].namespace.run("nft", &["delete table inet lab"]);
+    hosts.iter().for_each(|host| host.wait_established(1));
+    assert_eq!(dialling_port(&hosts[0]), old);
+}
+
+#[test]
+fn who_finds_that_its_link_was_given_up_unheard_dials_who_had_dialled() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b] = connected(&lab);
+    filter(&b, "output", "tcp dport 6783 drop");
+    b.kill_everything();
+    b.launch(&["--no-discovery"]);
+    b.namespace.run("nft", &["delete table inet lab"]);
+    a.wait_status("connections", |status| {
+        status.starts_with("-> 192.168.77.2:6783 ") && status.contains(" established ")
+    });
+}
+
+fn connected(lab: &Lab) -> [Rc<Host>; 2] {
+    let hosts = lab.hosts(["a", "b"]);
+    hosts[0].launch(&[]);
+    hosts[1].join(&[&hosts[0]]);
+    hosts.iter().for_each(|host| host.wait_established(1));
+    hosts
+}
+
+/// From where the one link of this host was dialled.
+fn dialling_port(host: &Host) -> u16 {
+    let status = host.status("connections");
+    let port = status.split([':', ' ']).nth(2);
+    port.and_then(|port| port.parse().ok()).expect("a link")
+}
+
+fn filter(host: &Host, hook: &str, rule: &str) {
+    let chain = format!("chain lab {{ type filter hook {hook} priority 0; {rule}; }};");
+    let table = format!("add table inet lab {{ {chain} }}");
+    host.namespace.run("nft", &[&table]);
+}
