@@ -16,24 +16,23 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use wire::LinkId;
 
 use linux::inherited;
-use linux::path::{TcpAnswers, TcpPath};
+use linux::path::TcpPath;
 use mesh::TokenBucket;
 use mesh::status::no_answer;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
-use crate::clock;
+use crate::clock::{self, sleep_until};
 use crate::task::{Pause, Task, Tasks, wait_to_be_stopped};
 use lobby::Lobby;
 pub(crate) use lobby::source_of;
-use stale::Watch;
 
 /// Events waiting for the driver; with `READ_BYTES` each, 4 MiB at most.
 const EVENTS_MAX: usize = 256;
@@ -440,7 +439,7 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
 }
 
 fn end_of(link: LinkId, stream: &TcpStream, error: String) -> LinkEvent {
-    if stale::was_given_up(TcpAnswers::of(stream)) {
+    if stale::was_given_up(stream) {
         LinkEvent::Stale(link, error)
     } else {
         LinkEvent::Ended(link, error)
@@ -454,33 +453,28 @@ async fn write(
     events: mpsc::Sender<LinkEvent>,
 ) {
     let ends = Ends::of(&stream);
-    let mut watch = Watch::default();
-    loop {
-        let message = tokio::select! {
-            message = queue.recv() => message,
-            () = clock::sleep_until(watch.due()) => {
-                if !watch.is_out_of_step(TcpAnswers::of(&*stream), clock::now()) {
-                    continue;
-                }
-                let error = format!("write tcp{}: {OUT_OF_STEP}", ends.0);
-                let _ = events.send(LinkEvent::Stale(link, error)).await;
-                return;
+    let written = Notify::new();
+    let writing = async {
+        while let Some(message) = queue.recv().await {
+            written.notify_one();
+            write_all(&stream, &message, &written_bytes).await?;
+            if events.send(LinkEvent::Written(link, 1)).await.is_err() {
+                return Ok(());
             }
-        };
-        let Some(message) = message else {
-            break;
-        };
-        watch.handle_write(clock::now());
-        if let Err(error) = write_all(&stream, &message, &written_bytes).await {
-            let error = ends.describe("write", &error);
-            let _ = events.send(end_of(link, &stream, error)).await;
-            return;
         }
-        if events.send(LinkEvent::Written(link, 1)).await.is_err() {
-            return;
+        hear_out(&stream).await;
+        Ok(())
+    };
+    let end = tokio::select! {
+        result = writing => match result {
+            Ok(()) => return,
+            Err(error) => end_of(link, &stream, ends.describe("write", &error)),
+        },
+        () = stale::out_of_step(&stream, &written) => {
+            LinkEvent::Stale(link, format!("write tcp{}: {OUT_OF_STEP}", ends.0))
         }
-    }
-    hear_out(&stream).await;
+    };
+    let _ = events.send(end).await;
 }
 
 /// Says that nothing more comes, and waits until the other end has read that: a socket that is dropped takes with it
@@ -676,13 +670,6 @@ async fn accept_any(
         Poll::Pending
     })
     .await
-}
-
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at.into()).await,
-        None => std::future::pending().await,
-    }
 }
 
 #[cfg(test)]

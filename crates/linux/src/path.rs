@@ -47,7 +47,7 @@ impl TcpPath {
 }
 
 /// What has come of the writes to a TCP connection. Times go by the kernel's ticks, of up to 10 ms.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpAnswers {
     /// Segments that were sent and are not acknowledged.
     pub unacknowledged: u32,

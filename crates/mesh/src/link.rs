@@ -13,7 +13,7 @@ use wire::PeerName;
 use wire::handshake::Features;
 use wire::message::{Message, MessageError};
 
-use crate::maker::Ending;
+use crate::maker::{Ending, Welcome};
 use crate::peers::peer_label;
 use handshake::{Handshake, Introduction};
 use outbox::Outbox;
@@ -47,8 +47,7 @@ pub(crate) fn is_for_wefts(channel: &str) -> bool {
 pub(crate) struct Link {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
-    /// Whether it may introduce a peer we never heard of.
-    pub(crate) may_introduce: bool,
+    pub(crate) welcome: Welcome,
     pub(crate) phase: Phase,
     /// When we give up reading.
     pub(crate) deadline: Instant,
@@ -157,14 +156,14 @@ impl Link {
     /// A link at the start of its introduction.
     pub(crate) fn new(
         addresses: (SocketAddr, SocketAddr),
-        may_introduce: bool,
+        welcome: Welcome,
         handshake: Handshake,
         now: Instant,
     ) -> Self {
         Self {
             local: addresses.0,
             remote: addresses.1,
-            may_introduce,
+            welcome,
             phase: Phase::Handshake(Box::new(handshake)),
             deadline: now + HEADER_DEADLINE,
             outbox: Outbox::default(),

@@ -76,8 +76,8 @@ impl DirectPeer {
 pub(crate) enum Ending {
     /// Worth another try.
     Ordinary,
-    /// It had been over for a while, so the other end may have tired of dialling.
-    Stale,
+    /// It had been over for a while, so this peer at its other end may have tired of dialling.
+    Stale(PeerName),
     /// The other end is ourselves.
     SelfConnection,
     /// The other end has our name and is not us.
@@ -88,8 +88,24 @@ pub(crate) enum Ending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) address: SocketAddr,
-    /// The user asked for it, or it was a neighbour before we started: it may introduce a peer we never heard of.
-    pub(crate) direct: bool,
+    pub(crate) welcome: Welcome,
+}
+
+/// Who may be at the other end of a link without our having heard of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Welcome {
+    /// The address is from gossip.
+    Nobody,
+    /// This peer was there until its link went stale; by now another network may have the address.
+    Only(PeerName),
+    /// It dialled, the user asked for the address, or that was a neighbour's before we started.
+    Anybody,
+}
+
+impl Welcome {
+    pub(crate) fn is_for(self, name: PeerName) -> bool {
+        self == Self::Anybody || self == Self::Only(name)
+    }
 }
 
 /// What is known of an address that may be dialled.
@@ -186,7 +202,7 @@ pub(crate) struct Maker {
     /// By what was typed.
     direct: BTreeMap<String, Vec<SocketAddr>>,
     /// Neighbours of the process before us, or of links that were stale, that have not been dialled and have not come.
-    former: BTreeSet<SocketAddr>,
+    former: BTreeMap<SocketAddr, Welcome>,
     targets: BTreeMap<SocketAddr, Target>,
     connections: BTreeMap<LinkId, SocketAddr>,
     terminations: u64,
@@ -202,7 +218,7 @@ impl Maker {
             discovery,
             attempts_max: attempts_max.clamp(1, ATTEMPTS_MAX),
             direct: BTreeMap::new(),
-            former: BTreeSet::new(),
+            former: BTreeMap::new(),
             targets: BTreeMap::new(),
             connections: BTreeMap::new(),
             terminations: 0,
@@ -212,10 +228,23 @@ impl Maker {
 
     /// Has each of these dialled once, if we may dial whom the user did not name.
     pub(crate) fn recall(&mut self, former: &[IpAddr], now: Instant) {
-        for ip in former.iter().filter(|_| self.discovery) {
-            let address = canonical(SocketAddr::new(*ip, self.port));
-            self.former.insert(address);
-            self.targets.entry(address).or_insert(Target::new(now));
+        for ip in former {
+            self.recall_at(SocketAddr::new(*ip, self.port), Welcome::Anybody, now);
+        }
+    }
+
+    fn recall_at(&mut self, address: SocketAddr, welcome: Welcome, now: Instant) {
+        let address = canonical(address);
+        if !self.discovery || self.is_ourselves(address) {
+            return;
+        }
+        let target = self
+            .targets
+            .entry(address)
+            .or_insert_with(|| Target::new(now));
+        if matches!(target.state, State::Waiting | State::Suspended) {
+            target.retry_now(now);
+            self.former.insert(address, welcome);
         }
     }
 
@@ -280,7 +309,7 @@ impl Maker {
     /// A connection was added to our peer entry.
     pub(crate) fn connection_created(&mut self, link: LinkId, remote: SocketAddr) {
         self.connections.insert(link, remote);
-        self.former.retain(|former| former.ip() != remote.ip());
+        self.former.retain(|former, _| former.ip() != remote.ip());
         if link.is_outbound()
             && let Some(target) = self.targets.get_mut(&remote)
         {
@@ -303,8 +332,9 @@ impl Maker {
             self.terminations += 1;
         }
         if !link.is_outbound() {
-            if ending == Ending::Stale {
-                self.recall(&[remote.ip()], now);
+            if let Ending::Stale(name) = ending {
+                let address = SocketAddr::new(remote.ip(), self.port);
+                self.recall_at(address, Welcome::Only(name), now);
             }
             return;
         }
@@ -312,8 +342,8 @@ impl Maker {
             return;
         };
         let lasted = |least| target.due.is_some_and(|due| now > due + least);
-        let was_good = lasted(GOOD_AFTER) || ending == Ending::Stale && lasted(WORTH_AFTER);
-        if target.state == State::Connected && lasted(WORTH_AFTER) {
+        let (was_good, was_worth) = (lasted(GOOD_AFTER), lasted(WORTH_AFTER));
+        if target.state == State::Connected && was_worth {
             target.soon_until = Some(now + SOON_FOR);
             target.interval = INTERVAL_MIN;
         }
@@ -322,8 +352,13 @@ impl Maker {
         match ending {
             Ending::SelfConnection => target.due = None,
             Ending::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
-            Ending::Ordinary | Ending::Stale if was_good => target.retry_now(now),
-            Ending::Ordinary | Ending::Stale => target.retry_later(now, rng),
+            Ending::Stale(name) if was_worth => {
+                target.retry_now(now);
+                // Gossip that told of it may be gone with the link.
+                self.recall_at(remote, Welcome::Only(name), now);
+            }
+            Ending::Ordinary if was_good => target.retry_now(now),
+            Ending::Ordinary | Ending::Stale(_) => target.retry_later(now, rng),
         }
     }
 
@@ -384,9 +419,14 @@ impl Maker {
             target.state = State::Attempting;
             target.tried_at = Some(now);
             target.is_urgent = false;
+            let recalled = self.former.remove(address).unwrap_or(Welcome::Nobody);
             attempts.push(Attempt {
                 address: *address,
-                direct: self.former.remove(address) || direct.contains(address),
+                welcome: if target.is_direct {
+                    Welcome::Anybody
+                } else {
+                    recalled
+                },
             });
         }
         attempts
@@ -537,7 +577,7 @@ impl Maker {
             .iter()
             .filter(|(link, _)| !link.is_outbound());
         let inbound_ips: BTreeSet<IpAddr> = inbound.map(|(_, remote)| remote.ip()).collect();
-        let mut valid = self.former.clone();
+        let mut valid: BTreeSet<SocketAddr> = self.former.keys().copied().collect();
         for addresses in self.direct.values() {
             let has_come = |address: &SocketAddr| {
                 address.port() == 0 && inbound_ips.contains(&address.ip())

@@ -194,10 +194,11 @@ impl Mesh {
     /// A link ended as the answer to a write: its other end had given it up, or is out of step with ours. We may have been
     /// away, so its peer is dialled at once, whoever had dialled, and all other links are written to.
     pub fn handle_link_stale(&mut self, link: LinkId, error: &str, now: Instant) {
-        if !self.table.find_introduced(link).is_some_and(|it| it.added) {
+        let Some(connection) = self.table.find_introduced(link).filter(|it| it.added) else {
             return self.handle_link_closed(link, error, now);
-        }
-        self.links().closed(link, error, Ending::Stale, now);
+        };
+        let ending = Ending::Stale(connection.remote());
+        self.links().closed(link, error, ending, now);
         self.roll_call
             .call_all(&mut self.table, now, &mut self.outputs);
         self.settle(now);

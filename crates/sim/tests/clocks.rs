@@ -58,14 +58,17 @@ fn an_idle_machine_that_slept_has_its_links_again_within_seconds_whoever_had_dia
         let plan = Plan::undisturbed(sites);
         let mut world = World::new(&plan, Setting::seeded(1), None);
         come_to_rest(&mut world, &plan).expect("the sites find each other");
-        world.befall(&Fault::Suspend(sleeper)).unwrap();
-        world.run_until(world.now() + HOUR / 4).unwrap();
-        world.befall(&Fault::Resume(sleeper)).unwrap();
-        world.run_until(world.now() + BACK_MAX).unwrap();
-        for other in (0..sites).filter(|other| *other != sleeper) {
-            let is_reached = send(&mut world, other, sleeper, other as u64);
-            assert!(is_reached, "{sleeper} of {sites} from {other}");
+        // The second time the sleeper has dialled them all.
+        for round in 0..2 {
+            world.befall(&Fault::Suspend(sleeper)).unwrap();
+            world.run_until(world.now() + HOUR / 4).unwrap();
+            world.befall(&Fault::Resume(sleeper)).unwrap();
+            world.run_until(world.now() + BACK_MAX).unwrap();
+            for other in (0..sites).filter(|other| *other != sleeper) {
+                let is_reached = send(&mut world, other, sleeper, (round * sites + other) as u64);
+                assert!(is_reached, "{sleeper} of {sites} from {other}");
+            }
+            come_to_rest(&mut world, &plan).expect("all is as before");
         }
-        come_to_rest(&mut world, &plan).expect("all is as before");
     }
 }

@@ -8,6 +8,10 @@
 use std::time::{Duration, Instant};
 
 use linux::path::TcpAnswers;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+use crate::clock;
 
 /// From a write to the first look at what came of it, and from look to look.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -16,42 +20,42 @@ const REFUSED_MIN: u32 = 2;
 /// And for so long none was taken: some are only overtaken.
 const UNANSWERED_MIN: Duration = Duration::from_millis(750);
 
-/// Watches what comes of the writes to one link.
+/// Ends when the two ends of a link are out of step. It looks only from a write until all is acknowledged.
+pub(super) async fn out_of_step(stream: &TcpStream, written: &Notify) {
+    loop {
+        written.notified().await;
+        let mut watch = Watch::default();
+        loop {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            match TcpAnswers::of(stream).filter(|seen| seen.unacknowledged > 0) {
+                Some(seen) if watch.is_out_of_step(seen, clock::now()) => return,
+                Some(_) => {}
+                None => break,
+            }
+        }
+    }
+}
+
+/// Of a link that has just ended: whether a write was the last that happened on it. By chance it is so too when the other end
+/// dies just then, which costs one dial.
+pub(super) fn was_given_up(stream: &TcpStream) -> bool {
+    TcpAnswers::of(stream).is_some_and(|seen| seen.since_write < seen.since_acknowledgement)
+}
+
+/// Judges a series of looks at a link on which data is under way.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
-    due: Option<Instant>,
+struct Watch {
     /// The first look since the last acknowledgement that was taken, with its count of bare segments.
     first: Option<(Instant, u32)>,
 }
 
 impl Watch {
-    /// Something was written.
-    pub(super) fn handle_write(&mut self, now: Instant) {
-        self.due.get_or_insert(now + LOOK_INTERVAL);
-    }
-
-    /// When to look; never while all is acknowledged.
-    pub(super) const fn due(&self) -> Option<Instant> {
-        self.due
-    }
-
-    /// A look. Whether the two ends are out of step.
-    pub(super) fn is_out_of_step(&mut self, seen: Option<TcpAnswers>, now: Instant) -> bool {
-        let Some(seen) = seen.filter(|seen| seen.unacknowledged > 0) else {
-            *self = Self::default();
-            return false;
-        };
-        self.due = Some(now + LOOK_INTERVAL);
+    fn is_out_of_step(&mut self, seen: TcpAnswers, now: Instant) -> bool {
         self.first
             .take_if(|(at, _)| seen.since_acknowledgement < now - *at);
         let (at, before) = *self.first.get_or_insert((now, seen.bare_segments));
         now - at >= UNANSWERED_MIN && seen.bare_segments.wrapping_sub(before) >= REFUSED_MIN
     }
-}
-
-/// Of a link that has just ended: whether that was the answer to a write.
-pub(super) fn was_given_up(seen: Option<TcpAnswers>) -> bool {
-    seen.is_some_and(|seen| seen.since_write < seen.since_acknowledgement)
 }
 
 #[cfg(test)]
@@ -76,34 +80,19 @@ mod tests {
         assert_eq!(stale_at(&all, &taken), None);
     }
 
-    #[test]
-    fn nobody_looks_at_a_link_on_which_all_is_acknowledged() {
-        let (mut watch, now) = (Watch::default(), crate::clock::now());
-        assert_eq!(watch.due(), None);
-        watch.handle_write(now);
-        let due = watch.due().expect("a look");
-        assert!(!watch.is_out_of_step(Some(TcpAnswers::default()), due));
-        assert_eq!(watch.due(), None);
-    }
-
     /// When, in ten seconds, a link is found stale on which data stays under way; bare segments arrive at these times, and
     /// acknowledgements are taken at those. Milliseconds from the write.
     fn stale_at(arrivals: &[u64], taken: &[u64]) -> Option<u64> {
-        let (mut watch, start) = (Watch::default(), crate::clock::now());
-        watch.handle_write(start);
-        loop {
-            let now = watch.due().expect("data is under way");
-            let millis = u64::try_from((now - start).as_millis()).unwrap();
-            let last = taken.iter().rfind(|at| **at <= millis);
+        let (mut watch, start) = (Watch::default(), clock::now());
+        (250..10_000).step_by(250).find(|millis| {
+            let last = taken.iter().rfind(|at| *at <= millis);
             let seen = TcpAnswers {
                 unacknowledged: 1,
                 since_write: Duration::ZERO,
                 since_acknowledgement: Duration::from_millis(last.map_or(20_000, |at| millis - at)),
-                bare_segments: arrivals.iter().map(|at| u32::from(*at <= millis)).sum(),
+                bare_segments: arrivals.iter().map(|at| u32::from(at <= millis)).sum(),
             };
-            if watch.is_out_of_step(Some(seen), now) || millis > 10_000 {
-                return Some(millis).filter(|millis| *millis <= 10_000);
-            }
-        }
+            watch.is_out_of_step(seen, start + Duration::from_millis(*millis))
+        })
     }
 }

@@ -343,7 +343,7 @@ fn discovered_targets_are_not_direct_and_go_away_with_what_made_them() {
         attempts,
         [Attempt {
             address: at("10.0.0.3:6783"),
-            direct: false
+            welcome: Welcome::Nobody
         }]
     );
     bench.fail("10.0.0.3:6783");
@@ -363,6 +363,26 @@ fn without_discovery_only_direct_peers_are_dialled() {
 }
 
 #[test]
+fn the_peer_of_a_stale_link_is_dialled_once_and_at_once_and_nobody_else_is_welcome_there() {
+    let (mut bench, peer) = (Bench::new(), PeerName::from_u64(2));
+    let (address, welcome) = (at("10.0.0.2:6783"), Welcome::Only(peer));
+    assert!(welcome.is_for(peer) && !welcome.is_for(PeerName::from_u64(3)));
+    let expected = [Attempt { address, welcome }];
+    // The second time that address has just failed, and is not due.
+    for _ in 0..2 {
+        bench.end(LinkId::inbound(0), "10.0.0.2:40000", Ending::Stale(peer));
+        assert_eq!(bench.maker.choose(&bench.peers, bench.now), expected);
+        bench.fail("10.0.0.2:6783");
+        assert!(bench.choose().is_empty());
+    }
+    bench.wait(600);
+    assert!(bench.choose().is_empty());
+    bench.maker.discovery = false;
+    bench.end(LinkId::inbound(1), "10.0.0.2:40000", Ending::Stale(peer));
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
 fn former_neighbours_are_dialled_once_unless_they_come_or_discovery_is_off() {
     let former = ["10.0.0.2", "10.0.0.3"].map(|ip| ip.parse().unwrap());
     let mut bench = Bench::new();
@@ -374,7 +394,7 @@ fn former_neighbours_are_dialled_once_unless_they_come_or_discovery_is_off() {
         .connection_created(LinkId::inbound(1), came_from);
     let attempt = Attempt {
         address: at("10.0.0.2:6783"),
-        direct: true,
+        welcome: Welcome::Anybody,
     };
     assert_eq!(bench.maker.choose(&bench.peers, bench.now), [attempt]);
     bench.fail("10.0.0.2:6783");

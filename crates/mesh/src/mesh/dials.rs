@@ -218,7 +218,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::maker::ATTEMPTS_MAX;
+    use crate::maker::{ATTEMPTS_MAX, Welcome};
     use crate::peers::PeerTable;
     use crate::testing::base;
 
@@ -327,7 +327,7 @@ mod tests {
         for n in 1..=2 {
             let attempt = Attempt {
                 address: SocketAddr::from(([10, 0, 0, n], 6783)),
-                direct: true,
+                welcome: Welcome::Anybody,
             };
             dials.start(attempt, start, &mut outputs);
         }

@@ -15,6 +15,7 @@ use super::topology::Topology;
 use crate::link::outbox::Outbox;
 use crate::link::session::Session;
 use crate::link::{HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
+use crate::maker::Welcome;
 use crate::peers::{Peer, PeerTable, SHORT_IDS};
 use crate::{Connection, MeshConfig};
 
@@ -104,7 +105,7 @@ impl Mesh {
         let link = Link {
             local,
             remote,
-            may_introduce: true,
+            welcome: Welcome::Anybody,
             phase: Phase::Introduced(Box::new(introduced)),
             deadline: now + READ_DEADLINE,
             outbox: Outbox::default(),

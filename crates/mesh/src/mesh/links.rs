@@ -19,7 +19,7 @@ use super::topology::Topology;
 use crate::keys::{KeySource, LinkSeed};
 use crate::link::handshake::{Handshake, Introduction, Offer, VERSION_3};
 use crate::link::{DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE};
-use crate::maker::Ending;
+use crate::maker::{Ending, Welcome};
 use crate::peers::{Adjacency, PEERS_MAX, peer_label};
 use crate::{Connection, MeshConfig, MeshOutput};
 
@@ -104,7 +104,7 @@ impl Links<'_> {
             self.end(oldest, error, Ending::Ordinary, now);
         }
         let addresses = (canonical(local), canonical(remote));
-        self.start(id, addresses, true, seed, now);
+        self.start(id, addresses, Welcome::Anybody, seed, now);
         let conn = self.table.label(id);
         info!(%conn, "connection accepted");
     }
@@ -127,7 +127,7 @@ impl Links<'_> {
         self.dials.await_header(id, now);
         // Everybody is told the address that was dialled, and its target is found by it.
         let addresses = (canonical(local), attempt.address);
-        self.start(id, addresses, attempt.direct, seed, now);
+        self.start(id, addresses, attempt.welcome, seed, now);
     }
 
     /// A link ended: end of file (`EOF`) or an error.
@@ -282,14 +282,14 @@ impl Links<'_> {
         &mut self,
         id: LinkId,
         addresses: (SocketAddr, SocketAddr),
-        may_introduce: bool,
+        welcome: Welcome,
         seed: LinkSeed,
         now: Instant,
     ) {
         let offer = self.offer(id, addresses.1, seed);
         let mut handshake = Handshake::new(offer);
         let header = handshake.take_output();
-        let link = Link::new(addresses, may_introduce, handshake, now);
+        let link = Link::new(addresses, welcome, handshake, now);
         self.table.insert(id, link);
         self.table.send(id, header, self.outputs);
     }
@@ -329,7 +329,7 @@ impl Links<'_> {
         let link = link.expect("the caller has just used it");
         let name = introduction.features.name;
         let known = self.topology.peers.get(name);
-        if known.is_none() && !link.may_introduce {
+        if known.is_none() && !link.welcome.is_for(name) {
             let error = format!("Found unknown remote name: {name} at {}", link.remote);
             self.end(id, &error, Ending::Ordinary, now);
             return Progress::Awaited;

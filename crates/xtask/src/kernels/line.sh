@@ -25,7 +25,7 @@ try() { # what, command: until it succeeds
 }
 
 millis() { # since the machine started
-	awk '{ printf "%d", $1 * 1000 }' /proc/uptime
+	awk '{ printf "%.0f", $1 * 1000 }' /proc/uptime
 }
 
 within() { # milliseconds, what, command: until it succeeds; sets `took`

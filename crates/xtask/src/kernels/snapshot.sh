@@ -47,9 +47,12 @@ if [ "$ALONE" = yes ]; then
 	exec sleep 3600
 fi
 
-wire=w$$ dialled=a$$ dialler=b$$
+# Interfaces are named after them, so they are short.
+wire=weftw$$ dialled=wefta$$ dialler=weftb$$
 hosts="$dialled $dialler"
-halt() { for pid in $(ip netns pids $wire); do kill -9 "$pid"; done; wait; }
+must ip netns add $wire
+halt() { while [ -n "$(ip netns pids $wire)" ]; do kill -9 $(ip netns pids $wire) && sleep 0.2; done; } 2>/dev/null
+pause() { for _ in $(seq "$1"); do sleep 1; done; } # seconds; an interrupt does not wait for all of them
 clean_up() {
 	halt
 	for host in $hosts; do weft "$host" reset --force; done
@@ -73,7 +76,7 @@ all_is_well() {
 	try "a ping" answers $dialler 2
 }
 reach() { # host, whom: writes how long it took
-	until answers "$1" "$2" >/dev/null || [ $(($(millis) - since)) -gt 70000 ]; do :; done
+	until answers "$1" "$2" >/dev/null || [ $(($(millis) - since)) -gt 70000 ] || [ ! -d "$HERE" ]; do :; done
 	echo $(($(millis) - since)) >"$HERE/$1/took"
 }
 restore() { # when, the emulator's command
@@ -93,7 +96,7 @@ restore() { # when, the emulator's command
 	echo "ok restored $when, $took"
 }
 
-ip netns add $wire && must ip -n $wire tuntap add machine mode tap
+must ip -n $wire tuntap add machine mode tap
 route $wire machine 2 1
 start $dialled $wire 3
 mkfifo "$HERE/monitor.in" && : >"$HERE/monitor.out"
@@ -101,23 +104,25 @@ exec 3<>"$HERE/monitor.in"
 boot "$@"
 try "the machine starts" grep -a '^kernel\|^FAIL' "$HERE/console"
 cat "$HERE/said"
+grep -q '^kernel' "$HERE/said" || exit 1
 start $dialler $wire 4 192.168.2.2
 all_is_well
 
 # An idle daemon has the least cause to notice.
-sleep 15
+pause 15
 monitor "migrate_set_parameter max-bandwidth 10G"
 monitor "migrate \"exec:cat >$HERE/snapshot\""
 try "the snapshot is written" has_migrated
 monitor cont
 all_is_well
 for host in $hosts; do must weft "$host" rotate-keys; done
-sleep 20
+pause 20
 halt
 restore "while its peers still have the links, which have gone on" "$@"
+! grep -q 'i/o timeout' "$HERE"/*/run/weft.log || fail "the peers had given the links up"
 
 halt
 # They give up after a minute, and after half a minute more dial ever more rarely.
-sleep 120
+pause 120
 restore "after its peers have given it up" "$@"
 echo PASS
