@@ -11,6 +11,7 @@ import threading
 import docker
 
 IMAGE, MIB = sys.argv[1], int(sys.argv[2])
+PATIENCE = 120  # seconds
 
 
 def say(what, *values):
@@ -24,13 +25,21 @@ def digest(file):
     return found.hexdigest()
 
 
-client = docker.from_env(timeout=120)
+def listen(events, seen):
+    """Notes what happens to the two containers of this session, until both are gone."""
+    for event in events:
+        seen.append(event["Action"])
+        if seen.count("destroy") == 2:
+            return
+
+
+client = docker.from_env(timeout=PATIENCE)
 say("ping", client.ping())
 say("platform", client.version()["Os"])
 
 seen = []
 events = client.events(decode=True, filters={"type": "container", "label": "session"})
-listener = threading.Thread(target=lambda: seen.extend(event["Action"] for event in events), daemon=True)
+listener = threading.Thread(target=listen, args=(events, seen), daemon=True)
 listener.start()
 
 box = client.containers.create(IMAGE, ["cat"], stdin_open=True, labels={"session": "1"}, name="session")
@@ -77,5 +86,7 @@ except docker.errors.APIError as error:
     say("refused", error.status_code)
 for tag in ["session/built", "session/committed"]:
     client.images.remove(tag, force=True)
-listener.join(1)
-say("events", [action for action in seen if not action.startswith("exec_")])
+listener.join(PATIENCE)
+assert not listener.is_alive(), f"the events end early: {seen}"
+# Sorted: the engine tells of a request and of the exit that it causes ("stop", "die") from two threads, in any order.
+say("events", sorted(action for action in seen if not action.startswith("exec_")))
