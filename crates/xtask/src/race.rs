@@ -24,6 +24,7 @@ pub(crate) mod profile;
 mod rates;
 mod samples;
 mod table;
+mod turns;
 
 use std::process::ExitCode;
 
@@ -35,8 +36,9 @@ use fastdp::Loads;
 use measure::{Bench, Flood};
 use meter::Meter;
 use network::{Lane, Underlay};
-use plan::{Part, Plan};
+use plan::{Comparison, Part, Plan};
 use table::Table;
+use turns::Together;
 
 const STAGE: &str = "weftrace";
 
@@ -161,14 +163,20 @@ fn measure_part(
 ) -> Outcome<(Table, String)> {
     let floods = floods(bench, lanes, part)?;
     let loads = (part == Part::Fastdp).then(|| Loads::find(bench, &lanes[0]));
-    let mut loads = loads.transpose()?;
+    let loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
     let mut table = Table::new(part.columns(), &names);
     let mut missing = vec![0; lanes.len()];
     for round in 1..=plan.rounds {
-        if let Some(loads) = &mut loads {
-            loads.begin_round(bench, lanes)?;
-        }
+        let in_turns = || match (part, &loads) {
+            (Part::Paths, _) => turns::speeds(bench, lanes),
+            (_, Some(loads)) => loads.costs(bench, lanes),
+            _ => Ok(Together::default()),
+        };
+        let together = in_turns().or_else(|error| {
+            println!("    NOT COUNTED: {error}");
+            in_turns()
+        })?;
         for (at, lane) in lanes.iter().enumerate() {
             println!(
                 "{} round {round} of {}: {}",
@@ -180,7 +188,7 @@ fn measure_part(
                 bench,
                 lane,
                 part,
-                (floods.get(at), loads.as_ref()),
+                (floods.get(at), loads.as_ref(), &together),
                 &plan.daemon(),
             ) {
                 Ok(values) => {
@@ -253,21 +261,17 @@ fn sample(
     bench: &Bench<'_>,
     lane: &Lane,
     part: Part,
-    (flood, loads): (Option<&Flood>, Option<&Loads>),
+    (flood, loads, together): (Option<&Flood>, Option<&Loads>, &Together),
     daemon: &str,
 ) -> Outcome<Vec<f64>> {
     Ok(match part {
-        Part::Fastdp => loads.expect("they were found").sample(bench, lane)?,
-        Part::Tcp | Part::Wireguard | Part::Paths => {
-            let (one, four) = (bench.tcp(lane, 1)?, bench.tcp(lane, 4)?);
-            vec![
-                one.gbits_per_second,
-                four.gbits_per_second,
-                one.cpu_seconds_per_gbit,
-                four.cpu_seconds_per_gbit,
-                bench.round_trips(lane)?.median_micros,
-                one.counted,
-            ]
+        Part::Fastdp => loads
+            .expect("they were found")
+            .sample(bench, lane, together)?,
+        Part::Tcp | Part::Wireguard => streams_and_trips(bench, lane)?,
+        Part::Paths => {
+            let in_turns = together.beside(lane, Comparison::PATH_TO_ALONE.other);
+            [in_turns.to_vec(), streams_and_trips(bench, lane)?].concat()
         }
         Part::Flows => {
             let flood = flood.expect("every lane has a rate");
@@ -317,4 +321,17 @@ fn sample(
             ]
         }
     })
+}
+
+/// One stream, four, and round trips.
+fn streams_and_trips(bench: &Bench<'_>, lane: &Lane) -> Outcome<Vec<f64>> {
+    let (one, four) = (bench.tcp(lane, 1)?, bench.tcp(lane, 4)?);
+    Ok(vec![
+        one.gbits_per_second,
+        four.gbits_per_second,
+        one.cpu_seconds_per_gbit,
+        four.cpu_seconds_per_gbit,
+        bench.round_trips(lane)?.median_micros,
+        one.counted,
+    ])
 }

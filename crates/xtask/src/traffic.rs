@@ -3,7 +3,7 @@
 //! `receive` and `send` move bytes that both ends can check; `echo` and `pingpong` measure round trips;
 //! `datagrams` and `count` are many small UDP flows; `allocations` asks a daemon for addresses, and
 //! `attachments` to attach namespaces; `asks` asks a resolver, and `stalls` notes
-//! when a core stands still; `strangers` flood an interface of WireGuard; `pace`, `sink` and `spin` find what a stream costs.
+//! when a core stands still; `strangers` flood an interface of WireGuard; `pace`, `pour`, `sink` and `spin` find what a stream costs and carries.
 
 mod allocations;
 mod asks;
@@ -77,6 +77,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
         ["sink", address] => turns::sink(address).map_err(|e| format!("sink: {e}")),
         ["pace", address, megabits] => turns::pace(address, number(megabits)?, PATIENCE)
             .map_err(|e| format!("pace to {address}: {e}")),
+        ["pour", address] => {
+            turns::pour(address, PATIENCE).map_err(|e| format!("pour to {address}: {e}"))
+        }
         ["stalls", millis] => Ok(stalls::run(Duration::from_millis(number(millis)?))),
         ["strangers", to, kind, seconds] => {
             let (kind, time) = (

@@ -1,6 +1,5 @@
 //! The fast datapath beside the kernel's own VXLAN: at full speed and at given rates, and whether it is no worse.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::measure::{Bench, Flood};
@@ -9,6 +8,7 @@ use super::plan::{
     CPU_OF_VXLAN, Comparison, FOUR_STREAMS, LOST_HALF, LOST_STEADY, ONE_STREAM, TRIP,
 };
 use super::table::Table;
+use super::turns::Together;
 use super::{paced, rates};
 use crate::stage::Outcome;
 
@@ -19,8 +19,6 @@ pub(super) struct Loads {
     half: Flood,
     /// Of one TCP stream: a fifth of that, and at least 2.
     paced_gbits: f64,
-    /// What that costs on each path in this round: CPU seconds per gigabit.
-    paced: BTreeMap<&'static str, f64>,
 }
 
 impl Loads {
@@ -40,7 +38,6 @@ impl Loads {
                 ..steady
             },
             paced_gbits: (bench.tcp(raw, 1)?.gbits_per_second / 5.0).max(2.0),
-            paced: BTreeMap::new(),
         })
     }
 
@@ -52,25 +49,24 @@ impl Loads {
         )
     }
 
-    /// Measures what is measured of all lanes together.
-    pub(super) fn begin_round(&mut self, bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<()> {
-        let costs = || paced::costs(bench, lanes, self.paced_gbits);
-        let costs = costs().or_else(|error| {
-            println!("    NOT COUNTED: {error}");
-            costs()
-        })?;
-        self.paced = lanes.iter().map(|lane| lane.name).zip(costs).collect();
-        Ok(())
+    /// What the paced stream costs on each lane: CPU seconds per gigabit.
+    pub(super) fn costs(&self, bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<Together> {
+        paced::costs(bench, lanes, self.paced_gbits)
     }
 
     /// One round of one lane, a value for each column of the part.
-    pub(super) fn sample(&self, bench: &Bench<'_>, lane: &Lane) -> Outcome<Vec<f64>> {
-        let paced = |name| self.paced.get(name).copied().unwrap_or(f64::NAN);
+    pub(super) fn sample(
+        &self,
+        bench: &Bench<'_>,
+        lane: &Lane,
+        costs: &Together,
+    ) -> Outcome<Vec<f64>> {
+        let [cost, of_vxlan] = costs.beside(lane, Comparison::FASTDP.other);
         Ok(vec![
             bench.tcp(lane, 1)?.gbits_per_second,
             bench.tcp(lane, 4)?.gbits_per_second,
-            paced(lane.name),
-            paced(lane.name) / paced(Comparison::FASTDP.other.name()),
+            cost,
+            of_vxlan,
             bench.round_trips(lane)?.median_micros,
             bench.datagrams(lane, self.steady)?.lost * 100.0,
             bench.datagrams(lane, self.half)?.lost * 100.0,

@@ -2,8 +2,8 @@
 
 use super::network::Underlay;
 use super::plan::{
-    CIPHER, CPU_FOUR, CPU_PER_GBIT, Comparison, FOUR_STREAMS, ONE_STREAM, PACKET_RATE, Part, REST,
-    TRIP,
+    CIPHER, CPU_FOUR, CPU_PER_GBIT, Comparison, FOUR_STREAMS, OF_ALONE, ONE_STREAM, PACKET_RATE,
+    Part, REST, TRIP,
 };
 use super::table::{Column, Table};
 
@@ -111,17 +111,20 @@ fn beside_other_engines(underlay: Underlay, table: &Table) -> Option<(String, bo
 
 /// One stream by each encrypted path, and by the one that is chosen.
 fn of_paths(table: &Table) -> (String, bool) {
-    let (mut text, mut all) = (String::from("Goals, one stream:\n\n"), true);
-    for (rows, times) in [
-        (Comparison::PATH_TO_ORIGINAL, 10.0),
-        (Comparison::PATH_TO_ALONE, 0.9),
-        (Comparison::DEFAULT_TO_ORIGINAL, 15.0),
-        (Comparison::DEFAULT_TO_SLEEVE, 0.9),
-        (Comparison::DEFAULT_TO_WIREGUARD, 0.9),
+    let (mut text, mut all) = (
+        String::from("Goals, one stream; between Wefts as measured in turns:\n\n"),
+        true,
+    );
+    for (rows, column, times) in [
+        (Comparison::PATH_TO_ORIGINAL, ONE_STREAM, 10.0),
+        (Comparison::PATH_TO_ALONE, OF_ALONE, 0.9),
+        (Comparison::DEFAULT_TO_ORIGINAL, ONE_STREAM, 15.0),
+        (Comparison::DEFAULT_TO_SLEEVE, OF_ALONE, 0.9),
+        (Comparison::DEFAULT_TO_WIREGUARD, OF_ALONE, 0.9),
     ] {
         let goal = Goal {
             what: rows.words,
-            column: ONE_STREAM,
+            column,
             bound: Bound::AtLeast(times),
         };
         let (line, reached) = compare(table, &rows, &[goal]);

@@ -277,7 +277,17 @@ impl Part {
                 LOST_STEADY,
                 LOST_HALF,
             ],
-            Self::Tcp | Self::Wireguard | Self::Paths => &[
+            Self::Paths => &[
+                IN_TURNS,
+                OF_ALONE,
+                ONE_STREAM,
+                FOUR_STREAMS,
+                CPU_PER_GBIT,
+                CPU_FOUR,
+                TRIP,
+                COUNTED,
+            ],
+            Self::Tcp | Self::Wireguard => &[
                 ONE_STREAM,
                 FOUR_STREAMS,
                 CPU_PER_GBIT,
@@ -343,7 +353,9 @@ impl Part {
                 "One TCP stream, four, and round trips between containers on two hosts with a passphrase: by the path that the \
                  daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. Here \
                  Wefts are launched without `--no-fastdp`, so containers have the usual MTU of 1376, and shortcuts past the bridge \
-                 (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too."
+                 (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too. \
+                 For the first two columns the paths take turns of 0.1 s, each until its last byte has arrived: that tells a few hundredths, \
+                 which the goals near 1 need and the other columns do not."
             }
             Self::Overhead => {
                 "One TCP stream, whose packets fill the tunnel's MTU, while `perf` samples both cores by the clock. The \
@@ -648,6 +660,10 @@ pub(super) const PACKET_RATE: Column = Column::new("1 stream, 1,000 packets/s", 
 pub(super) const CIPHER: Column = Column::new("cipher, CPU ns per packet", 0);
 pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
     .ratio(Ratio::Of("the CPU time per packet besides the cipher"));
+
+/// Of `paths` alone.
+const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
+pub(super) const OF_ALONE: Column = Column::new("of `weft wg`'s in that round", 3);
 
 /// Of `fastdp` alone.
 const CPU_PACED: Column = Column::new("CPU-s per Gbit, paced", 4);

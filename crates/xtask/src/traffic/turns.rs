@@ -12,6 +12,9 @@ const PORT: u16 = 7779;
 /// Of each write and read, and between two looks at what is due: both as `iperf3 -b` has them.
 const BLOCK_BYTES: usize = 128 * 1024;
 const TICK: Duration = Duration::from_millis(1);
+/// What streams are made of, and the byte after which a sender waits until the [`sink`] has sent it back.
+const FILLER: u8 = 7;
+const MARK: u8 = 0;
 /// A sender that ends so much later than it should was held up.
 const LATE: Duration = Duration::from_millis(10);
 /// Reading the clock never takes so long; an interrupt does.
@@ -50,7 +53,7 @@ pub(super) fn pace(
 ) -> io::Result<String> {
     let mut stream = TcpStream::connect((address, PORT))?;
     stream.set_write_timeout(Some(patience))?;
-    let block = vec![7; BLOCK_BYTES];
+    let block = vec![FILLER; BLOCK_BYTES];
     take_turns(|time| {
         let clock = Stopwatch::start();
         let due = |time: Duration| megabits_per_second as f64 * 1e6 * time.as_secs_f64();
@@ -68,12 +71,39 @@ pub(super) fn pace(
     })
 }
 
+/// Sends to a [`sink`] as fast as it can; says how many gigabits per second, from the first write until all had been read.
+pub(super) fn pour(address: &str, patience: Duration) -> io::Result<String> {
+    let mut stream = TcpStream::connect((address, PORT))?;
+    stream.set_write_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(patience))?;
+    let block = vec![FILLER; BLOCK_BYTES];
+    take_turns(|time| {
+        let (clock, mut bits) = (Stopwatch::start(), 0.0);
+        while clock.elapsed() < time {
+            stream.write_all(&block)?;
+            bits += (BLOCK_BYTES * 8) as f64;
+        }
+        // Nagle's algorithm could keep the mark back until a delayed acknowledgement comes.
+        stream.set_nodelay(true)?;
+        stream.write_all(&[MARK])?;
+        stream.read_exact(&mut [0])?;
+        stream.set_nodelay(false)?;
+        Ok(bits / 1e9 / clock.elapsed().as_secs_f64())
+    })
+}
+
 /// Reads one stream to its end. Says 0 when it listens.
 pub(super) fn sink(address: &str) -> io::Result<String> {
     let listener = TcpListener::bind((address, PORT))?;
     println!("0");
     let (mut stream, _) = listener.accept()?;
     let mut block = vec![0; BLOCK_BYTES];
-    while stream.read(&mut block)? > 0 {}
-    Ok(String::new())
+    loop {
+        let length = stream.read(&mut block)?;
+        match block[..length].last() {
+            None => return Ok(String::new()),
+            Some(&MARK) => stream.write_all(&[MARK])?,
+            Some(_) => {}
+        }
+    }
 }

@@ -1,0 +1,135 @@
+//! TCP streams that take turns, to tell paths apart that differ by hundredths.
+//!
+//! A core that is shared with other machines changes its speed by a third, for anything from half a second to ten. Paths that are
+//! measured one after the other meet different speeds, and the medians of 25 rounds still differ by a tenth where the paths
+//! do not. In turns of a tenth of a second all meet the same.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use super::measure::Bench;
+use super::network::Lane;
+use super::plan::Contestant;
+use crate::stage::{Outcome, own_program};
+
+pub(super) const TURN_MILLIS: u64 = 100;
+/// Turns of each path for each second that a round is to take.
+const TURNS: u64 = 20;
+
+/// What was measured of all lanes together in one round, by their names.
+#[derive(Default)]
+pub(super) struct Together(BTreeMap<&'static str, f64>);
+
+impl Together {
+    pub(super) fn new(lanes: &[Lane], values: impl IntoIterator<Item = f64>) -> Self {
+        Self(lanes.iter().map(|lane| lane.name).zip(values).collect())
+    }
+
+    /// The value of a lane, and that divided by the other's.
+    pub(super) fn beside(&self, lane: &Lane, other: Contestant) -> [f64; 2] {
+        let of = |name| self.0.get(name).copied().unwrap_or(f64::NAN);
+        [of(lane.name), of(lane.name) / of(other.name())]
+    }
+}
+
+/// Gigabits per second of one stream at full speed on each lane.
+pub(super) fn speeds(bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<Together> {
+    let streams = lanes
+        .iter()
+        .map(|lane| Stream::start(bench, lane, "pour", &[]));
+    let mut streams = streams.collect::<Outcome<Vec<_>>>()?;
+    let mut sums = vec![0.0; lanes.len()];
+    let passes = TURNS * bench.seconds;
+    for at in order(lanes.len(), bench.seconds) {
+        let sender = &mut streams[at].sender;
+        sender.ask(TURN_MILLIS)?;
+        sums[at] += sender.answer()?;
+    }
+    let means = sums.into_iter().map(|sum| sum / passes as f64);
+    Ok(Together::new(lanes, means))
+}
+
+/// Whose turn it is, through a round: there and back, so that a drift favours nobody.
+pub(super) fn order(lanes: usize, seconds: u64) -> impl Iterator<Item = usize> {
+    (0..TURNS * seconds / 2).flat_map(move |_| (0..lanes).chain((0..lanes).rev()))
+}
+
+/// Both ends of a stream.
+pub(super) struct Stream {
+    pub(super) sender: Player,
+    _sink: Player,
+}
+
+impl Stream {
+    /// With that program of `traffic::turns` as the sender; the `arguments` follow the address.
+    pub(super) fn start(
+        bench: &Bench<'_>,
+        lane: &Lane,
+        program: &str,
+        arguments: &[&str],
+    ) -> Outcome<Self> {
+        let (own, address) = (own_program(), lane.to.address.as_str());
+        let sink = [&own, "traffic", "sink", address];
+        let sink = Player::start(bench.counted(lane, &lane.to, &sink))?;
+        let sender = [&[&own, "traffic", program, address], arguments].concat();
+        Ok(Self {
+            sender: Player::start(bench.counted(lane, &lane.from[0], &sender))?,
+            _sink: sink,
+        })
+    }
+}
+
+/// A program of `traffic::turns`, which ends with this.
+pub(super) struct Player {
+    child: Child,
+    said: BufReader<ChildStdout>,
+}
+
+impl Player {
+    /// Returns when it is ready.
+    pub(super) fn start(mut command: Command) -> Outcome<Self> {
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.map_err(|error| format!("a traffic program: {error}"))?;
+        let said = BufReader::new(child.stdout.take().expect("it is piped"));
+        let mut player = Self { child, said };
+        player.answer()?;
+        Ok(player)
+    }
+
+    pub(super) fn ask(&mut self, millis: u64) -> Outcome<()> {
+        let pipe = self.child.stdin.as_mut().expect("it is piped");
+        let line = format!("{millis}\n");
+        (pipe.write_all(line.as_bytes())).map_err(|error| format!("a traffic program: {error}"))
+    }
+
+    pub(super) fn answer(&mut self) -> Outcome<f64> {
+        let mut line = String::new();
+        // One that has ended says no number.
+        let _ = self.said.read_line(&mut line);
+        (line.trim().parse()).map_err(|_| format!("a traffic program said {line:?}"))
+    }
+}
+
+impl Drop for Player {
+    fn drop(&mut self) {
+        // It may have ended by itself, which is as good.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_lanes_have_as_many_turns_and_meet_a_steady_drift_alike() {
+        let turns = |lane| order(7, 1).enumerate().filter(move |(_, at)| *at == lane);
+        let drift = |lane| turns(lane).map(|(time, _)| time).sum::<usize>();
+        for lane in 0..7 {
+            assert_eq!(turns(lane).count() as u64, TURNS);
+            assert_eq!(drift(lane), drift(0));
+        }
+    }
+}
