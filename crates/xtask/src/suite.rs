@@ -29,6 +29,9 @@ use running::Run;
 /// No test program may take longer; it is ended and counted as one failure.
 const PROGRAM_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
+/// The same where originals take part: some fourteen tests of 45 s each, one after the other.
+const INTEROP_TIME_MAX: Duration = Duration::from_secs(30 * 60);
+
 /// The same for all together that give way to the others.
 const BESIDE_TIME_MAX: Duration = Duration::from_secs(25 * 60);
 
@@ -120,14 +123,12 @@ fn print(line: &str) {
 fn run_in_turn(programs: &[(Target, PathBuf)], untried: &mut BTreeSet<String>) -> Vec<Run> {
     let mut runs = Vec::new();
     for (target, file, tests) in with_tests(programs) {
+        let limit = match target.rung() {
+            Rung::Interop => INTEROP_TIME_MAX,
+            Rung::Unit | Rung::Simulation | Rung::Kernel | Rung::Docker => PROGRAM_TIME_MAX,
+        };
         let mut run = |(name, command): (String, Command)| {
-            runs.push(Run::of(
-                &name,
-                command,
-                tests.clone(),
-                PROGRAM_TIME_MAX,
-                print,
-            ));
+            runs.push(Run::of(&name, command, tests.clone(), limit, print));
         };
         run((target.name(), command(target, file)));
         match with_newer_engine(target, file) {
