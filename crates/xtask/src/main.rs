@@ -66,7 +66,8 @@ usage: cargo xtask <command>
   race [--rounds N] [--seconds N] [--only PART,...] [--check] [--write] [--weft PATH] [--weight N]
                        throughput, CPU cost and round trips beside the raw network, and beside the
                        original router if WEFT_PEER_WEAVER names its daemon. Parts: tcp, flows,
-                       packets, many, relay, trips, paths (each encrypted one), wireguard (beside what WEFT_PEER_WIREGUARD_GO,
+                       packets, many, relay, trips, paths (each encrypted one), mixed (to a Weft and to an
+                       original at once), wireguard (beside what WEFT_PEER_WIREGUARD_GO,
                        WEFT_PEER_GOTATUN, WEFT_PEER_BORINGTUN and WEFT_PEER_NEBULA name), overhead (what
                        a packet costs besides its cipher; needs perf), fastdp (in clear, by the kernel). --check fails
                        if a goal is missed, or the engine it speaks of is absent;

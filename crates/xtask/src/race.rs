@@ -28,6 +28,8 @@ mod turns;
 
 use std::process::ExitCode;
 
+use lab::weaver;
+
 use crate::cargo::build_release;
 use crate::setup;
 use crate::stage::{Outcome, Stage};
@@ -85,6 +87,14 @@ fn race(plan: &Plan) -> Outcome<bool> {
         println!("NOT IN THE RACE: {}; {error}", Part::Overhead.word());
         parts.retain(|part| *part != Part::Overhead);
         reached.push(false);
+    }
+    if parts.contains(&Part::Mixed) && weaver::path().is_none() {
+        println!(
+            "NOT IN THE RACE: {}; set {} to the original's weaver",
+            Part::Mixed.word(),
+            weaver::VARIABLE
+        );
+        parts.retain(|part| *part != Part::Mixed);
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores < 2 {
@@ -252,6 +262,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane], part: Part) -> Outcome<Vec<Flood>> 
         | Part::Fastdp
         | Part::Wireguard
         | Part::Paths
+        | Part::Mixed
         | Part::Overhead => Ok(Vec::new()),
     }
 }
@@ -297,6 +308,11 @@ fn sample(
             ]
         }
         Part::Overhead => overhead::sample(bench, lane, daemon)?,
+        Part::Mixed => {
+            let (a, c) = lane.from.split_at(1);
+            let rates = [a, c, &lane.from].map(|places| bench.tcp_back_to(lane, places));
+            rates.into_iter().collect::<Outcome<Vec<_>>>()?.concat()
+        }
         Part::Many => {
             let all = bench.tcp_from_all(lane)?;
             vec![all.gbits_per_second, all.cpu_seconds_per_gbit, all.counted]

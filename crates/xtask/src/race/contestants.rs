@@ -115,7 +115,15 @@ fn vxlan(network: &Network<'_>) -> Outcome<Lane> {
 
 fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
     network.lay()?;
-    for host in network.hosts() {
+    for host in network
+        .hosts()
+        .filter(|host| network.shape.has_original_at(*host))
+    {
+        let weaver =
+            weaver::path().ok_or_else(|| format!("set {ORIGINAL} to the original's weaver"))?;
+        start_original(network, &weaver, host)?;
+    }
+    for host in network.own_hosts() {
         let mut launch = network.stage.weft(&network.host(host), weft, &["launch"]);
         // All hosts are one machine and would derive the same name from it.
         launch.args(["--name", &peer_name(host)]);
@@ -148,7 +156,7 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         }
         run(&mut network.pinned(host, &launch))?;
     }
-    for host in network.hosts() {
+    for host in network.own_hosts() {
         let container = network.stage.full(&network.container(host));
         let address = format!("{}/24", container_address(host));
         let arguments = ["attach", address.as_str(), "--netns", &container];
@@ -159,7 +167,7 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
     } else {
         "mtu=1"
     };
-    for host in network.hosts() {
+    for host in network.own_hosts() {
         wait_for("the path MTU to be known", LIMIT, || {
             let host_name = network.host(host);
             let arguments = ["status", "connections"];
@@ -184,13 +192,6 @@ fn original(network: &Network<'_>, weaver: &Path) -> Outcome<Lane> {
     network.lay()?;
     for host in network.hosts() {
         start_original(network, weaver, host)?;
-        let [netns, container] =
-            [network.host(host), network.container(host)].map(|space| network.stage.full(&space));
-        weaver::plug(
-            &netns,
-            &container,
-            &format!("{}/24", container_address(host)),
-        )?;
     }
     open(network, network.container_lane())
 }
@@ -323,6 +324,7 @@ fn open(network: &Network<'_>, lane: Lane) -> Outcome<Lane> {
     Ok(lane)
 }
 
+/// Starts it, and plugs the container in.
 fn start_original(network: &Network<'_>, weaver: &Path, number: usize) -> Outcome<()> {
     let host = network.host(number);
     let dials = network.shape.dials(number);
@@ -337,7 +339,12 @@ fn start_original(network: &Network<'_>, weaver: &Path, number: usize) -> Outcom
         setting: Setting::Alone,
         arguments: &dials,
     };
-    launch
-        .spawn_by(|command| network.pinned(number, &command))
-        .map(drop)
+    launch.spawn_by(|command| network.pinned(number, &command))?;
+    let [netns, container] =
+        [network.host(number), network.container(number)].map(|space| network.stage.full(&space));
+    weaver::plug(
+        &netns,
+        &container,
+        &format!("{}/24", container_address(number)),
+    )
 }

@@ -58,7 +58,7 @@ pub(super) fn verdict(part: Part, underlay: Underlay, table: &Table) -> Option<(
         Part::Paths => Some(of_paths(table)),
         Part::Trips => beside_the_one_before(table),
         Part::Overhead => Some(beside_the_sleeve(table)),
-        Part::Flows | Part::Packets | Part::Many | Part::Relay => None,
+        Part::Flows | Part::Packets | Part::Many | Part::Relay | Part::Mixed => None,
         Part::Fastdp => super::fastdp::verdict(table),
     }
 }

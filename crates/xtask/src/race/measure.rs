@@ -68,15 +68,46 @@ pub(super) struct Delivery {
 impl Bench<'_> {
     /// TCP from the first sender, with as many parallel streams.
     pub(super) fn tcp(&self, lane: &Lane, streams: u32) -> Outcome<Throughput> {
-        self.streams(lane, &lane.from[..1], ["-P", &streams.to_string()])
+        self.streams(lane, &lane.from[..1], &["-P", &streams.to_string()])
     }
 
     /// TCP from every sender at once, a stream each.
     pub(super) fn tcp_from_all(&self, lane: &Lane) -> Outcome<Throughput> {
-        self.streams(lane, &lane.from, ["-P", "1"])
+        self.streams(lane, &lane.from, &["-P", "1"])
     }
 
-    fn streams(&self, lane: &Lane, from: &[Place], option: [&str; 2]) -> Outcome<Throughput> {
+    /// TCP the other way, to these of the senders at once: gigabits per second to each.
+    pub(super) fn tcp_back_to(&self, lane: &Lane, places: &[Place]) -> Outcome<Vec<f64>> {
+        let (received, _) = self.iperf(lane, places, &["--reverse"])?;
+        Ok(received
+            .iter()
+            .map(|one| one.bits_per_second / 1e9)
+            .collect())
+    }
+
+    fn streams(&self, lane: &Lane, from: &[Place], option: &[&str]) -> Outcome<Throughput> {
+        let (received, used) = self.iperf(lane, from, option)?;
+        let mut sum = Received::default();
+        for one in received {
+            sum.bytes += one.bytes;
+            sum.bits_per_second += one.bits_per_second;
+            sum.segment = one.segment;
+        }
+        Ok(Throughput {
+            gbits_per_second: sum.bits_per_second / 1e9,
+            cpu_seconds_per_gbit: used.group / (sum.bytes * 8.0 / 1e9),
+            counted: share(used),
+            segment: sum.segment,
+        })
+    }
+
+    /// A client in each of the places, all at once.
+    fn iperf(
+        &self,
+        lane: &Lane,
+        from: &[Place],
+        option: &[&str],
+    ) -> Outcome<(Vec<Received>, CpuTime)> {
         let servers = (PORT..)
             .zip(from)
             .map(|(port, _)| {
@@ -101,19 +132,8 @@ impl Bench<'_> {
         for server in servers {
             end(server)?;
         }
-        let mut sum = Received::default();
-        for said in said? {
-            let one = Received::read(&said)?;
-            sum.bytes += one.bytes;
-            sum.bits_per_second += one.bits_per_second;
-            sum.segment = one.segment;
-        }
-        Ok(Throughput {
-            gbits_per_second: sum.bits_per_second / 1e9,
-            cpu_seconds_per_gbit: used.group / (sum.bytes * 8.0 / 1e9),
-            counted: share(used),
-            segment: sum.segment,
-        })
+        let received = said?.into_iter().map(|said| Received::read(&said));
+        Ok((received.collect::<Outcome<_>>()?, used))
     }
 
     fn iperf_client(
@@ -121,14 +141,14 @@ impl Bench<'_> {
         lane: &Lane,
         from: &Place,
         port: u16,
-        option: [&str; 2],
+        option: &[&str],
     ) -> Outcome<String> {
         let patience = (self.seconds + 10).to_string();
         let (port, seconds) = (port.to_string(), self.seconds.to_string());
         wait_for("iperf3", LIMIT, || {
             let program = ["timeout", "-k", "5", &patience, "iperf3", "-J"];
             let target = ["-c", &lane.to.address, "-p", &port];
-            let words = [&program[..], &target, &["-t", &seconds], &option].concat();
+            let words = [&program[..], &target, &["-t", &seconds], option].concat();
             // With -J iperf3 ends well even when it could not connect.
             let said = run(&mut self.counted(lane, from, &words))?;
             if said.contains("\"error\":") {

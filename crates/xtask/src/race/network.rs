@@ -4,6 +4,7 @@
 //!   Pair   h1 ── h2                      traffic from h1 to h2
 //!   Star   h1 ── switch ── h2 … h9       traffic from h2 … h9 to h1
 //!   Line   h1 ── h2 ── h3                traffic from h1 to h3
+//!   Mixed  h1 ── h2 ── h3                traffic between h2 and both others; h3 is an original
 //! ```
 
 use std::process::Command;
@@ -21,15 +22,21 @@ pub(crate) enum Shape {
     Pair,
     Star,
     Line,
+    Mixed,
 }
 
 impl Shape {
+    /// Whether a host runs the original, whoever the contestant is.
+    pub(super) const fn has_original_at(self, host: usize) -> bool {
+        matches!((self, host), (Self::Mixed, 3))
+    }
+
     /// The core of each host, beginning with host 1.
     pub(super) const fn cores(self) -> &'static [u8] {
         match self {
             Self::Pair => &[0, 1],
             Self::Star => &[1, 0, 0, 0, 0, 0, 0, 0, 0],
-            Self::Line => &[0, 1, 0],
+            Self::Line | Self::Mixed => &[0, 1, 0],
         }
     }
 
@@ -37,6 +44,7 @@ impl Shape {
     pub(super) const fn senders(self) -> &'static [usize] {
         match self {
             Self::Pair | Self::Line => &[1],
+            Self::Mixed => &[1, 3],
             Self::Star => &[2, 3, 4, 5, 6, 7, 8, 9],
         }
     }
@@ -44,7 +52,7 @@ impl Shape {
     /// Number of the host traffic goes to.
     pub(super) const fn receiver(self) -> usize {
         match self {
-            Self::Pair => 2,
+            Self::Pair | Self::Mixed => 2,
             Self::Star => 1,
             Self::Line => 3,
         }
@@ -54,7 +62,7 @@ impl Shape {
     pub(super) const fn dials(self, host: usize) -> Option<&'static str> {
         match (self, host) {
             (_, 1) => None,
-            (Self::Line, 3) => Some("192.168.98.2"),
+            (Self::Line | Self::Mixed, 3) => Some("192.168.98.2"),
             _ => Some("192.168.99.1"),
         }
     }
@@ -62,15 +70,15 @@ impl Shape {
     /// Hosts a host can reach without help, which is how many connections it will have.
     pub(super) const fn neighbours(self, host: usize) -> usize {
         match (self, host) {
-            (Self::Line, 2) => 2,
-            (Self::Pair | Self::Line, _) => 1,
+            (Self::Line | Self::Mixed, 2) => 2,
+            (Self::Pair | Self::Line | Self::Mixed, _) => 1,
             (Self::Star, _) => 8,
         }
     }
 
     /// A host's own address on the underlay.
     pub(super) fn address(self, host: usize) -> String {
-        let net = if self == Self::Line && host == 3 {
+        let net = if matches!((self, host), (Self::Line | Self::Mixed, 3)) {
             98
         } else {
             99
@@ -203,6 +211,12 @@ impl Network<'_> {
         1..=self.shape.cores().len()
     }
 
+    /// Those that run the contestant's own daemon.
+    pub(super) fn own_hosts(&self) -> impl Iterator<Item = usize> {
+        self.hosts()
+            .filter(|host| !self.shape.has_original_at(*host))
+    }
+
     /// The core of a host, or both.
     fn cores(&self, host: usize) -> Vec<u8> {
         match self.underlay {
@@ -240,7 +254,7 @@ impl Network<'_> {
                 .stage
                 .cable((&one, "eth0", &one_address), (&two, "eth0", &two_address))?,
             Shape::Star => self.lay_star()?,
-            Shape::Line => {
+            Shape::Line | Shape::Mixed => {
                 self.stage
                     .cable((&one, "eth0", &one_address), (&two, "eth0", &two_address))?;
                 self.stage.cable(
@@ -288,8 +302,8 @@ impl Network<'_> {
     /// The ends of cables on a host.
     const fn devices(&self, host: usize) -> &'static [&'static str] {
         match (self.shape, host) {
-            (Shape::Line, 2) => &["eth0", "eth1"],
-            (Shape::Pair | Shape::Star | Shape::Line, _) => &["eth0"],
+            (Shape::Line | Shape::Mixed, 2) => &["eth0", "eth1"],
+            (Shape::Pair | Shape::Star | Shape::Line | Shape::Mixed, _) => &["eth0"],
         }
     }
 

@@ -18,6 +18,7 @@ pub(super) enum Part {
     Trips,
     Wireguard,
     Paths,
+    Mixed,
     Overhead,
     Fastdp,
 }
@@ -123,7 +124,7 @@ impl Plan {
 }
 
 impl Part {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Tcp,
         Self::Flows,
         Self::Packets,
@@ -132,6 +133,7 @@ impl Part {
         Self::Trips,
         Self::Wireguard,
         Self::Paths,
+        Self::Mixed,
         Self::Overhead,
         Self::Fastdp,
     ];
@@ -162,6 +164,7 @@ impl Part {
             Self::Trips => "trips",
             Self::Wireguard => "wireguard",
             Self::Paths => "paths",
+            Self::Mixed => "mixed",
             Self::Overhead => "overhead",
             Self::Fastdp => "fastdp",
         }
@@ -177,6 +180,7 @@ impl Part {
             Self::Trips => "Round trips",
             Self::Wireguard => "WireGuard in user space",
             Self::Paths => "The encrypted paths between Wefts",
+            Self::Mixed => "To a Weft and to an original at once",
             Self::Overhead => "What a packet costs besides its cipher",
             Self::Fastdp => "In clear, by the kernel",
         }
@@ -194,6 +198,7 @@ impl Part {
             | Self::Fastdp => Shape::Pair,
             Self::Many => Shape::Star,
             Self::Relay => Shape::Line,
+            Self::Mixed => Shape::Mixed,
         }
     }
 
@@ -257,6 +262,11 @@ impl Part {
                 Contestant::WeftWireguardNarrow,
                 Contestant::OriginalEncrypted,
             ],
+            Self::Mixed => &[
+                Contestant::WeftByDefault,
+                Contestant::WeftByWireguard,
+                Contestant::OriginalEncrypted,
+            ],
             Self::Fastdp => &[Contestant::Raw, Contestant::Vxlan, Contestant::WeftFastdp],
             Self::Overhead => &[
                 Contestant::WeftEncrypted,
@@ -297,6 +307,7 @@ impl Part {
             ],
             Self::Flows => &[DELIVERED, GOODPUT, LOST, FLOWS, CPU_PER_MILLION, COUNTED],
             Self::Packets => &[DELIVERED, OFFERED, LOST, CPU_PER_MILLION, COUNTED],
+            Self::Mixed => &[TO_A, TO_C, TO_A_AT_ONCE, TO_C_AT_ONCE],
             Self::Many => &[EIGHT_STREAMS, CPU_PER_GBIT, COUNTED],
             Self::Relay => &[ONE_STREAM, CPU_PER_GBIT, TRIP, COUNTED],
             Self::Trips => &[TRIP, SLOW_TRIP, CPU_PER_TRIP, COUNTED],
@@ -356,6 +367,11 @@ impl Part {
                  (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too. \
                  For the first two columns the paths take turns of 0.1 s, each until its last byte has arrived: that tells a few hundredths, \
                  which the goals near 1 need and the other columns do not."
+            }
+            Self::Mixed => {
+                "B sends one TCP stream to A, then one to C, then both at once; all have a passphrase. C is an original, and is reached by sleeve. \
+                 A and B are Wefts, launched as for the encrypted paths; in the last row they are originals too. B has a core of its own. A and C share \
+                 the other, so what C does is lost to A."
             }
             Self::Overhead => {
                 "One TCP stream, whose packets fill the tunnel's MTU, while `perf` samples both cores by the clock. The \
@@ -665,6 +681,12 @@ pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
 const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
 pub(super) const OF_ALONE: Column = Column::new("of `weft wg`'s in that round", 3);
 
+/// Of `mixed` alone.
+const TO_A: Column = Column::new("to A, Gbit/s", 2).ratio(Ratio::Times("the throughput to A"));
+const TO_C: Column = Column::new("to C, Gbit/s", 2).ratio(Ratio::Times("that to C"));
+const TO_A_AT_ONCE: Column = Column::new("both: to A", 2).ratio(Ratio::Times("that to A beside C"));
+const TO_C_AT_ONCE: Column = Column::new("both: to C", 2).ratio(Ratio::Times("that to C beside A"));
+
 /// Of `fastdp` alone.
 const CPU_PACED: Column = Column::new("CPU-s per Gbit, paced", 4);
 pub(super) const CPU_OF_VXLAN: Column = Column::new("of kernel VXLAN's in that round", 3);
@@ -695,7 +717,9 @@ mod tests {
                     at(Contestant::WeftEncrypted).map(|encrypted| encrypted + 1)
                 }
                 Part::Flows | Part::Packets | Part::Trips => None,
-                Part::Wireguard | Part::Paths | Part::Overhead | Part::Fastdp => continue,
+                Part::Wireguard | Part::Paths | Part::Mixed | Part::Overhead | Part::Fastdp => {
+                    continue;
+                }
             };
             assert_eq!(at(Contestant::WeftSecretbox), expected, "{part:?}");
         }
@@ -704,7 +728,7 @@ mod tests {
     #[test]
     fn only_parts_with_the_same_rows_share_a_stage() {
         let stages: Vec<&[Part]> = Part::ALL.chunk_by(|a, b| a.shares_stage_with(*b)).collect();
-        let expected: [&[Part]; 9] = [
+        let expected: [&[Part]; 10] = [
             &[Part::Tcp],
             &[Part::Flows, Part::Packets],
             &[Part::Many],
@@ -712,6 +736,7 @@ mod tests {
             &[Part::Trips],
             &[Part::Wireguard],
             &[Part::Paths],
+            &[Part::Mixed],
             &[Part::Overhead],
             &[Part::Fastdp],
         ];
@@ -754,7 +779,7 @@ mod tests {
             }
             let is_old = !matches!(
                 part,
-                Part::Wireguard | Part::Overhead | Part::Fastdp | Part::Paths
+                Part::Wireguard | Part::Overhead | Part::Fastdp | Part::Paths | Part::Mixed
             );
             assert_eq!(
                 at(Contestant::BeforeEncrypted).is_some(),
