@@ -87,6 +87,6 @@ except docker.errors.APIError as error:
 for tag in ["session/built", "session/committed"]:
     client.images.remove(tag, force=True)
 listener.join(PATIENCE)
-assert not listener.is_alive(), f"the events end early: {seen}"
+assert seen.count("destroy") == 2, f"the events end early: {seen}"
 # Sorted: the engine tells of a request and of the exit that it causes ("stop", "die") from two threads, in any order.
 say("events", sorted(action for action in seen if not action.startswith("exec_")))
