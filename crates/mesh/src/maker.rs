@@ -204,7 +204,8 @@ pub(crate) struct Maker {
     /// Neighbours of the process before us, or of links that were stale, that have not been dialled and have not come.
     former: BTreeMap<SocketAddr, Welcome>,
     targets: BTreeMap<SocketAddr, Target>,
-    connections: BTreeMap<LinkId, SocketAddr>,
+    /// With whom, and since when.
+    connections: BTreeMap<LinkId, (SocketAddr, Instant)>,
     terminations: u64,
     /// When we looked at all targets last.
     looked_at: Option<Instant>,
@@ -307,8 +308,8 @@ impl Maker {
     }
 
     /// A connection was added to our peer entry.
-    pub(crate) fn connection_created(&mut self, link: LinkId, remote: SocketAddr) {
-        self.connections.insert(link, remote);
+    pub(crate) fn connection_created(&mut self, link: LinkId, remote: SocketAddr, now: Instant) {
+        self.connections.insert(link, (remote, now));
         self.former.retain(|former, _| former.ip() != remote.ip());
         if link.is_outbound()
             && let Some(target) = self.targets.get_mut(&remote)
@@ -327,7 +328,13 @@ impl Maker {
         now: Instant,
         rng: &mut impl Rng,
     ) {
-        self.connections.remove(&link);
+        let since = self.connections.remove(&link).map(|(_, since)| since);
+        let is_young = since.is_none_or(|since| now <= since + WORTH_AFTER);
+        let ending = match ending {
+            // Its other end has turned us away, just when we wrote.
+            Ending::Stale(_) if is_young => Ending::Ordinary,
+            ending => ending,
+        };
         if ending != Ending::SelfConnection {
             self.terminations += 1;
         }
@@ -352,13 +359,13 @@ impl Maker {
         match ending {
             Ending::SelfConnection => target.due = None,
             Ending::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
-            Ending::Stale(name) if was_worth => {
+            Ending::Stale(name) => {
                 target.retry_now(now);
                 // Gossip that told of it may be gone with the link.
                 self.recall_at(remote, Welcome::Only(name), now);
             }
             Ending::Ordinary if was_good => target.retry_now(now),
-            Ending::Ordinary | Ending::Stale(_) => target.retry_later(now, rng),
+            Ending::Ordinary => target.retry_later(now, rng),
         }
     }
 
@@ -571,12 +578,16 @@ impl Maker {
         direct: &BTreeSet<SocketAddr>,
         peers: &PeerTable,
     ) -> BTreeSet<SocketAddr> {
-        let connected: BTreeSet<SocketAddr> = self.connections.values().copied().collect();
+        let connected: BTreeSet<SocketAddr> = self
+            .connections
+            .values()
+            .map(|(remote, _)| *remote)
+            .collect();
         let inbound = self
             .connections
             .iter()
             .filter(|(link, _)| !link.is_outbound());
-        let inbound_ips: BTreeSet<IpAddr> = inbound.map(|(_, remote)| remote.ip()).collect();
+        let inbound_ips: BTreeSet<IpAddr> = inbound.map(|(_, (remote, _))| remote.ip()).collect();
         let mut valid: BTreeSet<SocketAddr> = self.former.keys().copied().collect();
         for addresses in self.direct.values() {
             let has_come = |address: &SocketAddr| {

@@ -49,6 +49,11 @@ fn a_link_outlasts_the_loss_of_all_that_goes_one_way() {
 fn who_finds_that_its_link_was_given_up_unheard_dials_who_had_dialled() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = connected(&lab);
+    let old = dialling_port(&a);
+    // One that ends within a second is not taken for stale.
+    holds_for(Duration::from_secs(1), "the link", || {
+        dialling_port(&a) == old
+    });
     filter(&b, "output", "tcp dport 6783 drop");
     b.kill_everything();
     b.launch(&["--no-discovery"]);

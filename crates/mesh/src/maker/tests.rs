@@ -161,7 +161,9 @@ fn a_connection_that_lasted_is_retried_at_once_and_a_short_one_later() {
     bench.fail("10.0.0.2:6783");
     bench.now = bench.maker.next_due().unwrap();
     bench.choose();
-    bench.maker.connection_created(link, at("10.0.0.2:6783"));
+    bench
+        .maker
+        .connection_created(link, at("10.0.0.2:6783"), bench.now);
     assert!(bench.choose().is_empty());
     assert!(bench.shown().is_empty(), "connected targets are not shown");
     bench.wait(61);
@@ -183,7 +185,9 @@ fn a_peer_that_died_is_dialled_every_second_or_so_until_it_had_time_to_come_back
     bench.connect(&["10.0.0.2"]);
     let link = LinkId::outbound(0);
     bench.choose();
-    bench.maker.connection_created(link, at("10.0.0.2:6783"));
+    bench
+        .maker
+        .connection_created(link, at("10.0.0.2:6783"), bench.now);
     bench.wait(2);
     bench.end(link, "10.0.0.2:6783", Ending::Ordinary);
     let died = bench.now;
@@ -192,7 +196,9 @@ fn a_peer_that_died_is_dialled_every_second_or_so_until_it_had_time_to_come_back
         bench.now = bench.maker.next_due().unwrap();
         assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
         // A daemon killed once more while it starts is a failure like any other.
-        bench.maker.connection_created(link, at("10.0.0.2:6783"));
+        bench
+            .maker
+            .connection_created(link, at("10.0.0.2:6783"), bench.now);
         bench.end(link, "10.0.0.2:6783", Ending::Ordinary);
         let wait = bench.maker.next_due().unwrap() - bench.now;
         let is_soon = bench.now - died < SOON_FOR;
@@ -211,7 +217,9 @@ fn a_peer_that_ends_every_connection_at_once_is_dialled_less_and_less() {
     let start = bench.now;
     for _ in 0..12 {
         assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
-        bench.maker.connection_created(link, at("10.0.0.2:6783"));
+        bench
+            .maker
+            .connection_created(link, at("10.0.0.2:6783"), bench.now);
         bench.wait(1);
         bench.end(link, "10.0.0.2:6783", Ending::Ordinary);
         bench.now = bench.maker.next_due().unwrap();
@@ -286,7 +294,7 @@ fn a_peer_without_a_port_is_left_alone_while_it_is_connected_to_us() {
     let inbound = LinkId::inbound(0);
     bench
         .maker
-        .connection_created(inbound, at("10.0.0.2:41234"));
+        .connection_created(inbound, at("10.0.0.2:41234"), bench.now);
     bench.connect(&["10.0.0.2", "10.0.0.2:6784"]);
     assert_eq!(bench.choose(), ["10.0.0.2:6784"]);
     bench.end(inbound, "10.0.0.2:41234", Ending::Ordinary);
@@ -301,7 +309,7 @@ fn a_direct_target_that_is_not_wanted_now_is_suspended_and_keeps_its_interval() 
     bench.fail("10.0.0.2:6783");
     bench
         .maker
-        .connection_created(LinkId::inbound(0), at("10.0.0.2:41234"));
+        .connection_created(LinkId::inbound(0), at("10.0.0.2:41234"), bench.now);
     assert!(bench.choose().is_empty());
     assert!(bench.shown().is_empty(), "suspended targets are not shown");
     assert_eq!(bench.maker.next_due(), None);
@@ -368,9 +376,15 @@ fn the_peer_of_a_stale_link_is_dialled_once_and_at_once_and_nobody_else_is_welco
     let (address, welcome) = (at("10.0.0.2:6783"), Welcome::Only(peer));
     assert!(welcome.is_for(peer) && !welcome.is_for(PeerName::from_u64(3)));
     let expected = [Attempt { address, welcome }];
+    let goes_stale = |bench: &mut Bench| {
+        let (link, from) = (LinkId::inbound(0), "10.0.0.2:40000");
+        bench.maker.connection_created(link, at(from), bench.now);
+        bench.now += WORTH_AFTER + LOOK_INTERVAL;
+        bench.end(link, from, Ending::Stale(peer));
+    };
     // The second time that address has just failed, and is not due.
     for _ in 0..2 {
-        bench.end(LinkId::inbound(0), "10.0.0.2:40000", Ending::Stale(peer));
+        goes_stale(&mut bench);
         assert_eq!(bench.maker.choose(&bench.peers, bench.now), expected);
         bench.fail("10.0.0.2:6783");
         assert!(bench.choose().is_empty());
@@ -378,7 +392,16 @@ fn the_peer_of_a_stale_link_is_dialled_once_and_at_once_and_nobody_else_is_welco
     bench.wait(600);
     assert!(bench.choose().is_empty());
     bench.maker.discovery = false;
-    bench.end(LinkId::inbound(1), "10.0.0.2:40000", Ending::Stale(peer));
+    goes_stale(&mut bench);
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
+fn who_dials_us_and_turns_us_away_is_not_dialled_back() {
+    let (mut bench, link, from) = (Bench::new(), LinkId::inbound(0), "10.0.0.2:40000");
+    bench.maker.connection_created(link, at(from), bench.now);
+    // Our first write met its end of the link by chance.
+    bench.end(link, from, Ending::Stale(PeerName::from_u64(2)));
     assert!(bench.choose().is_empty());
 }
 
@@ -391,7 +414,7 @@ fn former_neighbours_are_dialled_once_unless_they_come_or_discovery_is_off() {
     let came_from = at("10.0.0.3:50000");
     bench
         .maker
-        .connection_created(LinkId::inbound(1), came_from);
+        .connection_created(LinkId::inbound(1), came_from, bench.now);
     let attempt = Attempt {
         address: at("10.0.0.2:6783"),
         welcome: Welcome::Anybody,

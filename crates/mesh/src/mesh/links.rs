@@ -469,7 +469,7 @@ impl Links<'_> {
         let name = self.table.introduced(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
         let adjacency = Adjacency::new(link.remote, id.is_outbound());
-        self.dials.maker.connection_created(id, link.remote);
+        self.dials.maker.connection_created(id, link.remote, now);
         let own = self.topology.peers.change_own();
         own.set_adjacency(name, adjacency);
         self.table.join(name, id);
