@@ -95,6 +95,8 @@ impl Fragmentation {
 pub struct UdpPair {
     /// One for each thread that receives.
     df: Vec<Socket>,
+    /// Sends in place of the first of them; see [`unwatched`].
+    unwatched: Option<Socket>,
     non_df: Socket,
     probing: Socket,
     unmerged: Socket,
@@ -178,6 +180,7 @@ impl UdpPair {
             set_buffer(socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
         }
         Ok(Self {
+            unwatched: unwatched(&df[0], local),
             df,
             non_df,
             probing,
@@ -189,7 +192,8 @@ impl UdpPair {
     }
 
     /// From now on nothing of theirs leaves by another interface than this one, whatever the routes say.
-    pub(crate) fn confine_to(&self, index: u32) -> io::Result<()> {
+    pub(crate) fn confine_to(&mut self, index: u32) -> io::Result<()> {
+        self.unwatched = None;
         let mut all = self
             .df
             .iter()
@@ -261,7 +265,7 @@ impl UdpPair {
         let to = SockAddr::from(peer.address);
         let socket = match fragmentation {
             Fragmentation::Allowed => &self.non_df,
-            Fragmentation::Refused => &self.df[0],
+            Fragmentation::Refused => self.unwatched.as_ref().unwrap_or(&self.df[0]),
             Fragmentation::RefusedByInterface => &self.probing,
             Fragmentation::RefusedUnmerged => &self.unmerged,
         };
@@ -393,6 +397,21 @@ pub fn is_batch_refused(error: &io::Error) -> bool {
 /// Whether the outgoing device or this kernel cannot take batches at all.
 pub fn is_batching_unavailable(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::EOPNOTSUPP))
+}
+
+/// One more socket that sends as the `first` does, and that nobody waits for. Of each packet that it has sent, the kernel tells all who
+/// wait for a socket, even if only to read: a thirtieth of a core's time where batches are cut in software.
+///
+/// `None`, and the first sends: that is confined to an interface, or we have the address no more.
+fn unwatched(first: &Socket, local: SocketAddr) -> Option<Socket> {
+    if first.device().ok()?.is_some() {
+        return None;
+    }
+    let socket = bound(local, true).ok()?;
+    prepare_sender(&socket, local.is_ipv4(), Fragmentation::Refused).ok()?;
+    // A kernel that cannot has been complained about.
+    let _ = set(&socket, libc::SOL_UDP, UDP_GRO, 1);
+    Some(socket)
 }
 
 fn prepare_sender(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::Result<()> {
@@ -573,11 +592,50 @@ pub fn has_ipv6() -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Shutdown;
+    use std::os::unix::net::UnixStream;
+
     use super::*;
+    use crate::parcel::{Arrived, Parcel};
 
     fn pairs(address: &str) -> (UdpPair, UdpPair) {
         let bind = || UdpPair::bind(address.parse().unwrap(), 1).unwrap();
         (bind(), bind())
+    }
+
+    /// As the next process has it.
+    fn handed_over(pair: &UdpPair) -> UdpPair {
+        let (old, new) = UnixStream::pair().unwrap();
+        let mut parcel = Parcel::default();
+        pair.hand_over(&mut parcel);
+        parcel.send(&old).unwrap();
+        UdpPair::resume(&mut Arrived::receive(&new).unwrap().contents()).unwrap()
+    }
+
+    #[test]
+    fn batches_leave_by_a_socket_that_nobody_waits_for_also_after_a_handover() {
+        let (old, peer) = pairs("127.0.0.1:0");
+        let new = handed_over(&old);
+        drop(old);
+        assert!(new.unwatched.is_some());
+        for (from, to) in [(&new, &peer), (&peer, &new)] {
+            // What is watched cannot send any more.
+            let _ = from.df[0].shutdown(Shutdown::Write);
+            let (address, local) = (to.local, None);
+            let to_it = Correspondent { address, local };
+            from.send(Fragmentation::Refused, to_it, &[7; 200], 100)
+                .unwrap();
+            assert_eq!(receive(&to.df[0]), Some((vec![7; 200], 100, from.local)));
+        }
+    }
+
+    #[test]
+    fn a_confined_pair_has_no_socket_that_is_not_also_after_a_handover() {
+        const LOOPBACK: u32 = 1;
+        let (mut pair, _) = pairs("127.0.0.1:0");
+        pair.confine_to(LOOPBACK).unwrap();
+        assert!(pair.unwatched.is_none());
+        assert!(handed_over(&pair).unwatched.is_none());
     }
 
     /// Polls until a batch arrives; the kernel delivers on loopback within the send.

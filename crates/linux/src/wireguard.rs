@@ -128,7 +128,7 @@ impl Interface {
         nft::load(&guard(&setup))?;
         interface.reconcile()?;
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-        let sockets = UdpPair::bind(any, 1).map_err(|error| error.source)?;
+        let mut sockets = UdpPair::bind(any, 1).map_err(|error| error.source)?;
         sockets.confine_to(interface.link.index)?;
         Ok((interface, sockets))
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU8;
 
-use super::UdpPair;
+use super::{UdpPair, unwatched};
 use crate::parcel::{Contents, Parcel};
 
 impl UdpPair {
@@ -26,10 +26,12 @@ impl UdpPair {
             .record
             .take()
             .filter(|threads: &usize| *threads > 0)?;
+        let df = (0..threads).map(|_| contents.descriptor());
+        let df: Vec<_> = df.collect::<Option<_>>()?;
         Some(Self {
-            df: (0..threads)
-                .map(|_| contents.descriptor())
-                .collect::<Option<_>>()?,
+            // Nothing waits in it, so each process has its own.
+            unwatched: unwatched(&df[0], local),
+            df,
             non_df: contents.descriptor()?,
             probing: contents.descriptor()?,
             unmerged: contents.descriptor()?,
