@@ -38,7 +38,7 @@ use fastdp::Loads;
 use measure::{Bench, Flood};
 use meter::Meter;
 use network::{Lane, Underlay};
-use plan::{Comparison, Part, Plan};
+use plan::{Comparison, Contestant, Part, Plan};
 use table::Table;
 use turns::Together;
 
@@ -95,6 +95,7 @@ fn race(plan: &Plan) -> Outcome<bool> {
             weaver::VARIABLE
         );
         parts.retain(|part| *part != Part::Mixed);
+        reached.push(false);
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores < 2 {
@@ -176,10 +177,14 @@ fn measure_part(
     let loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
     let mut table = Table::new(part.columns(), &names);
+    // Only they are near each other, and what an original leaves to do would fall into the next one's turn.
+    let others = [Contestant::Raw, Contestant::OriginalEncrypted].map(Contestant::name);
+    let wefts = lanes.iter().filter(|lane| !others.contains(&lane.name));
+    let wefts: Vec<&Lane> = wefts.collect();
     let mut missing = vec![0; lanes.len()];
     for round in 1..=plan.rounds {
         let in_turns = || match (part, &loads) {
-            (Part::Paths, _) => turns::speeds(bench, lanes),
+            (Part::Paths, _) => turns::speeds(bench, &wefts),
             (_, Some(loads)) => loads.costs(bench, lanes),
             _ => Ok(Together::default()),
         };

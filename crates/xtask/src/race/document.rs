@@ -37,7 +37,7 @@ const ABOUT: &str = "## Beside the original\n\n\
     super-packets of up to 64 KiB cross them in one piece, as veths have it. A row \"weft before\" is another \
     binary of Weft, measured in the same rounds (`--before FILE`). GotaTun 0.10 carried no packets of 9000 bytes.\n\n\
     Only ratios within one table mean something; differences \
-    below 15 % do not. Streams that take turns are measured in another way, which tells 1 to 2 %.\n";
+    below 15 % do not. Streams that take turns are measured in another way, which tells 1 % when they are paced and a few at full speed.\n";
 
 /// Puts a measured part into the file; `name` is that of its comments.
 pub(crate) fn write(name: &str, body: &str) -> Outcome<()> {

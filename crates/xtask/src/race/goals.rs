@@ -3,7 +3,7 @@
 use super::network::Underlay;
 use super::plan::{
     CIPHER, CPU_FOUR, CPU_PER_GBIT, Comparison, FOUR_STREAMS, OF_ALONE, ONE_STREAM, PACKET_RATE,
-    Part, REST, TRIP,
+    Part, REST, TO_A_AT_ONCE, TRIP,
 };
 use super::table::{Column, Table};
 
@@ -26,6 +26,21 @@ const TRIPS: [Goal; 1] = [Goal {
     column: TRIP,
     bound: Bound::AtMost(0.8),
 }];
+
+/// One stream by each encrypted path, and by the one that is chosen.
+const PATHS: [(Comparison, Column, f64); 5] = [
+    (Comparison::PATH_TO_ORIGINAL, ONE_STREAM, 10.0),
+    (Comparison::PATH_TO_ALONE, OF_ALONE, 0.9),
+    (Comparison::DEFAULT_TO_ORIGINAL, ONE_STREAM, 15.0),
+    (Comparison::DEFAULT_TO_SLEEVE, OF_ALONE, 0.9),
+    (Comparison::DEFAULT_TO_WIREGUARD, OF_ALONE, 0.9),
+];
+
+/// Wefts keep that lead while they serve an original too.
+const MIXED: [(Comparison, Column, f64); 2] = [
+    (Comparison::PATH_TO_ORIGINAL, TO_A_AT_ONCE, 10.0),
+    (Comparison::DEFAULT_TO_ORIGINAL, TO_A_AT_ONCE, 15.0),
+];
 
 fn goals() -> [Goal; 5] {
     let goal = |what, column, bound| Goal {
@@ -55,10 +70,15 @@ pub(super) fn verdict(part: Part, underlay: Underlay, table: &Table) -> Option<(
     match part {
         Part::Wireguard => beside_other_engines(underlay, table),
         Part::Tcp => Some(beside_the_original(table)),
-        Part::Paths => Some(of_paths(table)),
+        Part::Paths => Some(of_paths(
+            table,
+            "one stream; between Wefts as measured in turns",
+            &PATHS,
+        )),
+        Part::Mixed => Some(of_paths(table, "to A beside C", &MIXED)),
         Part::Trips => beside_the_one_before(table),
         Part::Overhead => Some(beside_the_sleeve(table)),
-        Part::Flows | Part::Packets | Part::Many | Part::Relay | Part::Mixed => None,
+        Part::Flows | Part::Packets | Part::Many | Part::Relay => None,
         Part::Fastdp => super::fastdp::verdict(table),
     }
 }
@@ -109,19 +129,10 @@ fn beside_other_engines(underlay: Underlay, table: &Table) -> Option<(String, bo
     Some((text, all))
 }
 
-/// One stream by each encrypted path, and by the one that is chosen.
-fn of_paths(table: &Table) -> (String, bool) {
-    let (mut text, mut all) = (
-        String::from("Goals, one stream; between Wefts as measured in turns:\n\n"),
-        true,
-    );
-    for (rows, column, times) in [
-        (Comparison::PATH_TO_ORIGINAL, ONE_STREAM, 10.0),
-        (Comparison::PATH_TO_ALONE, OF_ALONE, 0.9),
-        (Comparison::DEFAULT_TO_ORIGINAL, ONE_STREAM, 15.0),
-        (Comparison::DEFAULT_TO_SLEEVE, OF_ALONE, 0.9),
-        (Comparison::DEFAULT_TO_WIREGUARD, OF_ALONE, 0.9),
-    ] {
+/// Encrypted paths beside others: at least so many times theirs in a column.
+fn of_paths(table: &Table, what: &str, goals: &[(Comparison, Column, f64)]) -> (String, bool) {
+    let (mut text, mut all) = (format!("Goals, {what}:\n\n"), true);
+    for &(rows, column, times) in goals {
         let goal = Goal {
             what: rows.words,
             column,

@@ -365,13 +365,13 @@ impl Part {
                  daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. Here \
                  Wefts are launched without `--no-fastdp`, so containers have the usual MTU of 1376, and shortcuts past the bridge \
                  (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too. \
-                 For the first two columns the paths take turns of 0.1 s, each until its last byte has arrived: that tells a few hundredths, \
+                 For the first two columns the Wefts take turns of 0.1 s, each until its last byte has arrived: that tells a few hundredths, \
                  which the goals near 1 need and the other columns do not."
             }
             Self::Mixed => {
                 "B sends one TCP stream to A, then one to C, then both at once; all have a passphrase. C is an original, and is reached by sleeve. \
                  A and B are Wefts, launched as for the encrypted paths; in the last row they are originals too. B has a core of its own. A and C share \
-                 the other, so what C does is lost to A."
+                 the other, so what C does is lost to A. What C gets is bounded by C."
             }
             Self::Overhead => {
                 "One TCP stream, whose packets fill the tunnel's MTU, while `perf` samples both cores by the clock. The \
@@ -683,9 +683,10 @@ pub(super) const OF_ALONE: Column = Column::new("of `weft wg`'s in that round", 
 
 /// Of `mixed` alone.
 const TO_A: Column = Column::new("to A, Gbit/s", 2).ratio(Ratio::Times("the throughput to A"));
-const TO_C: Column = Column::new("to C, Gbit/s", 2).ratio(Ratio::Times("that to C"));
-const TO_A_AT_ONCE: Column = Column::new("both: to A", 2).ratio(Ratio::Times("that to A beside C"));
-const TO_C_AT_ONCE: Column = Column::new("both: to C", 2).ratio(Ratio::Times("that to C beside A"));
+const TO_C: Column = Column::new("to C, Gbit/s", 2);
+pub(super) const TO_A_AT_ONCE: Column =
+    Column::new("both: to A", 2).ratio(Ratio::Times("that to A beside C"));
+const TO_C_AT_ONCE: Column = Column::new("both: to C", 2);
 
 /// Of `fastdp` alone.
 const CPU_PACED: Column = Column::new("CPU-s per Gbit, paced", 4);

@@ -12,6 +12,7 @@ use super::measure::Bench;
 use super::network::Lane;
 use super::plan::Contestant;
 use crate::stage::{Outcome, own_program};
+use crate::stopwatch::Stopwatch;
 
 pub(super) const TURN_MILLIS: u64 = 100;
 /// Turns of each path for each second that a round is to take.
@@ -22,32 +23,41 @@ const TURNS: u64 = 20;
 pub(super) struct Together(BTreeMap<&'static str, f64>);
 
 impl Together {
-    pub(super) fn new(lanes: &[Lane], values: impl IntoIterator<Item = f64>) -> Self {
-        Self(lanes.iter().map(|lane| lane.name).zip(values).collect())
+    pub(super) fn new<'a>(
+        lanes: impl IntoIterator<Item = &'a Lane>,
+        values: impl IntoIterator<Item = f64>,
+    ) -> Self {
+        Self(
+            lanes
+                .into_iter()
+                .map(|lane| lane.name)
+                .zip(values)
+                .collect(),
+        )
     }
 
-    /// The value of a lane, and that divided by the other's.
+    /// The value of a lane, and that divided by the other's; not a number for one that took no turns.
     pub(super) fn beside(&self, lane: &Lane, other: Contestant) -> [f64; 2] {
         let of = |name| self.0.get(name).copied().unwrap_or(f64::NAN);
         [of(lane.name), of(lane.name) / of(other.name())]
     }
 }
 
-/// Gigabits per second of one stream at full speed on each lane.
-pub(super) fn speeds(bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<Together> {
+/// Gigabits per second of one stream at full speed on each lane: all that it carried, in all the time that its turns took.
+pub(super) fn speeds(bench: &Bench<'_>, lanes: &[&Lane]) -> Outcome<Together> {
     let streams = lanes
         .iter()
         .map(|lane| Stream::start(bench, lane, "pour", &[]));
     let mut streams = streams.collect::<Outcome<Vec<_>>>()?;
-    let mut sums = vec![0.0; lanes.len()];
-    let passes = TURNS * bench.seconds;
+    let mut sums = vec![(0.0, 0.0); lanes.len()];
     for at in order(lanes.len(), bench.seconds) {
-        let sender = &mut streams[at].sender;
+        let (sender, clock) = (&mut streams[at].sender, Stopwatch::start());
         sender.ask(TURN_MILLIS)?;
-        sums[at] += sender.answer()?;
+        sums[at].0 += sender.answer()?;
+        sums[at].1 += clock.elapsed().as_secs_f64();
     }
-    let means = sums.into_iter().map(|sum| sum / passes as f64);
-    Ok(Together::new(lanes, means))
+    let speeds = sums.into_iter().map(|(gbits, seconds)| gbits / seconds);
+    Ok(Together::new(lanes.iter().copied(), speeds))
 }
 
 /// Whose turn it is, through a round: there and back, so that a drift favours nobody.

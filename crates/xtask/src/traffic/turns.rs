@@ -71,7 +71,7 @@ pub(super) fn pace(
     })
 }
 
-/// Sends to a [`sink`] as fast as it can; says how many gigabits per second, from the first write until all had been read.
+/// Sends to a [`sink`] as fast as it can; says how many gigabits, when all of them have been read.
 pub(super) fn pour(address: &str, patience: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect((address, PORT))?;
     stream.set_write_timeout(Some(patience))?;
@@ -88,7 +88,7 @@ pub(super) fn pour(address: &str, patience: Duration) -> io::Result<String> {
         stream.write_all(&[MARK])?;
         stream.read_exact(&mut [0])?;
         stream.set_nodelay(false)?;
-        Ok(bits / 1e9 / clock.elapsed().as_secs_f64())
+        Ok(bits / 1e9)
     })
 }
 
