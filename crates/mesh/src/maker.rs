@@ -330,10 +330,11 @@ impl Maker {
     ) {
         let since = self.connections.remove(&link).map(|(_, since)| since);
         let is_young = since.is_none_or(|since| now <= since + WORTH_AFTER);
-        let ending = match ending {
+        let ending = if is_young && matches!(ending, Ending::Stale(_)) {
             // Its other end has turned us away, just when we wrote.
-            Ending::Stale(_) if is_young => Ending::Ordinary,
-            ending => ending,
+            Ending::Ordinary
+        } else {
+            ending
         };
         if ending != Ending::SelfConnection {
             self.terminations += 1;
