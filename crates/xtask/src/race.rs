@@ -81,22 +81,9 @@ fn race(plan: &Plan) -> Outcome<bool> {
     if !missing.is_empty() {
         return Err(format!("please install: {}", missing.join(" ")));
     }
-    let mut parts = plan.parts.clone();
-    let mut reached: Vec<bool> = Vec::new();
-    if let Err(error) = overhead::can_be_measured(&parts) {
-        println!("NOT IN THE RACE: {}; {error}", Part::Overhead.word());
-        parts.retain(|part| *part != Part::Overhead);
-        reached.push(false);
-    }
-    if parts.contains(&Part::Mixed) && weaver::path().is_none() {
-        println!(
-            "NOT IN THE RACE: {}; set {} to the original's weaver",
-            Part::Mixed.word(),
-            weaver::VARIABLE
-        );
-        parts.retain(|part| *part != Part::Mixed);
-        reached.push(false);
-    }
+    let parts = measurable(plan);
+    // The goals of a part that is left out are not reached.
+    let mut reached = vec![false; plan.parts.len() - parts.len()];
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores < 2 {
         return Err("needs two cores, one per host".to_owned());
@@ -151,6 +138,24 @@ fn race(plan: &Plan) -> Outcome<bool> {
     Ok(!plan.check || is_well)
 }
 
+/// The parts that were asked for and can be measured here; says which cannot.
+fn measurable(plan: &Plan) -> Vec<Part> {
+    let mut parts = plan.parts.clone();
+    if let Err(error) = overhead::can_be_measured(&parts) {
+        println!("NOT IN THE RACE: {}; {error}", Part::Overhead.word());
+        parts.retain(|part| *part != Part::Overhead);
+    }
+    if parts.contains(&Part::Mixed) && weaver::path().is_none() {
+        println!(
+            "NOT IN THE RACE: {}; set {} to the original's weaver",
+            Part::Mixed.word(),
+            weaver::VARIABLE
+        );
+        parts.retain(|part| *part != Part::Mixed);
+    }
+    parts
+}
+
 /// A part of the document: title, what was done, the table and what follows from it.
 fn section(part: Part, underlay: Underlay, plan: &Plan, table: &str) -> String {
     let (rounds, seconds) = (plan.rounds, plan.seconds);
@@ -177,21 +182,9 @@ fn measure_part(
     let loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
     let mut table = Table::new(part.columns(), &names);
-    // Only they are near each other, and what an original leaves to do would fall into the next one's turn.
-    let others = [Contestant::Raw, Contestant::OriginalEncrypted].map(Contestant::name);
-    let wefts = lanes.iter().filter(|lane| !others.contains(&lane.name));
-    let wefts: Vec<&Lane> = wefts.collect();
     let mut missing = vec![0; lanes.len()];
     for round in 1..=plan.rounds {
-        let in_turns = || match (part, &loads) {
-            (Part::Paths, _) => turns::speeds(bench, &wefts),
-            (_, Some(loads)) => loads.costs(bench, lanes),
-            _ => Ok(Together::default()),
-        };
-        let together = in_turns().or_else(|error| {
-            println!("    NOT COUNTED: {error}");
-            in_turns()
-        })?;
+        let together = together(bench, lanes, part, loads.as_ref())?;
         for (at, lane) in lanes.iter().enumerate() {
             println!(
                 "{} round {round} of {}: {}",
@@ -238,6 +231,28 @@ fn measure_part(
         text = format!("{}\n\n{text}", loads.sentence());
     }
     Ok((table, text))
+}
+
+/// What a round measures of lanes that take turns, where a part has that.
+fn together(
+    bench: &Bench<'_>,
+    lanes: &[Lane],
+    part: Part,
+    loads: Option<&Loads>,
+) -> Outcome<Together> {
+    // At full speed only Wefts do: they are near each other, and what an original leaves to do would fall into the next one's turn.
+    let others = [Contestant::Raw, Contestant::OriginalEncrypted].map(Contestant::name);
+    let wefts = lanes.iter().filter(|lane| !others.contains(&lane.name));
+    let wefts: Vec<&Lane> = wefts.collect();
+    let in_turns = || match (part, loads) {
+        (Part::Paths, _) => turns::speeds(bench, &wefts),
+        (_, Some(loads)) => loads.costs(bench, lanes),
+        _ => Ok(Together::default()),
+    };
+    in_turns().or_else(|error| {
+        println!("    NOT COUNTED: {error}");
+        in_turns()
+    })
 }
 
 /// What to offer on each lane, where a part sends datagrams.

@@ -162,6 +162,12 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
         let arguments = ["attach", address.as_str(), "--netns", &container];
         run(&mut network.stage.weft(&network.host(host), weft, &arguments))?;
     }
+    await_paths(network, weft)?;
+    open(network, network.container_lane())
+}
+
+/// Returns when each Weft has all its connections, by their first choice, and knows their MTU.
+fn await_paths(network: &Network<'_>, weft: &Path) -> Outcome<()> {
     let first = if network.underlay.mtu() > 1500 {
         "mtu=8"
     } else {
@@ -185,7 +191,7 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
             }
         })?;
     }
-    open(network, network.container_lane())
+    Ok(())
 }
 
 fn original(network: &Network<'_>, weaver: &Path) -> Outcome<Lane> {

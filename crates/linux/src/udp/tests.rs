@@ -1,0 +1,230 @@
+//! Pairs of sockets on loopback.
+
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+
+use super::*;
+use crate::parcel::{Arrived, Parcel};
+
+fn pairs(address: &str) -> (UdpPair, UdpPair) {
+    let bind = || UdpPair::bind(address.parse().unwrap(), 1).unwrap();
+    (bind(), bind())
+}
+
+/// As the next process has it.
+fn handed_over(pair: &UdpPair) -> UdpPair {
+    let (old, new) = UnixStream::pair().unwrap();
+    let mut parcel = Parcel::default();
+    pair.hand_over(&mut parcel);
+    parcel.send(&old).unwrap();
+    UdpPair::resume(&mut Arrived::receive(&new).unwrap().contents()).unwrap()
+}
+
+#[test]
+fn batches_leave_by_a_socket_that_nobody_waits_for_also_after_a_handover() {
+    let (old, peer) = pairs("127.0.0.1:0");
+    let new = handed_over(&old);
+    drop(old);
+    assert!(new.unwatched.is_some());
+    for (from, to) in [(&new, &peer), (&peer, &new)] {
+        // What is watched cannot send any more.
+        let _ = from.df[0].shutdown(Shutdown::Write);
+        let (address, local) = (to.local, None);
+        let to_it = Correspondent { address, local };
+        from.send(Fragmentation::Refused, to_it, &[7; 200], 100)
+            .unwrap();
+        assert_eq!(receive(&to.df[0]), Some((vec![7; 200], 100, from.local)));
+    }
+}
+
+#[test]
+fn a_confined_pair_has_no_socket_that_is_not_also_after_a_handover() {
+    const LOOPBACK: u32 = 1;
+    let (mut pair, _) = pairs("127.0.0.1:0");
+    pair.confine_to(LOOPBACK).unwrap();
+    assert!(pair.unwatched.is_none());
+    assert!(handed_over(&pair).unwatched.is_none());
+}
+
+/// Polls until a batch arrives; the kernel delivers on loopback within the send.
+fn receive(socket: &impl AsFd) -> Option<(Vec<u8>, usize, SocketAddr)> {
+    let mut buffer = vec![0; RECEIVE_BYTES];
+    match super::receive(socket.as_fd(), &mut buffer) {
+        Ok(got) => Some((buffer[..got.bytes].to_vec(), got.datagram_bytes, got.from)),
+        Err(error) => {
+            assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+            None
+        }
+    }
+}
+
+#[test]
+fn batch_arrives_whole_and_in_order_from_either_sender() {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        if address.starts_with('[') && !has_ipv6() {
+            continue;
+        }
+        let (a, b) = pairs(address);
+        for fragmentation in [
+            Fragmentation::Refused,
+            Fragmentation::Allowed,
+            Fragmentation::RefusedByInterface,
+        ] {
+            let bytes: Vec<u8> = (0..3500_u32).map(|i| (i % 251) as u8).collect();
+            a.send(fragmentation, b.local_address().into(), &bytes, 1000)
+                .unwrap();
+            let mut got = Vec::new();
+            while let Some((piece, size, from)) = receive(&b.df[0]) {
+                assert_eq!(from, a.local_address());
+                assert!(size == 1000 || piece.len() <= 1000);
+                got.extend(piece);
+            }
+            assert_eq!(got, bytes);
+        }
+    }
+}
+
+#[test]
+fn datagrams_leave_from_the_address_a_peer_knows_as_long_as_it_is_ours() {
+    let (a, b) = (pairs("0.0.0.0:0").0, pairs("127.0.0.1:0").0);
+    for (local, expected) in [("127.0.0.9", "127.0.0.9"), ("192.0.2.1", "127.0.0.1")] {
+        let peer = Correspondent {
+            address: b.local_address(),
+            local: local.parse().ok(),
+        };
+        let line = a.line(peer).unwrap();
+        line.send(b"line").unwrap();
+        drop(line);
+        a.send(Fragmentation::Allowed, peer, b"one", 3).unwrap();
+        a.send(Fragmentation::Refused, peer, b"abcd", 2).unwrap();
+        let mut from = std::collections::BTreeSet::new();
+        while let Some((_, _, sender)) = receive(&b.df[0]) {
+            from.insert(sender.ip().to_string());
+        }
+        assert_eq!(from.into_iter().collect::<Vec<_>>(), [expected]);
+    }
+}
+
+#[test]
+fn first_socket_of_a_pair_receives_from_everybody() {
+    let (a, _) = pairs("127.0.0.1:0");
+    let clients: Vec<_> = (0..64)
+        .map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap())
+        .collect();
+    for client in &clients {
+        client.send_to(b"hello", a.local_address()).unwrap();
+    }
+    let mut count = 0;
+    while receive(&a.df[0]).is_some() {
+        count += 1;
+    }
+    assert_eq!(count, clients.len());
+}
+
+#[test]
+fn threads_share_the_senders_and_each_sender_keeps_its_thread() {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        if address.starts_with('[') && !has_ipv6() {
+            continue;
+        }
+        let pair = UdpPair::bind(address.parse().unwrap(), 4).unwrap();
+        let clients: Vec<_> = (0..64)
+            .map(|_| std::net::UdpSocket::bind(address).unwrap())
+            .collect();
+        for number in 0..3 {
+            for client in &clients {
+                client.send_to(&[number], pair.local_address()).unwrap();
+            }
+        }
+        let heard = |thread: usize| {
+            let mut all = std::collections::BTreeMap::<_, Vec<u8>>::new();
+            while let Some((bytes, _, from)) = receive(&pair.df[thread]) {
+                all.entry(from).or_default().extend(bytes);
+            }
+            all
+        };
+        let all: Vec<_> = (0..4).map(heard).collect();
+        assert!(all.iter().all(|senders| senders.len() > 4));
+        assert_eq!(all.iter().map(|senders| senders.len()).sum::<usize>(), 64);
+        let mut said = all.iter().flat_map(|senders| senders.values());
+        assert!(said.all(|bytes| *bytes == [0, 1, 2]));
+    }
+}
+
+#[test]
+fn one_peer_has_a_line_and_all_others_go_on_as_before() {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        if address.starts_with('[') && !has_ipv6() {
+            continue;
+        }
+        let (a, b) = pairs(address);
+        let others: Vec<_> = (0..16).map(|_| pairs(address).0).collect();
+        let said = |text: &str, from: &UdpPair| {
+            Some((text.as_bytes().to_vec(), text.len(), from.local_address()))
+        };
+        let tell = |from: &UdpPair, text: &str| {
+            let text = text.as_bytes();
+            from.send(
+                Fragmentation::Refused,
+                a.local_address().into(),
+                text,
+                text.len(),
+            )
+            .unwrap();
+        };
+        let line = a.line(b.local_address().into()).unwrap();
+        assert_eq!(line.peer(), b.local_address().into());
+        line.send(b"question").unwrap();
+        assert_eq!(receive(&b.df[0]), said("question", &a));
+        tell(&b, "answer");
+        assert_eq!(receive(&line), said("answer", &b));
+        for other in &others {
+            tell(other, "hello");
+            assert_eq!(receive(&a.df[0]), said("hello", other));
+        }
+        assert_eq!((receive(&a.df[0]), receive(&line)), (None, None));
+        drop(line);
+        tell(&b, "still there?");
+        assert_eq!(receive(&a.df[0]), said("still there?", &b));
+    }
+}
+
+#[test]
+fn port_in_use_is_refused_even_by_a_pair_of_ours() {
+    let (a, _) = pairs("127.0.0.1:0");
+    let error = UdpPair::bind(a.local_address(), 1).unwrap_err();
+    assert_eq!(error.source.kind(), io::ErrorKind::AddrInUse);
+}
+
+#[test]
+fn datagram_beyond_the_path_mtu_is_refused_only_with_df() {
+    let (a, b) = pairs("127.0.0.1:0");
+    let mtu = a.path_mtu(b.local_address().into()).unwrap();
+    assert!(mtu >= 16_384);
+    if mtu < 65_535 {
+        let bytes = vec![0; mtu];
+        for fragmentation in [Fragmentation::Refused, Fragmentation::RefusedByInterface] {
+            let refused = a.send(fragmentation, b.local_address().into(), &bytes, mtu);
+            assert!(is_too_big(&refused.unwrap_err()));
+        }
+        a.send(
+            Fragmentation::Allowed,
+            b.local_address().into(),
+            &bytes,
+            mtu,
+        )
+        .unwrap();
+    }
+}
+
+#[test]
+fn refused_connections_do_not_disturb_a_pair() {
+    let (a, b) = pairs("127.0.0.1:0");
+    let closed = b.local_address();
+    drop(b);
+    for _ in 0..3 {
+        a.send(Fragmentation::Refused, closed.into(), b"anybody there?", 14)
+            .unwrap();
+    }
+    assert_eq!(receive(&a.df[0]), None);
+}
