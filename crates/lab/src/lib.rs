@@ -21,11 +21,13 @@
 //! the standard library alone: the trials of `xtask` stand on it, and a fresh clone waits for them to build.
 //! The feature `harness` adds what is made of it for tests, and fails the test where something goes wrong.
 
+pub mod cargo;
 pub mod control;
 pub mod dockerd;
 pub mod netns;
 pub mod patience;
 pub mod program;
+pub mod setup;
 pub mod weaver;
 
 #[cfg(feature = "harness")]
@@ -67,3 +69,6 @@ mod voice;
 #[cfg(feature = "harness")]
 pub use site::{Cable, Lab, PASSWORD};
 pub use voice::{say, skip};
+
+/// A value, or an error message for the user.
+pub type Outcome<T> = Result<T, String>;

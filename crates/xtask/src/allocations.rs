@@ -12,8 +12,8 @@ use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
 use crate::bench::{Bench, summary};
 use crate::options::exit_code;
 use crate::race::document;
-use crate::setup;
 use crate::stage::{Outcome, Stage, run, wait_for};
+use lab::setup;
 
 const STAGE: &str = "weftalloc";
 const SERVER: &str = "127.0.0.1:6784";

@@ -11,9 +11,9 @@ use std::process::{Command, ExitCode};
 use crate::bench::{Bench, summary};
 use crate::options::exit_code;
 use crate::race::document;
-use crate::setup;
 use crate::stage::{Outcome, Stage, run};
 use crate::stopwatch::Stopwatch;
+use lab::setup;
 
 const STAGE: &str = "weftattach";
 const SERVER: &str = "127.0.0.1:6784";

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use crate::cargo::build_release;
 use crate::options::Options;
 use crate::race::document;
 use crate::stage::Outcome;
+use lab::cargo::build_release;
 
 /// What every bench is told.
 #[derive(Default)]

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use crate::stage::Outcome;
+use lab::Outcome;
 
 /// Debian's package of that name has it. Another version may make other code of the same source.
 const COMPILER: &str = "clang-14";
@@ -30,7 +30,7 @@ pub(crate) fn run() -> ExitCode {
 }
 
 fn directory() -> PathBuf {
-    crate::tidy::workspace_root().join("bpf")
+    lab::cargo::workspace_root().join("bpf")
 }
 
 /// What the compiler makes of the source.
@@ -53,11 +53,10 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
-    use crate::setup;
 
     #[test]
     fn the_committed_programs_are_what_their_source_gives() {
-        if setup::find(COMPILER).is_none() {
+        if lab::program::find(COMPILER).is_none() {
             // Past the output capture of the test program.
             let _ = writeln!(std::io::stderr(), "skipped: needs {COMPILER}");
             return;

@@ -26,9 +26,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use self::text::{complain, say};
 use crate::options::Options;
-use crate::setup;
 use crate::stage::{Outcome, claim, own_program};
 use crate::stopwatch::Stopwatch;
+use lab::setup;
 
 const STAGE: &str = "weftdemo";
 /// Longer names would not leave room in the paths of the engines' sockets.
@@ -204,7 +204,7 @@ fn apart(arguments: &[&str]) -> Command {
     let mut command = Command::new(own_program());
     command.arg("demo").args(arguments).process_group(0);
     command
-        .env("PATH", setup::search_path())
+        .env("PATH", lab::program::search_path())
         .stdin(Stdio::null());
     command
 }
@@ -239,7 +239,7 @@ fn build_for_demo() -> Outcome<PathBuf> {
         "Building weft without optimisation, which is quickest. So no time below says how fast Weft \
          is; `cargo xtask race` measures that.",
     );
-    crate::cargo::build_weft("demo")
+    lab::cargo::build_weft("demo")
 }
 
 #[cfg(test)]

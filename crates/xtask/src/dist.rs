@@ -6,9 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use crate::cargo::build_release;
 use crate::options::{Options, exit_code};
-use crate::stage::{Outcome, run};
+use lab::Outcome;
+use lab::cargo::build_release;
+use lab::program::output as run;
 
 /// What we promise those who copy it to every host.
 const BYTES_MAX: u64 = 13_000_000;
@@ -28,7 +29,7 @@ fn dist(arguments: &[&str]) -> Outcome<()> {
         }
     }
     let weft = given.map_or_else(build_release, Ok)?;
-    let files = split(&weft, &crate::tidy::workspace_root().join("target/dist"))?;
+    let files = split(&weft, &lab::cargo::workspace_root().join("target/dist"))?;
     for file in &files {
         println!("{:>11} bytes  {}", size(file)?, file.display());
     }

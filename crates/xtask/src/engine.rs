@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::setup::search_path;
-use crate::stage::{Outcome, run};
-use crate::tidy::workspace_root;
+use lab::Outcome;
+use lab::cargo::workspace_root;
+use lab::program::output as run;
+use lab::program::search_path;
 
 /// The release of Debian it is taken from.
 const SUITE: &str = "forky";

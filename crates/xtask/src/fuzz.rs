@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-use crate::tidy::workspace_root;
+use lab::cargo::workspace_root;
 
 /// How long a target runs unless told otherwise, seconds.
 const SECONDS: u64 = 600;

@@ -19,12 +19,12 @@ use std::process::{Command, ExitCode, Stdio};
 
 use lab::weaver::{self, Launch, Setting, VARIABLE as PEER};
 
-use crate::cargo::build_release;
 use crate::options::{Options, exit_code};
-use crate::setup;
 use crate::stage::{Outcome, own_program};
 use crate::stopwatch::Stopwatch;
 use guest::{Guest, Load};
+use lab::cargo::build_release;
+use lab::setup;
 
 pub(crate) use guest::MIRROR;
 
@@ -247,7 +247,7 @@ fn limited(program: &str, asleep: u64) -> Command {
     let mut command = Command::new("timeout");
     let limit = (TIME_MAX + asleep).to_string();
     command.args(["--foreground", GRACE, &limit, program]);
-    command.env("PATH", setup::search_path());
+    command.env("PATH", lab::program::search_path());
     command
 }
 

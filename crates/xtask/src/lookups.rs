@@ -23,8 +23,8 @@ use crate::bench::{Bench, summary};
 use crate::options::exit_code;
 use crate::race::document;
 use crate::race::meter::Meter;
-use crate::setup;
 use crate::stage::{Outcome, Stage, run, wait_for};
+use lab::setup;
 use lateness::{Lateness, Span};
 
 const STAGE: &str = "weftasks";

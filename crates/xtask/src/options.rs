@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::slice::Iter;
 
-use crate::cargo::build_release;
 use crate::chance::Chance;
-use crate::setup;
 use crate::stage::Outcome;
+use lab::cargo::build_release;
+use lab::setup;
 
 /// Options of the form `--name` or `--name value`.
 pub(crate) struct Options<'a> {

@@ -14,11 +14,11 @@ use std::process::ExitCode;
 
 use lab::program::{command, output};
 
-use crate::cargo::build_static;
 use crate::options::{Options, exit_code};
-use crate::setup;
 use crate::stage::Outcome;
-use crate::tidy::workspace_root;
+use lab::cargo::build_static;
+use lab::cargo::workspace_root;
+use lab::setup;
 use tree::{Origin, Tree, about};
 
 /// Writes both.

@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use crate::setup::{find, search_path};
-use crate::stage::{Outcome, run};
-use crate::tidy::workspace_root;
+use lab::Outcome;
+use lab::cargo::workspace_root;
+use lab::program::output as run;
+use lab::program::{find, search_path};
 
 /// Where in the package it is.
 const PROGRAM: &str = "./usr/bin/promtool";

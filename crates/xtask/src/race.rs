@@ -30,11 +30,11 @@ use std::process::ExitCode;
 
 use lab::weaver;
 
-use crate::cargo::build_release;
-use crate::setup;
 use crate::stage::{Outcome, Stage};
 use contestants::{Binaries, Ground};
 use fastdp::Loads;
+use lab::cargo::build_release;
+use lab::setup;
 use measure::{Bench, Flood};
 use meter::Meter;
 use network::{Lane, Underlay};

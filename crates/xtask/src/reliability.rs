@@ -6,7 +6,7 @@ use crate::stage::Outcome;
 
 /// Replaces what is between the marks called `name`.
 pub(crate) fn write(name: &str, text: &str) -> Outcome<()> {
-    let file = crate::tidy::workspace_root().join("docs/reliability.md");
+    let file = lab::cargo::workspace_root().join("docs/reliability.md");
     let error = |error: std::io::Error| format!("{}: {error}", file.display());
     let document = fs::read_to_string(&file).map_err(error)?;
     let document = replaced(&document, name, text)

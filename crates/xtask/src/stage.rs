@@ -9,15 +9,13 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+pub(crate) use lab::Outcome;
 use lab::netns;
 pub(crate) use lab::patience::try_for as wait_for;
 use lab::program::words;
 pub(crate) use lab::program::{output as run, text};
 
-use crate::setup;
-
-/// A value, or what went wrong in words for the user.
-pub(crate) type Outcome<T> = Result<T, String>;
+use lab::setup;
 
 /// A set of namespaces and a directory with one name in common.
 pub(crate) struct Stage {

@@ -15,9 +15,9 @@ use crate::bench::{Bench, summary};
 use crate::docker::{Engine, IMAGE, socket};
 use crate::options::exit_code;
 use crate::race::document;
-use crate::setup;
 use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
 use crate::stopwatch::Stopwatch;
+use lab::setup;
 
 const STAGE: &str = "weftstarts";
 /// Names the program that the original puts into containers.

@@ -16,13 +16,13 @@ use std::process::{Command, ExitCode};
 use std::thread;
 use std::time::Duration;
 
-use crate::cargo::cargo;
 use crate::engine;
 use crate::histories;
-use crate::setup;
-use crate::stage::Outcome;
 use crate::stopwatch::{Stopwatch, since_1970};
-use crate::tidy::workspace_root;
+use lab::Outcome;
+use lab::cargo::cargo;
+use lab::cargo::workspace_root;
+use lab::setup;
 use programs::{Rung, Target};
 use running::Run;
 
@@ -217,7 +217,7 @@ fn with_newer_engine(target: &Target, file: &Path) -> Outcome<Vec<(String, Comma
     let Some((_, with_floor)) = ENGINE_TESTS.iter().find(|(known, _)| *known == name) else {
         return Ok(Vec::new());
     };
-    let own = setup::search_path();
+    let own = lab::program::search_path();
     let path = engine::newer()?
         .into_iter()
         .chain(std::env::split_paths(&own));

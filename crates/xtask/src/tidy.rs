@@ -16,6 +16,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use lab::cargo::workspace_root;
+
 use finding::{Finding, crate_of};
 use source::{CrateFile, Source, contains_word};
 
@@ -130,15 +132,6 @@ pub(crate) fn run() -> ExitCode {
     }
     println!("{} rules broken", findings.len());
     ExitCode::FAILURE
-}
-
-/// The root of the repository.
-pub(crate) fn workspace_root() -> PathBuf {
-    let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-    own.ancestors()
-        .nth(2)
-        .expect("this crate is two directories below the root")
-        .to_owned()
 }
 
 fn check(root: &Path) -> Vec<Finding> {

@@ -17,9 +17,9 @@ use crate::bench::{Bench, summary};
 use crate::findings::{Finding, anonymous_mb, cpu_seconds, finding, resident_mb, table};
 use crate::options::exit_code;
 use crate::race::document;
-use crate::setup;
 use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
 use crate::stopwatch::Stopwatch;
+use lab::setup;
 
 const STAGE: &str = "wefttunnels";
 /// Environment variable with the path of another program of this kind, whose memory is compared, and which is the

@@ -11,9 +11,9 @@ use crate::bench::Bench;
 use crate::findings::{Finding, cpu_seconds, finding, resident_mb, table};
 use crate::options::exit_code;
 use crate::race::document;
-use crate::setup;
 use crate::stage::{Outcome, Stage, run, text, wait_for};
 use crate::stopwatch::Stopwatch;
+use lab::setup;
 
 const STAGE: &str = "weftupkeep";
 const HOST: &str = "host";

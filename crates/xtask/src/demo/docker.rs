@@ -3,7 +3,6 @@
 use super::shell::Shell;
 use super::text::say;
 use crate::docker::{Engine, IMAGE};
-use crate::setup;
 use crate::stage::{Outcome, Stage};
 
 /// The hosts with an engine, and the networks of its own bridge.
@@ -13,7 +12,10 @@ const ENGINES: [(&str, &str); 2] = [("a", "172.21.1.1/24"), ("c", "172.21.2.1/24
 pub(super) fn show(stage: &Stage, shell: &Shell) -> Outcome<()> {
     say("Second act: a and c get a Docker engine each.");
     let programs = ["dockerd", "docker", "busybox", "nsenter"];
-    if let Some(missing) = programs.iter().find(|name| setup::find(name).is_none()) {
+    if let Some(missing) = programs
+        .iter()
+        .find(|name| lab::program::find(name).is_none())
+    {
         say(&format!("Left out: there is no {missing} here."));
         return Ok(());
     }

@@ -9,7 +9,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::text::{quote, say, show_command, show_output};
-use crate::setup;
 use crate::stage::{Outcome, Stage, text, wait_for};
 
 const PASSWORD: &str = "a-long-random-passphrase-for-the-demo";
@@ -48,7 +47,7 @@ impl Shell {
     pub(super) fn run(&self, command: &str) -> Outcome<String> {
         let script = format!("exec 2>&1\n{}\n{command}", self.exports.join("\n"));
         let mut shell = Command::new("sh");
-        shell.env("PATH", setup::search_path());
+        shell.env("PATH", lab::program::search_path());
         let output = shell.args(["-c", &script]).output();
         let output = output.map_err(|error| format!("sh: {error}"))?;
         if output.status.success() {

@@ -223,7 +223,7 @@ mod tests {
         assert_refused();
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        if crate::setup::is_root() {
+        if lab::setup::is_root() {
             assert_eq!(claim(&path), Ok(()));
             chown(&path, Some(1), None).unwrap();
         }

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::limited;
-use crate::setup::{find, libraries, search_path};
 use crate::stage::{Outcome, run};
-use crate::tidy::workspace_root;
+use lab::cargo::workspace_root;
+use lab::program::{find, libraries, search_path};
 
 /// What turns a kernel into a system.
 const INIT: &str = include_str!("init.sh");

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use lab::program::{command, in_front_of, output};
 
 use super::tree::{Tree, about};
-use crate::cargo::cargo;
 use crate::kernels::MIRROR;
 use crate::stage::Outcome;
-use crate::tidy::workspace_root;
+use lab::cargo::cargo;
+use lab::cargo::workspace_root;
 
 /// Debian 11: the oldest with Linux 5.10.
 const OLDEST: &str = "bullseye";

@@ -7,7 +7,7 @@ use lab::program::{command, output};
 
 use super::tree::{Origin, Tree, VERSION, about};
 use crate::stage::Outcome;
-use crate::tidy::workspace_root;
+use lab::cargo::workspace_root;
 
 /// Files of `packaging/`, and where they go.
 const FILES: [(&str, &str); 8] = [

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use lab::program::output;
 
-use crate::cargo::cargo;
 use crate::stage::Outcome;
+use lab::cargo::cargo;
 
 /// How the files begin that have them.
 const NAMES: [&str; 4] = ["LICENSE", "LICENCE", "COPYING", "NOTICE"];

@@ -60,7 +60,7 @@ pub(super) fn write_race(parts: &[Measured]) -> Outcome<()> {
 }
 
 fn edit(change: impl Fn(&str) -> Outcome<String>) -> Outcome<()> {
-    let file = crate::tidy::workspace_root().join(FILE);
+    let file = lab::cargo::workspace_root().join(FILE);
     let named = |error: std::io::Error| format!("{}: {error}", file.display());
     let text = fs::read_to_string(&file).map_err(named)?;
     fs::write(&file, change(&text)?).map_err(named)?;

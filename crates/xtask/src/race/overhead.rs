@@ -7,8 +7,8 @@ use super::network::Lane;
 use super::plan::Part;
 use super::profile::{self, MARGIN};
 use super::samples::Work;
-use crate::setup;
 use crate::stage::Outcome;
+use lab::setup;
 
 /// Whether `perf` is here and may sample, if the part is wanted at all.
 pub(super) fn can_be_measured(parts: &[Part]) -> Outcome<()> {

@@ -15,10 +15,10 @@ use super::network::{Lane, Shape, Underlay};
 use super::plan::{Contestant, WEIGHT_MAX};
 use super::samples::{Sample, Tally, Work};
 use super::{PACKETS, STAGE, contestants, document, guard};
-use crate::cargo::build_release;
 use crate::options::Options;
-use crate::setup;
 use crate::stage::{Outcome, Stage, finish_started, run, start};
+use lab::cargo::build_release;
+use lab::setup;
 
 /// Samples per second and core; not a divisor of anything periodic.
 const SAMPLES_PER_SECOND: &str = "997";
@@ -174,7 +174,7 @@ fn profile(plan: &Plan) -> Outcome<()> {
 
 fn perf(words: &[&str]) -> Command {
     let mut command = Command::new("perf");
-    command.env("PATH", setup::search_path()).args(words);
+    command.env("PATH", lab::program::search_path()).args(words);
     command
 }
 

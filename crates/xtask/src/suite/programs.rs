@@ -157,7 +157,7 @@ pub(super) fn build(all: &[Target], wanted: &[Target]) -> Result<Vec<(Target, Pa
     let mut built = Vec::new();
     for call in calls(all, wanted) {
         println!("building: cargo test --no-run {}", call.join(" "));
-        let mut cargo = crate::cargo::cargo(&[
+        let mut cargo = lab::cargo::cargo(&[
             "test",
             "--no-run",
             "--message-format=json-render-diagnostics",
@@ -175,7 +175,7 @@ pub(super) fn build(all: &[Target], wanted: &[Target]) -> Result<Vec<(Target, Pa
         .any(|target| WITH_WEFT.contains(&target.name().as_str()))
     {
         println!("building: cargo {WEFT_FOR_DEMO}");
-        let status = crate::cargo::cargo(&[])
+        let status = lab::cargo::cargo(&[])
             .args(WEFT_FOR_DEMO.split(' '))
             .status();
         if !status.map_err(|error| format!("cargo: {error}"))?.success() {
@@ -215,7 +215,7 @@ fn string_after<'a>(message: &'a str, key: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tidy::workspace_root;
+    use lab::cargo::workspace_root;
 
     #[test]
     fn a_word_builds_only_the_programs_it_means() {

@@ -1,6 +1,7 @@
 //! System programs our commands need, and how to get the missing ones.
 //!
 //! Installs by `apt-get` where it exists and we are root; elsewhere it names what is missing.
+#![expect(clippy::print_stdout, reason = "the user waits for the installation")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,10 +9,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
-pub(crate) use lab::program::{find, libraries, search_path};
+use crate::program::{find, search_path};
 
 /// A program and the Debian package that brings it.
-pub(crate) struct Program {
+pub struct Program {
     name: &'static str,
     package: &'static str,
 }
@@ -21,14 +22,14 @@ const fn program(name: &'static str, package: &'static str) -> Program {
 }
 
 /// What `demo` drives.
-pub(crate) const FOR_DEMO: &[Program] = &[
+pub const FOR_DEMO: &[Program] = &[
     program("ip", "iproute2"),
     program("ping", "iputils-ping"),
     program("tcpdump", "tcpdump"),
 ];
 
 /// What `race` drives.
-pub(crate) const FOR_RACE: &[Program] = &[
+pub const FOR_RACE: &[Program] = &[
     program("ip", "iproute2"),
     program("ping", "iputils-ping"),
     program("iperf3", "iperf3"),
@@ -37,7 +38,7 @@ pub(crate) const FOR_RACE: &[Program] = &[
 ];
 
 /// What `lookups` drives.
-pub(crate) const FOR_LOOKUPS: &[Program] = &[
+pub const FOR_LOOKUPS: &[Program] = &[
     program("ip", "iproute2"),
     program("taskset", "util-linux"),
     program("curl", "curl"),
@@ -47,7 +48,7 @@ pub(crate) const FOR_LOOKUPS: &[Program] = &[
 ];
 
 /// What `profile` drives.
-pub(crate) const FOR_PROFILE: &[Program] = &[
+pub const FOR_PROFILE: &[Program] = &[
     program("ip", "iproute2"),
     program("ping", "iputils-ping"),
     program("iperf3", "iperf3"),
@@ -55,7 +56,7 @@ pub(crate) const FOR_PROFILE: &[Program] = &[
 ];
 
 /// What the kernel tests drive.
-pub(crate) const FOR_TEST: &[Program] = &[
+pub const FOR_TEST: &[Program] = &[
     program("ip", "iproute2"),
     program("nft", "nftables"),
     program("iptables", "iptables"),
@@ -76,7 +77,7 @@ pub(crate) const FOR_TEST: &[Program] = &[
 ];
 
 /// What tries other kernels, in a machine that is emulated; that machine gets some of these too.
-pub(crate) const FOR_KERNELS: &[Program] = &[
+pub const FOR_KERNELS: &[Program] = &[
     program("ip", "iproute2"),
     program("nft", "nftables"),
     program("ping", "iputils-ping"),
@@ -87,7 +88,7 @@ pub(crate) const FOR_KERNELS: &[Program] = &[
 ];
 
 /// What `package` drives, and puts into the image.
-pub(crate) const FOR_PACKAGES: &[Program] = &[
+pub const FOR_PACKAGES: &[Program] = &[
     program("dpkg-deb", "dpkg"),
     program("objcopy", "binutils"),
     program("nft", "nftables"),
@@ -95,25 +96,25 @@ pub(crate) const FOR_PACKAGES: &[Program] = &[
 ];
 
 /// What `package --check` drives.
-pub(crate) const FOR_PACKAGE_CHECKS: &[Program] = &[
+pub const FOR_PACKAGE_CHECKS: &[Program] = &[
     program("lintian", "lintian"),
     program("debootstrap", "debootstrap"),
 ];
 
 /// The Docker engine; installed without starting a service of it.
-pub(crate) const DOCKER: &[Program] = &[
+pub const DOCKER: &[Program] = &[
     program("dockerd", "docker.io"),
     program("docker", "docker.io"),
 ];
 
 /// What others wrote for Docker; a library is known by a file of it.
-pub(crate) const DOCKER_CLIENTS: &[Program] = &[program(
+pub const DOCKER_CLIENTS: &[Program] = &[program(
     "/usr/lib/python3/dist-packages/docker/client.py",
     "python3-docker",
 )];
 
 /// What an image is made of where there is no registry.
-pub(crate) const FOR_IMAGES: &[Program] = &[
+pub const FOR_IMAGES: &[Program] = &[
     program("busybox", "busybox-static"),
     program("nsenter", "util-linux"),
 ];
@@ -122,7 +123,7 @@ pub(crate) const FOR_IMAGES: &[Program] = &[
 const SERVICE_POLICY: &str = "/usr/sbin/policy-rc.d";
 
 /// Installs what is missing. What cannot be installed is said and returned.
-pub(crate) fn ensure(programs: &[Program]) -> Vec<&'static str> {
+pub fn ensure(programs: &[Program]) -> Vec<&'static str> {
     let missing: Vec<&Program> = programs.iter().filter(|p| find(p.name).is_none()).collect();
     if missing.is_empty() {
         return Vec::new();
@@ -144,7 +145,7 @@ pub(crate) fn ensure(programs: &[Program]) -> Vec<&'static str> {
 }
 
 /// Whether we may make namespaces.
-pub(crate) fn is_root() -> bool {
+pub fn is_root() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     status
         .lines()

@@ -1,22 +1,28 @@
 //! Cargo, called by a program that Cargo itself has started.
+#![expect(clippy::print_stdout, reason = "the user waits for the build")]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::stage::Outcome;
+use crate::Outcome;
 
 /// How the variables begin in which `cargo run` describes the package it runs.
 const ABOUT_THIS_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+
+/// The directory of the workspace's `Cargo.toml`.
+pub fn workspace_root() -> PathBuf {
+    let lab = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = lab.ancestors().nth(2);
+    root.expect("lab is in crates/lab").to_owned()
+}
 
 /// Cargo with these arguments, in the root of the workspace, as if it was called from a shell.
 ///
 /// Build scripts watch the variables that describe a package (that of `ring` does), so with ours left in place
 /// everything above them is compiled again whenever `cargo xtask` and plain `cargo` take turns.
-pub(crate) fn cargo(arguments: &[&str]) -> Command {
+pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command
-        .args(arguments)
-        .current_dir(crate::tidy::workspace_root());
+    command.args(arguments).current_dir(workspace_root());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if ABOUT_THIS_PACKAGE
@@ -30,13 +36,13 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
 }
 
 /// Builds the release binary and says where it is.
-pub(crate) fn build_release() -> Outcome<PathBuf> {
+pub fn build_release() -> Outcome<PathBuf> {
     println!("building weft");
     build_weft("release")
 }
 
 /// Builds one that needs no library, and has no trace of where it was built; says where it is.
-pub(crate) fn build_static() -> Outcome<PathBuf> {
+pub fn build_static() -> Outcome<PathBuf> {
     println!("building weft, static");
     build_with(
         "release",
@@ -48,7 +54,7 @@ pub(crate) fn build_static() -> Outcome<PathBuf> {
 }
 
 /// Builds the binary, with cargo saying what it is at, and says where it is.
-pub(crate) fn build_weft(profile: &str) -> Outcome<PathBuf> {
+pub fn build_weft(profile: &str) -> Outcome<PathBuf> {
     build_with(profile, &[])
 }
 
