@@ -10,9 +10,9 @@
     reason = "a benchmark reads the clock, and tells"
 )]
 
-#[path = "../tests/netns_programs/rig.rs"]
+#[path = "../tests/it/netns_programs/rig.rs"]
 mod rig;
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support.rs"]
 mod support;
 
 use std::time::Instant;

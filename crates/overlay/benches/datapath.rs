@@ -3,7 +3,7 @@
 //! frame costs of which none goes where the last one went, among ten peers and among a thousand. Each
 //! step's time includes a copy of its output, which stands for the kernel's.
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support/mod.rs"]
 mod support;
 
 use std::hint::black_box;

@@ -1,10 +1,9 @@
 //! Histories the simulation found (`cargo run -p sim -- --addresses`), about `--reclaim-after`.
 
-mod cluster;
 
 use std::time::Duration;
 
-use cluster::{Cluster, config, name};
+use crate::cluster::{Cluster, config, name};
 use ipam::{Init, IpamConfig};
 
 const AFTER: Duration = Duration::from_secs(600);

@@ -1,8 +1,6 @@
 //! Whatever is given away, used and lost: who comes back agrees with the others, and no address has two users
 //! (docs/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: docs/ipam-rules.md).
 
-#[path = "../cluster/mod.rs"]
-mod cluster;
 mod cuts;
 mod newcomers;
 mod objections;
@@ -11,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use cluster::{Cluster, allocate, allocate_soon, cidr, claim, config, name};
+use crate::cluster::{Cluster, allocate, allocate_soon, cidr, claim, config, name};
 use ipam::{Allocate, Answer, Delete, Init, IpamConfig, Keep, Patience, Request, TakeOver};
 use proptest::prelude::*;
 use wire::Ipv4Cidr;

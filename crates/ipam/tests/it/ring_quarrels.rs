@@ -3,9 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod cluster;
 
-use cluster::{Cluster, allocate, name};
+use crate::cluster;
+use crate::cluster::{Cluster, allocate, name};
 use ipam::{Answer, Delete, Request};
 use wire::PeerName;
 use wire::ipam::{Entry, GossipState, Ring, encode_state};

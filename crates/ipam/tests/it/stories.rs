@@ -1,11 +1,11 @@
 //! Stories of allocation, as spec/ipam.md 3 to 5 tells them.
 
-mod cluster;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use cluster::{Cluster, allocate, allocate_soon, config, name, refused, unavailable};
+use crate::cluster;
+use crate::cluster::{Cluster, allocate, allocate_soon, config, name, refused, unavailable};
 use ipam::{Answer, ContainerEvent, Delete, Init, IpamConfig, Patience, Refusal, Request};
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {

@@ -1,11 +1,11 @@
 //! Stories of claims, releases and containers, as spec/ipam.md 5 and 6 tell them.
 
-mod cluster;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use cluster::{
+use crate::cluster;
+use crate::cluster::{
     Cluster, allocate_container, cidr, claim, claim_soon, config, name, refused, unavailable,
 };
 use ipam::{

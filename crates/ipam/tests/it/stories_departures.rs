@@ -1,12 +1,12 @@
 //! Stories of leaving, takeovers and coming back, as spec/ipam.md 7 tells them, and of what is
 //! disputed.
 
-mod cluster;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use cluster::{Cluster, allocate, allocate_soon, claim, config, name, refused, unavailable};
+use crate::cluster;
+use crate::cluster::{Cluster, allocate, allocate_soon, claim, config, name, refused, unavailable};
 use ipam::{Answer, Free, Init, IpamConfig, Keep, Lookup, Refusal, Request, TakeOver};
 use wire::ipam::{Entry, GossipState, Ring, decode_state, encode_state};
 use wire::message::Delivery;

@@ -1,12 +1,10 @@
 //! Stories of generations: of ranges that were taken over, or whose owner lost its disk (docs/ipam.md, "Generations").
 //! Those of cuts that a taker never heard of are in `unheard`.
 
-#[path = "../cluster/mod.rs"]
-mod cluster;
 mod newcomers;
 mod unheard;
 
-use cluster::{Cluster, allocate_soon, cidr, claim, config, name};
+use crate::cluster::{Cluster, allocate_soon, cidr, claim, config, name};
 use ipam::{Answer, Delete, Keep, Request, TakeOver};
 use wire::Range;
 use wire::ipam::{Unicast, decode_state, encode_state};

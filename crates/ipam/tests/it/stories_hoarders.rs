@@ -1,10 +1,9 @@
 //! Stories of peers that ask for space they do not need.
 
-mod cluster;
 
 use std::time::Duration;
 
-use cluster::{Cluster, allocate, allocate_soon, claim, config, name};
+use crate::cluster::{Cluster, allocate, allocate_soon, claim, config, name};
 use ipam::{Answer, Init, IpamConfig, Request, TakeOver};
 use wire::Range;
 use wire::ipam::{Unicast, decode_state};

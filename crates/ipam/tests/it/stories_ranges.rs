@@ -1,10 +1,9 @@
 //! Stories of peers in one mesh that were told to manage different ranges.
 
-mod cluster;
 
 use std::collections::BTreeMap;
 
-use cluster::{Cluster, allocate_soon, config, name, unavailable};
+use crate::cluster::{Cluster, allocate_soon, config, name, unavailable};
 use ipam::{Answer, Init, IpamConfig, Request, TakeOver};
 
 const OURS: &str = "10.32.0.0/24";

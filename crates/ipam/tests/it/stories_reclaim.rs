@@ -1,10 +1,9 @@
 //! Stories of ranges reclaimed by vote (`--reclaim-after`).
 
-mod cluster;
 
 use std::time::Duration;
 
-use cluster::{Cluster, config, name};
+use crate::cluster::{Cluster, config, name};
 use ipam::{Init, IpamConfig, Request, TakeOver};
 
 const AFTER: Duration = Duration::from_secs(600);

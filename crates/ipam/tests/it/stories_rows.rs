@@ -1,10 +1,10 @@
 //! Stories of what is stored, as spec/ipam.md 8 tells them.
 
-mod cluster;
 
 use std::net::Ipv4Addr;
 
-use cluster::{Cluster, allocate, config};
+use crate::cluster;
+use crate::cluster::{Cluster, allocate, config};
 use ipam::{Answer, Init, IpamConfig, Patience, Request};
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {

@@ -8,14 +8,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-mod support;
 
 use linux::attach::{AttachError, Sandbox};
 use linux::bridge::{bridge_state, ensure_bridge};
 use linux::inside::Containers;
 use linux::netlink::Netlink;
 use linux::netns::{Netns, NetnsError};
-use support::{Space, attach, attachment, attachment_state, can_run, cidr, detach, links, weave};
+use crate::support::{Space, attach, attachment, attachment_state, can_run, cidr, detach, links, weave};
 use wire::ethernet::MacAddr;
 
 fn host() -> Space {

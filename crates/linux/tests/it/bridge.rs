@@ -2,11 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-mod support;
 
 use linux::bridge::{BridgeConfig, BridgeError, bridge_state, ensure_bridge, existing_mac, plug};
 use linux::netlink::{Netlink, Watch};
-use support::{Space, can_run, links, weave};
+use crate::support::{Space, can_run, links, weave};
 use wire::ethernet::MacAddr;
 
 #[test]

@@ -1,8 +1,8 @@
 //! The rest of the host's side in real namespaces: expose, firewall, reset, finding attachments.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-mod support;
 
+use crate::support;
 use linux::attachments::find_attachments;
 use linux::bridge::ensure_bridge;
 use linux::expose::{expose, exposed_addresses, hide};
@@ -10,7 +10,7 @@ use linux::iptables::{ensure_forwarding, remove_forwarding};
 use linux::nft::{self, Exposed, Guarded, HostRules};
 use linux::overlap::routes_overlapping;
 use linux::reset::reset;
-use support::{Space, attach, attachment, can_run, cidr, links, weave};
+use crate::support::{Space, attach, attachment, can_run, cidr, links, weave};
 use wire::Cidr;
 
 fn host() -> Space {

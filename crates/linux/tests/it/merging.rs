@@ -2,13 +2,12 @@
 //! MTU's size on the wire, merged by the receiver alone.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-mod support;
 
 use std::net::SocketAddr;
 
 use linux::udp::{Fragmentation, RECEIVE_BYTES, UdpPair, has_ipv6, receive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use support::{Space, can_run, sh};
+use crate::support::{Space, can_run, sh};
 
 /// A wrong choice of socket by the kernel's hash passes unseen with probability 3^-24 at most.
 const INSTANCES: usize = 24;

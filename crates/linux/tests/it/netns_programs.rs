@@ -4,8 +4,6 @@
 
 mod flows;
 mod rig;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -15,7 +13,7 @@ use linux::fastdp::{Fastdp, Rest, Setup, Way};
 use linux::tap::{Layer, Tap};
 use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
 use serde_json::Value as Json;
-use support::can_run;
+use crate::support::can_run;
 use wire::PeerName;
 use wire::fastdp::{heartbeat_frame, parse_heartbeat};
 

@@ -1,7 +1,7 @@
 //! Processes: a secret that leaves the process list, a session of its own.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use linux::proc::{scrub_argument, spawn_session};
 
@@ -18,17 +18,11 @@ fn a_secret_leaves_the_process_list() {
         return;
     }
     let own = std::env::current_exe().unwrap();
-    let status = Command::new(own)
-        .args([
-            "--exact",
-            "a_secret_leaves_the_process_list",
-            "--skip",
-            SECRET,
-        ])
-        .stdout(Stdio::null())
-        .status()
-        .unwrap();
-    assert!(status.success());
+    let name = "proc::a_secret_leaves_the_process_list";
+    let mut child = Command::new(own);
+    let output = child.args(["--exact", name, "--skip", SECRET]).output();
+    let printed = String::from_utf8(output.unwrap().stdout).unwrap();
+    assert!(printed.contains("test result: ok. 1 passed"), "{printed}");
 }
 
 #[test]

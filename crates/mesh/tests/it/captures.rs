@@ -2,10 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use mesh::{DirectPeer, Mesh, MeshConfig, MeshOutput};
-use net::{PORT, base, secs, seed};
+use crate::net::{PORT, base, secs, seed};
 use serde_json::Value;
 use wire::PeerName;
 use wire::message::encode_frame;

@@ -2,12 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use std::collections::BTreeSet;
 
 use mesh::MeshConfig;
-use net::{Net, config, encrypted, name, secs};
+use crate::net::{Net, config, encrypted, name, secs};
 
 /// A machine with the name of the first one.
 fn copy() -> MeshConfig {

@@ -2,13 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use std::time::Duration;
 
 use mesh::status::TargetState;
 use mesh::{DirectPeer, MeshConfig};
-use net::{Net, config, direct, encrypted, ip, name, original, secs};
+use crate::net::{Net, config, direct, encrypted, ip, name, original, secs};
 use wire::{Cidr, PeerName};
 
 /// A Weft, or an original of this version.

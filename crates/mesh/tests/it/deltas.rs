@@ -3,12 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use std::time::Instant;
 
+use crate::net;
 use mesh::{Mesh, MeshConfig, MeshOutput};
-use net::{Net, Stranger, config, direct, name, secs};
+use crate::net::{Net, Stranger, config, direct, name, secs};
 use wire::delta::{EntryContent, EntryNews, KnownEntry, TopologyNews};
 use wire::handshake::{FLAG_PLAIN, HEADER_BYTES, WeftFeature};
 use wire::message::{Message, encode_frame};

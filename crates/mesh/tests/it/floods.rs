@@ -3,10 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
+use crate::net;
 use mesh::{DirectPeer, Mesh, MeshOutput, TokenBucket};
-use net::{Net, Stranger, encrypted, name, secs};
+use crate::net::{Net, Stranger, encrypted, name, secs};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use wire::LinkId;

@@ -2,10 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use mesh::{Dialect, GossipContent, MeshConfig, UnicastError};
-use net::{Net, Stranger, config, name, secs};
+use crate::net::{Net, Stranger, config, name, secs};
 use wire::PeerName;
 use wire::message::{Delivery, Message};
 

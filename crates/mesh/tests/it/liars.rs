@@ -4,10 +4,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use mesh::{DirectPeer, GossipContent, MeshConfig};
-use net::{Net, Stranger, config, encrypted, ip, name, secs};
+use crate::net::{Net, Stranger, config, encrypted, ip, name, secs};
 use wire::PeerName;
 use wire::handshake::Features;
 use wire::message::Message;

@@ -2,10 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use mesh::{MeshConfig, MeshOutput};
-use net::{Net, Stranger, config, encrypted, name, secs, seed};
+use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
 use proptest::prelude::*;
 use wire::PeerName;
 use wire::handshake::{Features, encode_header};

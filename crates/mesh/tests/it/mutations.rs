@@ -3,15 +3,15 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::time::Instant;
+use crate::net;
 use wire::LinkId;
 
 use mesh::{GossipContent, Mesh, MeshConfig, MeshOutput};
-use net::{base, config, direct, encrypted, name, secs, seed};
+use crate::net::{base, config, direct, encrypted, name, secs, seed};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};

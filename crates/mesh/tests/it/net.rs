@@ -1,6 +1,5 @@
 //! Several meshes in one process: carries bytes between them in virtual time, without latency.
 
-#![allow(dead_code, reason = "each test file uses its part")]
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,14 +3,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use mesh::{Mesh, MeshOutput};
-use net::{PORT, base, direct, encrypted, ip, seed};
+use crate::net::{PORT, base, direct, encrypted, ip, seed};
 use wire::LinkId;
 
 /// Header and flag in front of the public key.

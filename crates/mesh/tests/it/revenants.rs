@@ -2,11 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use mesh::MeshConfig;
 use mesh::status::TargetState;
-use net::{Net, Stranger, config, encrypted, name, secs, seed};
+use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
 use wire::LinkId;
 use wire::handshake::Features;
 use wire::message::{Message, encode_frame};

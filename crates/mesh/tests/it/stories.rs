@@ -5,14 +5,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use mesh::{Credentials, MeshConfig};
-use net::{Net, SPEAKER, config, direct, name, secs};
+use crate::net::{Net, SPEAKER, config, direct, name, secs};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};

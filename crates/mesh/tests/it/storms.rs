@@ -2,10 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-mod net;
 
+use crate::net;
 use mesh::MeshConfig;
-use net::{Net, config, direct, encrypted, ip, name, secs};
+use crate::net::{Net, config, direct, encrypted, ip, name, secs};
 use proptest::prelude::*;
 use wire::PeerName;
 

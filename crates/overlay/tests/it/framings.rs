@@ -2,16 +2,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-mod support;
 
 use std::sync::Arc;
 
+use crate::support;
 use overlay::frame::counters::DropReason;
 use overlay::frame::path::Limits;
 use overlay::frame::segment::VnetHeader;
 use overlay::kind::Kind;
-use support::wireguard::{NOW, engines, table};
-use support::{Buffers, Host, Run, ip_frame, name, super_frame};
+use crate::support::wireguard::{NOW, engines, table};
+use crate::support::{Buffers, Host, Run, ip_frame, name, super_frame};
 use wire::ethernet::{MacAddr, checksum};
 use wireguard::inbound::Inbound;
 use wireguard::lane::Endpoint;

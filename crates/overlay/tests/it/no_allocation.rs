@@ -9,15 +9,13 @@
     reason = "an allocator is unsafe by nature; test code only"
 )]
 
-mod allocator;
-mod support;
 
-use allocator::allocations;
+use crate::allocator::allocations;
 use overlay::frame::counters::DropReason;
 use overlay::frame::path::Limits;
 use overlay::frame::receive::ReceivePath;
 use overlay::frame::segment::VnetHeader;
-use support::{Buffers, Host, ip_frame, name, super_frame};
+use crate::support::{Buffers, Host, ip_frame, name, super_frame};
 use wire::ethernet::MacAddr;
 
 const SEGMENTS: usize = 44;

@@ -317,7 +317,7 @@ fn the_letter_v_asks_for_the_version() {
 
 #[test]
 fn called_weft_it_never_speaks_of_itself_by_the_old_name() {
-    for line in include_str!("../testdata/cli/weft.txt").lines() {
+    for line in include_str!("../../testdata/cli/weft.txt").lines() {
         let old = [
             "'weave ",
             "weave must",

@@ -178,7 +178,7 @@ fn manual_pages_are_sound_roff() {
 
 #[test]
 fn the_readme_names_every_command() {
-    let readme = include_str!("../../../README.md");
+    let readme = include_str!("../../../../README.md");
     for verb in verbs() {
         assert!(readme.contains(&format!("`weft {verb}")), "{verb}");
     }

@@ -44,7 +44,7 @@ fn programs_that_use_the_sdk_for_python_see_no_difference() {
     let Some(place) = Place::new(31, &[]) else {
         return;
     };
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/docker_clients/session.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/docker_clients/session.py");
     let size = std::env::var(SIZE).unwrap_or_else(|_| "32".to_owned());
     let [direct, proxied] = both_ways(&place, || {
         let mut command = place.host.namespace.entered(PYTHON);
@@ -64,7 +64,7 @@ fn an_image_that_is_not_there_is_pulled_through_the_proxy() {
     let Some(place) = Place::new(33, &[]) else {
         return;
     };
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/docker_clients/registry.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/docker_clients/registry.py");
     let mut registry = place.host.namespace.entered(PYTHON);
     registry.arg(&script).arg(place.host.path("docker/root"));
     let mut registry = registry.spawn().expect("python runs");

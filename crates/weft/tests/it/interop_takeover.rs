@@ -137,7 +137,7 @@ fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_ta
     let Some(places) = places.collect::<Option<Vec<_>>>() else {
         return;
     };
-    let mut guide = Guide::new(include_str!("../../../docs/migration.md"));
+    let mut guide = Guide::new(include_str!("../../../../docs/migration.md"));
     let (forth, back) = (
         guide.take("Look") + &guide.take("Change over"),
         guide.take("Go back"),

@@ -89,7 +89,7 @@ fn build(lab: &Lab, compiler: &str) -> Option<PathBuf> {
         lab::skip(&format!("needs the program {compiler}"));
         return None;
     }
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/netns_dns_faults/resolve.c");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/netns_dns_faults/resolve.c");
     let program = lab.directory().join(format!("resolve-{compiler}"));
     let output = run(Command::new(compiler)
         .args(["-O1", "-o"])

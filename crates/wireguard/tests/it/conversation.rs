@@ -1,10 +1,9 @@
 //! Whole conversations between interfaces in virtual time, over a network that loses, delays and repeats.
 
-mod scene;
 
 use std::time::Duration;
 
-use scene::{Fate, Scene, Wire, mins, secs};
+use crate::scene::{Fate, Scene, Wire, mins, secs};
 use wireguard::limits::{
     REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
     REKEY_ATTEMPT_TIME, REKEY_TIMEOUT,

@@ -5,12 +5,9 @@
     reason = "an allocator is unsafe by nature; test code only"
 )]
 
-#[path = "../../overlay/tests/allocator/mod.rs"]
-mod allocator;
-mod scene;
 
-use allocator::{allocations, held_bytes};
-use scene::{Scene, mins, secs};
+use crate::allocator::{allocations, held_bytes};
+use crate::scene::{Scene, mins, secs};
 use wireguard::message::{DATA_HEAD_BYTES, Kind};
 
 const PACKET_BYTES: usize = 1408;

@@ -21,7 +21,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     let Some(mut machine) = Machine::new(&["docker.io", "network-manager"]) else {
         return;
     };
-    let mut guide = Guide::new(include_str!("../../../docs/operations.md"));
+    let mut guide = Guide::new(include_str!("../../../../docs/operations.md"));
     bring_packages(&machine.home());
     machine.boot();
     machine.run(&format!(
@@ -213,7 +213,7 @@ fn run_otherwise(machine: &Machine, guide: &mut Guide) {
 
 /// With the usual directories and the service, which the tests of `takeover` itself are without.
 fn take_over(machine: &mut Machine) {
-    let mut guide = Guide::new(include_str!("../../../docs/migration.md"));
+    let mut guide = Guide::new(include_str!("../../../../docs/migration.md"));
     std::fs::write(machine.home().join("recorded.db"), DATABASE).expect("written");
     let (router, flags) = (
         Router::StandIn(Path::new("recorded.db")),

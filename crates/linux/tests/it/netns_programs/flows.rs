@@ -6,9 +6,9 @@ use std::process::Command;
 use lab::patience::wait_until;
 use wire::PeerName;
 
-use crate::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};
+use super::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};
 use crate::support::Space;
-use crate::{has_tcx, with_rig};
+use super::{has_tcx, with_rig};
 
 const TRIES: usize = 200;
 

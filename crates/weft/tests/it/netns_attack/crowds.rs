@@ -12,8 +12,8 @@ use rustix::net;
 use wire::PeerName;
 use wire::handshake::{FLAG_ENCRYPTED, encode_header};
 
-use crate::vitals::{Vitals, has_all_descriptors};
-use crate::{log_of, told};
+use super::vitals::{Vitals, has_all_descriptors};
+use super::{log_of, told};
 use lab::Lab;
 use lab::host::Host;
 use lab::namespace::Namespace;
@@ -88,7 +88,7 @@ fn bad_introduction(number: usize) -> Vec<u8> {
         // The most that it can be made to compute: an offer of version 3, and a wrong confirmation.
         5 => [
             &encode_header(2, 3)[..],
-            &crate::links::guessed_offer(),
+            &super::links::guessed_offer(),
             &[3; 32],
         ]
         .concat(),

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use wire::sleeve::{COUNTER_DF_BIT, parse_datagram, parse_sealed_body};
 
-use crate::log_of;
-use crate::middle::{Middle, Way, lock};
+use super::log_of;
+use super::middle::{Middle, Way, lock};
 use lab::Lab;
 use lab::capture::MARKER;
 use lab::host::{Container, Host};

@@ -8,8 +8,8 @@ use wire::PeerName;
 use wire::message::Message;
 use wire::topology::{ConnectionSummary, PeerSummary};
 
-use crate::impostor::{Impostor, dial, features};
-use crate::vitals::Vitals;
+use super::impostor::{Impostor, dial, features};
+use super::vitals::Vitals;
 use lab::host::{Container, Host};
 use lab::patience::wait_until;
 use lab::traffic::wait_ping;
@@ -123,7 +123,7 @@ fn lies_about_others_break_no_connection_and_are_forgotten() {
     scene.assert_honest_connected();
     scene.wait_truth();
     for host in &scene.hosts[..2] {
-        let log = crate::log_of(host);
+        let log = super::log_of(host);
         assert_eq!(
             log.matches("connection fully established").count(),
             1,
@@ -174,7 +174,7 @@ fn invented_peers_are_bounded_escaped_and_forgotten() {
             "{{range .Router.Peers}}{{.NickName}} {{end}}",
         ];
         assert_plain(&host.weft(&nicknames).out, "report -f");
-        assert_plain(&crate::log_of(host), "log");
+        assert_plain(&super::log_of(host), "log");
     }
     let during = Vitals::of(pid);
     during.assert_little_more(before, 64 << 10, 80);
@@ -313,13 +313,13 @@ fn a_member_cannot_fill_the_log() {
         }
     }
     let last = kinds[kinds.len() - 1];
-    wait_until("all was heard", || crate::log_of(&hosts[0]).contains(last));
+    wait_until("all was heard", || super::log_of(&hosts[0]).contains(last));
     assert!(liar.is_kept(Duration::from_millis(500)));
     hosts[0].weft(&["stop"]).ok();
-    let log = crate::log_of(&hosts[0]);
+    let log = super::log_of(&hosts[0]);
     assert!(log.len() < 20_000, "{} bytes: {log}", log.len());
     for words in kinds {
-        assert_eq!(crate::told(&log, words), TIMES, "{words}: {log}");
+        assert_eq!(super::told(&log, words), TIMES, "{words}: {log}");
     }
 }
 
@@ -345,13 +345,13 @@ fn who_comes_again_and_again_cannot_fill_the_log() {
         let _ = stream.read_to_end(&mut Vec::new());
     }
     hosts[0].weft(&["stop"]).ok();
-    let log = crate::log_of(&hosts[0]);
+    let log = super::log_of(&hosts[0]);
     assert!(log.lines().count() < 150, "{log}");
     for words in [
         "connection accepted",
         "during handshake",
         "connection deleted",
     ] {
-        assert!(crate::told(&log, words) >= TIMES, "{words}: {log}");
+        assert!(super::told(&log, words) >= TIMES, "{words}: {log}");
     }
 }

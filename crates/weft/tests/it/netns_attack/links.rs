@@ -11,8 +11,8 @@ use nacl::hybrid::{CONFIRMATION_BYTES, Dialler, OFFER_BYTES, Stretched, Terms};
 use wire::gob::{Stream, StreamReader, Value};
 use wire::handshake::{FLAG_ENCRYPTED, HEADER_BYTES, PUBLIC_KEY_BYTES, encode_header};
 
-use crate::impostor::{Impostor, dial, features};
-use crate::middle::{Middle, Way};
+use super::impostor::{Impostor, dial, features};
+use super::middle::{Middle, Way};
 use lab::patience::{LONG, holds_for, wait_for};
 use lab::{Lab, PASSWORD};
 
@@ -38,7 +38,7 @@ fn assert_refused(tamper: fn(Way, usize, &mut [u8]), words: [&str; 2]) {
     hosts[2].launch(&[]);
     hosts[0].join(&[&hosts[1]]);
     wait_for("the reason in a log", || {
-        let logs = [crate::log_of(&hosts[0]), crate::log_of(&hosts[2])];
+        let logs = [super::log_of(&hosts[0]), super::log_of(&hosts[2])];
         let told = logs.iter().zip(words).any(|(log, word)| log.contains(word));
         if told { Ok(()) } else { Err(logs.concat()) }
     });
@@ -162,7 +162,7 @@ fn a_changed_bit_ends_the_link_and_it_comes_back() {
     hosts[2].launch(&[]);
     hosts[0].join(&[&hosts[1]]);
     wait_for("both changes to be refused", || {
-        let log = crate::log_of(&hosts[2]);
+        let log = super::log_of(&hosts[2]);
         let refused = log.matches(UNDECRYPTABLE).count();
         if refused == 2 { Ok(()) } else { Err(log) }
     });

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::rc::Rc;
 
-use crate::meddling::table;
-use crate::{counter, pair, pair_with, wait_by};
+use super::meddling::table;
+use super::{counter, pair, pair_with, wait_by};
 use aya::maps::{HashMap, Map};
 use lab::Lab;
 use lab::host::{Container, Host};

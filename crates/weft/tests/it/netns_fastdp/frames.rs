@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, UdpSocket};
 
 use linux::tap::{Layer, READ_BYTES, Tap};
 
-use crate::{counter, pair, short_id, switch_off, traffic, wait_by};
+use super::{counter, pair, short_id, switch_off, traffic, wait_by};
 use lab::Lab;
 use lab::host::Host;
 use lab::patience::wait_until;

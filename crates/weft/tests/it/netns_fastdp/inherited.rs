@@ -1,7 +1,7 @@
 //! What Weave Net's own tests asserted of its data path (docs/weave-tests.md), as far as the kind of tunnel matters.
 
-use crate::meddling::shell;
-use crate::{MEGABYTE, pair, switch_off, wait_by};
+use super::meddling::shell;
+use super::{MEGABYTE, pair, switch_off, wait_by};
 use lab::Lab;
 use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, transfer, wait_ping};

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use crate::{pair, under_load, wait_by};
+use super::{pair, under_load, wait_by};
 use aya::maps::{Map, MapData, MapError, MapInfo, PerCpuHashMap, PerCpuValues};
 use lab::Lab;
 use lab::host::Host;

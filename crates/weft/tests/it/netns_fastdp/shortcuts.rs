@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use crate::meddling::shell;
-use crate::{MEGABYTE, counter, pair, sealed_pair};
+use super::meddling::shell;
+use super::{MEGABYTE, counter, pair, sealed_pair};
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::patience::wait_until;

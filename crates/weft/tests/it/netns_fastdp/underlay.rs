@@ -1,7 +1,7 @@
 //! The fast datapath over other networks than a veth with IPv4.
 
-use crate::meddling::shell;
-use crate::{MEGABYTE, counter, pair, pair_with, traffic, wait_by};
+use super::meddling::shell;
+use super::{MEGABYTE, counter, pair, pair_with, traffic, wait_by};
 use lab::Lab;
 use lab::patience::wait_until;
 use lab::traffic::{assert_pings, transfer, wait_ping};

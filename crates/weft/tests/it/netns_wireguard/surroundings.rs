@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixDatagram;
 
-use crate::{Interface, hosts, pair, wg};
+use super::{Interface, hosts, pair, wg};
 use lab::Lab;
 use lab::namespace::run;
 use lab::patience::{LONG, wait_until};

@@ -1,0 +1,16 @@
+//! Stories and properties of address allocation, on clusters of allocators without a network.
+
+mod cluster;
+mod histories_reclaim;
+mod losses;
+mod ring_histories;
+mod ring_quarrels;
+mod stories;
+mod stories_claims;
+mod stories_departures;
+mod stories_generations;
+mod stories_hoarders;
+mod stories_joining;
+mod stories_ranges;
+mod stories_reclaim;
+mod stories_rows;

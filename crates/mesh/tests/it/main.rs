@@ -1,0 +1,16 @@
+//! Stories and properties of links, gossip and routes, on a simulated network.
+
+mod captures;
+mod clones;
+mod cluster;
+mod deltas;
+mod floods;
+mod gossip;
+mod liars;
+mod links;
+mod mutations;
+mod net;
+mod restored;
+mod revenants;
+mod stories;
+mod storms;

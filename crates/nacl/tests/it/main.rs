@@ -1,0 +1,4 @@
+//! Test vectors and guarantees of the ciphers.
+
+mod promises;
+mod vectors;

@@ -1,0 +1,9 @@
+//! Simulated clusters, from fixed seeds and from the seeds of the day.
+
+mod addresses;
+mod addresses_fresh;
+mod budgets;
+mod clocks;
+mod histories;
+mod names;
+mod second_kind;

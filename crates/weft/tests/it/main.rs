@@ -1,0 +1,64 @@
+//! The built binary, as its users call it.
+//!
+//! The prefix of a module says what it needs and how `.config/nextest.toml` schedules it: `cli` needs nothing, `netns`
+//! needs network namespaces, `docker` needs a Docker Engine on each host, and `interop` needs Weave Net.
+
+mod cli;
+mod cli_generated;
+mod cli_transcript;
+mod docker_attach;
+mod docker_clients;
+mod docker_plugin;
+mod docker_proxy;
+mod docker_proxy_hosts;
+mod docker_proxy_kinds;
+mod docker_proxy_life;
+mod docker_proxy_names;
+mod docker_proxy_script;
+mod docker_proxy_wire;
+mod docker_takeover;
+mod interop_addresses;
+mod interop_docker;
+mod interop_faults;
+mod interop_life;
+mod interop_mixes;
+mod interop_mtu;
+mod interop_names;
+mod interop_options;
+mod interop_takeover;
+mod netns_addresses;
+mod netns_attach;
+mod netns_attack;
+mod netns_bridges;
+mod netns_control;
+mod netns_crash;
+mod netns_dns;
+mod netns_dns_faults;
+mod netns_encrypted_paths;
+mod netns_fastdp;
+mod netns_handover;
+mod netns_host;
+mod netns_http;
+mod netns_ipam;
+mod netns_ipam_daemon;
+mod netns_ipam_faults;
+mod netns_lab;
+mod netns_lifecycle;
+mod netns_mesh;
+mod netns_messages;
+mod netns_mtu;
+mod netns_newcomer;
+mod netns_peer_name;
+mod netns_ping;
+mod netns_ports;
+mod netns_security;
+mod netns_stale_links;
+mod netns_supervision;
+mod netns_switch;
+mod netns_targets;
+mod netns_troubles;
+mod netns_two_names;
+mod netns_underlay;
+mod netns_verify_encryption;
+mod netns_wait;
+mod netns_wireguard;
