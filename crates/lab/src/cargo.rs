@@ -16,6 +16,17 @@ pub fn workspace_root() -> PathBuf {
     root.expect("lab is in crates/lab").to_owned()
 }
 
+/// Where `cargo xtask test` puts the programs that it does not install on the system.
+pub fn tools() -> PathBuf {
+    workspace_root().join("target/tools/bin")
+}
+
+/// Where a program is: among those [`tools`], or on the system.
+pub fn find_tool(name: &str) -> Option<PathBuf> {
+    let own = Some(tools().join(name)).filter(|path| path.is_file());
+    own.or_else(|| crate::program::find(name))
+}
+
 /// Cargo with these arguments, in the root of the workspace, as if it was called from a shell.
 ///
 /// Build scripts watch the variables that describe a package (that of `ring` does), so with ours left in place

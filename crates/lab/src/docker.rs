@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use crate::dockerd::{self, Dockerd};
 use crate::host::{Answer, Host};
-use crate::namespace::{is_installed, run, text};
+use crate::namespace::{run, text};
 use crate::patience::wait_for;
 use crate::program::{find, libraries};
-use crate::{Lab, skip};
+use crate::{Lab, require};
 
 /// The image every container is made of: busybox and nothing else.
 pub const IMAGE: &str = "lab/busybox";
@@ -24,36 +24,25 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Starts an engine on a host; `None`, loudly, where that cannot be. `number` keeps the engines'
+    /// Starts an engine on a host, and fails the test if it does not start. `number` keeps the engines'
     /// own bridges apart.
-    pub fn start(host: &Rc<Host>, number: u8) -> Option<Self> {
+    pub fn start(host: &Rc<Host>, number: u8) -> Self {
         Self::start_with(host, &["--bip", &format!("172.21.{number}.1/24")])
     }
 
     /// Starts an engine with flags that say how its bridge is made, and what else is its own.
-    pub fn start_with(host: &Rc<Host>, flags: &[&str]) -> Option<Self> {
-        if let Some(missing) = ["dockerd", "docker", "busybox", "tar"]
-            .into_iter()
-            .find(|program| !is_installed(program))
-        {
-            skip(&format!("needs the program {missing}"));
-            return None;
-        }
-        let process = match Dockerd::start(host.namespace.name(), &host.path("docker"), flags) {
-            Ok(process) => process,
-            Err(error) => {
-                skip(&format!("the Docker engine does not start here: {error}"));
-                return None;
-            }
-        };
+    pub fn start_with(host: &Rc<Host>, flags: &[&str]) -> Self {
+        require::programs(&["dockerd", "docker", "busybox", "tar"]);
+        let process = Dockerd::start(host.namespace.name(), &host.path("docker"), flags)
+            .unwrap_or_else(|error| panic!("the Docker Engine does not start: {error}"));
         let archive = process.import_busybox(IMAGE).expect("an image is made");
         host.set_environment("DOCKER_HOST", &process.url());
         let host = Rc::clone(host);
-        Some(Self {
+        Self {
             process,
             host,
             archive,
-        })
+        }
     }
 
     /// The address of the engine, as Docker's tools write it.
@@ -172,11 +161,11 @@ pub struct Place {
 }
 
 impl Place {
-    /// With a daemon launched like that; `None`, loudly, where that cannot be.
+    /// With a daemon launched like that; `None`, and the test is skipped, without root.
     pub fn new(number: u8, flags: &[&str]) -> Option<Self> {
         let lab = Lab::plain()?;
         let [host] = lab.hosts(["a"]);
-        let engine = Engine::start(&host, number)?;
+        let engine = Engine::start(&host, number);
         host.launch(flags);
         Some(Self { engine, host, lab })
     }

@@ -27,6 +27,7 @@ pub mod dockerd;
 pub mod netns;
 pub mod patience;
 pub mod program;
+pub mod require;
 pub mod setup;
 pub mod weaver;
 
@@ -64,11 +65,10 @@ pub mod steady;
 pub mod traffic;
 #[cfg(feature = "harness")]
 pub mod troubles;
-mod voice;
 
+pub use require::say;
 #[cfg(feature = "harness")]
 pub use site::{Cable, Lab, PASSWORD};
-pub use voice::{say, skip};
 
 /// A value, or an error message for the user.
 pub type Outcome<T> = Result<T, String>;

@@ -9,7 +9,7 @@ use crate::host::Answer;
 use crate::namespace::{next_id, run};
 use crate::patience::{LONG, try_for, wait_for, wait_until};
 use crate::program::{command, output, signal};
-use crate::{Lab, say, skip};
+use crate::{Lab, require, say};
 
 const SCRIPT: &str = include_str!("machine.sh");
 
@@ -24,7 +24,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// With these packages of Debian, which are installed on it alone; `None`, loudly, where that cannot be.
+    /// With these packages of Debian, which are installed on it alone; `None` if the test is skipped.
     pub fn new(packages: &[&str]) -> Option<Self> {
         let lab = Lab::plain()?;
         let machine = Self {
@@ -34,12 +34,15 @@ impl Machine {
             _lab: lab,
         };
         let made = Answer::new(&run(machine.step("make").args(packages)));
-        // What mount and apt-get end with.
-        if [32, 100].contains(&made.code) {
-            skip(&format!(
-                "no machine with systemd can be made here: {}",
-                made.err.lines().next_back().unwrap_or_default()
-            ));
+        // By now the attempt to mount has loaded the module, if there is one.
+        let known = fs::read_to_string("/proc/filesystems").expect("procfs is mounted");
+        if !require::kernel(
+            "overlayfs",
+            known.contains(
+                "	overlay
+",
+            ),
+        ) {
             return None;
         }
         made.ok();

@@ -6,21 +6,8 @@ use std::process::{Child, Command, Stdio};
 
 use crate::Lab;
 use crate::host::{Container, Host};
-use crate::namespace::{Namespace, is_installed, run, text};
+use crate::namespace::{Namespace, run, text};
 use crate::patience::wait_for;
-use crate::skip;
-
-/// Programs that ask, and one that answers.
-const NEEDED: [&str; 4] = ["dig", "dnsmasq", "getent", "busybox"];
-
-/// Whether names can be tried here; said if not.
-pub fn can_ask() -> bool {
-    let missing = NEEDED.into_iter().find(|name| !is_installed(name));
-    if let Some(missing) = missing {
-        skip(&format!("needs the program {missing}"));
-    }
-    missing.is_none()
-}
 
 /// Gives a host an address in the network, and returns where its containers ask for names.
 pub fn expose(host: &Host) -> String {

@@ -10,10 +10,10 @@ use rustix::process::Signal;
 
 use crate::control::request;
 use crate::host::Host;
-use crate::namespace::{Namespace, is_installed, signal, text};
+use crate::namespace::{Namespace, signal, text};
 use crate::patience::{wait_for, wait_until};
 use crate::program::in_front_of;
-use crate::skip;
+use crate::require;
 use crate::weaver::{self, Launch, Setting, VARIABLE};
 
 /// Programs it runs, and those that put it and its containers in their place.
@@ -64,21 +64,10 @@ pub struct Original {
     settled_lines: Cell<usize>,
 }
 
-/// The path of the original, or `None`, loudly.
+/// The path of Weave Net's router; `None`, and the test is skipped, if it was not given.
 pub fn find_original() -> Option<PathBuf> {
-    let Some(path) = weaver::path() else {
-        skip(&format!("needs {VARIABLE}, the path of an original router"));
-        return None;
-    };
-    assert!(
-        path.is_file(),
-        "{VARIABLE} is not a file: {}",
-        path.display()
-    );
-    if let Some(missing) = NEEDED.into_iter().find(|name| !is_installed(name)) {
-        skip(&format!("needs the program {missing}"));
-        return None;
-    }
+    let path = require::given(VARIABLE)?;
+    require::programs(&NEEDED);
     Some(path)
 }
 

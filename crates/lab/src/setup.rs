@@ -55,7 +55,7 @@ pub const FOR_PROFILE: &[Program] = &[
     program("perf", "linux-perf"),
 ];
 
-/// What the kernel tests drive.
+/// What the tests drive.
 pub const FOR_TEST: &[Program] = &[
     program("ip", "iproute2"),
     program("nft", "nftables"),
@@ -74,6 +74,11 @@ pub const FOR_TEST: &[Program] = &[
     program("musl-gcc", "musl-tools"),
     program("wg", "wireguard-tools"),
     program("clang-14", "clang-14"),
+    program("script", "bsdutils"),
+    program("groff", "groff-base"),
+    program("zsh", "zsh"),
+    program("fish", "fish"),
+    program("/lib/systemd/systemd-networkd", "systemd"),
 ];
 
 /// What tries other kernels, in a machine that is emulated; that machine gets some of these too.

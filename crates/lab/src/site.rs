@@ -7,13 +7,13 @@ use std::rc::Rc;
 use crate::capture::Capture;
 use crate::host::{Container, Host};
 use crate::namespace::{self, Namespace};
-use crate::voice::{say, skip};
+use crate::require::{self, say};
 
 /// The password of encrypted labs.
 pub const PASSWORD: &str = "correct-horse-battery-staple-orbit-velvet-42";
 
 /// Programs without which there is no lab.
-const NEEDED: [&str; 4] = ["ip", "tcpdump", "ping", "nsenter"];
+const NEEDED: [&str; 7] = ["ip", "tcpdump", "ping", "nsenter", "nft", "curl", "dig"];
 
 /// One test's hosts, cables and files.
 pub struct Lab {
@@ -46,7 +46,7 @@ impl Cable<'_> {
 }
 
 impl Lab {
-    /// A lab whose daemons get no password; `None`, loudly, where labs cannot be made.
+    /// A lab whose daemons get no password; `None`, and the test is skipped, without root.
     pub fn plain() -> Option<Self> {
         Self::new(None)
     }
@@ -57,10 +57,11 @@ impl Lab {
     }
 
     fn new(password: Option<String>) -> Option<Self> {
-        if let Some(reason) = obstacle() {
-            skip(&reason);
+        if !require::root() {
             return None;
         }
+        require::programs(&NEEDED);
+        namespace::sweep_once();
         let id = namespace::next_id();
         let directory = std::env::temp_dir().join(&id);
         std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
@@ -225,24 +226,5 @@ impl Drop for Lab {
                 "container bytes were seen in clear on the underlay"
             );
         }
-    }
-}
-
-/// Why no lab can be made here, if so.
-fn obstacle() -> Option<String> {
-    if !rustix::process::geteuid().is_root() {
-        return Some("needs root to make network namespaces".to_owned());
-    }
-    if let Some(missing) = NEEDED
-        .into_iter()
-        .find(|name| !namespace::is_installed(name))
-    {
-        return Some(format!("needs the program {missing}"));
-    }
-    namespace::sweep_once();
-    let probe = format!("{}-probe", namespace::next_id());
-    match Namespace::try_new(&probe) {
-        Ok(_) => None,
-        Err(error) => Some(format!("cannot make network namespaces: {error}")),
     }
 }

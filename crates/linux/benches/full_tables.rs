@@ -74,7 +74,7 @@ fn compare(empty: &mut Rig, full: &mut Rig) {
 }
 
 fn main() {
-    if support::can_run() {
+    if lab::require::root() {
         Rig::with(|empty| Rig::with(|full| compare(empty, full)));
     }
 }

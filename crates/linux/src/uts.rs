@@ -39,10 +39,11 @@ mod tests {
 
     #[test]
     fn this_process_sees_the_name_of_its_host() {
-        let Ok(name) = name_of(std::process::id()) else {
-            // Only root may enter even the namespace it is in.
+        // Only root may enter even the namespace it is in.
+        if !lab::require::root() {
             return;
-        };
+        }
+        let name = name_of(std::process::id()).expect("root may enter it");
         let told = std::fs::read_to_string("/proc/sys/kernel/hostname").expect("procfs");
         assert!(name.starts_with(told.trim()), "{name}");
     }

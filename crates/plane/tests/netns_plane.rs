@@ -80,8 +80,7 @@ impl Lab {
     fn new(plan: Plan) -> Option<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         static ONE_CORE: Mutex<()> = Mutex::new(());
-        if !rustix::process::geteuid().is_root() {
-            lab::skip("needs root to make network namespaces");
+        if !lab::require::root() {
             return None;
         }
         let id = format!(

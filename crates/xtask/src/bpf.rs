@@ -50,17 +50,11 @@ fn compile() -> Outcome<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
 
     #[test]
     fn the_committed_programs_are_what_their_source_gives() {
-        if lab::program::find(COMPILER).is_none() {
-            // Past the output capture of the test program.
-            let _ = writeln!(std::io::stderr(), "skipped: needs {COMPILER}");
-            return;
-        }
+        lab::require::program(COMPILER);
         let committed = std::fs::read(directory().join(OBJECT)).expect("it is committed");
         let compiled = compile().expect("it compiles");
         assert!(committed == compiled, "please run `cargo xtask bpf`");

@@ -1,6 +1,5 @@
 //! Histories the simulation found (`cargo run -p sim -- --addresses`), about `--reclaim-after`.
 
-
 use std::time::Duration;
 
 use crate::cluster::{Cluster, config, name};

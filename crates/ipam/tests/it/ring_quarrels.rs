@@ -3,7 +3,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use crate::cluster;
 use crate::cluster::{Cluster, allocate, name};
 use ipam::{Answer, Delete, Request};

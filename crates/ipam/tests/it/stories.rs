@@ -1,6 +1,5 @@
 //! Stories of allocation, as spec/ipam.md 3 to 5 tells them.
 
-
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 

@@ -1,6 +1,5 @@
 //! Stories of claims, releases and containers, as spec/ipam.md 5 and 6 tell them.
 
-
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 

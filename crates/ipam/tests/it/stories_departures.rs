@@ -1,7 +1,6 @@
 //! Stories of leaving, takeovers and coming back, as spec/ipam.md 7 tells them, and of what is
 //! disputed.
 
-
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 

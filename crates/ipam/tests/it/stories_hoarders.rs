@@ -1,6 +1,5 @@
 //! Stories of peers that ask for space they do not need.
 
-
 use std::time::Duration;
 
 use crate::cluster::{Cluster, allocate, allocate_soon, claim, config, name};

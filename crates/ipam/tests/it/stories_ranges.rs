@@ -1,6 +1,5 @@
 //! Stories of peers in one mesh that were told to manage different ranges.
 
-
 use std::collections::BTreeMap;
 
 use crate::cluster::{Cluster, allocate_soon, config, name, unavailable};

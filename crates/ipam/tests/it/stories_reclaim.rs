@@ -1,6 +1,5 @@
 //! Stories of ranges reclaimed by vote (`--reclaim-after`).
 
-
 use std::time::Duration;
 
 use crate::cluster::{Cluster, config, name};

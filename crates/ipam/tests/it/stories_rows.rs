@@ -1,6 +1,5 @@
 //! Stories of what is stored, as spec/ipam.md 8 tells them.
 
-
 use std::net::Ipv4Addr;
 
 use crate::cluster;

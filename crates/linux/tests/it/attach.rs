@@ -8,13 +8,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
+use crate::support::{Space, attach, attachment, attachment_state, cidr, detach, links, weave};
 use linux::attach::{AttachError, Sandbox};
 use linux::bridge::{bridge_state, ensure_bridge};
 use linux::inside::Containers;
 use linux::netlink::Netlink;
 use linux::netns::{Netns, NetnsError};
-use crate::support::{Space, attach, attachment, attachment_state, can_run, cidr, detach, links, weave};
 use wire::ethernet::MacAddr;
 
 fn host() -> Space {
@@ -26,7 +25,7 @@ fn host() -> Space {
 
 #[test]
 fn two_attached_containers_reach_each_other() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
@@ -44,7 +43,7 @@ fn two_attached_containers_reach_each_other() {
 
 #[test]
 fn an_attached_interface_is_as_specified() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -90,7 +89,7 @@ fn an_attached_interface_is_as_specified() {
 
 #[test]
 fn subnets_do_not_reach_each_other() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, one, both) = (host(), Space::new("c"), Space::new("c"));
@@ -104,7 +103,7 @@ fn subnets_do_not_reach_each_other() {
 
 #[test]
 fn multicast_is_heard_within_a_subnet_only() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, sender, same, other) = (host(), Space::new("c"), Space::new("c"), Space::new("c"));
@@ -138,7 +137,7 @@ fn multicast_is_heard_within_a_subnet_only() {
 
 #[test]
 fn attaching_again_adds_only_what_is_new() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -157,7 +156,7 @@ fn attaching_again_adds_only_what_is_new() {
 
 #[test]
 fn attaching_again_plugs_into_a_bridge_that_was_made_anew() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
@@ -177,7 +176,7 @@ fn attaching_again_plugs_into_a_bridge_that_was_made_anew() {
 
 #[test]
 fn hairpin_mode_follows_the_configuration() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -194,7 +193,7 @@ fn hairpin_mode_follows_the_configuration() {
 
 #[test]
 fn detaching_the_last_address_removes_everything() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -230,7 +229,7 @@ fn detaching_the_last_address_removes_everything() {
 
 #[test]
 fn a_refused_address_leaves_nothing_behind() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -247,7 +246,7 @@ fn a_refused_address_leaves_nothing_behind() {
 
 #[test]
 fn a_refused_address_leaves_an_existing_attachment_as_it_was() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -268,7 +267,7 @@ fn a_refused_address_leaves_an_existing_attachment_as_it_was() {
 
 #[test]
 fn a_foreign_interface_of_that_name_is_left_alone() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -289,7 +288,7 @@ fn a_foreign_interface_of_that_name_is_left_alone() {
 
 #[test]
 fn a_taken_pair_name_is_an_error_that_names_the_pair() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -308,7 +307,7 @@ fn a_taken_pair_name_is_an_error_that_names_the_pair() {
 
 #[test]
 fn attaching_without_a_bridge_says_so() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (Space::new("host"), Space::new("c"));
@@ -323,7 +322,7 @@ fn attaching_without_a_bridge_says_so() {
 
 #[test]
 fn the_hosts_own_namespace_is_refused() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = host();
@@ -339,7 +338,7 @@ fn the_hosts_own_namespace_is_refused() {
 
 #[test]
 fn a_container_that_died_is_reported_and_leaves_nothing() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -359,7 +358,7 @@ fn a_container_that_died_is_reported_and_leaves_nothing() {
 
 #[test]
 fn attaching_announces_the_new_addresses() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
@@ -387,7 +386,7 @@ fn attaching_announces_the_new_addresses() {
 
 #[test]
 fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -412,7 +411,7 @@ fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
 
 #[test]
 fn an_interface_is_found_among_any_number_a_container_made() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -428,7 +427,7 @@ fn an_interface_is_found_among_any_number_a_container_made() {
 
 #[test]
 fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, first, second) = (host(), Space::new("c"), Space::new("c"));
@@ -455,7 +454,7 @@ fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
 
 #[test]
 fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -498,7 +497,7 @@ fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
 
 #[test]
 fn an_interface_that_is_announced_is_down_until_it_is_attached_or_withdrawn() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));

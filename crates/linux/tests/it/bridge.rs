@@ -2,15 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
+use crate::support::{Space, links, weave};
 use linux::bridge::{BridgeConfig, BridgeError, bridge_state, ensure_bridge, existing_mac, plug};
 use linux::netlink::{Netlink, Watch};
-use crate::support::{Space, can_run, links, weave};
 use wire::ethernet::MacAddr;
 
 #[test]
 fn a_bridge_is_made_once_and_then_left_alone() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -38,7 +37,7 @@ fn a_bridge_is_made_once_and_then_left_alone() {
 
 #[test]
 fn a_bridge_keeps_its_operators_link_local_address_and_gets_none_of_the_kernels() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -55,7 +54,7 @@ fn a_bridge_keeps_its_operators_link_local_address_and_gets_none_of_the_kernels(
 
 #[test]
 fn what_others_changed_is_repaired() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -72,7 +71,7 @@ fn what_others_changed_is_repaired() {
 
 #[test]
 fn the_mtu_does_not_follow_the_ports() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     for mtu_bytes in [1376, 1500, 8916, 65_535] {
@@ -90,7 +89,7 @@ fn the_mtu_does_not_follow_the_ports() {
 
 #[test]
 fn a_link_of_another_kind_is_named_in_the_error() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -107,7 +106,7 @@ fn a_link_of_another_kind_is_named_in_the_error() {
 
 #[test]
 fn a_port_is_plugged_in_and_repaired() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -134,7 +133,7 @@ fn a_port_is_plugged_in_and_repaired() {
 
 #[test]
 fn a_tap_on_a_bridge_of_the_largest_mtu_gets_as_much_as_it_can_take() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -156,7 +155,7 @@ fn a_tap_on_a_bridge_of_the_largest_mtu_gets_as_much_as_it_can_take() {
 
 #[test]
 fn a_port_of_another_bridge_is_not_taken() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -181,7 +180,7 @@ fn a_port_of_another_bridge_is_not_taken() {
 
 #[test]
 fn values_no_interface_can_have_are_refused_by_name() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");
@@ -224,7 +223,7 @@ fn values_no_interface_can_have_are_refused_by_name() {
 
 #[test]
 fn a_watch_tells_that_the_bridge_went_down() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = Space::new("host");

@@ -1,8 +1,8 @@
 //! The rest of the host's side in real namespaces: expose, firewall, reset, finding attachments.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
 use crate::support;
+use crate::support::{Space, attach, attachment, cidr, links, weave};
 use linux::attachments::find_attachments;
 use linux::bridge::ensure_bridge;
 use linux::expose::{expose, exposed_addresses, hide};
@@ -10,7 +10,6 @@ use linux::iptables::{ensure_forwarding, remove_forwarding};
 use linux::nft::{self, Exposed, Guarded, HostRules};
 use linux::overlap::routes_overlapping;
 use linux::reset::reset;
-use crate::support::{Space, attach, attachment, can_run, cidr, links, weave};
 use wire::Cidr;
 
 fn host() -> Space {
@@ -35,7 +34,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
 
 #[test]
 fn an_exposed_host_reaches_its_subnet_only() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
@@ -60,7 +59,7 @@ fn an_exposed_host_reaches_its_subnet_only() {
 
 #[test]
 fn masquerading_hides_containers_behind_the_host() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     //   c (10.2.1.1) ── weave (10.2.1.5) host (192.168.9.1) ── outside (192.168.9.2)
@@ -90,7 +89,7 @@ fn masquerading_hides_containers_behind_the_host() {
 
 #[test]
 fn host_rules_are_replaced_watched_and_removed() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = host();
@@ -114,7 +113,7 @@ fn host_rules_are_replaced_watched_and_removed() {
 
 #[test]
 fn the_control_port_is_closed_to_routed_packets_only() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
@@ -147,14 +146,11 @@ fn the_control_port_is_closed_to_routed_packets_only() {
 
 #[test]
 fn a_closed_forward_chain_is_opened_for_the_bridge_and_closed_again() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = host();
-    if !host.succeeds("iptables -S FORWARD") {
-        lab::skip("iptables does not work here");
-        return;
-    }
+    lab::require::program("iptables");
     let open = |exposed: &[&str]| {
         let exposed: Vec<Cidr> = exposed.iter().map(|e| cidr(e)).collect();
         host.run(move || ensure_forwarding("weave", &exposed))
@@ -187,15 +183,16 @@ fn a_closed_forward_chain_is_opened_for_the_bridge_and_closed_again() {
 
 #[test]
 fn bridged_frames_pass_where_docker_closed_forwarding() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
-    let close = "echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables && iptables -P FORWARD DROP";
-    if !host.succeeds(close) {
-        lab::skip("no br_netfilter or iptables here");
+    let has_setting = host.succeeds("test -e /proc/sys/net/bridge/bridge-nf-call-iptables");
+    if !lab::require::kernel("br_netfilter", has_setting) {
         return;
     }
+    let close = "echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables && iptables -P FORWARD DROP";
+    assert!(host.succeeds(close));
     host.run(|| attach(&one.netns, &attachment("1", &["10.2.1.1/24"])))
         .unwrap();
     host.run(|| attach(&two.netns, &attachment("2", &["10.2.1.2/24"])))
@@ -210,7 +207,7 @@ fn bridged_frames_pass_where_docker_closed_forwarding() {
 
 #[test]
 fn attachments_are_found_by_their_ports() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, named, running) = (host(), Space::new("c"), Space::new("c"));
@@ -240,7 +237,7 @@ fn attachments_are_found_by_their_ports() {
 
 #[test]
 fn overlapping_routes_are_found_but_the_bridges_own() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let host = host();
@@ -266,7 +263,7 @@ fn overlapping_routes_are_found_but_the_bridges_own() {
 
 #[test]
 fn reset_leaves_nothing_behind() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));

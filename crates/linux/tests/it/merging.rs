@@ -2,12 +2,11 @@
 //! MTU's size on the wire, merged by the receiver alone.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
 use std::net::SocketAddr;
 
+use crate::support::{Space, sh};
 use linux::udp::{Fragmentation, RECEIVE_BYTES, UdpPair, has_ipv6, receive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use crate::support::{Space, can_run, sh};
 
 /// A wrong choice of socket by the kernel's hash passes unseen with probability 3^-24 at most.
 const INSTANCES: usize = 24;
@@ -72,7 +71,7 @@ fn most_merged(pair: &UdpPair, bytes: usize) -> usize {
 
 #[test]
 fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let [a, b] = hosts();
@@ -96,7 +95,7 @@ fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender
 /// For firewalls of the receiving host, which see what was merged.
 #[test]
 fn datagrams_that_are_not_to_be_merged_arrive_one_by_one() {
-    if !can_run() {
+    if !lab::require::root() {
         return;
     }
     let [a, b] = hosts();

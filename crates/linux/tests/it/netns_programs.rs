@@ -13,7 +13,6 @@ use linux::fastdp::{Fastdp, Rest, Setup, Way};
 use linux::tap::{Layer, Tap};
 use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
 use serde_json::Value as Json;
-use crate::support::can_run;
 use wire::PeerName;
 use wire::fastdp::{heartbeat_frame, parse_heartbeat};
 
@@ -71,7 +70,7 @@ fn essence(packet: &[u8]) -> Vec<u8> {
 }
 
 fn with_rig(test: impl FnOnce(&mut Rig) + Send) {
-    if can_run() {
+    if lab::require::root() {
         Rig::with(test);
     }
 }
@@ -198,8 +197,9 @@ fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
             rustix::thread::sched_getcpu()
         );
         let done = Command::new("sh").args(["-c", &hog]).output().unwrap();
-        if !done.status.success() {
-            return lab::skip("needs the right to run in real time");
+        lab::require::programs(&["taskset", "chrt"]);
+        if !lab::require::kernel("real-time scheduling", done.status.success()) {
+            return;
         }
         let taken = rig.fastdp.program(tables);
         Command::new("chrt")
@@ -301,13 +301,9 @@ fn outward_programs() -> Option<Vec<String>> {
         .collect()
 }
 
-/// Says so if not.
+/// If not, the test is skipped.
 fn has_tcx() -> bool {
-    let has = outward_programs().is_some();
-    if !has {
-        lab::skip("programs by TCX need Linux 6.6");
-    }
-    has
+    lab::require::kernel("TCX (Linux 6.6)", outward_programs().is_some())
 }
 
 #[test]

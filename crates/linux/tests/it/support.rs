@@ -3,7 +3,7 @@
 #![allow(
     dead_code,
     unreachable_pub,
-    reason = "each test file uses its own part"
+    reason = "a benchmark includes this file and uses a part of it"
 )]
 
 use std::process::{Child, Command, Stdio};
@@ -15,15 +15,6 @@ use linux::inside::Containers;
 use linux::netns::{Netns, run_in};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
-
-/// Whether kernel tests can run; says so if not.
-pub fn can_run() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        lab::skip("kernel tests need root");
-    }
-    root
-}
 
 fn sandbox(netns: &Netns) -> Result<Sandbox, AttachError> {
     Sandbox::enter(netns.way().follow().expect("it is still there"))

@@ -2,9 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
-use mesh::{DirectPeer, Mesh, MeshConfig, MeshOutput};
 use crate::net::{PORT, base, secs, seed};
+use mesh::{DirectPeer, Mesh, MeshConfig, MeshOutput};
 use serde_json::Value;
 use wire::PeerName;
 use wire::message::encode_frame;

@@ -2,11 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use std::collections::BTreeSet;
 
-use mesh::MeshConfig;
 use crate::net::{Net, config, encrypted, name, secs};
+use mesh::MeshConfig;
 
 /// A machine with the name of the first one.
 fn copy() -> MeshConfig {

@@ -2,12 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use std::time::Duration;
 
+use crate::net::{Net, config, direct, encrypted, ip, name, original, secs};
 use mesh::status::TargetState;
 use mesh::{DirectPeer, MeshConfig};
-use crate::net::{Net, config, direct, encrypted, ip, name, original, secs};
 use wire::{Cidr, PeerName};
 
 /// A Weft, or an original of this version.

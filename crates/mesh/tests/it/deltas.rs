@@ -3,12 +3,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use std::time::Instant;
 
 use crate::net;
-use mesh::{Mesh, MeshConfig, MeshOutput};
 use crate::net::{Net, Stranger, config, direct, name, secs};
+use mesh::{Mesh, MeshConfig, MeshOutput};
 use wire::delta::{EntryContent, EntryNews, KnownEntry, TopologyNews};
 use wire::handshake::{FLAG_PLAIN, HEADER_BYTES, WeftFeature};
 use wire::message::{Message, encode_frame};

@@ -3,10 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use crate::net;
-use mesh::{DirectPeer, Mesh, MeshOutput, TokenBucket};
 use crate::net::{Net, Stranger, encrypted, name, secs};
+use mesh::{DirectPeer, Mesh, MeshOutput, TokenBucket};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use wire::LinkId;

@@ -2,9 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
-use mesh::{Dialect, GossipContent, MeshConfig, UnicastError};
 use crate::net::{Net, Stranger, config, name, secs};
+use mesh::{Dialect, GossipContent, MeshConfig, UnicastError};
 use wire::PeerName;
 use wire::message::{Delivery, Message};
 

@@ -4,9 +4,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
-use mesh::{DirectPeer, GossipContent, MeshConfig};
 use crate::net::{Net, Stranger, config, encrypted, ip, name, secs};
+use mesh::{DirectPeer, GossipContent, MeshConfig};
 use wire::PeerName;
 use wire::handshake::Features;
 use wire::message::Message;

@@ -2,9 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
-use mesh::{MeshConfig, MeshOutput};
 use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
+use mesh::{MeshConfig, MeshOutput};
 use proptest::prelude::*;
 use wire::PeerName;
 use wire::handshake::{Features, encode_header};

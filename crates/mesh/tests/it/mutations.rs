@@ -3,15 +3,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
+use crate::net;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::time::Instant;
-use crate::net;
 use wire::LinkId;
 
-use mesh::{GossipContent, Mesh, MeshConfig, MeshOutput};
 use crate::net::{base, config, direct, encrypted, name, secs, seed};
+use mesh::{GossipContent, Mesh, MeshConfig, MeshOutput};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};

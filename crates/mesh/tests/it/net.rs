@@ -1,6 +1,5 @@
 //! Several meshes in one process: carries bytes between them in virtual time, without latency.
 
-
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

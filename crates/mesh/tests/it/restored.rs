@@ -3,13 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use mesh::{Mesh, MeshOutput};
 use crate::net::{PORT, base, direct, encrypted, ip, seed};
+use mesh::{Mesh, MeshOutput};
 use wire::LinkId;
 
 /// Header and flag in front of the public key.

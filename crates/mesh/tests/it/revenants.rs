@@ -2,10 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
+use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
 use mesh::MeshConfig;
 use mesh::status::TargetState;
-use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
 use wire::LinkId;
 use wire::handshake::Features;
 use wire::message::{Message, encode_frame};

@@ -2,10 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
 
-
 use crate::net;
-use mesh::MeshConfig;
 use crate::net::{Net, config, direct, encrypted, ip, name, secs};
+use mesh::MeshConfig;
 use proptest::prelude::*;
 use wire::PeerName;
 

@@ -1,6 +1,9 @@
 //! An allocator that counts, for tests of what must not allocate, or not keep what it did.
 
-#![allow(dead_code, reason = "each program that includes this file uses a part of it")]
+#![allow(
+    dead_code,
+    reason = "each program that includes this file uses a part of it"
+)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -2,16 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
 use std::sync::Arc;
 
 use crate::support;
+use crate::support::wireguard::{NOW, engines, table};
+use crate::support::{Buffers, Host, Run, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;
 use overlay::frame::path::Limits;
 use overlay::frame::segment::VnetHeader;
 use overlay::kind::Kind;
-use crate::support::wireguard::{NOW, engines, table};
-use crate::support::{Buffers, Host, Run, ip_frame, name, super_frame};
 use wire::ethernet::{MacAddr, checksum};
 use wireguard::inbound::Inbound;
 use wireguard::lane::Endpoint;

@@ -9,13 +9,12 @@
     reason = "an allocator is unsafe by nature; test code only"
 )]
 
-
 use crate::allocator::allocations;
+use crate::support::{Buffers, Host, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;
 use overlay::frame::path::Limits;
 use overlay::frame::receive::ReceivePath;
 use overlay::frame::segment::VnetHeader;
-use crate::support::{Buffers, Host, ip_frame, name, super_frame};
 use wire::ethernet::MacAddr;
 
 const SEGMENTS: usize = 44;

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
 use crate::support;
+use crate::support::{Buffers, Host, Run, ip_frame, name};
 use overlay::frame::capture::Left;
 use overlay::frame::counters::DropReason;
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
@@ -11,7 +11,6 @@ use overlay::kind::Kind;
 use overlay::protection::Protection;
 use overlay::sleeve::lane::{SleeveEvent, SleeveLane, SpecialKind};
 use proptest::prelude::*;
-use crate::support::{Buffers, Host, Run, ip_frame, name};
 use wire::ethernet::{EthernetView, MacAddr, fold, sum};
 use wire::sleeve::{FRAME_HEADER_BYTES, Frames, write_frame_header};
 use wire::{LinkId, PeerName};

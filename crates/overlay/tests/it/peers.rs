@@ -2,16 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::support;
+use crate::support::wireguard::{key, keys, table};
+use crate::support::{address, name};
 use overlay::kernel::{KernelTable, Way};
 use overlay::peers::Peers;
 use overlay::table::ForwardingTable;
-use crate::support::wireguard::{key, keys, table};
-use crate::support::{address, name};
 use wire::LinkId;
 
 fn usual() -> ForwardingTable {

@@ -50,28 +50,21 @@ fn flags(verb: &str) -> Vec<String> {
         .collect()
 }
 
-/// Says what was not tested, past the capture of the output.
-fn say(words: &str) {
-    let _ = writeln!(std::io::stderr(), "{words}");
-}
-
-/// Runs a program on a text; `None` if it is not installed.
-fn try_run(program: &str, arguments: &[&str], input: &str) -> Option<Output> {
-    let child = Command::new(program)
+/// Runs a program on a text.
+fn run_on(program: &str, arguments: &[&str], input: &str) -> Output {
+    let mut child = Command::new(lab::require::program(program))
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn();
-    let Ok(mut child) = child else {
-        return None;
-    };
+        .spawn()
+        .expect("it starts");
     let mut stdin = child.stdin.take().expect("piped");
     let input = input.to_owned();
     let writer = std::thread::spawn(move || stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output().expect("it ends");
     writer.join().expect("no panic").expect("it reads");
-    Some(output)
+    output
 }
 
 #[test]
@@ -88,18 +81,11 @@ fn completions_know_every_command_and_flag_and_nothing_hidden() {
         for hidden in ["supervise", "tlscacert", "awsvpc", "--local"] {
             assert!(!script.contains(hidden), "{shell}: {hidden}");
         }
-        let checked = try_run(shell, &["-n"], &script);
-        if checked.is_none() {
-            say(&format!(
-                "not checked by {shell} itself: it is not installed"
-            ));
-        }
-        if let Some(output) = checked {
-            assert!(
-                output.status.success() && output.stderr.is_empty(),
-                "{shell}: {output:?}"
-            );
-        }
+        let output = run_on(shell, &["-n"], &script);
+        assert!(
+            output.status.success() && output.stderr.is_empty(),
+            "{shell}: {output:?}"
+        );
     }
 }
 
@@ -118,9 +104,7 @@ fn bash_completes_commands_flags_and_values() {
              _weft weft \"${{COMP_WORDS[COMP_CWORD]}}\" \"${{COMP_WORDS[COMP_CWORD-1]}}\"\n\
              printf '%s\\n' \"${{COMPREPLY[@]}}\"\n"
         );
-        let Some(output) = try_run("bash", &["--norc"], &asked) else {
-            return say("skipped: completion by bash: it is not installed");
-        };
+        let output = run_on("bash", &["--norc"], &asked);
         let offered = String::from_utf8_lossy(&output.stdout).into_owned();
         assert_eq!(offered.trim(), expected, "{line}: {output:?}");
     }
@@ -166,9 +150,7 @@ fn manual_pages_are_sound_roff() {
     ] {
         let page_text = weft(page);
         assert!(page_text.is_ascii(), "{page_text}");
-        let Some(output) = try_run("groff", &["-man", "-ww", "-Tutf8"], &page_text) else {
-            return say("skipped: manual pages: groff is not installed");
-        };
+        let output = run_on("groff", &["-man", "-ww", "-Tutf8"], &page_text);
         assert!(
             output.status.success() && output.stderr.is_empty(),
             "{page:?}: {output:?}"

@@ -61,28 +61,21 @@ struct Host {
 
 impl Host {
     fn new(transcript: &Path) -> Self {
-        use std::os::unix::fs::MetadataExt;
         let name = transcript.file_stem().expect("a name").to_string_lossy();
         let directory =
             std::env::temp_dir().join(format!("weft-transcript-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a temporary directory");
         std::fs::write(directory.join("file"), "").expect("a file");
-        let owner = std::fs::metadata("/proc/self").expect("procfs").uid();
         Self {
             directory,
-            is_root: owner == 0,
+            // Without root, the other commands are still checked.
+            is_root: lab::require::root(),
         }
     }
 
     /// Gives the commands of a transcript again and returns it with what they give.
     fn replay(&self, text: &str) -> String {
         let mut told = String::new();
-        if !self.is_root {
-            let _ = writeln!(
-                std::io::stderr(),
-                "skipped: commands of a transcript: need root"
-            );
-        }
         for piece in commands(text) {
             let command = piece.lines().next().unwrap_or_default();
             let Some((prompt, line)) = command.split_at_checked(2) else {

@@ -37,12 +37,8 @@ fn launch(host: &Rc<Host>, engine: &Engine, peers: &[&str]) {
 fn docker_containers_on_two_hosts_reach_each_other() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    let Some(first) = Engine::start(&hosts[0], 1) else {
-        return;
-    };
-    let Some(second) = Engine::start(&hosts[1], 2) else {
-        return;
-    };
+    let first = Engine::start(&hosts[0], 1);
+    let second = Engine::start(&hosts[1], 2);
     launch(&hosts[0], &first, &[]);
     launch(&hosts[1], &second, &[&hosts[0].address(0)]);
     hosts.iter().for_each(|host| host.wait_established(1));
@@ -77,9 +73,7 @@ fn docker_containers_on_two_hosts_reach_each_other() {
 fn what_is_not_a_running_container_is_named_and_refused() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    let Some(engine) = Engine::start(&hosts[0], 3) else {
-        return;
-    };
+    let engine = Engine::start(&hosts[0], 3);
     launch(&hosts[0], &engine, &[]);
     engine.run_idle("stopped", &[]);
     engine.docker(&["kill", "stopped"]);
@@ -110,9 +104,7 @@ fn what_is_not_a_running_container_is_named_and_refused() {
 fn addresses_follow_the_lives_of_containers() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    let Some(engine) = Engine::start(&hosts[0], 4) else {
-        return;
-    };
+    let engine = Engine::start(&hosts[0], 4);
     let host = &hosts[0];
     launch(host, &engine, &[]);
     let attach = |name: &str| host.weft(&["attach", name]).ok().trim_end().to_owned();
@@ -162,9 +154,7 @@ fn engines_may_have_all_their_containers_in_the_bridge() {
         host.weft(&["expose", &format!("10.2.0.{number}/16")]).ok();
         let part = format!("10.2.{number}.0/24");
         let flags = ["--bridge=weave", "--fixed-cidr", &part];
-        let Some(engine) = Engine::start_with(host, &flags) else {
-            return;
-        };
+        let engine = Engine::start_with(host, &flags);
         engine.run_idle("web", &[]);
         engines.push(engine);
     }
@@ -190,9 +180,7 @@ fn engines_may_have_all_their_containers_in_the_bridge() {
 fn names_come_and_go_with_containers_that_are_attached_by_hand() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
-    let Some(engine) = Engine::start(&host, 5) else {
-        return;
-    };
+    let engine = Engine::start(&host, 5);
     host.launch(&[]);
     let arguments = host.weft(&["dns-args"]).ok();
     let arguments: Vec<&str> = arguments.split_whitespace().collect();

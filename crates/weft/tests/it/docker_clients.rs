@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use lab::docker::{IMAGE, Place};
-use lab::namespace::{is_installed, run, text};
+use lab::namespace::{run, text};
 use lab::patience::wait_until;
-use lab::skip;
 
 /// The system's, which has the SDK of the package `python3-docker`.
 const PYTHON: &str = "/usr/bin/python3";
@@ -37,10 +36,6 @@ fn both_ways(place: &Place, command: impl Fn() -> Command) -> [String; 2] {
 /// T601, T602, T603 and T604.
 #[test]
 fn programs_that_use_the_sdk_for_python_see_no_difference() {
-    let has_sdk = || run(Command::new(PYTHON).args(["-c", "import docker"]));
-    if !is_installed(PYTHON) || !has_sdk().status.success() {
-        return skip("needs the package python3-docker");
-    }
     let Some(place) = Place::new(31, &[]) else {
         return;
     };
@@ -58,9 +53,6 @@ fn programs_that_use_the_sdk_for_python_see_no_difference() {
 /// The last of T610: a client that hears that there is no such image fetches it, and asks again.
 #[test]
 fn an_image_that_is_not_there_is_pulled_through_the_proxy() {
-    if !is_installed(PYTHON) {
-        return skip("needs the package python3");
-    }
     let Some(place) = Place::new(33, &[]) else {
         return;
     };
@@ -84,15 +76,13 @@ fn an_image_that_is_not_there_is_pulled_through_the_proxy() {
     assert!(answer.ok().starts_with("10.32."));
 }
 
+/// Compose and Buildx come with the newer engine, so `.config/nextest.toml` runs this test only with that.
 #[test]
 fn compose_and_buildx_see_no_difference() {
-    let programs = ["docker-compose", "docker-buildx"];
-    if let Some(missing) = programs.into_iter().find(|name| !is_installed(name)) {
-        return skip(&format!("needs the program {missing}"));
-    }
     let Some(place) = Place::new(32, &[]) else {
         return;
     };
+    lab::require::programs(&["docker-compose", "docker-buildx"]);
     let (compose, recipe) = (
         place.directory().join("compose.yaml"),
         place.directory().join("image"),

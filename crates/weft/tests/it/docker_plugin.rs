@@ -19,15 +19,15 @@ struct Place {
 }
 
 impl Place {
-    fn new(host: &Rc<Host>, number: u8, flags: &[&str]) -> Option<Self> {
-        let engine = Engine::start(host, number)?;
+    fn new(host: &Rc<Host>, number: u8, flags: &[&str]) -> Self {
+        let engine = Engine::start(host, number);
         let place = Self {
             host: Rc::clone(host),
             engine,
             driver: format!("weft{}", next_id()),
         };
         place.launch(flags);
-        Some(place)
+        place
     }
 
     fn launch(&self, flags: &[&str]) {
@@ -91,12 +91,8 @@ impl Drop for Place {
 fn containers_on_the_network_weave_find_each_other_across_hosts_and_restarts() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    let Some(one) = Place::new(&hosts[0], 40, &[]) else {
-        return;
-    };
-    let Some(two) = Place::new(&hosts[1], 41, &[&hosts[0].address(0)]) else {
-        return;
-    };
+    let one = Place::new(&hosts[0], 40, &[]);
+    let two = Place::new(&hosts[1], 41, &[&hosts[0].address(0)]);
     let web = one.start_named("web");
     let client = two.start_named("client");
     assert!(web.starts_with("10.32.") && client != web, "{web} {client}");
@@ -142,9 +138,7 @@ fn containers_on_the_network_weave_find_each_other_across_hosts_and_restarts() {
 fn nobody_hangs_on_the_driver_of_a_daemon_that_died() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
-    let Some(place) = Place::new(&host, 43, &["--no-restart"]) else {
-        return;
-    };
+    let place = Place::new(&host, 43, &["--no-restart"]);
     let engine = &place.engine;
     place.start("web", "weave", &[]);
     host.kill_daemon();
@@ -169,9 +163,7 @@ fn the_driver_of_cluster_networks_says_what_it_is() {
     let host = lab.host("a");
     let socket = host.path("run/global.sock");
     let socket = socket.to_string_lossy();
-    let Some(_place) = Place::new(&host, 44, &["--plugin-socket", &socket]) else {
-        return;
-    };
+    let _place = Place::new(&host, 44, &["--plugin-socket", &socket]);
     let ask = |call: &str| {
         let url = format!("http://driver/{call}");
         let words = [
@@ -199,9 +191,7 @@ fn the_driver_of_cluster_networks_says_what_it_is() {
 fn a_network_may_have_its_own_subnet_addresses_and_multicast() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
-    let Some(place) = Place::new(&host, 42, &["--ipalloc-range", "10.32.0.0/12"]) else {
-        return;
-    };
+    let place = Place::new(&host, 42, &["--ipalloc-range", "10.32.0.0/12"]);
     let create = |name: &str, options: &[&str]| {
         let driver = ["network", "create", "--driver", &place.driver];
         let ipam = ["--ipam-driver", &place.driver];

@@ -4,7 +4,6 @@
 use lab::docker::{Engine, IMAGE, Place};
 use lab::namespace::{run, text};
 use lab::patience::wait_until;
-use lab::skip;
 
 /// F1, F2, F6 and T615.
 #[test]
@@ -281,7 +280,10 @@ fn starts_with_a_body_keep_a_container_in_the_network() {
         let (status, answer) =
             engine.request("POST", &format!("/v1.18/containers/{name}/start"), body);
         if status == 400 && answer.contains("client version 1.18 is too old") {
-            return skip("engines of today take no such starts, and say so themselves");
+            // Docker 25 and later refuse such a start. The proxy must not start the container either.
+            let state = engine.docker(&["inspect", "-f", "{{.State.Status}}", &name]);
+            assert_eq!(state, "created", "{body}");
+            continue;
         }
         assert_eq!(status, 204, "{body}: {answer}");
         let address = engine.docker(&["exec", &name, "ip", "-4", "-o", "addr", "show", "ethwe"]);

@@ -10,8 +10,8 @@ use lab::host::Host;
 use lab::namespace::text;
 use lab::patience::{holds_for, wait_for};
 
-/// Engines on all hosts; `None`, loudly, where that cannot be.
-fn engines(hosts: &[Rc<Host>], first: u8) -> Option<Vec<Engine>> {
+/// Engines on all hosts.
+fn engines(hosts: &[Rc<Host>], first: u8) -> Vec<Engine> {
     let numbered = (first..).zip(hosts);
     numbered
         .map(|(number, host)| Engine::start(host, number))
@@ -23,9 +23,7 @@ fn engines(hosts: &[Rc<Host>], first: u8) -> Option<Vec<Engine>> {
 fn containers_on_three_hosts_find_and_reach_each_other() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
-    let Some(engines) = engines(&hosts, 80) else {
-        return;
-    };
+    let engines = engines(&hosts, 80);
     hosts[1].launch(&[]);
     hosts[0].join(&[&hosts[1]]);
     hosts[2].join(&[&hosts[1]]);
@@ -57,9 +55,7 @@ fn containers_on_three_hosts_find_and_reach_each_other() {
 fn a_container_waits_for_its_address_until_another_host_returns() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
-    let Some(engines) = engines(&hosts[..1], 83) else {
-        return;
-    };
+    let engines = engines(&hosts[..1], 83);
     let flags = ["--ipalloc-init", "consensus=2"];
     hosts[0].launch(&flags);
     let words = [

@@ -34,9 +34,7 @@ fn containers_whose_users_are_others_on_the_host_join() {
         "--userns-remap",
         "nobody:nogroup",
     ];
-    let Some(engine) = Engine::start_with(&host, &flags) else {
-        return;
-    };
+    let engine = Engine::start_with(&host, &flags);
     // As the daemon makes it.
     let private = Permissions::from_mode(0o700);
     std::fs::set_permissions(host.path("state"), private).expect("it is ours");

@@ -28,9 +28,9 @@ struct Place {
 
 impl Place {
     fn new(number: u8) -> Option<Self> {
-        let lab = Lab::plain().filter(|_| names::can_ask())?;
+        let lab = Lab::plain()?;
         let [host] = lab.hosts(["a"]);
-        let engine = Engine::start(&host, number)?;
+        let engine = Engine::start(&host, number);
         let recorded = host.path("recorded.db");
         std::fs::write(&recorded, DATABASE).expect("written");
         let flags = format!(

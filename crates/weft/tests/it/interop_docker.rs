@@ -58,9 +58,7 @@ fn containers_of_docker_and_of_originals_find_and_reach_each_other_by_name() {
     let mut engines = Vec::new();
     for (index, host) in [(0, first), (2, last)] {
         let number = 50 + u8::try_from(index).expect("a small number");
-        let Some(engine) = Engine::start(host, number) else {
-            return;
-        };
+        let engine = Engine::start(host, number);
         engines.push(engine);
         // Now it knows where its engine is.
         mix.peers[index].stop();

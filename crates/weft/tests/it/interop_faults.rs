@@ -38,9 +38,6 @@ fn an_original_hears_groups_over_narrow_underlays_and_a_relay() {
 
 #[test]
 fn an_original_without_udp_in_one_direction_is_named_and_gone_around() {
-    if !namespace::is_installed("nft") {
-        return lab::skip("needs the program nft");
-    }
     for (deaf, reason) in [
         (0, "reason=udp-to-peer-blocked"),
         (1, "reason=udp-from-peer-blocked"),

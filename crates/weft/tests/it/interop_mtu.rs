@@ -40,9 +40,6 @@ fn narrowing(is_encrypted: bool, overhead: usize) {
     let Some(binary) = find_original() else {
         return;
     };
-    if !namespace::is_installed("nft") {
-        return lab::skip("needs the program nft");
-    }
     let Some(lab) = Lab::plain() else { return };
     let [a, router, b] = ["a", "r", "b"].map(|name| lab.host(name));
     lab.network("192.168.71", &[&a, &router]);

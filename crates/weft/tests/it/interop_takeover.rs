@@ -41,7 +41,7 @@ struct Guest {
 
 impl Place {
     fn new(host: &Rc<Host>, number: u8, programs: (&Path, &Path)) -> Option<Self> {
-        let (engine, server) = (Engine::start(host, number)?, format!("172.21.{number}.1"));
+        let (engine, server) = (Engine::start(host, number), format!("172.21.{number}.1"));
         let socket = format!("/run/docker/plugins/weave{}.sock", next_id());
         let flags = format!(
             "--name {} --nickname {} --ipalloc-range 10.32.0.0/12 --dns-listen-address {server}:53 --proxy -H {PROXY} --no-rewrite-hosts \
@@ -126,8 +126,8 @@ fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_ta
     let Some((router, lab)) = find_original().zip(Lab::encrypted()) else {
         return;
     };
-    let Some(wait) = std::env::var_os("WEFT_PEER_WAIT").map(PathBuf::from) else {
-        return lab::skip("needs WEFT_PEER_WAIT, the path of the original's wait program");
+    let Some(wait) = lab::require::given("WEFT_PEER_WAIT") else {
+        return;
     };
     let hosts = lab.hosts(["a", "b", "c"]);
     let places = hosts

@@ -151,9 +151,8 @@ fn members_of_the_control_group_may_do_what_root_may() {
     let Some(lab) = Lab::plain() else { return };
     let groups = std::fs::read_to_string("/etc/group").expect("a host has groups");
     let number = format!(":{NOBODY}:");
-    let Some(line) = groups.lines().find(|line| line.contains(&number)) else {
-        return lab::skip("needs a group with the number 65534");
-    };
+    let line = groups.lines().find(|line| line.contains(&number));
+    let line = line.expect("/etc/group has the group of the user nobody");
     let group = line.split(':').next().expect("a name");
     let host = lab.host("a");
     let answer = host.try_launch(&["--control-group", "no-such-group"]);

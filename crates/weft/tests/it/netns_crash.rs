@@ -218,16 +218,14 @@ fn assert_nothing_left(host: &Host, interfaces: &[String], containers: &[&Contai
             Vec::<String>::new()
         );
     }
-    if lab::namespace::is_installed("nft") {
-        let spaces = containers.iter().map(|container| &container.namespace);
-        for space in spaces.chain([&host.namespace]) {
-            assert_eq!(
-                space.run("nft", &["list", "ruleset"]),
-                "",
-                "{}",
-                space.name()
-            );
-        }
+    let spaces = containers.iter().map(|container| &container.namespace);
+    for space in spaces.chain([&host.namespace]) {
+        assert_eq!(
+            space.run("nft", &["list", "ruleset"]),
+            "",
+            "{}",
+            space.name()
+        );
     }
     for part in ["state", "run"] {
         let entries = std::fs::read_dir(host.path(part)).into_iter().flatten();

@@ -10,16 +10,13 @@ use std::rc::Rc;
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::names::{
-    Resolver, can_ask, dig, expose, getent, name, resolving, short, status, wait_answer, write_list,
+    Resolver, dig, expose, getent, name, resolving, short, status, wait_answer, write_list,
 };
 use lab::namespace::{run, text};
 use lab::patience::{Stopwatch, wait_for};
 
 /// A lab for names, if there can be one.
 fn lab() -> Option<Lab> {
-    if !can_ask() {
-        return None;
-    }
     Lab::plain()
 }
 

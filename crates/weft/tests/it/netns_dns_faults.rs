@@ -13,8 +13,8 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::names::{Resolver, can_ask, dig, expose, name, resolving, short, status, write_list};
-use lab::namespace::{Namespace, is_installed, run, text};
+use lab::names::{Resolver, dig, expose, name, resolving, short, status, write_list};
+use lab::namespace::{Namespace, run, text};
 use lab::patience::{LONG, wait_for, wait_until};
 use lab::troubles::wait_trouble;
 
@@ -39,9 +39,6 @@ struct Scene {
 
 impl Scene {
     fn new(servers: &[&str]) -> Option<Self> {
-        if !can_ask() {
-            return None;
-        }
         let lab = Lab::plain()?;
         let host = lab.host("a");
         let list = lab.directory().join("list");
@@ -84,11 +81,8 @@ impl Scene {
 }
 
 /// Builds the program that looks names up, with a compiler for one of the C libraries.
-fn build(lab: &Lab, compiler: &str) -> Option<PathBuf> {
-    if !is_installed(compiler) {
-        lab::skip(&format!("needs the program {compiler}"));
-        return None;
-    }
+fn build(lab: &Lab, compiler: &str) -> PathBuf {
+    lab::require::program(compiler);
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/netns_dns_faults/resolve.c");
     let program = lab.directory().join(format!("resolve-{compiler}"));
     let output = run(Command::new(compiler)
@@ -96,7 +90,7 @@ fn build(lab: &Lab, compiler: &str) -> Option<PathBuf> {
         .arg(&program)
         .arg(source));
     assert!(output.status.success(), "{}", text(&output.stderr));
-    Some(program)
+    program
 }
 
 /// Counts datagrams that leave a namespace for port 53.
@@ -144,9 +138,7 @@ fn no_question_of_a_c_library_is_ever_asked_twice() {
     let Some(scene) = Scene::new(&[]) else { return };
     let list = format!("nameserver {}\n", scene.server);
     for compiler in ["cc", "musl-gcc"] {
-        let Some(program) = build(&scene.lab, compiler) else {
-            continue;
-        };
+        let program = build(&scene.lab, compiler);
         let from = &scene.container.namespace;
         let trial = std::env::var(TRIAL).map(|count| count.parse().expect("a number"));
         let lookups = trial.clone().unwrap_or(LOOKUPS);
@@ -316,9 +308,6 @@ fn a_list_that_leads_back_is_noticed_and_named() {
 
 #[test]
 fn names_are_answered_where_containers_are_and_move_with_them() {
-    if !can_ask() {
-        return;
-    }
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     host.launch(&["--docker-bridge", "dock"]);
@@ -362,9 +351,6 @@ fn add_bridge(host: &Host) {
 
 #[test]
 fn beside_docker_attached_namespaces_can_ask_once_the_host_is_exposed_and_are_told_so() {
-    if !can_ask() {
-        return;
-    }
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     add_bridge(&host);
@@ -395,9 +381,6 @@ fn beside_docker_attached_namespaces_can_ask_once_the_host_is_exposed_and_are_to
 
 #[test]
 fn a_port_that_is_taken_is_named_and_used_when_it_is_free() {
-    if !can_ask() {
-        return;
-    }
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     let other = Resolver::start(&lab, &host.namespace, "127.0.0.1", &[]);

@@ -10,7 +10,6 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::namespace::is_installed;
 use lab::patience::{during, wait_until};
 use lab::traffic::{Listener, assert_heard_once, assert_pings, ping, transfer, wait_ping};
 use serde_json::Value;
@@ -157,9 +156,7 @@ fn fail_over(path: &str, port: u16, first: &str, second: &str) {
 #[test]
 fn each_start_has_a_new_static_key_that_is_on_no_disk_and_that_wg_shows() {
     let Some(lab) = Lab::encrypted() else { return };
-    if !is_installed("wg") {
-        return lab::skip("needs wireguard-tools");
-    }
+    lab::require::program("wg");
     let hosts = lab.hosts(["a", "b"]);
     let program = lab.directory().join("weft");
     let install = || {

@@ -496,16 +496,15 @@ fn vxlan_in_the_name_and_from_the_address_of_a_neighbour_that_encrypts_is_not_le
 fn programs_that_would_carry_nothing_are_not_missed() {
     let Some(lab) = Lab::encrypted() else { return };
     let host = lab.host("a");
-    if host.namespace.within(linux::ipsec::probe).is_ok() {
-        return lab::skip("this kernel has IPsec, by which they would carry");
-    }
+    // With IPsec the programs would carry traffic to Weave Net peers, so their port is missed.
+    let has_ipsec = host.namespace.within(linux::ipsec::probe).is_ok();
     host.set_environment("WEFT_WIREGUARD", "userspace");
     let taken = || std::net::UdpSocket::bind("0.0.0.0:6784").expect("free");
     let _taken = host.namespace.within(taken);
     host.launch(&[]);
     let status = host.weft(&["status"]).ok();
-    assert!(!status.contains("6784"), "{status}");
-    assert!(!meddling::shell(&host, "nft list tables").contains("guard"));
+    assert_eq!(status.contains("6784"), has_ipsec, "{status}");
+    assert!(has_ipsec || !meddling::shell(&host, "nft list tables").contains("guard"));
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
 
 #[test]
 fn a_relay_is_upgraded_and_names_and_addresses_are_there_all_the_time() {
-    let Some(lab) = Lab::encrypted().filter(|_| names::can_ask()) else {
+    let Some(lab) = Lab::encrypted() else {
         return;
     };
     let [a, b, c] = lab.line(["a", "b", "c"]);

@@ -85,9 +85,6 @@ fn requests_for_other_hosts_are_refused() {
         let url = format!("http://{CONTROL}/status");
         host.namespace.run("curl", &[&code[..], &[&url]].concat())
     };
-    if !lab::namespace::is_installed("curl") {
-        return lab::skip("needs the program curl");
-    }
     assert_eq!(curl("Host: localhost:6784"), "200");
     assert_eq!(curl("Host: evil.example"), "403");
     assert_eq!(curl("Origin: http://evil.example"), "403");

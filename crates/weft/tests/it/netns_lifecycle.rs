@@ -187,9 +187,7 @@ fn reset_leaves_nothing_behind() {
         container.namespace.interfaces("ethwe"),
         Vec::<String>::new()
     );
-    if lab::namespace::is_installed("nft") {
-        assert_eq!(host.namespace.run("nft", &["list", "ruleset"]), "");
-    }
+    assert_eq!(host.namespace.run("nft", &["list", "ruleset"]), "");
     let left: Vec<_> = std::fs::read_dir(host.path("state"))
         .map(|entries| entries.flatten().map(|entry| entry.file_name()).collect())
         .unwrap_or_default();

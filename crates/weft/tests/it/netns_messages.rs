@@ -9,12 +9,11 @@ use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 
+use lab::Lab;
 use lab::control::request;
 use lab::host::{Answer, Host};
-use lab::namespace::is_installed;
 use lab::patience::wait_for;
 use lab::traffic::{transfer, wait_ping};
-use lab::{Lab, skip};
 
 #[test]
 fn both_ends_say_that_their_passphrases_differ() {
@@ -248,15 +247,7 @@ fn assert_one_line(host: &Host, before: usize, what: &str, field: &str) {
 }
 
 fn assert_linted(lab: &Lab, metrics: &str) {
-    let unpacked =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/promtool/usr/bin/promtool");
-    let mut promtool = if unpacked.is_file() {
-        Command::new(unpacked)
-    } else if is_installed("promtool") {
-        Command::new("promtool")
-    } else {
-        return skip("needs promtool, which `cargo xtask test` fetches");
-    };
+    let mut promtool = Command::new(lab::require::program("promtool"));
     let file = lab.directory().join("metrics");
     std::fs::write(&file, metrics).expect("the lab's directory is writable");
     promtool

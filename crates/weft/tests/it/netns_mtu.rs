@@ -308,19 +308,8 @@ fn wait_arrival(from: &Namespace, address: &str, options: &[&str]) {
     });
 }
 
-fn nft_works() -> bool {
-    let works = namespace::is_installed("nft");
-    if !works {
-        lab::skip("needs the program nft");
-    }
-    works
-}
-
 /// Every link becomes narrower under load, one after the other.
 fn shrink(underlay: Underlay, tunnel: Tunnel, is_silent: bool, steps: &[(Link, usize)]) {
-    if !nft_works() {
-        return;
-    }
     let Some(path) = Path::new(underlay, tunnel, [WIDE; 3]) else {
         return;
     };
@@ -341,9 +330,6 @@ const NARROW_IPV6: [(Link, usize); 2] = [(Middle, 1500), (Right, 1280)];
 
 /// A path that was narrow from the start becomes wide under load.
 fn grow(tunnel: Tunnel, is_silent: bool, links: [usize; 3], steps: &[(Link, usize)]) {
-    if !nft_works() {
-        return;
-    }
     let Some(path) = Path::new(Underlay::Ipv4, tunnel, links) else {
         return;
     };

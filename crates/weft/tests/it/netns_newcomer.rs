@@ -7,7 +7,7 @@ use std::sync::mpsc::channel;
 
 use lab::Lab;
 use lab::host::{Answer, Container, Host};
-use lab::namespace::{is_installed, run, signal};
+use lab::namespace::{run, signal};
 use lab::patience::{LONG, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -296,9 +296,7 @@ fn ps_has_a_header_on_a_terminal_only_and_refuses_what_nobody_knows() {
         unknown.code == 1 && unknown.err.contains("nobody-knows-it"),
         "{unknown:?}"
     );
-    if !is_installed("script") {
-        return lab::skip("needs the program script");
-    }
+    lab::require::program("script");
     let line = format!("{WEFT} ps");
     let shown = Answer::new(&run(&mut by(
         &host,
@@ -475,13 +473,9 @@ fn the_log_in_json_is_an_object_a_line_and_the_report_ends_with_a_line_end() {
         host.weft(&["report", "-f", "{{.Router.Port}}"]).ok(),
         "6783"
     );
-    if is_installed("script") {
-        let line = format!("{WEFT} report -f '{{{{.Router.Port}}}}'");
-        let on_terminal = run(&mut by(&host, "script", &["-qec", &line, "/dev/null"]));
-        assert_eq!(Answer::new(&on_terminal).ok(), "6783\r\n");
-    } else {
-        lab::skip("needs the program script");
-    }
+    let line = format!("{WEFT} report -f '{{{{.Router.Port}}}}'");
+    let on_terminal = run(&mut by(&host, "script", &["-qec", &line, "/dev/null"]));
+    assert_eq!(Answer::new(&on_terminal).ok(), "6783\r\n");
     host.kill_everything();
     wait_until("the log of a dead daemon", || host.weft(&["log"]).code == 0);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::{Answer, Host};
-use lab::names::{Resolver, can_ask, resolving};
+use lab::names::{Resolver, resolving};
 use lab::namespace::{Namespace, run};
 use lab::patience::wait_for;
 use lab::service::Service;
@@ -59,9 +59,6 @@ fn resolver(at: &Namespace, reply: Reply) -> Option<Service> {
 /// Only a resolver that knows better refuses a launch, and only one that would be alone.
 #[test]
 fn whatever_resolvers_say_a_launch_is_refused_only_where_its_one_peer_does_not_exist() {
-    if !can_ask() {
-        return;
-    }
     std::thread::scope(|scope| {
         let replies = [Reply::Closed, Reply::Silence, SERVER_FAILURE, REFUSED];
         for reply in replies.into_iter().chain([NO_SUCH_NAME, NO_ADDRESS]) {
@@ -137,9 +134,6 @@ fn launch_resolving(lab: &Lab, host: &Host, list: &str, arguments: &[&str]) -> A
 #[test]
 fn peers_given_by_names_that_nobody_could_look_up_are_remembered() {
     let Some(lab) = Lab::plain() else { return };
-    if !can_ask() {
-        return;
-    }
     let host = lab.host("a");
     let launch = |arguments: &[&str]| launch_resolving(&lab, &host, LIST, arguments);
     let names = ["one.example", "two.example"];
@@ -154,9 +148,6 @@ fn peers_given_by_names_that_nobody_could_look_up_are_remembered() {
 #[test]
 fn a_peer_whose_name_gets_other_addresses_is_found_again() {
     let Some(lab) = Lab::plain() else { return };
-    if !can_ask() {
-        return;
-    }
     let hosts = lab.hosts(["a", "b"]);
     let ipv6 = ["address", "add", "fd77::2/64", "dev", "eth0", "nodad"];
     hosts[1].namespace.ip(&ipv6);

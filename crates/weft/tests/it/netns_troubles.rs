@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::host::{Answer, Host};
-use lab::namespace::{is_installed, run, signal};
+use lab::namespace::{run, signal};
 use lab::patience::wait_for;
 use lab::traffic::wait_ping;
 use lab::troubles::{wait_over, wait_trouble};
@@ -44,14 +44,6 @@ fn pair(lab: &Lab) -> [Rc<Host>; 2] {
     hosts[1].join(&[&hosts[0]]);
     hosts.iter().for_each(|host| host.wait_established(1));
     hosts
-}
-
-fn has(program: &str) -> bool {
-    let is_there = is_installed(program);
-    if !is_there {
-        lab::skip(&format!("needs the program {program}"));
-    }
-    is_there
 }
 
 #[test]
@@ -154,7 +146,7 @@ fn a_stranger_that_has_the_name_of_the_bridge_is_named_until_it_is_gone() {
 
 #[test]
 fn a_firewall_that_cannot_be_put_right_is_named_until_it_can() {
-    let Some(lab) = Lab::plain().filter(|_| has("nft")) else {
+    let Some(lab) = Lab::plain() else {
         return;
     };
     let host = lab.host("a");
@@ -180,7 +172,7 @@ fn a_firewall_that_cannot_be_put_right_is_named_until_it_can() {
 
 #[test]
 fn clocks_that_are_a_day_apart_are_named_at_both_ends() {
-    let Some(lab) = Lab::plain().filter(|_| has("gcc")) else {
+    let Some(lab) = Lab::plain() else {
         return;
     };
     let library = lab.directory().join("tomorrow.so");
@@ -229,7 +221,7 @@ fn steps(guide: &str) -> Vec<Step<'_>> {
 /// The hosts of the guide begin with its trouble: a firewall on the second drops UDP.
 #[test]
 fn every_command_of_the_guide_says_what_the_guide_says_and_the_last_finds_all_well() {
-    let Some(lab) = Lab::encrypted().filter(|_| has("nft")) else {
+    let Some(lab) = Lab::encrypted() else {
         return;
     };
     let hosts = lab.hosts(["a", "b"]);

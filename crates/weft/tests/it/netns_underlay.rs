@@ -65,9 +65,6 @@ fn refuse_dialling(host: &Host) {
 }
 
 fn one_way(lab: &Lab) {
-    if !nft_works() {
-        return;
-    }
     let hosts = lab.hosts(["a", "b"]);
     refuse_dialling(&hosts[0]);
     hosts[0].launch(&[&hosts[1].address(0)]);
@@ -79,14 +76,6 @@ fn one_way(lab: &Lab) {
             .contains("-> 192.168.77.2:6783")
     );
     assert_pair_works(&pair(lab, &hosts));
-}
-
-fn nft_works() -> bool {
-    let works = namespace::is_installed("nft");
-    if !works {
-        lab::skip("needs the program nft");
-    }
-    works
 }
 
 /// F19: peers of which only one can dial the other.
@@ -103,9 +92,6 @@ fn one_direction_of_dialling_is_enough_encrypted() {
 }
 
 fn translated(lab: &Lab, path: &str) {
-    if !nft_works() {
-        return;
-    }
     let hosts = ["a", "b"].map(|name| lab.host(name));
     let router = lab.host("router");
     lab.network("192.168.50", &[&hosts[0], &router]);
@@ -228,9 +214,6 @@ fn the_rest_of_a_triangle_carries_what_a_cut_side_carried() {
 /// F52: a firewall that lets UDP through one way only, towards who dialled and away from it.
 #[test]
 fn a_side_of_a_triangle_without_udp_in_one_direction_is_named_and_gone_around() {
-    if !nft_works() {
-        return;
-    }
     for (deaf, other) in [(1, 0), (0, 1)] {
         for lab in [Lab::encrypted(), Lab::plain()] {
             let Some(lab) = lab else { return };
@@ -301,9 +284,6 @@ fn drop_longer(host: &Host, hook: &str, limit: &str) {
 }
 
 fn past_a_filter(limit: &str, offload: &str) {
-    if !nft_works() {
-        return;
-    }
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
     for (host, hook) in hosts.iter().zip(["input", "output"]) {
@@ -340,9 +320,6 @@ fn a_firewall_that_begins_to_drop_batches_is_noticed_while_data_flows() {
 }
 
 fn past_a_late_filter(network: &str, filter: usize, hook: &str) {
-    if !nft_works() {
-        return;
-    }
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = ["a", "b"].map(|name| lab.host(name));
     lab.network(network, &[&hosts[0], &hosts[1]]);
@@ -361,9 +338,6 @@ fn past_a_late_filter(network: &str, filter: usize, hook: &str) {
 /// Behind a firewall that lets in answers alone, so all has to come from the address that was dialled.
 #[test]
 fn a_host_answers_from_whichever_of_its_addresses_it_was_reached_at() {
-    if !nft_works() {
-        return;
-    }
     for (network, second) in [("192.168.95", "192.168.95.100"), ("fd78::", "fd78::100")] {
         let Some(lab) = Lab::encrypted() else { return };
         let hosts = ["a", "b"].map(|name| lab.host(name));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::Host;
-use lab::namespace::{Namespace, is_installed, run, signal, text};
+use lab::namespace::{Namespace, run, signal, text};
 use lab::order::assert_order;
 use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, assert_pings, ping, transfer, wait_ping};
@@ -118,13 +118,10 @@ fn wg(host: &Host, words: &[&str], input: &str) -> String {
     text(&output.stdout).trim().to_owned()
 }
 
-/// A lab with two hosts, if `wg` is there.
+/// A lab with two hosts.
 fn hosts(lab: Option<Lab>) -> Option<(Lab, [Rc<Host>; 2])> {
     let lab = lab?;
-    if !is_installed("wg") {
-        lab::skip("needs wireguard-tools");
-        return None;
-    }
+    lab::require::program("wg");
     let hosts = lab.hosts(["a", "b"]);
     Some((lab, hosts))
 }
@@ -348,6 +345,12 @@ fn what_cannot_be_done_is_said_and_changes_nothing() {
     assert_eq!(wg(&hosts[0], &["showconf", &one.name], ""), before);
 }
 
+/// Runs `wg-quick`, which prefers the kernel's WireGuard, as if the kernel had none.
+const WG_QUICK_IN_USERSPACE: &str = r#"mount -t tmpfs tmpfs /sys/module
+ip() { [[ $* != "link add "*" type wireguard" ]] && command ip "$@"; }
+export -f ip
+exec wg-quick "$@""#;
+
 #[test]
 fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_again() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
@@ -375,9 +378,9 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
     );
     std::fs::write(&file, text).expect("written");
     let quick = |what: &str| {
-        let mut command = hosts[0].namespace.command("wg-quick");
+        let mut command = hosts[0].namespace.command("bash");
         command
-            .arg(what)
+            .args(["-ec", WG_QUICK_IN_USERSPACE, "bash", what])
             .arg(&file)
             .env("WG_QUICK_USERSPACE_IMPLEMENTATION", &program);
         let output = run(&mut command);
@@ -388,9 +391,7 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
         );
     };
     quick("up");
-    if one.pids().is_empty() {
-        lab::skip("wg-quick prefers this kernel's own WireGuard");
-    }
+    assert!(!one.pids().is_empty(), "weft-wg serves the interface");
     let mark = wg(&hosts[0], &["show", &one.name, "fwmark"], "");
     assert!(mark.starts_with("0x"), "{mark}");
     let way = |marked: &[&str]| host.ip(&[&["route", "get", "192.168.90.1"], marked].concat());
@@ -653,10 +654,8 @@ fn boringtun_is_a_peer_like_any_other() {
 /// Somebody else's program serves the other end: both protocols inside and outside, a pre-shared key, ports that change at both ends,
 /// and a new session in the middle of much traffic.
 fn assert_is_a_peer(variable: &str) {
-    let Some(program) = std::env::var_os(variable) else {
-        return lab::skip(&format!(
-            "set {variable} to the path of a program that takes an interface's name"
-        ));
+    let Some(program) = lab::require::given(variable) else {
+        return;
     };
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;

@@ -1,6 +1,5 @@
 //! Whole conversations between interfaces in virtual time, over a network that loses, delays and repeats.
 
-
 use std::time::Duration;
 
 use crate::scene::{Fate, Scene, Wire, mins, secs};

@@ -5,7 +5,6 @@
     reason = "an allocator is unsafe by nature; test code only"
 )]
 
-
 use crate::allocator::{allocations, held_bytes};
 use crate::scene::{Scene, mins, secs};
 use wireguard::message::{DATA_HEAD_BYTES, Kind};

@@ -1,6 +1,5 @@
 //! Interfaces on one network: each with its control half and what its threads do, driven by one clock.
 
-
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

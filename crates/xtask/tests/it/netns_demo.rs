@@ -21,10 +21,7 @@ const WAITING: &str = "A cut cable is only silent";
 
 #[test]
 fn signals_leave_nothing_behind_also_while_docker_containers_run() {
-    let Some(name) = name_for(
-        "signals_leave_nothing_behind_also_while_docker_containers_run",
-        "s",
-    ) else {
+    let Some(name) = name_for("s") else {
         return;
     };
     for (signal, moments) in [
@@ -46,8 +43,7 @@ fn signals_leave_nothing_behind_also_while_docker_containers_run() {
 
 #[test]
 fn a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name() {
-    let test = "a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name";
-    let Some(name) = name_for(test, "t") else {
+    let Some(name) = name_for("t") else {
         return;
     };
     let mut first = Demo::start(&name, &[]);
@@ -68,7 +64,7 @@ fn a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name() {
 
 #[test]
 fn a_terminal_gets_colour_unless_no_color_is_set() {
-    let Some(name) = name_for("a_terminal_gets_colour_unless_no_color_is_set", "c") else {
+    let Some(name) = name_for("c") else {
         return;
     };
     let line = format!("'{XTASK}' demo --name {name} --weft /nonexistent");
@@ -84,8 +80,7 @@ fn a_terminal_gets_colour_unless_no_color_is_set() {
 
 #[test]
 fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
-    let test = "a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed";
-    let Some(name) = name_for(test, "k") else {
+    let Some(name) = name_for("k") else {
         return;
     };
     let mut demo = Demo::start(&name, &["--keep"]);
@@ -200,20 +195,14 @@ fn weft() -> PathBuf {
     Path::new(XTASK).with_file_name("weft")
 }
 
-/// A name that no other demo has, if the test can run.
-fn name_for(test: &str, letter: &str) -> Option<String> {
-    let why = if fs::metadata("/proc/self").is_ok_and(|own| own.uid() != 0) {
-        "needs root"
-    } else if !weft().exists() {
-        "needs weft to be built"
-    } else if !paste("", "type ip ping tcpdump script").0 {
-        "needs ip, ping, tcpdump and script"
-    } else {
-        return Some(format!("{letter}{}", std::process::id()));
-    };
-    // Not by the macro, whose words the harness would swallow.
-    let _ = io::stderr().write_all(format!("skipped: {test}: {why}\n").as_bytes());
-    None
+/// A name that no other demo has; `None`, and the test is skipped, without root.
+fn name_for(letter: &str) -> Option<String> {
+    if !lab::require::root() {
+        return None;
+    }
+    lab::require::programs(&["ip", "ping", "tcpdump", "script"]);
+    assert!(weft().exists(), "weft is not built; use `cargo xtask test`");
+    Some(format!("{letter}{}", std::process::id()))
 }
 
 /// The commands in what a demo said, as a person would copy them, each with its output.

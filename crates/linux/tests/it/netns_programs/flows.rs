@@ -7,8 +7,8 @@ use lab::patience::wait_until;
 use wire::PeerName;
 
 use super::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};
-use crate::support::Space;
 use super::{has_tcx, with_rig};
+use crate::support::Space;
 
 const TRIES: usize = 200;
 

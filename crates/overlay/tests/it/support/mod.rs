@@ -1,6 +1,9 @@
 //! Hosts without sockets: a line 1 - 2 - 3, and as many more peers as wanted.
 
-#![allow(dead_code, reason = "each program that includes this file uses a part of it")]
+#![allow(
+    dead_code,
+    reason = "each program that includes this file uses a part of it"
+)]
 
 pub(crate) mod wireguard;
 

@@ -16,10 +16,7 @@ fn has_shortcuts() -> bool {
         .split('.')
         .map_while(|part| part.parse::<u32>().ok())
         .ge([6, 6]);
-    if !is_new {
-        lab::skip("shortcuts need Linux 6.6");
-    }
-    is_new
+    lab::require::kernel("TCX (Linux 6.6)", is_new)
 }
 
 /// Keeps the first container busy until its frames go past the bridge both ways, or neither.

@@ -1,10 +1,8 @@
 //! W12: programs that manage interfaces take ours for an ordinary one.
 
-use std::path::Path;
 use std::process::Stdio;
 
 use super::{Interface, hosts, pair};
-use lab::namespace::is_installed;
 use lab::patience::wait_until;
 use lab::traffic::wait_ping;
 use lab::{self, Lab};
@@ -34,9 +32,6 @@ fn ifupdown_gives_an_interface_its_address_and_takes_it_away() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
     };
-    if !is_installed("ifup") {
-        return lab::skip("needs ifupdown");
-    }
     let [one, _other] = pair(&lab, &hosts, "192.168.77.2:1002");
     let file = hosts[0].path("interfaces");
     let text = format!("iface {} inet static\n address {ADDRESS}\n", one.name);
@@ -51,8 +46,8 @@ fn ifupdown_gives_an_interface_its_address_and_takes_it_away() {
         &one.name,
     ];
     assert_is_managed(&one, |is_up| {
-        let program = if is_up { "ifup" } else { "ifdown" };
-        hosts[0].namespace.run(program, &options);
+        let program = lab::require::program(if is_up { "ifup" } else { "ifdown" });
+        hosts[0].namespace.run(&program.to_string_lossy(), &options);
     });
 }
 
@@ -61,9 +56,7 @@ fn networkd_gives_an_interface_its_address_and_takes_it_away() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
     };
-    if !Path::new(NETWORKD).exists() {
-        return lab::skip("needs systemd-networkd");
-    }
+    lab::require::program(NETWORKD);
     let [one, _other] = pair(&lab, &hosts, "192.168.77.2:1002");
     // It sees neither the machine's configuration nor its bus, and waits for no udev where /sys is read-only.
     let script = format!(
