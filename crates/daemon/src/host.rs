@@ -21,7 +21,7 @@ use linux::netlink::LinkError;
 use report::troubles::Kind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
-use wire::{Cidr, Gather as _};
+use wire::Cidr;
 
 use crate::clock;
 use crate::store::{Store, StoreError};
@@ -183,7 +183,7 @@ impl Host {
         let mut exposed: BTreeMap<Cidr, bool> = remembered
             .iter()
             .filter_map(|record| Some((record.address.parse().ok()?, record.masquerade)))
-            .gather();
+            .collect();
         if linux::bridge::bridge_state(&bridge.name)?.is_some() {
             for cidr in linux::expose::exposed_addresses(&bridge.name)? {
                 // An address somebody else gave the bridge is one the original would expose.

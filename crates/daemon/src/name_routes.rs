@@ -16,7 +16,7 @@ use host::Ident;
 use names::{Add, Entry, Hostname, Remove};
 use node::Register;
 use serde::Serialize;
-use wire::{Cidr, Gather as _};
+use wire::Cidr;
 
 use crate::attach::{Done, Found, Resident};
 use crate::dns::Dns;
@@ -317,7 +317,7 @@ impl App {
         let bridge = Ident::Bridge.to_string();
         let mut there: BTreeSet<(String, Ipv4Addr)> = exposed
             .map(|cidr| (bridge.clone(), cidr.address()))
-            .gather();
+            .collect();
         let is_endpoint = |found: &Found| {
             let ident = Ident::parse(found.label.ident());
             matches!(ident, Ident::Endpoint(_))

@@ -12,8 +12,6 @@ use node::{Connect, Readdress};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use wire::Gather as _;
-
 use crate::clock;
 use crate::driver::{Handle, Stopped};
 use crate::task::{self, Task, Tasks, pass_panic_on};
@@ -178,7 +176,7 @@ fn look_up(host: &str) -> Result<Vec<SocketAddr>, NotFound> {
             NotFound::Unanswered(error.into())
         }
     })?;
-    let found: BTreeSet<SocketAddr> = found.flatten().map(|info| info.sockaddr).gather();
+    let found: BTreeSet<SocketAddr> = found.flatten().map(|info| info.sockaddr).collect();
     if found.is_empty() {
         return Err(NotFound::NoSuchHost);
     }

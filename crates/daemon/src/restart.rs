@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 
 use overlay::table::ForwardingTable;
 
-use wire::Gather as _;
-
 /// Exists while a launch has not been stopped.
 const LAUNCHED: &str = "launched";
 /// The addresses of [`Originals`], one in each line.
@@ -58,7 +56,7 @@ impl Originals {
     pub(crate) fn follow(&mut self, table: &ForwardingTable) {
         let lanes = table.neighbours.values().filter_map(|n| n.lanes.fastdp());
         let lanes = lanes.filter(|lane| !lane.has_checksums).take(ORIGINALS_MAX);
-        self.write(lanes.map(|lane| lane.remote_address.ip()).gather());
+        self.write(lanes.map(|lane| lane.remote_address.ip()).collect());
     }
 
     fn write(&mut self, next: BTreeSet<IpAddr>) {

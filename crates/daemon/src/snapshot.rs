@@ -20,7 +20,7 @@ use overlay::kind::Kind;
 use overlay::offer::whose;
 use report::metrics::{Connections, Counts, Tunnel};
 use wire::ethernet::MacAddr;
-use wire::{Gather as _, LinkId, PeerName};
+use wire::{LinkId, PeerName};
 
 use crate::clock::Calendar;
 use crate::troubles::{self, Found};
@@ -225,7 +225,7 @@ fn connections(status: &NodeStatus, facts: &Facts, ways: &Ways<'_>) -> Vec<Conne
         .tunnels
         .iter()
         .map(|tunnel| (tunnel.link, tunnel))
-        .gather();
+        .collect();
     let relay = |peer| ways.relay(peer).map(|relay| ways.label(relay));
     let live = status.mesh.connections.iter().map(|connection| {
         let tunnel = tunnels.get(&connection.link).copied();

@@ -26,8 +26,8 @@ use plane::Plane;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use wire::PeerName;
 use wire::ethernet::MacAddr;
-use wire::{Gather as _, PeerName};
 
 use crate::advice;
 use crate::attach::Attachments;
@@ -604,7 +604,7 @@ fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpOptions) -> 
     Ports {
         docker_bridge: Some(host.docker_bridge.clone()).filter(|name| *name != host.bridge),
         control,
-        tcp: tcp.filter(|port| *port != 0).gather(),
+        tcp: tcp.filter(|port| *port != 0).collect(),
         udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use wire::{Gather as _, Ipv4Cidr};
+use wire::Ipv4Cidr;
 
 /// Most addresses of one interface of which some are claimed though nobody remembers them.
 const UNKNOWN_MAX: usize = 256;
@@ -42,7 +42,7 @@ pub struct Claims {
 /// Those addresses of an interface that are taken for given by somebody: all that are remembered, and of
 /// the others as many as one could have given in all. Returns how many are left out, too.
 pub fn believable(addresses: Vec<Ipv4Cidr>, remembered: &[Ipv4Cidr]) -> (Vec<Ipv4Cidr>, usize) {
-    let remembered: BTreeSet<&Ipv4Cidr> = remembered.iter().gather();
+    let remembered: BTreeSet<&Ipv4Cidr> = remembered.iter().collect();
     let is_remembered = |cidr: &Ipv4Cidr| remembered.contains(cidr);
     let (mut believed, mut others): (Vec<_>, Vec<_>) =
         addresses.into_iter().partition(is_remembered);

@@ -7,8 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use wire::Gather as _;
-
 use crate::change::{Change, Repair, Thing};
 
 /// Time between two looks when nothing is heard of.
@@ -179,7 +177,7 @@ impl Keeper {
     /// What is found no more is well.
     fn close(&mut self, found: &[Repair], now: Instant) {
         let notices = &mut self.notices;
-        let found: BTreeSet<&Thing> = found.iter().map(|repair| &repair.thing).gather();
+        let found: BTreeSet<&Thing> = found.iter().map(|repair| &repair.thing).collect();
         self.records.retain(|thing, record| {
             let is_wrong = found.contains(thing);
             if record.is_wrong && !is_wrong && record.error.take().is_some() {

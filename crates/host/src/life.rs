@@ -7,8 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use wire::Gather as _;
-
 use crate::Ident;
 
 /// What happened to a holder of addresses.
@@ -101,7 +99,7 @@ impl Life {
             let is_running = || running.is_none_or(|running| running.contains(ident));
             self.plugged.contains(ident) || (!ends_with_its_interface(ident) && is_running())
         };
-        holders.into_iter().filter(lives).gather()
+        holders.into_iter().filter(lives).collect()
     }
 
     /// The next event to pass on.

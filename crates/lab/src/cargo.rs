@@ -71,15 +71,11 @@ pub fn build_weft(profile: &str) -> Outcome<PathBuf> {
 
 /// The flags are for the last crate alone, so all others are shared.
 fn build_with(profile: &str, flags: &[&str]) -> Outcome<PathBuf> {
-    // Functions that came out the same are kept once: a hundredth of the size. Only on x86-64 Rust brings a linker that can.
-    let can_fold = profile == "release" && cfg!(target_arch = "x86_64");
-    let folding = can_fold.then_some("-Clink-arg=-Wl,--icf=all");
     let output = cargo(&["rustc", "--bin", "weft"])
         .args(["--profile", profile, "--package", "weft"])
         // What is wrong is for people, on standard error.
         .arg("--message-format=json-render-diagnostics")
         .arg("--")
-        .args(folding)
         .args(flags)
         .stderr(Stdio::inherit())
         .output()

@@ -19,7 +19,7 @@ use aya::maps::{Array, MapData, PerCpuArray};
 use aya::programs::TcAttachType;
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
-use wire::{Cidr, Gather as _, PeerName};
+use wire::{Cidr, PeerName};
 
 use crate::inherited;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
@@ -279,7 +279,7 @@ impl Fastdp {
     /// Has the programs forward by these tables. If one is full the others are still written; the error names the first.
     pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
         let by_number = |(peer, way): (&PeerName, &Way)| (number(peer.to_bytes()), *way);
-        let ways = self.ways.write(tables.ways.iter().map(by_number).gather());
+        let ways = self.ways.write(tables.ways.iter().map(by_number).collect());
         let own = tables.ways.get(&tables.us).map(|way| way.short_id);
         let short_id = own.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
@@ -290,7 +290,7 @@ impl Fastdp {
         self.write_short_ids(&tables.short_ids)?;
         let neighbours = tables.neighbours.iter();
         let neighbours = neighbours.map(|(&ip, peer)| (key_of(ip).1, number(peer.to_bytes())));
-        let done = self.neighbours.write(neighbours.gather());
+        let done = self.neighbours.write(neighbours.collect());
         let neighbours = done.map_err(|error| failed("neighbours", error));
         let floods = self.floods.write(&tables.floods);
         ways.and(neighbours).and(floods)?;
@@ -304,7 +304,7 @@ impl Fastdp {
         let changed: BTreeSet<u16> = ids
             .filter(|id| written.get(id) != next.get(id))
             .copied()
-            .gather();
+            .collect();
         for id in changed {
             let owner = next.get(&id).map_or(0, |peer| number(peer.to_bytes()));
             let done = self.short_ids.set(id.into(), owner, 0);
@@ -327,7 +327,7 @@ impl Fastdp {
             IpAddr::V6(address) => address.octets(),
         };
         self.attached
-            .write(addresses.map(|address| (key(address), 1)).gather())
+            .write(addresses.map(|address| (key(address), 1)).collect())
     }
 
     /// Removes the port: nothing is forwarded any more. Safe to repeat.

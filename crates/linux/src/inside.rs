@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use host::{Inside, Kept, Label, NamespaceId, Rules};
-use wire::{Cidr, Gather as _};
+use wire::Cidr;
 
 use crate::attach_config::{AttachConfig, PORT_PREFIX};
 use crate::namespace_id::{namespace_id, netns_cookie};
@@ -292,7 +292,7 @@ impl Containers {
             };
             Some((index, kept))
         });
-        given.gather()
+        given.collect()
     }
 
     /// Something changed in the namespace that the host numbers so; whether it is one of ours.
@@ -322,7 +322,7 @@ impl Containers {
         let mut known = self.lock().clone();
         let mut lost = BTreeMap::new();
         let mut ended = BTreeSet::new();
-        let ports: BTreeMap<u32, &Link> = links.iter().map(|link| (link.index, link)).gather();
+        let ports: BTreeMap<u32, &Link> = links.iter().map(|link| (link.index, link)).collect();
         for (index, container) in &mut known {
             let Some(port) = ports.get(index) else {
                 match container.absence(host, *index) {
@@ -358,7 +358,7 @@ impl Containers {
             .into_iter()
             .filter(|(index, _)| ports.contains_key(index));
         let seen = seen.filter_map(|(index, container)| Some((index, container.seen?)));
-        (seen.gather(), lost)
+        (seen.collect(), lost)
     }
 
     /// Gives a container back what it lacks and still should have.

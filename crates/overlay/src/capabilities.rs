@@ -4,8 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use wire::Gather as _;
-
 use crate::protection::Cipher;
 
 /// Something that both ends must announce before either does it.
@@ -77,7 +75,7 @@ impl Capabilities {
 
 impl FromIterator<Capability> for Capabilities {
     fn from_iter<I: IntoIterator<Item = Capability>>(all: I) -> Self {
-        Self(all.into_iter().gather())
+        Self(all.into_iter().collect())
     }
 }
 

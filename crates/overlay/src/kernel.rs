@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use wire::{Gather as _, PeerName};
+use wire::PeerName;
 
 use crate::kind::Lane;
 use crate::table::{ForwardingTable, Neighbour};
@@ -100,7 +100,7 @@ impl KernelTable {
             };
             (*peer, Known { short_id, way })
         };
-        let peers = all.map(known).gather();
+        let peers = all.map(known).collect();
         let floods = routes.broadcast.iter().map(|(origin, hops)| {
             let ways = hops.iter().map(|hop| (short_ids.get(hop), way_by(hop)));
             (*origin, flood(short_ids.contains_key(origin), ways))
@@ -119,8 +119,8 @@ impl KernelTable {
             us: table.us,
             peers,
             short_ids: routes.short_ids.clone(),
-            floods: floods.gather(),
-            neighbours: lanes.gather(),
+            floods: floods.collect(),
+            neighbours: lanes.collect(),
         }
     }
 }

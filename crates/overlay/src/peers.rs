@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use ::wireguard::allowed_ips::Prefix;
 use ::wireguard::keys::{PresharedKey, PublicKey};
 use ::wireguard::settings::{PeerSettings, Settings};
-use wire::{Gather as _, LinkId};
+use wire::LinkId;
 
 use crate::protection::Preshared;
 use crate::table::ForwardingTable;
@@ -74,7 +74,7 @@ impl Peers {
         Self {
             keys: BTreeSet::from([own]),
             told: BTreeMap::new(),
-            lingering: left.into_iter().gather(),
+            lingering: left.into_iter().collect(),
             are_handed_over: false,
         }
     }
@@ -117,7 +117,7 @@ impl Peers {
     pub fn follow(&mut self, table: &ForwardingTable) -> Changes {
         let lanes = table.neighbours.values();
         let lanes = lanes.filter_map(|of| Some((of.link, (of.remote, of.lanes.wireguard()?))));
-        let lanes: BTreeMap<_, _> = lanes.gather();
+        let lanes: BTreeMap<_, _> = lanes.collect();
         let mut changes = Changes::default();
         for gone in self.keep(|link, _| lanes.contains_key(&link)) {
             if let Some(address) = gone.address.filter(|_| gone.is_between_kernels) {
@@ -137,7 +137,7 @@ impl Peers {
         }
         self.are_handed_over = false;
         let taken = changes.changed.iter().filter_map(|of| of.address?);
-        let taken: BTreeSet<Ipv4Addr> = taken.gather();
+        let taken: BTreeSet<Ipv4Addr> = taken.collect();
         let ousted = self.release(|address| !taken.contains(&address));
         changes.removed.extend(ousted.removed);
         changes

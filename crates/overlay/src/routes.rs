@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::{Gather as _, PeerName};
+use wire::PeerName;
 
 /// Who there is and which neighbour leads there.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl Routes {
     /// The short id of each peer that has one.
     pub fn short_ids_by_name(&self) -> BTreeMap<PeerName, u16> {
         let owners = self.short_ids.iter();
-        owners.map(|(&id, &peer)| (peer, id)).gather()
+        owners.map(|(&id, &peer)| (peer, id)).collect()
     }
 
     /// The neighbours that get a copy of a broadcast of this origin.

@@ -25,7 +25,7 @@ use wire::fastdp::{
     UDP_CHECKSUM_AT, WRAPPED_UDP_AT, farewell_frame, heartbeat_frame, parse_farewell,
     parse_heartbeat, parse_wrapped_heartbeat, wrapped_heartbeat_frame,
 };
-use wire::{Cidr, Gather as _, LinkId, PeerName};
+use wire::{Cidr, LinkId, PeerName};
 
 use crate::clock;
 use crate::events::{Ended, Sender, lock};
@@ -103,7 +103,7 @@ impl Kernel {
 
     /// Where neighbours are, or were until just now, whose keys are still needed.
     pub(crate) fn keyed(&self) -> BTreeSet<IpAddr> {
-        lock(&self.state).graceful_restart.keyed().gather()
+        lock(&self.state).graceful_restart.keyed().collect()
     }
 
     /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.
@@ -402,7 +402,7 @@ impl State {
             .map(|other| (other.remote, address(other).map(|at| at.ip())));
         let told = self
             .graceful_restart
-            .follow(said, refused.gather(), clock::now());
+            .follow(said, refused.collect(), clock::now());
         let inside = self.table.neighbours.values();
         self.uids
             .extend(inside.filter_map(|of| Some((of.remote, of.lanes.wireguard()?.uid))));
@@ -498,9 +498,9 @@ fn tables(table: &KernelTable) -> Tables {
             .peers
             .iter()
             .map(|(p, known)| (*p, way(known)))
-            .gather(),
+            .collect(),
         short_ids: table.short_ids.clone(),
-        floods: table.floods.iter().map(|(p, f)| (*p, flood(f))).gather(),
+        floods: table.floods.iter().map(|(p, f)| (*p, flood(f))).collect(),
         neighbours: table.neighbours.clone(),
     }
 }

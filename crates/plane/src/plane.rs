@@ -45,7 +45,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
 use wg::engine::Inbox;
 use wire::ethernet::MacAddr;
-use wire::{Cidr, Gather as _, LinkId, PeerName};
+use wire::{Cidr, LinkId, PeerName};
 
 use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
@@ -492,7 +492,7 @@ impl Plane {
         let now_millis = self.shared.millis(now);
         let (plan, kernel) = (self.shared.plan.load_full(), self.shared.kernel.as_ref());
         let counted = |hop: &Hop<Framings>| {
-            let mut counters: BTreeMap<String, u64> = hop.tally.counters().gather();
+            let mut counters: BTreeMap<String, u64> = hop.tally.counters().collect();
             let by_kernel = kernel.map(|kernel| kernel.account_of(hop.remote));
             let by_kernel = by_kernel.unwrap_or_default();
             for (&name, count) in &by_kernel.counters {

@@ -10,7 +10,7 @@ use nacl::EspKey;
 use overlay::fastdp::{Esp, FastdpEvent, FastdpLane};
 use overlay::kind::Kind;
 use overlay::table::{ForwardingTable, Neighbour};
-use wire::{Gather as _, LinkId, PeerName};
+use wire::{LinkId, PeerName};
 
 use crate::events::Sender;
 
@@ -62,7 +62,7 @@ impl Seals {
             .neighbours
             .values()
             .filter_map(|neighbour| old.remove_entry(&neighbour.link));
-        self.tried = staying.gather();
+        self.tried = staying.collect();
         drop(old);
         let before = self.tried.len();
         for neighbour in table.neighbours.values() {

@@ -27,7 +27,7 @@ use overlay::wireguard::framing::Sealer;
 use wg::clock;
 use wg::engine::{Engine, Inbox, Surroundings, entropy, without_traces};
 use wg::socket::Socket;
-use wire::{Cidr, Gather as _, LinkId};
+use wire::{Cidr, LinkId};
 
 use crate::events::{Ended, lock};
 use crate::sockets::Sockets;
@@ -291,7 +291,7 @@ impl Wireguard {
         match peers {
             Ok(None) => return Err(Ended::Removed("our WireGuard interface")),
             Ok(Some(peers)) => {
-                let there = peers.iter().map(|peer| PublicKey(peer.key)).gather();
+                let there = peers.iter().map(|peer| PublicKey(peer.key)).collect();
                 let foreign = state.peers.compare(&there);
                 self.follow(&mut state, foreign);
             }
@@ -347,7 +347,7 @@ impl Wireguard {
         if changes.is_empty() {
             return;
         }
-        let links: BTreeSet<LinkId> = state.peers.iter().map(|(link, _)| link).gather();
+        let links: BTreeSet<LinkId> = state.peers.iter().map(|(link, _)| link).collect();
         state.sealers.retain(|link, _| links.contains(link));
         let now = clock::now();
         for change in &changes.changed {
@@ -378,14 +378,14 @@ impl Wireguard {
                 .into_iter()
                 .flatten()
                 .map(|of| (of.key, of))
-                .gather(),
+                .collect(),
             Means::Engine(_) => BTreeMap::new(),
         };
         // Nor is the engine waited for, which may be busy with handshakes.
         let keys: Vec<(LinkId, PublicKey)> = lock(&self.state).peers.iter().collect();
         let device = self.engine().map(|engine| engine.device());
         let shaken = |(_, key): &(_, PublicKey)| Some((*key, device.as_ref()?.shaken(key)?));
-        let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).gather();
+        let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).collect();
         drop(device);
         let (state, now) = (lock(&self.state), clock::now().unix);
         let session = |(link, key): (LinkId, PublicKey)| {
@@ -405,7 +405,7 @@ impl Wireguard {
             };
             Some((link, session))
         };
-        keys.into_iter().filter_map(session).gather()
+        keys.into_iter().filter_map(session).collect()
     }
 }
 

@@ -520,28 +520,16 @@ impl<'a> UdpView<'a> {
 /// pieces that each start at an even offset may be added before [`fold`].
 #[inline]
 pub fn sum(bytes: &[u8]) -> u64 {
-    // Words are added eight bytes at a time in native order; the sum does not care about byte
-    // order until it is folded (RFC 1071 2 B). Two chains of additions with carry, written out: the
-    // release is linked for size, and then the compiler neither unrolls a loop nor makes vectors of it.
-    let word = |bytes: &[u8; 8]| u128::from(u64::from_ne_bytes(*bytes));
+    // The sum does not care about byte order until it is folded (RFC 1071 2 B), so words are added in
+    // native order. Their halves are added separately: that needs no carry, and the compiler vectorises it.
+    let halves = |bytes: &[u8; 8]| {
+        let word = u64::from_ne_bytes(*bytes);
+        (word >> 32) + (word & 0xffff_ffff)
+    };
     let (words, tail) = bytes.as_chunks::<8>();
-    let (blocks, words) = words.as_chunks::<8>();
-    let (mut front, mut back) = (0_u128, 0_u128);
-    for [a, b, c, d, e, f, g, h] in blocks {
-        front += word(a) + word(b) + word(c) + word(d);
-        back += word(e) + word(f) + word(g) + word(h);
-    }
-    let mut total = front + back + words.iter().map(word).sum::<u128>();
-    let (pairs, odd) = tail.as_chunks::<2>();
-    for pair in pairs {
-        total += u128::from(u16::from_ne_bytes(*pair));
-    }
-    if let [last] = odd {
-        total += u128::from(u16::from_ne_bytes([*last, 0]));
-    }
-    let [low, high] = [total, total >> 64].map(|half| (half & u128::from(u64::MAX)) as u64);
-    let (total, carry) = low.overflowing_add(high);
-    u64::from(u16::from_be(folded(total + u64::from(carry))))
+    let padded = std::array::from_fn(|at| tail.get(at).copied().unwrap_or(0));
+    let total = words.iter().map(halves).sum::<u64>() + halves(&padded);
+    u64::from(u16::from_be(folded(total)))
 }
 
 /// The Internet checksum of an accumulated [`sum`].

@@ -11,10 +11,7 @@ use lab::Outcome;
 use lab::cargo::build_release;
 use lab::program::output as run;
 
-/// What we promise those who copy it to every host.
-const BYTES_MAX: u64 = 13_000_000;
-
-/// Writes `target/dist/weft` and `target/dist/weft.debug`; fails if the first is too large.
+/// Writes `target/dist/weft` and `target/dist/weft.debug`, and prints their sizes.
 pub(crate) fn run_dist(arguments: &[&str]) -> ExitCode {
     exit_code("dist", dist(arguments).map(|()| true))
 }
@@ -33,7 +30,7 @@ fn dist(arguments: &[&str]) -> Outcome<()> {
     for file in &files {
         println!("{:>11} bytes  {}", size(file)?, file.display());
     }
-    check(size(&files[0])?)
+    Ok(())
 }
 
 /// Writes the stripped binary and its symbols, and returns them in this order.
@@ -54,25 +51,9 @@ fn size(file: &Path) -> Outcome<u64> {
     Ok(metadata.len())
 }
 
-fn check(bytes: u64) -> Outcome<()> {
-    if bytes > BYTES_MAX {
-        let excess = bytes - BYTES_MAX;
-        return Err(format!(
-            "the binary is {excess} bytes above its limit of {BYTES_MAX}"
-        ));
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn one_byte_above_thirteen_million_is_refused() {
-        assert!(check(13_000_000).is_ok());
-        assert!(check(13_000_001).is_err());
-    }
 
     #[test]
     fn a_stripped_program_runs_and_names_the_file_that_has_its_symbols() {

@@ -9,7 +9,7 @@ use linux::attachments::Attachment;
 use linux::netns::Netns;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use wire::{Cidr, Gather as _, Ipv4Cidr};
+use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Allocator};
 use super::plug::{self, Ports};
@@ -155,7 +155,7 @@ impl Present {
     async fn held(&self) -> Result<BTreeMap<String, Vec<Ipv4Cidr>>, AddressError> {
         let holdings = self.allocator.holdings().await?.unwrap_or_default();
         let by_ident = |holding: Holding| (holding.ident, holding.cidrs);
-        Ok(holdings.into_iter().map(by_ident).gather())
+        Ok(holdings.into_iter().map(by_ident).collect())
     }
 
     /// The host's own addresses.
@@ -178,7 +178,7 @@ impl Present {
             let addresses = found.addresses.iter().copied().filter_map(Cidr::ipv4);
             in_use_by(&found.label, addresses.collect())
         });
-        Ok(containers.chain(self.exposed().await?).gather())
+        Ok(containers.chain(self.exposed().await?).collect())
     }
 
     /// Tells the allocator of every address in use. Returns when it knows all, with the task that goes on with those that

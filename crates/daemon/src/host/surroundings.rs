@@ -7,8 +7,6 @@ use std::time::Duration;
 use linux::kernel::Surroundings;
 use tokio::sync::watch;
 
-use wire::Gather as _;
-
 use super::{HostError, HostHandle};
 use crate::clock;
 use crate::docker::Docker;
@@ -40,7 +38,7 @@ pub fn follow(
             let known = counts.sure.union(&counts.told);
             met.extend(known.map(|ip| (*ip, now)));
             met.retain(|_, seen| now - *seen < MEMORY);
-            peers.send_replace(met.keys().copied().gather());
+            peers.send_replace(met.keys().copied().collect());
             let surroundings = Surroundings {
                 peers: counts.addresses.clone(),
                 sure: counts.sure.clone(),

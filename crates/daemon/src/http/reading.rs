@@ -21,8 +21,6 @@ use report::template::{ExecError, ParseError, Template};
 use report::troubles::Kind;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use wire::Gather as _;
-
 use super::unsent::unsent;
 use crate::config::{HostOptions, MeshOptions};
 use crate::dns::Dns;
@@ -287,12 +285,12 @@ impl Reading {
             port: self.station.port,
             interface: self.plane.interface(),
             capture_stats: self.plane.counters(),
-            silences: silences.gather(),
+            silences: silences.collect(),
             sessions: self.plane.sessions(),
             traffic: traffic
                 .into_iter()
                 .map(|of| (of.link, of.counters))
-                .gather(),
+                .collect(),
             macs: macs
                 .map(|(mac, owner, age)| LearnedMac { mac, owner, age })
                 .collect(),

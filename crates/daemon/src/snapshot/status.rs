@@ -7,8 +7,6 @@ use api::v1::status::{Connection, Status};
 use mesh::status::{MeshStatus, TargetState};
 use report::troubles::can_attach;
 
-use wire::Gather as _;
-
 /// The status; `report` was made of `mesh`.
 pub fn status(mesh: &MeshStatus, report: Report) -> Status {
     let (router, host) = (report.router, report.host.unwrap_or_default());
@@ -39,11 +37,11 @@ pub fn status(mesh: &MeshStatus, report: Report) -> Status {
 /// The connections of a report, with the facts that it has run together in words.
 fn connections(mesh: &MeshStatus, shown: Vec<original::Connection>) -> Vec<Connection> {
     let live = mesh.connections.iter();
-    let live: BTreeMap<_, _> = live.map(|of| (of.remote_address.to_string(), of)).gather();
+    let live: BTreeMap<_, _> = live.map(|of| (of.remote_address.to_string(), of)).collect();
     let targets = mesh.targets.iter();
     let targets: BTreeMap<_, _> = targets
         .map(|of| (of.address.to_string(), &of.state))
-        .gather();
+        .collect();
     let connection = |shown: original::Connection| {
         let is_live = shown.attrs.is_some();
         let live = live.get(&shown.address).filter(|_| is_live);

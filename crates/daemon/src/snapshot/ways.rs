@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use api::ping::Peer;
 use mesh::status::MeshStatus;
-use wire::{Gather as _, PeerName, canonical};
+use wire::{PeerName, canonical};
 
 /// Peers by what people call them, and the routes to them.
 pub(crate) struct Ways<'a> {
@@ -32,8 +32,8 @@ impl<'a> Ways<'a> {
         let peers = mesh.peers.iter();
         let routes = mesh.unicast_routes.iter().copied();
         Self {
-            nicknames: peers.map(|peer| (peer.name, &*peer.nickname)).gather(),
-            hops: routes.filter(|(to, _)| *to != mesh.name).gather(),
+            nicknames: peers.map(|peer| (peer.name, &*peer.nickname)).collect(),
+            hops: routes.filter(|(to, _)| *to != mesh.name).collect(),
             places,
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use aya::Ebpf;
 use aya::maps::{Array, MapData};
-use wire::{Gather as _, PeerName};
+use wire::PeerName;
 
 use super::object::{FastdpError, Table, failed, take};
 use super::values::{Rest, Way, number};
@@ -88,6 +88,6 @@ fn lay_out(floods: &BTreeMap<PeerName, (Vec<Way>, Rest)>) -> (Vec<Way>, BTreeMap
     let floods = floods
         .iter()
         .map(|(origin, (copies, rest))| (number(origin.to_bytes()), place(copies, *rest)));
-    let floods = floods.gather();
+    let floods = floods.collect();
     (lists, floods)
 }

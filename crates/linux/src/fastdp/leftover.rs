@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use aya::programs::loaded_programs;
-use wire::{Cidr, Gather as _, PeerName};
+use wire::{Cidr, PeerName};
 
 use super::learning::{Place, all_places};
 use super::neighbours::Neighbours;
@@ -56,7 +56,7 @@ impl Leftover {
             .iter()
             .filter_map(Result::ok)
             .map(|(name, way)| (peer(name), way))
-            .gather();
+            .collect();
         let own_id = Some(our.short_id);
         ways.insert(us, Way::closed(own_id.filter(|id| *id != NO_SHORT_ID)));
         let tables = Tables {
@@ -65,13 +65,13 @@ impl Leftover {
             short_ids: known_ids
                 .filter(|(_, owner)| *owner != 0)
                 .map(|(id, owner)| (id, peer(owner)))
-                .gather(),
+                .collect(),
             floods: BTreeMap::new(),
             neighbours: neighbours
                 .peers()
                 .iter()
                 .map(|(ip, name)| (ip_of(*ip), peer(*name)))
-                .gather(),
+                .collect(),
         };
         // Another version may keep them in another form: they are learned again.
         let places = map_of(maps, "places", Map::LruHashMap).and_then(|map| map.try_into().ok());

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use aya::maps::{Map, MapData, MapError, PerCpuHashMap, PerCpuValues};
 
-use wire::Gather as _;
-
 use super::values::uptime;
 
 /// What is counted, in the order of `struct neighbour`. Bytes are those of frames; a buffer may stand for many packets.
@@ -57,7 +55,7 @@ impl Neighbours {
         let map = PerCpuHashMap::<_, Address, Entry>::try_from(map)?;
         let entries = map.iter().filter_map(Result::ok);
         let peers = entries.filter_map(|(address, each)| Some((address, each.first()?[0])));
-        let peers = peers.gather();
+        let peers = peers.collect();
         Ok(Self { map, peers })
     }
 

@@ -12,8 +12,6 @@ use aya::Ebpf;
 use aya::maps::{MapData, RingBuf};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use wire::Gather as _;
-
 use super::hook;
 use super::object::{FastdpError, Table, failed, take, with_program};
 use super::policy::{Needed, Policy};
@@ -135,7 +133,7 @@ impl Lender {
             .lent
             .keys()
             .map(|port| (*port, [until, number(policy.bridge.0)]))
-            .gather();
+            .collect();
         self.renew(leases);
         Ok(())
     }
