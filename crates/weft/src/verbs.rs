@@ -187,7 +187,7 @@ pub(crate) fn report(client: &Client, args: &ReportArgs) -> Outcome {
     client.say_text(&text)
 }
 
-/// The version of the daemon, or of this program when none runs.
+/// The version of the daemon, or of this program when none runs. As JSON: both, and this program's commit.
 pub(crate) fn version(client: &Client) -> Outcome {
     let program = client.program;
     let own = env!("CARGO_PKG_VERSION");
@@ -199,7 +199,8 @@ pub(crate) fn version(client: &Client) -> Outcome {
     }
     let running = running.ok().flatten();
     if client.json {
-        let value = json!({ "program": own, "daemon": running });
+        let commit = Some(env!("WEFT_COMMIT")).filter(|commit| !commit.is_empty());
+        let value = json!({ "program": own, "daemon": running, "commit": commit });
         return print_json(&value);
     }
     match running {

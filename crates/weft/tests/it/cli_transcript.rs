@@ -135,7 +135,12 @@ impl Host {
 
     /// The lines of a stream, with what differs from run to run taken out.
     fn stream(&self, name: &str, bytes: &[u8]) -> String {
+        let commit = match env!("WEFT_COMMIT") {
+            "" => r#""commit": null"#.to_owned(),
+            commit => format!(r#""commit": "{commit}""#),
+        };
         let text = String::from_utf8_lossy(bytes)
+            .replace(&commit, r#""commit": $COMMIT"#)
             .replace(&*self.directory.to_string_lossy(), "$DIR")
             .replace(env!("CARGO_PKG_VERSION"), "$VERSION");
         let mut told = String::new();

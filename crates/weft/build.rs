@@ -1,0 +1,39 @@
+//! Gives the binary the commit that it is built from, as `WEFT_COMMIT`, for `weft version --json`.
+//!
+//! Sources without their git history have no commit, unless the variable is set for the build.
+
+use std::path::Path;
+use std::process::Command;
+
+const VARIABLE: &str = "WEFT_COMMIT";
+
+fn main() {
+    println!("cargo::rerun-if-env-changed={VARIABLE}");
+    let given = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
+    let commit = given.or_else(checked_out).unwrap_or_default();
+    println!("cargo::rustc-env={VARIABLE}={commit}");
+}
+
+fn checked_out() -> Option<String> {
+    // Otherwise git would answer for a repository that the sources were merely unpacked in.
+    if !Path::new("../../.git").exists() {
+        return None;
+    }
+    // The reflog grows whenever HEAD moves, also when the branch has no file because it is packed.
+    let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
+    for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
+        let file = git(&["rev-parse", "--git-path", name])?;
+        // Cargo would run this script for every build if it watched a file that does not exist.
+        if Path::new(&file).exists() {
+            println!("cargo::rerun-if-changed={file}");
+        }
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+/// What git prints, if it is installed and succeeds.
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}
