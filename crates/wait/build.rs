@@ -7,6 +7,14 @@ use std::process::Command;
 /// Larger than the program may become, bytes: every daemon carries it.
 const BYTES_MAX: usize = 1 << 20;
 
+/// Those of the workspace's lints that apply to the program.
+const LINTS: [&str; 4] = [
+    "todo",
+    "unimplemented",
+    "too_many_lines",
+    "undocumented_unsafe_blocks",
+];
+
 fn main() {
     for path in ["build.rs", "program", "src"] {
         println!("cargo::rerun-if-changed={path}");
@@ -14,8 +22,13 @@ fn main() {
     let variable = |name: &str| std::env::var_os(name);
     let needed = |name: &str| variable(name).unwrap_or_else(|| panic!("cargo sets {name}"));
     let program = PathBuf::from(needed("OUT_DIR")).join("w");
-    let mut compiler = Command::new(needed("RUSTC"));
+    // Under `cargo clippy` the wrapper is Clippy, which would not see this program otherwise.
+    let wrapper = variable("RUSTC_WORKSPACE_WRAPPER").filter(|wrapper| !wrapper.is_empty());
+    let mut words = wrapper.into_iter().chain([needed("RUSTC")]);
+    let mut compiler = Command::new(words.next().expect("there is a compiler"));
     compiler
+        .args(words)
+        .args(LINTS.map(|lint| format!("-Wclippy::{lint}")))
         .args(["--edition=2024", "--crate-name=w", "--crate-type=bin"])
         .args(["-Copt-level=s", "-Cpanic=abort", "-Cstrip=symbols"])
         .args(["-Ctarget-feature=+crt-static", "-Crelocation-model=static"])
@@ -33,7 +46,7 @@ fn main() {
         .expect("the compiler that cargo uses runs");
     assert!(
         status.success(),
-        "the wait program does not build; it needs the static C library (package libc6-dev, or glibc-static)"
+        "the wait program does not build; unless the errors above say otherwise, it needs the static C library (package libc6-dev, or glibc-static)"
     );
     let bytes = std::fs::read(&program).expect("it was just written");
     assert!(bytes.len() < BYTES_MAX, "the wait program is too large");

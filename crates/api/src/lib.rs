@@ -3,11 +3,6 @@
 //! `report` is the original's report (spec/cli-api.md 6), field names included; `v1` is Weft's own
 //! JSON API under `/v1/`; `json` writes JSON the way the original does; `client` speaks HTTP/1.1
 //! over a Unix socket or loopback TCP. Nothing here knows the node.
-//!
-//! # Size
-//!
-//! Past twice its plan, which counted one way of naming: the original's report is kept field by field, and our own
-//! answers stand beside it.
 
 pub mod client;
 pub mod json;

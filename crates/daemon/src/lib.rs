@@ -2,13 +2,6 @@
 //!
 //! `driver` owns the node and is the only loop; every other module is one edge that turns the
 //! outside into inputs and outputs back (ARCHITECTURE.md). `start` puts them together.
-//!
-//! # Size
-//!
-//! Past twice its plan, which counted an edge as one file each. Those that serve people and programs (`http`,
-//! `attach`, `dns` with TCP and limits of its own) and what keeps a daemon alive and its state whole (`supervise`,
-//! `task`, `store`, `peer_name`) are larger than that, and all of them are shells: what they decide is decided in
-//! `node`, `host`, `names` and `report`.
 
 mod advice;
 pub mod attach;

@@ -4,12 +4,6 @@
 //! the daemon calls it from threads it owns. Each operation reads what exists, computes the
 //! difference to what should exist and applies it, so repeating one after a crash is safe.
 //! It knows no peer, no protocol and no state directory: names, addresses and MTUs are given.
-//!
-//! # Size
-//!
-//! Twice its plan, which counted the calls and not what others do between them: namespaces and interfaces that
-//! are deleted, moved, renamed or used again while one is at work (`attach`, `inside`, `netns`), and two
-//! firewalls that others write to as well (`nft`, `iptables`).
 #![allow(unsafe_code)]
 
 mod arp;

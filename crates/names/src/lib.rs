@@ -3,12 +3,6 @@
 //!
 //! The [`Registry`] decides which names live and tells it as [`Change`]s; whoever answers questions keeps
 //! its own view of them and never asks the registry.
-//!
-//! # Size
-//!
-//! Far past the plan of a table and its answers. The table speaks two languages: the originals', with all that
-//! keeps their clocks and their quirks content (`registry/gossip`), and comparisons among Wefts
-//! (`registry/compare`); and questions to other resolvers are a state machine of their own (`upstream`).
 
 #![forbid(unsafe_code)]
 

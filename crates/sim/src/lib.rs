@@ -7,12 +7,6 @@
 //! encrypted is ever published without its key.
 //!
 //! The same seed always gives the same history; a failure names the command that repeats it.
-//!
-//! # Size
-//!
-//! Past twice its plan, because there are four simulators and not one: of whole clusters (`world`), of
-//! address allocators and of registries of names alone with every message at their disposal (`addresses`,
-//! `registries`), and of small rings in all their states (`explore`). They share the network, the faults and the checkers, so they are one crate.
 
 pub mod addresses;
 pub mod check;

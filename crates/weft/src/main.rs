@@ -3,11 +3,6 @@
 //! Called by the name `weave` it speaks of itself by that name. Verbs, flags, outputs and exit codes
 //! of the original are those of spec/cli-api.md 2 and 3; data goes to standard output, words to
 //! standard error.
-//!
-//! # Size
-//!
-//! Past twice its plan, which counted verbs and not flags: each flag of the original is declared, explained and brought
-//! into the daemon's configuration here, and its wording is kept beside our own.
 
 mod absence;
 mod appendix;

@@ -6,12 +6,6 @@
 //!
 //! Values that crates which do not know each other must mean the same by are defined here as well: links,
 //! names, prefixes and ranges of addresses.
-//!
-//! # Size
-//!
-//! Past twice its plan, which counted five formats: gob alone, a serialisation with a type system of its
-//! own, takes a third of the lines, and topology news, names, address rows and the packet headers of the data
-//! plane came with their features. Every format is one file that knows no other.
 
 #![forbid(unsafe_code)]
 

@@ -1,15 +1,14 @@
-//! The architecture rules of `ARCHITECTURE.md` as tests of the source tree.
+//! The rules of `ARCHITECTURE.md` that no standard tool checks. Clippy and cargo-deny check the others.
 //!
 //! Each rule is a plain function from text to findings; a finding names file, line and rule. The rules run by
-//! `cargo xtask tidy` and, as a test of this crate, by `cargo test`.
+//! `cargo xtask tidy`, as part of `cargo xtask check`, and as a test of this crate.
 
 mod circles;
 mod claims;
 mod finding;
-mod kinds;
 mod manifest;
 mod paths;
-mod sizes;
+mod schedule;
 mod source;
 
 use std::fs;
@@ -39,17 +38,6 @@ const PURE: [&str; 12] = [
 
 /// Pure crates and whose types they are about, although that crate also does I/O.
 const ABOUT_TYPES_OF: [(&str, &str); 1] = [("report", "api")];
-
-/// Pure crates that must not know each other; `node` composes them.
-const CORES: [&str; 4] = ["mesh", "ipam", "names", "policy"];
-
-/// Crates of system calls and threads: beneath the shell, and without its runtime.
-const SYNC: [&str; 2] = ["linux", "plane"];
-
-/// What those may not link: the runtime, and what is beside or above them.
-const SYNC_MAY_NOT_USE: [&str; 10] = [
-    "anyhow", "api", "axum", "daemon", "hyper", "ipam", "mesh", "node", "report", "tokio",
-];
 
 /// Everything foreign a pure crate may link.
 const PURE_MAY_USE: [&str; 19] = [
@@ -98,11 +86,7 @@ const IMPURE_WORDS: [(&str, &str); 20] = [
     ("ThreadRng", "global randomness"),
 ];
 
-/// Crates that may contain `unsafe`, besides test code outside `src`.
-const UNSAFE_ALLOWED: [&str; 2] = ["linux", "wait"];
-
 const FILE_LINES_MAX: usize = 800;
-const FUNCTION_LINES_MAX: usize = 70;
 
 /// Words that say nothing about what a file or a type is for.
 const EMPTY_NAMES: [&str; 5] = ["manager", "helper", "util", "common", "misc"];
@@ -165,6 +149,7 @@ fn check(root: &Path) -> Vec<Finding> {
     }
     findings.extend(check_crates(&sources));
     findings.extend(claims::check(root));
+    findings.extend(schedule::check(root));
     findings.sort_by(|a, b| (&a.path, a.line).cmp(&(&b.path, b.line)));
     findings
 }
@@ -179,8 +164,7 @@ fn check_crates(sources: &[(PathBuf, Source)]) -> Vec<Finding> {
             source,
         })
         .collect();
-    let rules = [circles::check, kinds::check, sizes::check];
-    rules.iter().flat_map(|rule| rule(&files)).collect()
+    circles::check(&files)
 }
 
 /// Whether a file is one of some modules or of their children.
@@ -284,20 +268,6 @@ fn check_manifest(path: &Path, krate: &str, text: &str) -> Vec<Finding> {
                 format!("the pure crate {krate} may not depend on {name}"),
             );
         }
-        if SYNC.contains(&krate) && SYNC_MAY_NOT_USE.contains(&name) {
-            add(
-                dependency.line,
-                format!(
-                    "{krate}, which knows no runtime and no control plane, may not depend on {name}"
-                ),
-            );
-        }
-        if CORES.contains(&krate) && CORES.contains(&name) {
-            add(
-                dependency.line,
-                format!("{krate} and {name} may not know each other"),
-            );
-        }
         if !krate.is_empty() && krate != "fuzz" && !dependency.text.contains("workspace = true") {
             add(
                 dependency.line,
@@ -312,19 +282,8 @@ fn check_rust(place: &Place<'_>, source: &Source) -> Vec<Finding> {
     let mut rules: Vec<(usize, String)> = Vec::new();
     rules.extend(check_shape(place, source));
     rules.extend(check_names(place, source));
-    rules.extend(check_unsafe(place, source));
     if PURE.contains(&place.krate) {
         rules.extend(check_purity(place, source));
-    }
-    for placeholder in ["todo!", "unimplemented!", "dbg!"] {
-        for line in source
-            .code
-            .lines()
-            .enumerate()
-            .filter(|(_, line)| line.contains(placeholder))
-        {
-            rules.push((line.0 + 1, format!("{placeholder} is left over")));
-        }
     }
     let path = place.path;
     rules
@@ -333,7 +292,7 @@ fn check_rust(place: &Place<'_>, source: &Source) -> Vec<Finding> {
         .collect()
 }
 
-/// Module documentation and sizes.
+/// Module documentation and file length.
 fn check_shape(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
     let mut rules = Vec::new();
     let first = source
@@ -351,17 +310,6 @@ fn check_shape(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
             lines,
             format!("the file has {lines} lines, at most {FILE_LINES_MAX}"),
         ));
-    }
-    for function in source.functions() {
-        if function.lines > FUNCTION_LINES_MAX {
-            rules.push((
-                function.line,
-                format!(
-                    "fn {} has {} lines, at most {FUNCTION_LINES_MAX}",
-                    function.name, function.lines
-                ),
-            ));
-        }
     }
     rules
 }
@@ -394,53 +342,6 @@ fn check_names(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
         }
     }
     rules
-}
-
-fn check_unsafe(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
-    let outside_src = place
-        .path
-        .iter()
-        .any(|part| part == "tests" || part == "benches");
-    let allowed = UNSAFE_ALLOWED.contains(&place.krate) || outside_src;
-    let mut rules = Vec::new();
-    for line in source.lines_with("unsafe") {
-        if !allowed {
-            rules.push((
-                line,
-                format!("unsafe outside of crates/{}", UNSAFE_ALLOWED[0]),
-            ));
-        } else if !has_safety_comment(&source.raw, line) {
-            rules.push((line, "unsafe without a `SAFETY:` line above it".to_owned()));
-        }
-    }
-    rules
-}
-
-/// Whether the comment on the line or right above its statement says why the code is sound. A
-/// statement may have begun up to three lines earlier.
-fn has_safety_comment(text: &str, line: usize) -> bool {
-    let lines: Vec<&str> = text.lines().map(str::trim).take(line).collect();
-    let says = |line: &str| line.contains("SAFETY:") || line.contains("# Safety");
-    let Some((own, above)) = lines.split_last() else {
-        return false;
-    };
-    if says(own) {
-        return true;
-    }
-    let mut code_lines = 0;
-    for line in above.iter().rev() {
-        let comment = line.starts_with("//");
-        if comment && says(line) {
-            return true;
-        }
-        if !comment && !line.starts_with("#[") {
-            code_lines += 1;
-        }
-        if code_lines > 3 || line.ends_with(';') && !comment || line.ends_with('}') && !comment {
-            return false;
-        }
-    }
-    false
 }
 
 fn check_purity(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
@@ -506,13 +407,8 @@ mod tests {
         assert_eq!(found("overlay", "wire.workspace = true"), 0);
         assert_eq!(found("overlay", "api.workspace = true"), 1);
         assert_eq!(found("report", "api.workspace = true"), 0);
-        assert_eq!(found("ipam", "mesh.workspace = true"), 1);
         assert_eq!(found("node", "mesh.workspace = true"), 0);
         assert_eq!(found("daemon", "tokio = \"1\""), 1);
-        assert_eq!(found("plane", "overlay.workspace = true"), 0);
-        for name in ["tokio", "node"] {
-            assert_eq!(found("plane", &format!("{name}.workspace = true")), 1);
-        }
     }
 
     #[test]
@@ -524,37 +420,19 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_needs_its_place_and_its_reason() {
-        let bare = "//! x\nfn f() {\n    unsafe { g() }\n}\n";
-        let said = "//! x\nfn f() {\n    // SAFETY: g has no conditions.\n    unsafe { g() }\n}\n";
-        assert_eq!(rust("crates/daemon/src/a.rs", said).len(), 1);
-        assert_eq!(rust("crates/linux/src/a.rs", bare).len(), 1);
-        assert!(rust("crates/linux/src/a.rs", said).is_empty());
-        let far = "//! x\n// SAFETY: of another.\nlet a = 1;\nlet b = unsafe { g() };\n";
-        assert_eq!(rust("crates/linux/src/a.rs", far).len(), 1);
-    }
-
-    #[test]
     fn sizes_and_module_documentation_are_checked() {
         assert_eq!(rust("crates/sim/src/a.rs", "fn f() {}\n").len(), 1);
-        let long = format!(
-            "//! x\nfn f() {{\n{}}}\n",
-            "    g();\n".repeat(FUNCTION_LINES_MAX)
-        );
-        assert_eq!(rust("crates/sim/src/a.rs", &long).len(), 1);
         let huge = format!("//! x\n{}", "// y\n".repeat(FILE_LINES_MAX));
         assert_eq!(rust("crates/sim/src/a.rs", &huge).len(), 1);
     }
 
     #[test]
-    fn empty_names_and_leftovers_are_found() {
+    fn empty_names_are_found() {
         assert_eq!(rust("crates/sim/src/util.rs", "//! x\n").len(), 1);
         assert_eq!(
             rust("crates/sim/src/a.rs", "//! x\nstruct LinkManager;\n").len(),
             1
         );
-        let leftover = concat!("//! x\nfn f() { to", "do!() }\n");
-        assert_eq!(rust("crates/sim/src/a.rs", leftover).len(), 1);
     }
 
     #[test]

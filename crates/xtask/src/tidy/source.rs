@@ -19,32 +19,17 @@ pub(super) struct Source {
     pub(super) raw: String,
     /// Same length in lines; comments, strings and characters replaced by spaces.
     pub(super) code: String,
-    /// Likewise, but with only the comments replaced.
-    pub(super) uncommented: String,
     /// For each line, whether it belongs to an item under `#[cfg(test)]`.
     test_lines: Vec<bool>,
 }
 
-/// A function with a body.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Function {
-    /// Its name.
-    pub(super) name: String,
-    /// Line of `fn`, from 1.
-    pub(super) line: usize,
-    /// Lines from `fn` to the closing brace, both included.
-    pub(super) lines: usize,
-}
-
 impl Source {
     pub(super) fn new(raw: &str) -> Self {
-        let code = blank(raw, |_| true);
-        let is_comment = |literal: &str| literal.starts_with('/');
+        let code = blank(raw);
         let test_lines = mark_test_lines(&code);
         Self {
             raw: raw.to_owned(),
             code,
-            uncommented: blank(raw, is_comment),
             test_lines,
         }
     }
@@ -66,44 +51,6 @@ impl Source {
                 name.strip_suffix(';').filter(|_| is_declaration)
             })
             .collect()
-    }
-
-    /// Lines of code that contain `word` not as a part of a longer identifier, from 1.
-    pub(super) fn lines_with(&self, word: &str) -> Vec<usize> {
-        self.code
-            .lines()
-            .enumerate()
-            .filter(|(_, line)| contains_word(line, word))
-            .map(|(index, _)| index + 1)
-            .collect()
-    }
-
-    /// Every function that has a body, nested ones too.
-    pub(super) fn functions(&self) -> Vec<Function> {
-        let bytes = self.code.as_bytes();
-        let mut found = Vec::new();
-        for (at, _) in self.code.match_indices("fn ") {
-            if at > 0 && is_identifier_byte(bytes[at - 1]) {
-                continue;
-            }
-            let name: String = self.code[at + 3..]
-                .chars()
-                .take_while(|c| c.is_alphanumeric() || *c == '_')
-                .collect();
-            let Some((_, end)) = body_after(bytes, at) else {
-                continue;
-            };
-            if name.is_empty() {
-                continue;
-            }
-            let (line, last) = (line_of(bytes, at), line_of(bytes, end));
-            found.push(Function {
-                name,
-                line,
-                lines: last - line + 1,
-            });
-        }
-        found
     }
 }
 
@@ -180,8 +127,8 @@ fn mark_test_lines(code: &str) -> Vec<bool> {
     marks
 }
 
-/// Replaces the unwanted of comments and literals by spaces; keeps newlines, so lines stay lines.
-fn blank(text: &str, is_unwanted: impl Fn(&str) -> bool) -> String {
+/// Replaces comments and literals by spaces; keeps newlines, so lines stay lines.
+fn blank(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(c) = rest.chars().next() {
@@ -189,9 +136,6 @@ fn blank(text: &str, is_unwanted: impl Fn(&str) -> bool) -> String {
         if skip == 0 {
             out.push(if c.is_ascii() { c } else { ' ' });
             rest = &rest[c.len_utf8()..];
-        } else if !is_unwanted(&rest[..skip]) {
-            out.push_str(&rest[..skip]);
-            rest = &rest[skip..];
         } else {
             out.extend(
                 rest[..skip]
@@ -296,47 +240,16 @@ mod tests {
         assert!(!source.code.contains('{'), "{}", source.code);
         assert_eq!(source.code.lines().count(), 3);
         assert!(source.code.contains("let c ="));
-        assert_eq!(source.lines_with("unsafe"), Vec::<usize>::new());
-    }
-
-    #[test]
-    fn literals_can_be_read_without_the_comments() {
-        let source = Source::new("let a = \"x // y\"; // z\n/* w */ b(\"\\\"v\")\n");
-        assert_eq!(
-            source
-                .uncommented
-                .lines()
-                .map(str::trim)
-                .collect::<Vec<_>>(),
-            ["let a = \"x // y\";", "b(\"\\\"v\")"]
-        );
+        assert!(!source.code.contains("unsafe"));
     }
 
     #[test]
     fn lifetimes_are_not_characters() {
         let source =
             Source::new("fn f<'a>(x: &'a str) -> &'a str {\n    x\n}\n'\\'' '\\u{1F}' b'}'");
-        let expected = Function {
-            name: "f".to_owned(),
-            line: 1,
-            lines: 3,
-        };
-        assert_eq!(source.functions(), [expected]);
+        assert!(source.code.starts_with("fn f<'a>(x: &'a str) -> &'a str {"));
+        assert_eq!(source.code.matches('}').count(), 1);
         assert!(!source.code.contains("1F"));
-    }
-
-    #[test]
-    fn functions_are_measured_from_fn_to_the_closing_brace() {
-        let text = "trait T {\n    fn declared(&self);\n    fn given(&self) -> [u8; 2]\n    where\n        Self: Sized,\n    {\n        [1, 2]\n    }\n}\n";
-        let functions = Source::new(text).functions();
-        assert_eq!(
-            functions,
-            [Function {
-                name: "given".to_owned(),
-                line: 3,
-                lines: 6
-            }]
-        );
     }
 
     #[test]
