@@ -1,6 +1,7 @@
 //! Cargo, called by a program that Cargo itself has started.
 #![expect(clippy::print_stdout, reason = "the user waits for the build")]
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -28,12 +29,20 @@ pub fn find_tool(name: &str) -> Option<PathBuf> {
 }
 
 /// Cargo with these arguments, in the root of the workspace, as if it was called from a shell.
-///
-/// Build scripts watch the variables that describe a package (that of `ring` does), so with ours left in place
-/// everything above them is compiled again whenever `cargo xtask` and plain `cargo` take turns.
 pub fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(arguments).current_dir(workspace_root());
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut command = without_package_variables(program);
+    command.args(arguments);
+    command
+}
+
+/// A program that runs in the root of the workspace, without the variables in which `cargo run` describes our package.
+///
+/// Build scripts watch those variables (that of `ring` does), so with ours left in place everything above them is
+/// compiled again whenever `cargo xtask` and plain `cargo` take turns.
+pub fn without_package_variables(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(workspace_root());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if ABOUT_THIS_PACKAGE

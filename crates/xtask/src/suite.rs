@@ -1,236 +1,219 @@
-//! `cargo xtask test`: builds the tests that are asked for, runs them cheapest first, and sums up.
+//! `cargo xtask test`: installs what the tests need, runs them with cargo-nextest, and sums up.
 //!
-//! The test programs are started by us rather than by cargo, so that kernel tests come after the quick
-//! ones and run few at a time. Docker tests mostly wait, so simulations run beside those, on what they leave of the processors.
-//! A kernel test that cannot run writes a line `skipped: <test>: <why>` to the
-//! standard error; it is counted as skipped, not as passed.
+//! `.config/nextest.toml` says which tests run together. Nextest knows no documentation examples, no second run with
+//! another Docker Engine and no test that skips itself, so this command adds those.
 
-mod programs;
-mod reading;
-mod running;
-mod summary;
+mod engine;
+mod report;
+mod tools;
 
-use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
-use std::thread;
-use std::time::Duration;
+use std::process::{Command, ExitCode, Stdio};
 
-use crate::engine;
-use crate::histories;
-use crate::stopwatch::{Stopwatch, since_1970};
-use lab::Outcome;
-use lab::cargo::cargo;
-use lab::cargo::workspace_root;
-use lab::setup;
-use programs::{Rung, Target};
-use running::Run;
+use lab::cargo::{cargo, workspace_root};
+use lab::patience::Stopwatch;
+use lab::program::{output, search_path, text};
+use lab::{Outcome, require, setup};
 
-/// No test program may take longer; it is ended and counted as one failure.
-const PROGRAM_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+use crate::options::exit_code;
+use report::{Report, Verdict};
 
-/// The same where originals take part: some fourteen tests of 45 s each, one after the other.
-const INTEROP_TIME_MAX: Duration = Duration::from_secs(30 * 60);
+/// Tells the simulations to try a tenth of their seeds.
+const QUICK: &str = "WEFT_TEST_QUICK";
 
-/// The same for all together that give way to the others.
-const BESIDE_TIME_MAX: Duration = Duration::from_secs(25 * 60);
-
-/// How many kernel tests run side by side: each has several daemons, on machines of two cores.
-const KERNEL_TEST_THREADS: usize = 3;
-
-/// Docker engines are heavy; one at a time.
-const DOCKER_TEST_THREADS: usize = 1;
-
-/// What speaks to engines in their own versions, and runs with a newer engine as well; and whether also with one that
-/// refuses clients as old as its next generation does.
-const ENGINE_TESTS: [(&str, bool); 5] = [
-    ("weft docker_clients", false),
-    ("weft docker_plugin", false),
-    ("weft docker_proxy", true),
-    ("weft docker_proxy_life", false),
-    ("weft docker_proxy_wire", false),
+/// Nextest's profiles for the newer engine, each with the variables that the engine gets.
+const RERUNS: [(&str, &[(&str, &str)]); 2] = [
+    ("newer-engine", &[]),
+    ("newest-api", &[("DOCKER_MIN_API_VERSION", "1.44")]),
 ];
-const NEWEST_FLOOR: (&str, &str) = ("DOCKER_MIN_API_VERSION", "1.44");
 
-/// From where on tests draw histories that were not tried before.
-const FRESH_SEED: &str = "WEFT_FRESH_SEED";
-
-/// The same all day, so that a failure can be looked at again by the same command.
-fn seed_of_the_day() -> u64 {
-    since_1970().as_secs() / 86_400 * histories::SEEDS_APART
+/// What the command line asks for.
+#[derive(Debug, PartialEq, Eq)]
+struct Selection {
+    is_quick: bool,
+    /// A filterset of nextest; `None` selects everything.
+    filter: Option<String>,
 }
 
-/// Runs everything. `only` limits it to programs whose name contains one of the words.
-pub(crate) fn run(only: &[&str]) -> ExitCode {
-    let watch = Stopwatch::start();
-    let programs = match build(only) {
-        Ok(programs) => programs,
-        Err(error) => {
-            eprintln!("{error}");
-            return ExitCode::FAILURE;
+/// Runs the tests that the arguments select.
+pub(crate) fn run(arguments: &[&str]) -> ExitCode {
+    let selection = Selection::read(arguments);
+    exit_code("test", selection.and_then(|selection| selection.run()))
+}
+
+impl Selection {
+    /// A word selects the tests whose name contains it, and all tests of the crate of that name.
+    fn read(arguments: &[&str]) -> Outcome<Self> {
+        let mut filters = Vec::new();
+        for word in arguments.iter().filter(|word| **word != "--quick") {
+            let is_name = |c: char| c.is_ascii_alphanumeric() || "_:".contains(c);
+            if word.is_empty() || !word.chars().all(is_name) {
+                return Err(format!(
+                    "`{word}` is neither --quick, nor a crate, nor a part of a test's name"
+                ));
+            }
+            filters.push(format!("test(~{word})"));
+            if workspace_root().join("crates").join(word).is_dir() {
+                filters.push(format!("package(={word})"));
+            }
         }
-    };
-    println!("test programs built: {} in {watch}", programs.len());
-    let is_late = |(target, _): &(Target, PathBuf)| target.rung() >= Rung::Docker;
-    let (late, early): (Vec<_>, Vec<_>) = programs.into_iter().partition(is_late);
-    let is_beside =
-        |(target, _): &(Target, PathBuf)| !late.is_empty() && target.rung() == Rung::Simulation;
-    let (beside, early): (Vec<_>, Vec<_>) = early.into_iter().partition(is_beside);
-    let mut untried = BTreeSet::new();
-    let mut runs = run_in_turn(&early, &mut untried);
-    let beside = thread::spawn(move || run_beside(&beside));
-    runs.extend(run_in_turn(&late, &mut untried));
-    if only.is_empty() {
-        let examples = cargo(&[
-            "test",
-            "--workspace",
-            "--doc",
-            "--quiet",
-            "--",
-            "--format=pretty",
-        ]);
-        runs.push(Run::of(
-            "doc examples",
-            examples,
-            BTreeSet::new(),
-            PROGRAM_TIME_MAX,
-            print,
-        ));
+        Ok(Self {
+            is_quick: arguments.contains(&"--quick"),
+            filter: (!filters.is_empty()).then(|| filters.join(" | ")),
+        })
     }
-    runs.extend(beside.join().expect("running programs does not panic"));
-    println!("\n== summary");
-    for line in summary::lines(&runs) {
-        println!("{line}");
-    }
-    if let Some(error) = untried.first() {
-        println!("NOT TRIED: a newer Docker engine cannot be had: {error}");
-    }
-    let total = summary::total(&runs);
-    println!("all in {watch}");
-    println!("{total}");
-    if total.failed == 0 && total.passed > 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
-}
 
-fn print(line: &str) {
-    println!("{line}");
-}
+    fn run(&self) -> Outcome<bool> {
+        let mut report = Report::default();
+        let watch = Stopwatch::start();
+        let nextest = tools::prepare()?;
+        report.took("installing", &watch);
 
-/// Runs programs one after the other. `untried` gets why some could not be run with a newer engine.
-fn run_in_turn(programs: &[(Target, PathBuf)], untried: &mut BTreeSet<String>) -> Vec<Run> {
-    let mut runs = Vec::new();
-    for (target, file, tests) in with_tests(programs) {
-        let limit = match target.rung() {
-            Rung::Interop => INTEROP_TIME_MAX,
-            Rung::Unit | Rung::Simulation | Rung::Kernel | Rung::Docker => PROGRAM_TIME_MAX,
-        };
-        let mut run = |(name, command): (String, Command)| {
-            runs.push(Run::of(&name, command, tests.clone(), limit, print));
-        };
-        run((target.name(), command(target, file)));
-        match with_newer_engine(target, file) {
-            Ok(again) => again.into_iter().for_each(run),
-            Err(error) => drop(untried.insert(error)),
+        println!("\n== building");
+        let watch = Stopwatch::start();
+        let built = cargo(&["test", "--workspace", "--tests", "--no-run"]).status();
+        if !built.map_err(|error| format!("cargo: {error}"))?.success() {
+            return Err("the tests do not build".to_owned());
+        }
+        report.took("building", &watch);
+
+        let profile = if self.is_quick { "quick" } else { "default" };
+        run_profile(profile, self.nextest(&nextest, "run", profile), &mut report);
+        if !self.is_quick {
+            self.rerun_with_newer_engine(&nextest, &mut report);
+        }
+        if self.filter.is_none() {
+            run_examples(&mut report);
+        } else if report.is_empty() {
+            return Err("no test matches; `cargo nextest list` names them all".to_owned());
+        }
+        println!("\n== summary\n{report}");
+        Ok(report.is_success())
+    }
+
+    fn nextest(&self, program: &Path, verb: &str, profile: &str) -> Command {
+        let mut command = tools::nextest(program);
+        command.args([verb, "--workspace", "--tests", "--cargo-quiet"]);
+        // `#[ignore]` is not one of the reasons for a skip.
+        command.args(["--profile", profile, "--run-ignored", "all"]);
+        if let Some(filter) = &self.filter {
+            command.args(["--filterset", filter]);
+        }
+        if self.is_quick {
+            command.env(QUICK, "1");
+        } else {
+            command.env_remove(QUICK);
+        }
+        command
+    }
+
+    fn rerun_with_newer_engine(&self, nextest: &Path, report: &mut Report) {
+        for (profile, variables) in RERUNS {
+            let mut list = self.nextest(nextest, "list", profile);
+            let listed = match output(list.args(["--message-format", "oneline"])) {
+                Ok(listed) if listed.trim().is_empty() => continue,
+                Ok(listed) => listed,
+                Err(error) => return report.add(profile, &error, Verdict::Failed),
+            };
+            match path_with_newer_engine() {
+                Ok(Some(path)) => {
+                    let mut command = self.nextest(nextest, "run", profile);
+                    command.env("PATH", path).envs(variables.iter().copied());
+                    run_profile(profile, command, report);
+                }
+                Ok(None) => {
+                    let reason = require::not_given(engine::WANTED);
+                    for name in listed.lines() {
+                        report.add(profile, name, Verdict::Skipped(reason.clone()));
+                    }
+                }
+                Err(error) => {
+                    let error = format!("the newer Docker Engine cannot be fetched: {error}");
+                    return report.add(profile, &error, Verdict::Failed);
+                }
+            }
         }
     }
-    runs
 }
 
-/// Runs programs at the lowest priority. What each says is printed in one piece, when it has ended.
-fn run_beside(programs: &[(Target, PathBuf)]) -> Vec<Run> {
-    let watch = Stopwatch::start();
-    let runs = with_tests(programs).map(|(target, file, tests)| {
-        let mut command = lab::program::in_front_of("nice", &["-n", "19"], &command(target, file));
-        command.current_dir(directory(target));
-        let limit = BESIDE_TIME_MAX.saturating_sub(watch.elapsed());
-        let mut said = String::new();
-        let run = Run::of(&target.name(), command, tests, limit, |line| {
-            said.extend([line, "\n"])
-        });
-        print(&said);
-        run
-    });
-    runs.collect()
-}
-
-/// Programs with their tests, but for those that say that they have none.
-fn with_tests(
-    programs: &[(Target, PathBuf)],
-) -> impl Iterator<Item = (&Target, &Path, BTreeSet<String>)> {
-    programs.iter().filter_map(|(target, file)| {
-        let tests = running::list(command(target, file));
-        let has_none = tests.as_ref().is_some_and(BTreeSet::is_empty);
-        (!has_none).then(|| (target, file.as_path(), tests.unwrap_or_default()))
-    })
-}
-
-fn build(only: &[&str]) -> Outcome<Vec<(Target, PathBuf)>> {
-    let all = programs::all(&workspace_root());
-    let wanted = programs::choose(&all, only)?;
-    prepare(&wanted);
-    programs::build(&all, &wanted)
-}
-
-fn prepare(wanted: &[Target]) {
+/// `None` on a system that has no source for that engine.
+fn path_with_newer_engine() -> Outcome<Option<String>> {
+    // Without root the tests skip themselves before they look for an engine.
     if !setup::is_root() {
-        println!("NOT ROOT: kernel and Docker tests need root and will be skipped");
+        return Ok(Some(search_path()));
     }
-    let mut missing = setup::ensure(setup::FOR_TEST);
-    missing.extend(setup::ensure(setup::DOCKER));
-    missing.extend(setup::ensure(setup::DOCKER_CLIENTS));
-    if wanted.iter().any(|target| target.rung() == Rung::Kernel) {
-        crate::promtool::ensure();
-    }
-    if !missing.is_empty() {
-        println!(
-            "MISSING {}: tests that need them will be skipped",
-            missing.join(" ")
-        );
-    }
+    Ok(engine::newer()?.map(|directories| format!("{directories}:{}", search_path())))
 }
 
-/// Where Cargo would run a program.
-fn directory(target: &Target) -> PathBuf {
-    workspace_root().join("crates").join(&target.krate)
+fn run_profile(profile: &str, mut nextest: Command, report: &mut Report) {
+    println!("\n== tests ({profile})");
+    let watch = Stopwatch::start();
+    let file = junit_file(profile);
+    // The report of an earlier run must not be taken for this one's.
+    let _ = fs::remove_file(&file);
+    let status = nextest.args(["--no-tests=pass", "--retries=0"]).status();
+    let failures = report.failed();
+    match fs::read(&file) {
+        Ok(junit) => report.add_junit(profile, &text(&junit)),
+        Err(error) => {
+            let error = format!("nextest left no report at {}: {error}", file.display());
+            report.add(profile, &error, Verdict::Failed);
+        }
+    }
+    if !status.as_ref().is_ok_and(|status| status.success()) && report.failed() == failures {
+        let error = format!("nextest failed, but no test did: {status:?}");
+        report.add(profile, &error, Verdict::Failed);
+    }
+    report.took(profile, &watch);
 }
 
-fn command(target: &Target, file: &Path) -> Command {
-    let mut command = lab::program::command(file);
-    command
-        .current_dir(directory(target))
-        .env(FRESH_SEED, seed_of_the_day().to_string());
-    let threads = match target.rung() {
-        Rung::Unit | Rung::Simulation => None,
-        Rung::Kernel => Some(KERNEL_TEST_THREADS),
-        Rung::Docker | Rung::Interop => Some(DOCKER_TEST_THREADS),
-    };
-    command.args(threads.map(|threads| format!("--test-threads={threads}")));
-    command
+/// Nextest writes it below the workspace, wherever Cargo's target directory is.
+fn junit_file(profile: &str) -> PathBuf {
+    workspace_root().join(format!("target/nextest/{profile}/junit.xml"))
 }
 
-/// The further runs of a program, with their names; most have none.
-fn with_newer_engine(target: &Target, file: &Path) -> Outcome<Vec<(String, Command)>> {
-    let name = target.name();
-    let Some((_, with_floor)) = ENGINE_TESTS.iter().find(|(known, _)| *known == name) else {
-        return Ok(Vec::new());
-    };
-    let own = lab::program::search_path();
-    let path = engine::newer()?
-        .into_iter()
-        .chain(std::env::split_paths(&own));
-    let path = std::env::join_paths(path).expect("no path of ours has a colon");
-    let floors = [None]
-        .into_iter()
-        .chain(with_floor.then_some(Some(NEWEST_FLOOR)));
-    let runs = floors.map(|floor| {
-        let mut command = command(target, file);
-        command.env("PATH", &path).envs(floor);
-        let floor = floor.map(|(_, version)| format!(", which serves API {version} and later"));
-        let floor = floor.unwrap_or_default();
-        (format!("{name} with a newer engine{floor}"), command)
-    });
-    Ok(runs.collect())
+fn run_examples(report: &mut Report) {
+    const STAGE: &str = "doc examples";
+    println!("\n== {STAGE}");
+    let watch = Stopwatch::start();
+    let mut command = cargo(&["test", "--workspace", "--doc", "--no-fail-fast", "--quiet"]);
+    command.args(["--", "--format=pretty", "--include-ignored"]);
+    match command.stderr(Stdio::inherit()).output() {
+        Ok(output) => {
+            let (printed, failures) = (text(&output.stdout), report.failed());
+            report.add_libtest(STAGE, &printed);
+            if !output.status.success() {
+                println!("{printed}");
+                if report.failed() == failures {
+                    report.add(STAGE, "they do not build", Verdict::Failed);
+                }
+            }
+        }
+        Err(error) => report.add(STAGE, &format!("cargo: {error}"), Verdict::Failed),
+    }
+    report.took(STAGE, &watch);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_selects_tests_by_name_and_by_crate() {
+        let selection = Selection::read(&["netns_mesh", "--quick", "ipam"]).unwrap();
+        assert!(selection.is_quick);
+        let filter = "test(~netns_mesh) | test(~ipam) | package(=ipam)";
+        assert_eq!(selection.filter.as_deref(), Some(filter));
+        let everything = Selection::read(&[]).unwrap();
+        assert_eq!((everything.is_quick, everything.filter), (false, None));
+    }
+
+    #[test]
+    fn a_mistyped_option_is_refused() {
+        for word in ["--quik", "", "a) | all("] {
+            let error = Selection::read(&[word]).unwrap_err();
+            assert!(error.contains("neither --quick"), "{error}");
+        }
+    }
 }

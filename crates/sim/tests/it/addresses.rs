@@ -6,11 +6,13 @@
 use sim::addresses::plan::Setting;
 use sim::addresses::{self, Summary};
 
+use crate::seeds;
+
 const PART: u64 = 1250;
 
 fn part_is_right(part: u64) -> Summary {
     let mut total = Summary::default();
-    for seed in part * PART..(part + 1) * PART {
+    for seed in seeds::sample(part * PART..(part + 1) * PART) {
         let setting = Setting {
             seed,
             ..Setting::default()
@@ -26,15 +28,16 @@ fn part_is_right(part: u64) -> Summary {
 #[test]
 fn histories_0_to_1249_are_right_and_full_of_events() {
     let total = part_is_right(0);
-    assert_eq!(total.histories, PART);
-    assert!(total.with_ring > PART * 8 / 10, "{total:?}");
+    let tried = seeds::sample(0..PART).count() as u64;
+    assert_eq!(total.histories, tried);
+    assert!(total.with_ring > tried * 8 / 10, "{total:?}");
     for (what, least) in [
         ("address", 10),
         ("done", 3),
         ("unavailable", 1),
         ("refused", 1),
     ] {
-        assert!(total.answers[what] > PART * least, "{what}: {total:?}");
+        assert!(total.answers[what] > tried * least, "{what}: {total:?}");
     }
     for (what, least) in [
         ("crash", 500),
@@ -43,7 +46,9 @@ fn histories_0_to_1249_are_right_and_full_of_events() {
         ("blank, with a gift that nobody who runs knows", 1),
         ("takeover", 100),
     ] {
-        assert!(total.faults[what] > least, "{what}: {total:?}");
+        // The least of all the part's histories; a quick run expects its share, in whole numbers.
+        let (found, expected) = (total.faults.get(what).copied(), (least + 1) * tried / PART);
+        assert!(found.unwrap_or(0) >= expected, "{what}: {total:?}");
     }
 }
 
@@ -84,7 +89,7 @@ fn histories_8750_to_9999_are_right() {
 
 #[test]
 fn histories_of_thirty_peers_are_right() {
-    for seed in 0..10 {
+    for seed in seeds::sample(0..10) {
         let setting = Setting {
             seed,
             peers: Some(30),

@@ -1,28 +1,17 @@
-//! Five thousand histories of addresses that nobody has tried before: `cargo xtask test` draws their seed from the date.
+//! Five thousand histories of addresses that nobody has tried before: their seeds follow from the date.
 //!
 //! In four parts, so that the test threads share them. What fails is printed with what repeats it.
-
-use std::io::Write as _;
 
 use sim::addresses;
 use sim::addresses::plan::Setting;
 
-/// The seed of the first one; those after it count on.
-const SEED: &str = "WEFT_FRESH_SEED";
+use crate::seeds;
+
 const PART: u64 = 1250;
 
 fn part_is_right(part: u64) {
-    let say = |line: String| {
-        // Past the test harness, which keeps what is printed.
-        let _ = writeln!(std::io::stderr(), "{line}");
-    };
-    let Some(seed) = std::env::var_os(SEED) else {
-        return say(format!("skipped: {SEED} names no seed"));
-    };
-    let seed = seed.to_str().and_then(|seed| seed.parse::<u64>().ok());
-    let first = seed.expect("a seed is a number") + part * PART;
-    say(format!("{PART} histories of addresses from seed {first}"));
-    let failures = (first..first + PART).filter_map(|seed| {
+    let first = seeds::first_of_today() + part * PART;
+    let failures = seeds::sample(first..first + PART).filter_map(|seed| {
         let setting = Setting {
             seed,
             ..Setting::default()

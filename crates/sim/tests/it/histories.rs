@@ -4,8 +4,10 @@ use std::ops::Range;
 
 use sim::plan::Setting;
 
+use crate::seeds::sample;
+
 fn all_are_right(seeds: Range<u64>, peers: Option<usize>, events: Option<usize>) {
-    for seed in seeds {
+    for seed in sample(seeds) {
         let setting = Setting {
             seed,
             peers,
@@ -98,7 +100,7 @@ fn is_right_among_liars(seed: u64, events: usize) {
 
 #[test]
 fn ill_will_breaks_no_rule() {
-    for seed in 0..150 {
+    for seed in sample(0..150) {
         is_right_among_liars(seed, 4);
     }
 }

@@ -7,3 +7,4 @@ mod clocks;
 mod histories;
 mod names;
 mod second_kind;
+mod seeds;

@@ -7,11 +7,15 @@ use sim::registries::world::World;
 use sim::registries::{self, Summary, cost};
 use sim::violation::Violation;
 
+use crate::seeds;
+
 const PART: u64 = 500;
 
 fn part_is_right(part: u64) {
     let mut total = Summary::default();
-    for seed in part * PART..(part + 1) * PART {
+    let mut tried = 0;
+    for seed in seeds::sample(part * PART..(part + 1) * PART) {
+        tried += 1;
         let setting = Setting {
             seed,
             ..Setting::default()
@@ -21,9 +25,9 @@ fn part_is_right(part: u64) {
             Err(failure) => panic!("{failure}"),
         }
     }
-    assert!(total.names > 5 * PART, "{total:?}");
+    assert!(total.names > 5 * tried, "{total:?}");
     // Where weather kept an original from telling its time.
-    assert!(total.rejections < PART / 10, "{total:?}");
+    assert!(total.rejections < tried / 10, "{total:?}");
 }
 
 #[test]

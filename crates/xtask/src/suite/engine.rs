@@ -1,7 +1,7 @@
 //! A newer Docker engine than that of the distribution, unpacked beside the system: nothing is installed.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use lab::Outcome;
@@ -20,23 +20,41 @@ const PACKAGES: [&str; 5] = [
     "docker-buildx",
 ];
 
-/// Where programs of it are; the system's `runc` has to do for it, a newer one wants a newer C library.
-pub(crate) fn newer() -> Outcome<Vec<PathBuf>> {
+/// What is missing on a system that cannot fetch it.
+pub(super) const WANTED: &str = "a newer Docker Engine, unpacked in target/engine";
+
+/// The directories of its programs, as a search path; `None` on a system without a source of Debian's packages.
+///
+/// The system's `runc` has to do for it, because a newer one needs a newer C library.
+pub(super) fn newer() -> Outcome<Option<String>> {
     let root = workspace_root().join("target/engine");
     if !root.is_dir() {
-        println!("fetching a newer Docker engine into {}", root.display());
+        let Some(source) = debian_source() else {
+            return Ok(None);
+        };
+        println!("fetching a newer Docker Engine into {}", root.display());
         let part = root.with_extension("part");
-        let fetched = fetch(&part);
+        let _ = fs::remove_dir_all(&part);
+        let fetched = fetch(&source, &part);
         fetched.map_err(|error| error.trim().replace('\n', " | "))?;
         fs::rename(part.join("root"), &root).map_err(|error| error.to_string())?;
         let _ = fs::remove_dir_all(part);
     }
     let parts = ["usr/sbin", "usr/bin", "usr/libexec/docker/cli-plugins"];
-    Ok(parts.map(|part| root.join(part)).into())
+    let parts = parts.map(|part| root.join(part).display().to_string());
+    Ok(Some(parts.join(":")))
+}
+
+/// The address from which this system gets Debian's packages, whether or not it has fetched their lists yet.
+fn debian_source() -> Option<String> {
+    let mut apt = Command::new("apt-get");
+    let listed = run(apt.args(["indextargets", "--no-release-info", "--format", "$(REPO_URI)"])).ok()?;
+    let is_debian = |address: &&str| address.trim_end_matches('/').ends_with("/debian");
+    listed.lines().find(is_debian).map(str::to_owned)
 }
 
 /// Downloads the packages and unpacks them into `root` of a directory.
-fn fetch(directory: &Path) -> Outcome<()> {
+fn fetch(address: &str, directory: &Path) -> Outcome<()> {
     let make = |part: &str| {
         let path = directory.join(part);
         fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -44,10 +62,6 @@ fn fetch(directory: &Path) -> Outcome<()> {
     };
     let [state, cache, packages, root] = ["state", "cache", "packages", "root"].map(make);
     let (state, cache, packages, root) = (state?, cache?, packages?, root?);
-    let listed = run(Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)"]))?;
-    let is_debian = |address: &&str| address.trim_end_matches('/').ends_with("/debian");
-    let address = listed.lines().find(is_debian);
-    let address = address.ok_or("this system has no source of Debian's packages")?;
     let sources = directory.join("sources.list");
     let line = format!("deb [signed-by={KEYRING}] {address} {SUITE} main\n");
     fs::write(&sources, line).map_err(|error| error.to_string())?;
