@@ -1,19 +1,23 @@
-//! Repeatable chance for `crash` and `soak`: one seed, printed, decides what is done when.
+//! Repeatable random numbers for trials: one seed, printed, decides what is done when.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
+/// The distance between the first seeds of two simulation runs, so that the runs share no seed.
+pub const SEEDS_APART: u64 = 10_000_000;
+
 /// A generator of numbers that follow from a seed (splitmix64).
 #[derive(Debug, Clone)]
-pub(crate) struct Chance(u64);
+pub struct Chance(u64);
 
 impl Chance {
-    pub(crate) fn new(seed: u64) -> Self {
+    /// The same seed gives the same numbers.
+    pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// A seed for a run that was given none, short enough to type.
-    pub(crate) fn fresh_seed() -> u64 {
+    pub fn fresh_seed() -> u64 {
         RandomState::new().build_hasher().finish() % 1_000_000
     }
 
@@ -26,22 +30,22 @@ impl Chance {
     }
 
     /// A number from 0 to `limit - 1`; 0 if `limit` is 0.
-    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+    pub fn below(&mut self, limit: u64) -> u64 {
         self.next() % limit.max(1)
     }
 
     /// A place in a list of that length.
-    pub(crate) fn index(&mut self, length: usize) -> usize {
+    pub fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
     }
 
     /// A time up to `limit`.
-    pub(crate) fn time(&mut self, limit: Duration) -> Duration {
+    pub fn time(&mut self, limit: Duration) -> Duration {
         Duration::from_micros(self.below(limit.as_micros() as u64 + 1))
     }
 
     /// Puts a list in another order.
-    pub(crate) fn shuffle<T>(&mut self, list: &mut [T]) {
+    pub fn shuffle<T>(&mut self, list: &mut [T]) {
         for place in (1..list.len()).rev() {
             list.swap(place, self.index(place + 1));
         }

@@ -4,9 +4,13 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+use crate::host::Host;
 use crate::netns;
 use crate::patience::{LONG, try_for};
 use crate::program::{command, find, libraries, output, signal, text};
+
+/// The image that [`Dockerd::start_on`] imports.
+pub const BUSYBOX_IMAGE: &str = "demo/busybox";
 
 /// What containers can run.
 const PROGRAMS: [&str; 18] = [
@@ -41,6 +45,17 @@ impl Dockerd {
             flags,
         };
         engine.wait_ready()?;
+        Ok(engine)
+    }
+
+    /// Starts one on a host, with [`BUSYBOX_IMAGE`]. `bridge` is the address and prefix length of its own bridge.
+    pub fn start_on(host: &Host, bridge: &str) -> Result<Self, String> {
+        let engine = Self::start(
+            host.namespace.name(),
+            &host.path("docker"),
+            &["--bip", bridge],
+        )?;
+        engine.import_busybox(BUSYBOX_IMAGE)?;
         Ok(engine)
     }
 

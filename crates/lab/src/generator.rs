@@ -1,26 +1,48 @@
-//! The programs that run inside the namespaces of `demo` and `race`: this tool started again.
+//! Traffic programs that run as processes inside a namespace, where they can be pinned to a core and metered.
 //!
-//! `receive` and `send` move bytes that both ends can check; `echo` and `pingpong` measure round trips;
-//! `datagrams` and `count` are many small UDP flows; `allocations` asks a daemon for addresses, and
-//! `attachments` to attach namespaces; `asks` asks a resolver, and `stalls` notes
-//! when a core stands still; `strangers` flood an interface of WireGuard; `pace`, `pour`, `sink` and `spin` find what a stream costs and carries.
+//! A binary that uses them passes the arguments of its subcommand `traffic` to [`main`]; [`command`] starts that binary
+//! again. Tests send from threads instead (`traffic`, `steady`).
+//!
+//! | programs | purpose |
+//! |---|---|
+//! | `send`, `receive` | a TCP transfer with a checksum at both ends |
+//! | `pingpong`, `echo` | TCP latency |
+//! | `datagrams`, `count` | many UDP flows at a given rate |
+//! | `pace`, `pour`, `sink`, `spin` | TCP streams in short turns, and the CPU time that they cost |
+//! | `allocations`, `attachments` | clients of a daemon's HTTP API |
+//! | `dns`, `stalls` | DNS latency, and the times at which a core was stalled |
+//! | `handshakes` | a flood of WireGuard handshake initiations |
+//! | `udp-ping`, `udp-echo` | when connectivity is lost and restored |
+//! | `agent` | checked datagrams and streams among several containers |
+#![expect(
+    clippy::print_stdout,
+    reason = "these programs report on their standard output"
+)]
 
+pub mod agent;
 mod allocations;
-mod asks;
 mod attachments;
 mod datagrams;
+mod dns;
+mod handshakes;
+pub mod probe;
 mod stalls;
-mod strangers;
 mod turns;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::process::{Command, ExitCode};
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use crate::stopwatch::Stopwatch;
+use crate::Outcome;
+use crate::namespace::Namespace;
+use crate::patience::Stopwatch;
+use crate::payload::{Checksum, marked};
+use crate::program::own_program;
 
 /// The words the payload is made of, so that it can be recognised on a cable.
-pub(crate) const TEXT: &[u8; 32] = b"the-quick-brown-weft-jumps-over-";
+pub const TEXT: &[u8; 32] = b"the-quick-brown-weft-jumps-over-";
 
 /// No peer may keep us waiting longer.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -30,8 +52,38 @@ const ECHO_PORT: u16 = 7778;
 const PING_BYTES: usize = 64;
 const BLOCK_BYTES: usize = 64 * 1024;
 
-/// Runs one of the programs; what it returns is printed for the caller to read.
-pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
+/// A command that runs one of the programs inside a namespace.
+pub fn command(namespace: &Namespace, arguments: &[&str]) -> Command {
+    let mut command = namespace.command(own_program());
+    command.arg("traffic").args(arguments);
+    command
+}
+
+/// Runs one of the programs in this process and prints its result.
+pub fn main(arguments: &[&str]) -> ExitCode {
+    match run(arguments) {
+        Ok(result) => {
+            println!("{result}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Parses the numbers that one of the programs printed.
+pub fn numbers<const N: usize>(printed: &str) -> Outcome<[f64; N]> {
+    let numbers = printed
+        .split_whitespace()
+        .filter_map(|word| word.parse().ok());
+    let numbers: Vec<f64> = numbers.collect();
+    let numbers = numbers.try_into();
+    numbers.map_err(|_| format!("expected {N} numbers from a traffic program, got {printed:?}"))
+}
+
+fn run(arguments: &[&str]) -> Outcome<String> {
     let number = |text: &str| {
         text.parse::<u64>()
             .map_err(|error| format!("{text}: {error}"))
@@ -66,12 +118,12 @@ pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
         ["attachments", server, prefix, count] => {
             attachments::run(server, prefix, number(count)?).map_err(|e| format!("{server}: {e}"))
         }
-        ["asks", server, list, per_second, millis] => {
+        ["dns", server, list, per_second, millis] => {
             let names = std::fs::read_to_string(list).map_err(|e| format!("{list}: {e}"))?;
             let per_second =
                 u32::try_from(number(per_second)?).map_err(|e| format!("{per_second}: {e}"))?;
             let time = Duration::from_millis(number(millis)?);
-            asks::run(server, &names, per_second, time).map_err(|e| format!("{server}: {e}"))
+            dns::run(server, &names, per_second, time).map_err(|e| format!("{server}: {e}"))
         }
         ["spin"] => turns::spin().map_err(|e| format!("spin: {e}")),
         ["sink", address] => turns::sink(address).map_err(|e| format!("sink: {e}")),
@@ -81,59 +133,36 @@ pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
             turns::pour(address, PATIENCE).map_err(|e| format!("pour to {address}: {e}"))
         }
         ["stalls", millis] => Ok(stalls::run(Duration::from_millis(number(millis)?))),
-        ["strangers", to, kind, seconds] => {
+        ["handshakes", to, kind, seconds] => {
             let (kind, time) = (
-                strangers::Kind::read(kind)?,
+                handshakes::Kind::read(kind)?,
                 Duration::from_secs(number(seconds)?),
             );
-            strangers::run(to, kind, time).map_err(|e| format!("strangers to {to}: {e}"))
+            handshakes::run(to, kind, time).map_err(|e| format!("handshakes to {to}: {e}"))
         }
-        _ => Err("unknown traffic".to_owned()),
+        ["udp-echo"] => probe::echo().map_err(|e| format!("udp-echo: {e}")),
+        ["udp-ping", to, millis] => probe::ping(to, Duration::from_millis(number(millis)?))
+            .map_err(|e| format!("udp-ping to {to}: {e}")),
+        ["agent", ref rest @ ..] => agent::run(rest),
+        _ => Err(format!("unknown traffic program: {}", arguments.join(" "))),
     }
 }
 
-/// Megabyte number `index` of the payload: the text, numbered, so that no two are equal.
-fn megabyte(index: u64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1_000_000);
-    let mut state = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    while bytes.len() < 1_000_000 {
-        bytes.extend_from_slice(TEXT);
-        for _ in 0..4 {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            bytes.extend_from_slice(&state.to_le_bytes());
-        }
-    }
-    bytes.truncate(1_000_000);
-    bytes
+/// A channel that is disconnected when the standard input is closed.
+fn end_of_input() -> Receiver<()> {
+    let (open, closed) = mpsc::channel();
+    std::thread::spawn(move || {
+        let _ = std::io::stdin().read_to_end(&mut Vec::new());
+        drop(open);
+    });
+    closed
 }
 
-/// FNV-1a over 64-bit words, cheap enough not to be what is measured.
-#[derive(Default)]
-struct Checksum {
-    sum: u64,
-    partial: Vec<u8>,
-}
-
-impl Checksum {
-    fn add(&mut self, bytes: &[u8]) {
-        self.partial.extend_from_slice(bytes);
-        let whole = self.partial.len() / 8 * 8;
-        for word in self.partial[..whole].chunks_exact(8) {
-            let word = u64::from_le_bytes(word.try_into().expect("chunks of eight"));
-            self.sum = (self.sum ^ word)
-                .wrapping_mul(0x0000_0100_0000_01b3)
-                .rotate_left(5);
-        }
-        self.partial.drain(..whole);
-    }
-
-    fn finish(mut self) -> u64 {
-        let padding = vec![0; (8 - self.partial.len() % 8) % 8];
-        self.add(&padding);
-        self.sum
-    }
+/// Median and 99th percentile of at least one time, in microseconds.
+fn percentiles(times: &mut [Duration]) -> String {
+    times.sort_unstable();
+    let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e6;
+    format!("{:.1} {:.1}", at(0.5), at(0.99))
 }
 
 fn receive(address: &str) -> std::io::Result<String> {
@@ -159,7 +188,7 @@ fn send(address: &str, megabytes: u64) -> std::io::Result<String> {
     let mut checksum = Checksum::default();
     let mut total = 0;
     for index in 0..megabytes {
-        let bytes = megabyte(index);
+        let bytes = marked(TEXT, index, 1_000_000);
         stream.write_all(&bytes)?;
         checksum.add(&bytes);
         total += bytes.len();
@@ -195,9 +224,7 @@ fn pingpong(address: &str, time: Duration) -> std::io::Result<String> {
         stream.read_exact(&mut ping)?;
         trips.push(trip.elapsed());
     }
-    trips.sort_unstable();
-    let at = |share: f64| trips[((trips.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e6;
-    Ok(format!("{:.1} {:.1} {}", at(0.5), at(0.99), trips.len()))
+    Ok(format!("{} {}", percentiles(&mut trips), trips.len()))
 }
 
 #[cfg(test)]
@@ -205,13 +232,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checksum_does_not_depend_on_how_bytes_are_cut() {
-        let bytes = megabyte(3);
-        let mut whole = Checksum::default();
-        whole.add(&bytes);
-        let mut cut = Checksum::default();
-        bytes.chunks(1001).for_each(|part| cut.add(part));
-        assert_eq!(whole.finish(), cut.finish());
+    fn what_a_traffic_program_prints_must_have_all_numbers() {
+        assert_eq!(numbers::<2>("10 20.5\n").unwrap(), [10.0, 20.5]);
+        assert!(numbers::<3>("10 20.5").is_err());
     }
 
     #[test]

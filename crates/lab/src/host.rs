@@ -1,16 +1,18 @@
 //! One host of a lab: its namespace, its daemon and what its command line answers.
 
+#[cfg(feature = "harness")]
+mod harness;
+
 use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::rc::Rc;
 
-use rustix::process::Signal;
-
-use crate::namespace::{Namespace, run, signal, text};
-use crate::patience::{wait_for, wait_until};
-use crate::program::search_path;
+use crate::Outcome;
+use crate::namespace::{Namespace, run, text};
+use crate::patience::wait_for;
+use crate::program::{output, search_path};
 
 /// A host; its daemon keeps everything in a directory of its own.
 pub struct Host {
@@ -23,6 +25,8 @@ pub struct Host {
     password: RefCell<Option<String>>,
     /// What else its daemons find in their environment.
     environment: RefCell<Vec<(String, String)>>,
+    /// Whether its daemons use userspace WireGuard even if the kernel has its own.
+    has_userspace_wireguard: bool,
     interfaces: Cell<usize>,
     addresses: RefCell<Vec<String>>,
 }
@@ -61,19 +65,16 @@ impl Host {
         (name, number): (&str, usize),
         namespace: Namespace,
         directory: PathBuf,
-        password: Option<String>,
+        program: &Path,
     ) -> Self {
-        for part in ["state", "run"] {
-            std::fs::create_dir_all(directory.join(part)).expect("the lab's directory is writable");
-        }
-        let password = RefCell::new(password);
         Self {
             name: name.to_owned(),
             number,
             namespace,
             directory,
-            password,
-            program: RefCell::new(built_weft().display().to_string()),
+            password: RefCell::default(),
+            program: RefCell::new(program.display().to_string()),
+            has_userspace_wireguard: false,
             environment: RefCell::default(),
             interfaces: Cell::new(0),
             addresses: RefCell::new(Vec::new()),
@@ -104,6 +105,16 @@ impl Host {
         self.directory.join(part)
     }
 
+    /// The directory that holds those parts.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// What its Weft daemons have logged.
+    pub fn log(&self) -> String {
+        text(&std::fs::read(self.path("run/weft.log")).unwrap_or_default())
+    }
+
     pub(crate) fn next_interface(&self) -> String {
         format!("eth{}", self.interfaces.replace(self.interfaces.get() + 1))
     }
@@ -115,16 +126,19 @@ impl Host {
             .collect()
     }
 
-    pub(crate) fn plug(&self, interface: &str, address: &str) {
-        if address.contains(':') {
-            self.namespace
-                .ip(&["addr", "add", address, "dev", interface, "nodad"]);
-        } else {
-            self.namespace
-                .ip(&["addr", "add", address, "dev", interface]);
-        }
-        self.namespace.ip(&["link", "set", interface, "up"]);
+    /// Gives an underlay interface its address and sets it up.
+    pub(crate) fn configure(&self, interface: &str, address: &str) -> Outcome<()> {
+        let mut add = vec!["addr", "add", address, "dev", interface];
+        add.extend(address.contains(':').then_some("nodad"));
+        self.namespace.try_ip(&add)?;
+        self.namespace.try_ip(&["link", "set", interface, "up"])?;
         self.addresses.borrow_mut().push(address.to_owned());
+        Ok(())
+    }
+
+    /// The password of its daemon.
+    pub fn password(&self) -> Option<String> {
+        self.password.borrow().clone()
     }
 
     /// Gives this host's daemon another password, or none.
@@ -171,9 +185,10 @@ impl Host {
     fn dress(&self, command: &mut Command) {
         command
             .env("WEFT_STATE_DIR", self.path("state"))
-            .env("WEFT_RUN_DIR", self.path("run"))
-            // Tests are to see the same whatever modules this kernel has; its WireGuard is tried in emulated machines.
-            .env("WEFT_WIREGUARD", "userspace");
+            .env("WEFT_RUN_DIR", self.path("run"));
+        if self.has_userspace_wireguard {
+            command.env("WEFT_WIREGUARD", "userspace");
+        }
         for name in [
             "WEAVE_PASSWORD",
             "DOCKER_HOST",
@@ -189,9 +204,14 @@ impl Host {
         Answer::new(&run(self.command().args(arguments)))
     }
 
+    /// Runs the command line and returns what it printed, or an error if it failed.
+    pub fn try_weft(&self, arguments: &[&str]) -> Outcome<String> {
+        output(self.command().args(arguments))
+    }
+
     /// `weft launch`, with the password in the environment, and with names that show which host it
     /// is: all hosts of a lab are one machine and would derive the same name from it.
-    pub fn try_launch(&self, arguments: &[&str]) -> Answer {
+    pub fn launch_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.launcher();
         if let Some(password) = self.password.borrow().as_deref() {
             command.env("WEAVE_PASSWORD", password);
@@ -203,7 +223,13 @@ impl Host {
             "--name",
             &self.peer_name(),
         ]);
-        Answer::new(&run(command.args(arguments)))
+        command.args(arguments);
+        command
+    }
+
+    /// Runs [`Host::launch_command`].
+    pub fn try_launch(&self, arguments: &[&str]) -> Answer {
+        Answer::new(&run(&mut self.launch_command(arguments)))
     }
 
     /// `weft launch` that has to succeed.
@@ -228,8 +254,7 @@ impl Host {
             &format!("{count} established connections on {}", self.name),
             || {
                 let status = self.status("connections");
-                let established = status.lines().filter(|line| is_established(line)).count();
-                if established == count {
+                if count_established(&status) == count {
                     Ok(())
                 } else {
                     Err(format!("{status}{}", self.story()))
@@ -297,24 +322,6 @@ impl Host {
         self.pid_of("supervise")
     }
 
-    /// Ends the daemon the hard way, and only it.
-    pub fn kill_daemon(&self) -> i32 {
-        let pid = self.daemon_pid().expect("a daemon runs");
-        signal(pid, Signal::KILL);
-        pid
-    }
-
-    /// Ends every process on this host the hard way.
-    pub fn kill_everything(&self) {
-        let pids = self.namespace.pids();
-        pids.iter().for_each(|pid| signal(*pid, Signal::KILL));
-        if !std::thread::panicking() {
-            wait_until("killed processes to be gone", || {
-                pids.iter().all(|pid| is_gone(*pid))
-            });
-        }
-    }
-
     /// Status and the end of each log, for the message of a failed test.
     pub fn story(&self) -> String {
         let mut story = format!("\n==== host {}\n", self.name);
@@ -344,16 +351,10 @@ pub fn built_weft() -> PathBuf {
     profile.join("weft")
 }
 
-/// Whether a process has ended and given back what it held; nobody may have asked for its status yet.
-fn is_gone(pid: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit(") ")
-        .next()
-        .is_none_or(|rest| rest.is_empty() || rest.starts_with('Z'))
-}
-
-fn is_established(line: &str) -> bool {
-    line.split_whitespace().nth(2) == Some("established")
+/// How many lines of `status connections` are established connections.
+pub fn count_established(connections: &str) -> usize {
+    let is_established = |line: &&str| line.split_whitespace().nth(2) == Some("established");
+    connections.lines().filter(is_established).count()
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -381,7 +382,8 @@ pub struct Container {
 }
 
 impl Container {
-    pub(crate) fn new(namespace: Namespace, host: Rc<Host>) -> Self {
+    /// Makes a namespace a container of `host`.
+    pub fn new(namespace: Namespace, host: Rc<Host>) -> Self {
         Self { namespace, host }
     }
 
@@ -404,5 +406,18 @@ impl Container {
     /// Detaches it; has to succeed. Returns what the command printed.
     pub fn detach(&self, addresses: &[&str]) -> String {
         self.weft("detach", addresses).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_established_connections_are_counted() {
+        let status = "-> 192.168.77.1:6783     established encrypted   sleeve 00:00:00:00:00:01(a) mtu=1414\n\
+                      <- 192.168.77.3:41230    pending     encrypted   sleeve 00:00:00:00:00:03(c)\n\
+                      -> 192.168.77.9:6783     failed      dial tcp: timeout, retry: never\n";
+        assert_eq!(count_established(status), 1);
     }
 }

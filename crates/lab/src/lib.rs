@@ -1,4 +1,4 @@
-//! Several hosts on one machine, for the kernel tests: real namespaces, links, packets and daemons.
+//! Several hosts on one machine, for kernel tests, benchmarks and the demo: real namespaces, links, packets and daemons.
 //!
 //! ```text
 //!   host a            host b             every box is a network namespace of its own;
@@ -17,17 +17,24 @@
 //!
 //! # Two halves
 //!
-//! What drives the system (`program`, `netns`, `dockerd`, `weaver`, `control`, `patience`) returns errors and needs
-//! the standard library alone: the trials of `xtask` stand on it, and a fresh clone waits for them to build.
-//! The feature `harness` adds what is made of it for tests, and fails the test where something goes wrong.
+//! Host layout (`testbed`, `host`, `namespace`), traffic programs (`generator`) and the modules that drive the system
+//! need only the standard library, because `xtask` uses them and a fresh clone waits for it to build.
+//! The feature `harness` adds `Lab` and the helpers that fail a test when something goes wrong.
 
 pub mod cargo;
+pub mod chance;
 pub mod control;
 pub mod dockerd;
+pub mod generator;
+pub mod host;
+pub mod namespace;
 pub mod netns;
 pub mod patience;
+mod payload;
 pub mod program;
 pub mod setup;
+pub mod sweep;
+pub mod testbed;
 pub mod weaver;
 
 #[cfg(feature = "harness")]
@@ -39,15 +46,11 @@ pub mod docker;
 #[cfg(feature = "harness")]
 pub mod guide;
 #[cfg(feature = "harness")]
-pub mod host;
-#[cfg(feature = "harness")]
 pub mod machine;
 #[cfg(feature = "harness")]
 pub mod mix;
 #[cfg(feature = "harness")]
 pub mod names;
-#[cfg(feature = "harness")]
-pub mod namespace;
 #[cfg(feature = "harness")]
 pub mod order;
 #[cfg(feature = "harness")]
@@ -67,7 +70,8 @@ pub mod troubles;
 mod voice;
 
 #[cfg(feature = "harness")]
-pub use site::{Cable, Lab, PASSWORD};
+pub use site::{Lab, PASSWORD};
+pub use testbed::Cable;
 pub use voice::{say, skip};
 
 /// A value, or an error message for the user.

@@ -1,24 +1,24 @@
-//! The network namespaces of tests: each is a value, and goes with it.
+//! Network namespaces as values: dropping one removes it.
+//!
+//! Methods that return no `Result` panic on failure, which fails a test.
 
-use std::fs::File;
-use std::os::fd::AsFd;
-use std::path::Path;
+#[cfg(feature = "harness")]
+mod harness;
+
 use std::process::{Command, Output};
-use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rustix::process::{Pid, Signal, kill_process};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-
-use crate::patience::wait_until;
 pub use crate::program::text;
-use crate::{netns, program};
+use crate::{Outcome, netns, program};
+#[cfg(feature = "harness")]
+pub use harness::signal;
+#[cfg(feature = "harness")]
+pub(crate) use harness::sweep_once;
 
 /// All our namespaces are called `wlab<pid>-<number>-<what>`.
 const PREFIX: &str = "wlab";
 
 static NEXT: AtomicUsize = AtomicUsize::new(1);
-static SWEEP: Once = Once::new();
 
 /// A name for one lab, used by no other lab on this machine.
 pub fn next_id() -> String {
@@ -62,7 +62,13 @@ impl Namespace {
 
     /// Runs `ip` on it and returns what it printed; fails the test if `ip` fails.
     pub fn ip(&self, arguments: &[&str]) -> String {
-        netns::ip(&self.name, arguments).unwrap_or_else(|error| panic!("{error}"))
+        self.try_ip(arguments)
+            .unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Runs `ip` on it and returns what it printed.
+    pub fn try_ip(&self, arguments: &[&str]) -> Outcome<String> {
+        netns::ip(&self.name, arguments)
     }
 
     /// A program that will run inside, with `/sys` as seen from inside.
@@ -77,24 +83,13 @@ impl Namespace {
 
     /// Runs a program inside and returns what it printed; fails the test if it fails.
     pub fn run(&self, program: &str, arguments: &[&str]) -> String {
-        let output = program::output(self.command(program).args(arguments));
-        output.unwrap_or_else(|error| panic!("{error}"))
+        self.try_run(program, arguments)
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Does `work` on a thread inside; sockets it opens stay inside wherever they are used.
-    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let file = File::open(netns::path(&self.name)).expect("the namespace exists");
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(move || {
-                move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
-                    .expect("root may enter a network namespace");
-                work()
-            });
-            match thread.join() {
-                Ok(value) => value,
-                Err(panic) => std::panic::resume_unwind(panic),
-            }
-        })
+    /// Runs a program inside and returns what it printed.
+    pub fn try_run(&self, program: &str, arguments: &[&str]) -> Outcome<String> {
+        program::output(self.command(program).args(arguments))
     }
 
     /// The MAC of an interface.
@@ -137,44 +132,9 @@ impl Drop for Namespace {
     }
 }
 
-/// Sends a signal; a process that is gone already is fine. `STOP` is waited for: threads go on until one of them has heard it.
-pub fn signal(pid: i32, signal: Signal) {
-    if let Some(pid) = Pid::from_raw(pid) {
-        // Ends in an error only if the process has ended by itself.
-        let _ = kill_process(pid, signal);
-    }
-    if signal == Signal::STOP {
-        wait_until("all threads to stop", || !is_any_thread_going(pid));
-    }
-}
-
-fn is_any_thread_going(pid: i32) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
-    threads.into_iter().flatten().flatten().any(|thread| {
-        let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        let state = status
-            .lines()
-            .find_map(|line| line.strip_prefix("State:\t"));
-        state.is_some_and(|state| state.starts_with(['R', 'S', 'D']))
-    })
-}
-
 /// Whether a program is on the path, or where those for root are.
 pub fn is_installed(program: &str) -> bool {
     program::find(program).is_some()
-}
-
-/// Removes what test programs that were killed have left behind, once per test program.
-pub(crate) fn sweep_once() {
-    SWEEP.call_once(|| {
-        let mut left = netns::list(PREFIX);
-        left.retain(|name| {
-            let owner = name[PREFIX.len()..].split('-').next();
-            owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
-        });
-        // Another test program may be sweeping too.
-        let _ = netns::remove(&left);
-    });
 }
 
 /// Runs a program to its end.

@@ -1,7 +1,7 @@
 //! Waiting for facts. The only place of the lab that reads the clock.
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Longer than anything a daemon promises (it gives a silent peer 60 s), so that a busy machine fails
 /// no test.
@@ -34,6 +34,16 @@ impl fmt::Display for Stopwatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.1} s", self.elapsed().as_secs_f64())
     }
+}
+
+/// The time of day, which several processes can compare.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "benchmarks compare timestamps of real processes"
+)]
+pub fn since_1970() -> Duration {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    now.unwrap_or_default()
 }
 
 /// Looks until `fact` gives a value, for `limit` at most. `Err` holds what it saw last, for the message.

@@ -1,8 +1,13 @@
 //! Programs of the system: found, run, and sent signals.
 
 use std::ffi::OsStr;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+
+use crate::Outcome;
 
 /// The search path with the system directories, which users often lack.
 pub fn search_path() -> String {
@@ -57,6 +62,98 @@ pub fn output(command: &mut Command) -> Result<String, String> {
     let said = format!("{}{}", text(&output.stdout), text(&output.stderr));
     let (words, status) = (words(command), output.status);
     Err(format!("{words} ended with {status}: {}", said.trim()))
+}
+
+/// This program, to be started or copied while this process lives. Cargo may replace its file at any time.
+pub fn own_program() -> String {
+    format!("/proc/{}/exe", std::process::id())
+}
+
+/// Starts a command in the background, with its output piped; see [`finish`].
+pub fn start(command: &mut Command) -> Outcome<Child> {
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command
+        .spawn()
+        .map_err(|error| format!("{}: {error}", words(command)))
+}
+
+/// Waits for a command that was started; `what` names it in errors.
+pub fn finish(child: Child, what: &str) -> Outcome<String> {
+    let output = child
+        .wait_with_output()
+        .map_err(|error| format!("{what}: {error}"))?;
+    if output.status.success() {
+        return Ok(text(&output.stdout));
+    }
+    Err(format!("{what}: {}", text(&output.stderr).trim()))
+}
+
+/// A child process that is killed when this value is dropped.
+pub struct Running(pub Child);
+
+impl Running {
+    /// Starts a command with pipes to its standard input and output.
+    pub fn start(command: &mut Command) -> Outcome<Self> {
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let child = child.map_err(|error| format!("{}: {error}", words(command)))?;
+        Ok(Self(child))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have exited by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A child process whose output lines update a value. It runs until its standard input is closed.
+pub struct Reporter<T> {
+    process: Running,
+    state: Arc<Mutex<T>>,
+    reader: Option<JoinHandle<()>>,
+}
+
+impl<T: Default + Send + 'static> Reporter<T> {
+    /// Starts a command, and a thread that calls `update` for each line it prints.
+    pub fn start(command: &mut Command, update: fn(&mut T, &str)) -> Outcome<Self> {
+        let mut process = Running::start(command)?;
+        let output = process.0.stdout.take().expect("it is piped");
+        let state = Arc::new(Mutex::new(T::default()));
+        let shared = Arc::clone(&state);
+        let reader = thread::spawn(move || {
+            for line in BufReader::new(output).lines().map_while(Result::ok) {
+                update(&mut shared.lock().expect("no holder panics"), &line);
+            }
+        });
+        Ok(Self {
+            process,
+            state,
+            reader: Some(reader),
+        })
+    }
+
+    /// Reads what it has reported so far.
+    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self.state.lock().expect("no holder panics"))
+    }
+
+    /// Whether the process is still running.
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.process.0.try_wait(), Ok(None))
+    }
+
+    /// Closes its standard input and waits for its last line.
+    pub fn finish(&mut self) {
+        self.process.0.stdin = None;
+        if let Some(reader) = self.reader.take() {
+            reader.join().expect("the reader does not panic");
+        }
+    }
 }
 
 /// Sends processes the signal of that name, such as `TERM`; one that has ended is fine.

@@ -1,12 +1,13 @@
 //! The lab of one test: its hosts, the switch and the cables between them, and its files.
 
-use std::cell::{Cell, RefCell};
-use std::path::{Path, PathBuf};
+use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 
 use crate::capture::Capture;
-use crate::host::{Container, Host};
+use crate::host::{Container, Host, built_weft};
 use crate::namespace::{self, Namespace};
+use crate::testbed::{Cable, Switch, Testbed};
 use crate::voice::{say, skip};
 
 /// The password of encrypted labs.
@@ -15,34 +16,15 @@ pub const PASSWORD: &str = "correct-horse-battery-staple-orbit-velvet-42";
 /// Programs without which there is no lab.
 const NEEDED: [&str; 4] = ["ip", "tcpdump", "ping", "nsenter"];
 
+const NAMESPACE_IS_MADE: &str = "a network namespace can be made";
+
 /// One test's hosts, cables and files.
 pub struct Lab {
-    id: String,
-    directory: PathBuf,
-    switch: Namespace,
-    networks: Cell<usize>,
+    testbed: Testbed,
+    switch: Switch,
     hosts: RefCell<Vec<Rc<Host>>>,
     capture: Option<Capture>,
     password: Option<String>,
-}
-
-/// A cable between a host and an underlay network.
-pub struct Cable<'a> {
-    switch: &'a Namespace,
-    /// The port of the switch.
-    port: String,
-}
-
-impl Cable<'_> {
-    /// Cuts it: the host keeps its carrierless interface and its address.
-    pub fn cut(&self) {
-        self.switch.ip(&["link", "set", &self.port, "down"]);
-    }
-
-    /// Mends it.
-    pub fn heal(&self) {
-        self.switch.ip(&["link", "set", &self.port, "up"]);
-    }
 }
 
 impl Lab {
@@ -61,19 +43,16 @@ impl Lab {
             skip(&reason);
             return None;
         }
-        let id = namespace::next_id();
-        let directory = std::env::temp_dir().join(&id);
-        std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
-        let switch = Namespace::new(&format!("{id}-sw"));
+        let testbed = Testbed::new(&namespace::next_id(), &built_weft());
+        let testbed = testbed.expect("the temporary directory is writable");
+        let switch = testbed.switch("sw").expect(NAMESPACE_IS_MADE);
         let capture = password
             .is_some()
-            .then(|| Capture::start(&switch, &directory));
+            .then(|| Capture::start(&switch.namespace, testbed.directory()));
         let hosts = RefCell::new(Vec::new());
         Some(Self {
-            id,
-            directory,
+            testbed,
             switch,
-            networks: Cell::new(0),
             hosts,
             capture,
             password,
@@ -82,11 +61,9 @@ impl Lab {
 
     /// A host with no cable yet.
     pub fn host(&self, name: &str) -> Rc<Host> {
-        let namespace = Namespace::new(&format!("{}-{name}", self.id));
-        let directory = self.directory.join(name);
         let number = self.hosts.borrow().len() + 1;
-        let host = Host::new((name, number), namespace, directory, self.password.clone());
-        let host = Rc::new(host);
+        let host = self.testbed.host(name, number).expect(NAMESPACE_IS_MADE);
+        let host = Rc::new(host.for_test(self.password.as_deref()));
         self.hosts.borrow_mut().push(Rc::clone(&host));
         host
     }
@@ -118,31 +95,8 @@ impl Lab {
 
     /// Joins hosts to a new underlay network; the first gets `PREFIX.1`, and so on. Returns the cables.
     pub fn network(&self, prefix: &str, hosts: &[&Host]) -> Vec<Cable<'_>> {
-        let number = self.networks.replace(self.networks.get() + 1);
-        let bridge = format!("net{number}");
-        self.switch.ip(&["link", "add", &bridge, "type", "bridge"]);
-        self.switch.ip(&["link", "set", &bridge, "up"]);
-        let mut cables = Vec::new();
-        for (index, host) in hosts.iter().enumerate() {
-            let port = format!("p{number}-{}", index + 1);
-            let interface = host.next_interface();
-            let peer = ["type", "veth", "peer", "name", &interface, "netns"];
-            self.switch
-                .ip(&[&["link", "add", &port][..], &peer, &[host.namespace.name()]].concat());
-            self.switch
-                .ip(&["link", "set", &port, "master", &bridge, "up"]);
-            let address = if prefix.contains(':') {
-                format!("{prefix}{}/64", index + 1)
-            } else {
-                format!("{prefix}.{}/24", index + 1)
-            };
-            host.plug(&interface, &address);
-            cables.push(Cable {
-                switch: &self.switch,
-                port,
-            });
-        }
-        cables
+        let cables = self.switch.network(prefix, hosts);
+        cables.unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Limits the size of packets on every cable laid so far.
@@ -153,8 +107,10 @@ impl Lab {
                 host.namespace.ip(&["link", "set", &interface, "mtu", &mtu]);
             }
         }
-        for port in self.switch.interfaces("p") {
-            self.switch.ip(&["link", "set", &port, "mtu", &mtu]);
+        for port in self.switch.ports() {
+            self.switch
+                .namespace
+                .ip(&["link", "set", &port, "mtu", &mtu]);
         }
     }
 
@@ -172,15 +128,15 @@ impl Lab {
                 .for_each(|link| set(&host.namespace, link, "on"));
         }
         self.switch
-            .interfaces("p")
+            .ports()
             .iter()
-            .for_each(|port| set(&self.switch, port, "off"));
+            .for_each(|port| set(&self.switch.namespace, port, "off"));
     }
 
     /// A container on `host`: an empty namespace.
     pub fn container(&self, host: &Rc<Host>, name: &str) -> Container {
-        let namespace = Namespace::new(&format!("{}-{}-{name}", self.id, host.name()));
-        Container::new(namespace, Rc::clone(host))
+        let namespace = self.testbed.namespace(&format!("{}-{name}", host.name()));
+        Container::new(namespace.expect(NAMESPACE_IS_MADE), Rc::clone(host))
     }
 
     /// A container on `host` attached with these addresses.
@@ -192,12 +148,12 @@ impl Lab {
 
     /// Where this lab keeps its files.
     pub fn directory(&self) -> &Path {
-        &self.directory
+        self.testbed.directory()
     }
 
     /// Starts watching the underlay of a lab without a password.
     pub fn capture(&self) -> Capture {
-        Capture::start(&self.switch, &self.directory)
+        Capture::start(&self.switch.namespace, self.testbed.directory())
     }
 }
 
@@ -215,7 +171,7 @@ impl Drop for Lab {
         }
         if std::env::var_os("WEFT_TEST_KEEP").is_none() {
             // A file in use by a dying process is no reason to fail a test that passed.
-            let _ = std::fs::remove_dir_all(&self.directory);
+            let _ = std::fs::remove_dir_all(self.testbed.directory());
         }
         if let Some(count) = leaked
             && !failed

@@ -1,16 +1,18 @@
-//! Removes a demo, at whatever moment it was stopped: processes, mounts, namespaces and files.
+//! Removes a testbed, at whatever moment it was stopped: processes, mounts, namespaces and files.
 //!
 //! It goes by what it finds, not by what was done. Engines are asked to end and given time, because only
-//! they know all they have made outside of the stage; what they leave all the same is removed after them.
+//! they know all they have made outside of the testbed; what they leave all the same is removed after them.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use crate::stage::{Outcome, claim, run, wait_for};
+use crate::Outcome;
+use crate::patience::try_for;
+use crate::program::{self, command, output, text};
+use crate::testbed::{self, claim};
 
 const NAMESPACES: &str = "/run/netns";
 const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
@@ -19,15 +21,15 @@ const SHIM_SOCKETS: &str = "/run/containerd/s/";
 /// How long an engine may take to end by itself, and anything to die.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Removes the stage, and what is left of the process `group` that played on it.
-pub(super) fn sweep(stage: &str, group: Option<u32>) -> Outcome<()> {
-    let directory = super::directory(stage);
+/// Removes the testbed, and what is left of the process `group` that used it.
+pub fn sweep(testbed: &str, group: Option<u32>) -> Outcome<()> {
+    let directory = testbed::directory(testbed);
     // Made if it is not there, or somebody could put a link in its place while we are at work.
     claim(&directory)?;
     let is_engine = |process: &Process| process.is_engine_in(&directory);
     // First those who make things, so that nothing comes after it was looked for.
     kill_all(|process| Some(process.group) == group && !is_engine(process))?;
-    let prefix = format!("{stage}-");
+    let prefix = format!("{testbed}-");
     let mut namespaces = entries(Path::new(NAMESPACES));
     namespaces.retain(|path| name(path).starts_with(&prefix));
     let networks: Vec<_> = namespaces.iter().filter_map(identity).collect();
@@ -36,7 +38,7 @@ pub(super) fn sweep(stage: &str, group: Option<u32>) -> Outcome<()> {
     let mut remains = Remains::default();
     signal("TERM", is_engine);
     // One that does not end is killed with the rest.
-    let _ = wait_for("the end of the engines", PATIENCE, || {
+    let _ = try_for("the end of the engines", PATIENCE, || {
         remains.note(&directory, is_engine);
         // It would wait ten seconds for each container that ignores it.
         signal("KILL", |process| remains.contains(process));
@@ -49,10 +51,10 @@ pub(super) fn sweep(stage: &str, group: Option<u32>) -> Outcome<()> {
     let mut errors = Vec::new();
     for mount in mounts_below(&directory) {
         // It may have gone with another; if it stays, so does the directory, which is said.
-        let _ = run(Command::new("umount").arg("--lazy").arg(mount));
+        let _ = output(command("umount").arg("--lazy").arg(mount));
     }
     for namespace in &namespaces {
-        errors.extend(run(Command::new("ip").args(["netns", "delete", &name(namespace)])).err());
+        errors.extend(output(command("ip").args(["netns", "delete", &name(namespace)])).err());
     }
     if directory.exists() {
         let removed = fs::remove_dir_all(&directory);
@@ -65,7 +67,7 @@ pub(super) fn sweep(stage: &str, group: Option<u32>) -> Outcome<()> {
     }
 }
 
-/// What engines have outside of the stage's namespaces and directory.
+/// What engines have outside of the testbed's namespaces and directory.
 #[derive(Default)]
 struct Remains {
     /// Ids of containers, after which their control groups are called.
@@ -124,7 +126,7 @@ struct Process {
 impl Process {
     fn read(path: &Path) -> Option<Self> {
         let id = name(path).parse().ok()?;
-        let file = |name: &str| Some(crate::stage::text(&fs::read(path.join(name)).ok()?));
+        let file = |name: &str| Some(text(&fs::read(path.join(name)).ok()?));
         let status = file("stat")?;
         let mut fields = status.rsplit_once(") ")?.1.split(' ');
         let is_dead = matches!(fields.next()?, "Z" | "X");
@@ -154,12 +156,12 @@ fn processes(is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
 fn signal(signal: &str, is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
     let found = processes(is_wanted);
     let ids: Vec<u32> = found.iter().map(|process| process.id).collect();
-    lab::program::signal(&ids, signal);
+    program::signal(&ids, signal);
     found
 }
 
 fn kill_all(is_wanted: impl Fn(&Process) -> bool) -> Outcome<()> {
-    wait_for("the end of all processes", PATIENCE, || {
+    try_for("the end of all processes", PATIENCE, || {
         none(&signal("KILL", &is_wanted))
     })
 }
@@ -206,10 +208,10 @@ mod tests {
 
     #[test]
     fn what_another_user_could_have_put_there_is_not_swept() {
-        let stage = format!("weftdemo_planted{}", std::process::id());
-        let path = super::super::directory(&stage);
+        let testbed = format!("weftdemo_planted{}", std::process::id());
+        let path = testbed::directory(&testbed);
         let assert_refused = || {
-            let error = sweep(&stage, None).unwrap_err();
+            let error = sweep(&testbed, None).unwrap_err();
             assert!(error.contains("only root can write"), "{error}");
         };
         let target = path.with_extension("target");
@@ -223,7 +225,7 @@ mod tests {
         assert_refused();
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        if lab::setup::is_root() {
+        if crate::setup::is_root() {
             assert_eq!(claim(&path), Ok(()));
             chown(&path, Some(1), None).unwrap();
         }

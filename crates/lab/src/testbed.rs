@@ -1,155 +1,175 @@
-//! Hosts and containers as network namespaces, for `demo` and `race`.
+//! Lays out hosts: their namespaces and directories, and the cables and switches between them.
 //!
-//! Everything is called after the stage and lives in namespaces of its own, so that taking the stage
-//! down is deleting them.
+//! ```text
+//!   cable:   host ── veth ── host
+//!   switch:  host ── veth ── bridge in a namespace of its own ── veth ── host
+//! ```
+//!
+//! Each namespace is removed when its value is dropped. All names begin with the testbed's name, so
+//! [`sweep`](crate::sweep::sweep) finds what a killed process has left.
 
+use std::cell::Cell;
 use std::fs;
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
+use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
-pub(crate) use lab::Outcome;
-use lab::netns;
-pub(crate) use lab::patience::try_for as wait_for;
-use lab::program::words;
-pub(crate) use lab::program::{output as run, text};
+use crate::Outcome;
+use crate::host::Host;
+use crate::namespace::Namespace;
 
-use lab::setup;
-
-/// A set of namespaces and a directory with one name in common.
-pub(crate) struct Stage {
+/// A name prefix for namespaces, a directory, and the `weft` binary that its hosts run.
+pub struct Testbed {
     name: String,
     directory: PathBuf,
-    keep: bool,
+    weft: PathBuf,
 }
 
-impl Stage {
-    /// An empty stage; what an earlier one of the same name left is removed first.
-    pub(crate) fn new(name: &str) -> Outcome<Self> {
-        if !setup::is_root() {
-            return Err("network namespaces need root; please run it with sudo".to_owned());
-        }
-        let directory = std::env::temp_dir().join(name);
-        let stage = Self {
+impl Testbed {
+    /// Creates its directory.
+    pub fn new(name: &str, weft: &Path) -> Outcome<Self> {
+        let directory = directory(name);
+        claim(&directory)?;
+        Ok(Self {
             name: name.to_owned(),
             directory,
-            keep: false,
-        };
-        stage.take_down();
-        claim(&stage.directory)?;
-        Ok(stage)
+            weft: weft.to_owned(),
+        })
     }
 
-    /// Leave everything standing when dropped.
-    pub(crate) fn keep(&mut self) {
-        self.keep = true;
+    /// Removes all its namespaces and files, so that the same host names can be used again.
+    pub fn clear(&self) -> Outcome<()> {
+        crate::sweep::sweep(&self.name, None)?;
+        claim(&self.directory)
     }
 
-    pub(crate) fn directory(&self) -> &Path {
+    /// Where it keeps its files.
+    pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The full name of a namespace.
-    pub(crate) fn full(&self, space: &str) -> String {
-        format!("{}-{space}", self.name)
+    /// The binary that its hosts run unless they are given another.
+    pub fn weft(&self) -> &Path {
+        &self.weft
     }
 
-    /// Makes a namespace.
-    pub(crate) fn add(&self, space: &str) -> Outcome<()> {
-        netns::add(&self.full(space))
+    /// The name that `ip netns` shows for one of its namespaces.
+    pub fn full_name(&self, name: &str) -> String {
+        format!("{}-{name}", self.name)
     }
 
-    /// Runs `ip` on a namespace.
-    pub(crate) fn ip(&self, space: &str, arguments: &[&str]) -> Outcome<()> {
-        netns::ip(&self.full(space), arguments).map(drop)
+    /// Creates an empty namespace.
+    pub fn namespace(&self, name: &str) -> Outcome<Namespace> {
+        Namespace::try_new(&self.full_name(name))
     }
 
-    /// Joins two namespaces by a cable with an address at each end.
-    pub(crate) fn cable(
-        &self,
-        (left, left_interface, left_address): (&str, &str, &str),
-        (right, right_interface, right_address): (&str, &str, &str),
-    ) -> Outcome<()> {
-        self.plug((left, left_interface), (right, right_interface))?;
-        for (space, interface, address) in [
-            (left, left_interface, left_address),
-            (right, right_interface, right_address),
-        ] {
-            self.ip(space, &["addr", "add", address, "dev", interface])?;
-        }
-        Ok(())
+    /// Creates a host without cables. The number determines its peer name.
+    pub fn host(&self, name: &str, number: usize) -> Outcome<Host> {
+        let (namespace, directory) = (self.namespace(name)?, self.directory.join(name));
+        Ok(Host::new((name, number), namespace, directory, &self.weft))
     }
 
-    /// Joins two namespaces by a cable without addresses.
-    pub(crate) fn plug(
-        &self,
-        (left, left_interface): (&str, &str),
-        (right, right_interface): (&str, &str),
-    ) -> Outcome<()> {
-        let far = self.full(right);
-        let near = ["link", "add", left_interface, "type", "veth"];
-        let other = ["peer", "name", right_interface, "netns", &far];
-        self.ip(left, &[near, other].concat())?;
-        self.ip(left, &["link", "set", left_interface, "up"])?;
-        self.ip(right, &["link", "set", right_interface, "up"])
-    }
-
-    /// A command that will run inside a namespace.
-    pub(crate) fn command(&self, space: &str, program: impl AsRef<Path>) -> Command {
-        netns::exec(&self.full(space), program.as_ref())
-    }
-
-    /// The processes that run in a namespace.
-    pub(crate) fn pids(&self, space: &str) -> Vec<u32> {
-        netns::pids(&self.full(space))
-    }
-
-    /// A command of this tool itself that will run inside a namespace.
-    pub(crate) fn traffic(&self, space: &str, arguments: &[&str]) -> Command {
-        let mut command = self.command(space, own_program());
-        command.arg("traffic").args(arguments);
-        command
-    }
-
-    /// Directories of the daemon of a host, as environment.
-    pub(crate) fn environment(&self, host: &str) -> [(&'static str, PathBuf); 2] {
-        let base = self.directory.join(host);
-        [
-            ("WEFT_STATE_DIR", base.join("state")),
-            ("WEFT_RUN_DIR", base.join("run")),
-        ]
-    }
-
-    /// The command line of Weft on a host.
-    pub(crate) fn weft(&self, host: &str, weft: &Path, arguments: &[&str]) -> Command {
-        let mut command = self.command(host, weft);
-        command.envs(self.environment(host)).args(arguments);
-        command
-    }
-
-    /// Ends what runs on the stage and removes every trace.
-    fn take_down(&self) {
-        if let Err(error) = netns::remove(&netns::list(&self.full(""))) {
-            // Whoever listened may be gone, and the rest is to be removed all the same.
-            let _ = writeln!(std::io::stderr(), "{error}");
-        }
-        // Nothing to remove is the usual case.
-        let _ = fs::remove_dir_all(&self.directory);
+    /// Creates a switch without networks.
+    pub fn switch(&self, name: &str) -> Outcome<Switch> {
+        Ok(Switch {
+            namespace: self.namespace(name)?,
+            networks: Cell::new(0),
+        })
     }
 }
 
-impl Drop for Stage {
-    fn drop(&mut self) {
-        if !self.keep {
-            self.take_down();
+/// Joins two hosts directly. Each gets its next free interface (`eth0`, `eth1`, …) and an address with prefix length.
+pub fn cable(left: (&Host, &str), right: (&Host, &str)) -> Outcome<()> {
+    let interface = left.0.next_interface();
+    plug((&left.0.namespace, &interface), right)?;
+    left.0.configure(&interface, left.1)
+}
+
+/// Creates a veth pair from an interface of a namespace to a host, and configures the host's end.
+fn plug((near, interface): (&Namespace, &str), (host, address): (&Host, &str)) -> Outcome<()> {
+    let far = host.next_interface();
+    let peer = ["peer", "name", &far, "netns", host.namespace.name()];
+    near.try_ip(&[["link", "add", interface, "type", "veth"], peer].concat())?;
+    host.configure(&far, address)
+}
+
+/// A namespace with one bridge per underlay network.
+pub struct Switch {
+    /// Holds the bridges and their ports.
+    pub namespace: Namespace,
+    networks: Cell<usize>,
+}
+
+impl Switch {
+    /// Joins hosts to a new network; the first gets `PREFIX.1`, and so on. Returns their cables.
+    pub fn network(&self, prefix: &str, hosts: &[&Host]) -> Outcome<Vec<Cable<'_>>> {
+        let number = self.networks.replace(self.networks.get() + 1);
+        let (switch, bridge) = (&self.namespace, format!("net{number}"));
+        switch.try_ip(&["link", "add", &bridge, "type", "bridge"])?;
+        switch.try_ip(&["link", "set", &bridge, "up"])?;
+        let mut cables = Vec::new();
+        for (index, host) in hosts.iter().enumerate() {
+            let port = format!("p{number}-{}", index + 1);
+            let address = if prefix.contains(':') {
+                format!("{prefix}{}/64", index + 1)
+            } else {
+                format!("{prefix}.{}/24", index + 1)
+            };
+            plug((switch, &port), (host, &address))?;
+            switch.try_ip(&["link", "set", &port, "master", &bridge, "up"])?;
+            cables.push(Cable { switch, port });
         }
+        Ok(cables)
     }
+
+    /// The names of the ports of all its networks.
+    pub fn ports(&self) -> Vec<String> {
+        self.namespace.interfaces("p")
+    }
+}
+
+/// A cable between a host and a switch.
+pub struct Cable<'a> {
+    switch: &'a Namespace,
+    /// The port of the switch.
+    port: String,
+}
+
+impl Cable<'_> {
+    /// Connects or disconnects it. A disconnected host keeps its address, on an interface without carrier.
+    pub fn set_connected(&self, is_connected: bool) -> Outcome<()> {
+        let state = if is_connected { "up" } else { "down" };
+        self.switch
+            .try_ip(&["link", "set", &self.port, state])
+            .map(drop)
+    }
+
+    /// Disconnects it, or fails the test.
+    pub fn cut(&self) {
+        self.set_connected(false).expect("the port exists");
+    }
+
+    /// Connects it again, or fails the test.
+    pub fn heal(&self) {
+        self.set_connected(true).expect("the port exists");
+    }
+}
+
+/// The directory of the testbed with this name.
+pub fn directory(name: &str) -> PathBuf {
+    std::env::temp_dir().join(name)
+}
+
+/// Reserves a testbed's name until the result is dropped. It is an abstract socket, which leaves no file.
+pub fn lock(name: &str) -> std::io::Result<UnixListener> {
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)
 }
 
 /// Makes a directory where anybody can make one. What is there already is refused, unless it is a directory that only
 /// root can write: root runs, unmounts and kills by what it finds in there.
-pub(crate) fn claim(directory: &Path) -> Outcome<()> {
+pub fn claim(directory: &Path) -> Outcome<()> {
     let explain = |error| format!("{}: {error}", directory.display());
     match fs::DirBuilder::new().mode(0o755).create(directory) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
@@ -163,31 +183,4 @@ pub(crate) fn claim(directory: &Path) -> Outcome<()> {
         "{} is not a directory that only root can write; please remove it",
         directory.display()
     ))
-}
-
-/// This program, to be started or copied while this process lives. Cargo may replace its file at any time.
-pub(crate) fn own_program() -> String {
-    format!("/proc/{}/exe", std::process::id())
-}
-
-/// A command that runs on while we do other things.
-pub(crate) fn start(command: &mut Command) -> Outcome<Child> {
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    command
-        .spawn()
-        .map_err(|error| format!("{}: {error}", words(command)))
-}
-
-/// Waits for a command that was started; `what` names it in errors.
-pub(crate) fn finish_started(child: Child, what: &str) -> Outcome<String> {
-    let output = child
-        .wait_with_output()
-        .map_err(|error| format!("{what}: {error}"))?;
-    if output.status.success() {
-        return Ok(text(&output.stdout));
-    }
-    Err(format!("{what}: {}", text(&output.stderr).trim()))
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::capture::MARKER;
 use crate::namespace::{Namespace, run, text};
 use crate::patience::{LONG, wait_for};
+use crate::payload::{Checksum, checksum, marked};
 
 /// How long listeners go on after the last expected datagram, to see duplicates.
 const SETTLE: Duration = Duration::from_millis(700);
@@ -49,15 +50,16 @@ pub fn ping(from: &Namespace, to: &str, count: usize, options: &[&str]) -> Pings
     Pings { text, received }
 }
 
+/// Sends one ping and waits a second for the reply. The error is what `ping` printed.
+pub fn try_ping(from: &Namespace, to: &str) -> Result<(), String> {
+    let pings = ping(from, to, 1, &["-W", "1"]);
+    (pings.received == 1).then_some(()).ok_or(pings.text)
+}
+
 /// Pings until there is an answer.
 pub fn wait_ping(from: &Namespace, to: &str) {
     wait_for(&format!("a ping from {} to {to}", from.name()), || {
-        let pings = ping(from, to, 1, &["-W", "1"]);
-        if pings.received == 1 {
-            Ok(())
-        } else {
-            Err(pings.text)
-        }
+        try_ping(from, to)
     });
 }
 
@@ -101,28 +103,28 @@ const BLOCK_BYTES: usize = 1 << 20;
 pub fn stream(from: &Namespace, to: &Namespace, address: &str, blocks: usize) {
     let send = |stream: &mut TcpStream| {
         let mut block = payload(BLOCK_BYTES);
-        let mut sum = 0;
+        let mut sum = Checksum::default();
         for number in 0..blocks {
             block[..8].copy_from_slice(&(number as u64).to_le_bytes());
-            sum = checksum_words(sum, &block);
+            sum.add(&block);
             stream
                 .write_all(&block)
                 .expect("the stream takes everything");
         }
-        sum
+        sum.finish()
     };
     let receive = |stream: &mut TcpStream| {
         let mut block = vec![0; BLOCK_BYTES];
-        let mut sum = 0;
+        let mut sum = Checksum::default();
         for number in 0..blocks {
             if let Err(error) = stream.read_exact(&mut block) {
                 panic!("block {number} of {blocks} to {address}: {error}");
             }
-            sum = checksum_words(sum, &block);
+            sum.add(&block);
         }
         let rest = stream.read(&mut block).expect("the stream ends well");
         assert_eq!(rest, 0, "bytes too many");
-        sum
+        sum.finish()
     };
     let (sent, received) = connected((from, to), address, send, receive);
     assert_eq!(received, sent, "checksum of {blocks} blocks received");
@@ -175,15 +177,6 @@ fn assert_same(received: &[u8], sent: &[u8]) {
     );
 }
 
-/// Like `checksum`, by words of eight bytes.
-fn checksum_words(sum: u64, block: &[u8]) -> u64 {
-    let (words, _) = block.as_chunks::<8>();
-    words.iter().fold(sum, |sum, word| {
-        let mixed = (sum ^ u64::from_le_bytes(*word)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        mixed.rotate_left(29)
-    })
-}
-
 /// Accepts one connection, and gives up at some time where `accept` would wait for ever.
 fn accept(listener: &TcpListener) -> TcpStream {
     listener
@@ -198,28 +191,8 @@ fn accept(listener: &TcpListener) -> TcpStream {
     stream
 }
 
-/// Marker, running number, and bytes that follow from the number.
 fn payload(size_bytes: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(size_bytes + 64);
-    let mut number = 0x9e37_79b9_7f4a_7c15_u64;
-    while bytes.len() < size_bytes {
-        bytes.extend_from_slice(MARKER);
-        for _ in 0..6 {
-            number ^= number << 13;
-            number ^= number >> 7;
-            number ^= number << 17;
-            bytes.extend_from_slice(&number.to_le_bytes());
-        }
-    }
-    bytes.truncate(size_bytes);
-    bytes
-}
-
-/// FNV-1a, which notices bytes that change places.
-fn checksum(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
-        (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+    marked(MARKER, 1, size_bytes)
 }
 
 /// A container that listens to one group or broadcast address.

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::host::Host;
 use crate::patience::{LONG, try_for};
 use crate::program::output;
 use crate::{control, netns};
@@ -135,6 +136,27 @@ impl Launch<'_> {
         command.args(self.arguments);
         command
     }
+}
+
+/// Starts it with the names, directory and password of a host, as [`Launch::spawn_by`] does.
+pub fn spawn_on(
+    host: &Host,
+    (program, setting): (&Path, Setting<'_>),
+    arguments: &[&str],
+    around: impl FnOnce(Command) -> Command,
+) -> Result<Child, String> {
+    let password = host.password();
+    let launch = Launch {
+        program,
+        netns: host.namespace.name(),
+        directory: host.directory(),
+        name: &host.peer_name(),
+        nickname: host.name(),
+        password: password.as_deref(),
+        setting,
+        arguments,
+    };
+    launch.spawn_by(around)
 }
 
 /// Plugs the namespace of a container into the bridge in that of a host, as the original's own tools do.

@@ -5,18 +5,22 @@
 //! that must never happen.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::process::{Child, ChildStdin, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
-use super::PEERS;
+use super::{command, end_of_input};
+use crate::Outcome;
 use crate::chance::Chance;
-use crate::crash::probe::inside;
-use crate::stage::{Outcome, Stage};
+use crate::namespace::Namespace;
+use crate::payload::{checksum, words};
+use crate::program::Reporter;
+
+/// How many agents take part. Agent N, counted from 1, has the address `10.32.N.1`.
+pub const PEERS: usize = 6;
 
 const UDP_PORT: u16 = 7791;
 const TCP_PORT: u16 = 7792;
@@ -41,19 +45,24 @@ const COUNTED: usize = 5 + 2 * PEERS;
 
 /// What agents have counted, one or all of them together.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Counts([u64; COUNTED]);
+pub struct Counts([u64; COUNTED]);
 
 /// Something an agent counts; peers are numbers from 0.
 #[derive(Debug, Clone, Copy)]
-enum Event {
+pub enum Event {
     /// A datagram that came before.
     Repeated,
+    /// A stream whose checksum the receiver confirmed.
     StreamDone,
+    /// A stream that broke or stalled.
     StreamFailed,
+    /// A byte of a confirmed stream.
     StreamByte,
     /// Something arrived other than it was sent.
     Altered,
+    /// A datagram sent to this peer.
     SentTo(usize),
+    /// A new datagram from this peer.
     ReceivedFrom(usize),
 }
 
@@ -80,74 +89,39 @@ impl Counts {
         Some(Self(numbers.try_into().ok()?))
     }
 
-    const fn of(&self, event: Event) -> u64 {
+    /// How often it happened.
+    pub const fn of(&self, event: Event) -> u64 {
         self.0[event.place()]
     }
 
-    pub(super) const fn repeated(&self) -> u64 {
-        self.of(Event::Repeated)
+    /// These counts, with that of one event replaced.
+    pub const fn with(mut self, event: Event, count: u64) -> Self {
+        self.0[event.place()] = count;
+        self
     }
 
-    pub(super) const fn streams_done(&self) -> u64 {
-        self.of(Event::StreamDone)
+    /// Datagrams sent to all peers.
+    pub fn sent(&self) -> u64 {
+        (0..PEERS).map(|peer| self.of(Event::SentTo(peer))).sum()
     }
 
-    pub(super) const fn streams_failed(&self) -> u64 {
-        self.of(Event::StreamFailed)
-    }
-
-    pub(super) const fn stream_bytes(&self) -> u64 {
-        self.of(Event::StreamByte)
-    }
-
-    pub(super) const fn altered(&self) -> u64 {
-        self.of(Event::Altered)
-    }
-
-    pub(super) const fn sent_to(&self, peer: usize) -> u64 {
-        self.of(Event::SentTo(peer))
-    }
-
-    pub(super) const fn received_from(&self, peer: usize) -> u64 {
-        self.of(Event::ReceivedFrom(peer))
-    }
-
-    pub(super) fn sent(&self) -> u64 {
-        (0..PEERS).map(|peer| self.sent_to(peer)).sum()
-    }
-
-    pub(super) fn received(&self) -> u64 {
-        (0..PEERS).map(|peer| self.received_from(peer)).sum()
+    /// Datagrams received from all peers.
+    pub fn received(&self) -> u64 {
+        (0..PEERS)
+            .map(|peer| self.of(Event::ReceivedFrom(peer)))
+            .sum()
     }
 
     /// Both together.
-    pub(super) fn plus(&self, other: &Self) -> Self {
+    pub fn plus(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|place| self.0[place] + other.0[place]))
     }
 
     /// What came after `earlier`.
-    pub(super) fn since(&self, earlier: &Self) -> Self {
+    pub fn since(&self, earlier: &Self) -> Self {
         Self(std::array::from_fn(|place| {
             self.0[place].saturating_sub(earlier.0[place])
         }))
-    }
-
-    /// An exchange with one other peer, for tests.
-    #[cfg(test)]
-    pub(super) fn example(other: usize, sent: u64, received: u64) -> Self {
-        let mut counts = Self::default();
-        counts.0[Event::SentTo(other).place()] = sent;
-        counts.0[Event::ReceivedFrom(other).place()] = received;
-        counts.0[Event::StreamDone.place()] = 1;
-        counts
-    }
-
-    /// Something that arrived altered, for tests.
-    #[cfg(test)]
-    pub(super) fn altered_example() -> Self {
-        let mut counts = Self::default();
-        counts.0[Event::Altered.place()] = 1;
-        counts
     }
 }
 
@@ -173,7 +147,7 @@ impl Counters {
 }
 
 /// Runs in a container until its standard input is closed.
-pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
+pub(super) fn run(arguments: &[&str]) -> Result<String, String> {
     let [number, seed, others @ ..] = arguments else {
         return Err("an agent needs its number, a seed and addresses".to_owned());
     };
@@ -199,11 +173,7 @@ fn serve(number: u64, seed: u64, others: Vec<Ipv4Addr>) -> std::io::Result<Strin
     let (mut chance, ours) = (Chance::new(seed ^ 0x5eed), Arc::clone(&counters));
     thread::spawn(move || send_streams(&others, &mut chance, &ours));
 
-    let (told, stop) = std::sync::mpsc::channel::<()>();
-    thread::spawn(move || {
-        let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        drop(told);
-    });
+    let stop = end_of_input();
     let mut out = std::io::stdout();
     loop {
         let word = stop.recv_timeout(Duration::from_secs(1));
@@ -239,7 +209,7 @@ fn send_datagrams(
     }
 }
 
-/// The number from 0 of the peer a container belongs to (`Host::container_address`).
+/// The number from 0 of the peer a container belongs to.
 const fn peer_of(address: Ipv4Addr) -> usize {
     address.octets()[2] as usize - 1
 }
@@ -250,7 +220,7 @@ fn datagram(sender: u64, number: u64, length: usize) -> Vec<u8> {
     bytes.extend_from_slice(&sender.to_be_bytes());
     bytes.extend_from_slice(&number.to_be_bytes());
     bytes.extend_from_slice(&[0; 8]);
-    bytes.extend(filling(sender ^ number).take(length - HEADER_BYTES));
+    bytes.extend(words(sender ^ number).flatten().take(length - HEADER_BYTES));
     let sum = checksum(&bytes);
     bytes[16..24].copy_from_slice(&sum.to_be_bytes());
     bytes
@@ -323,7 +293,7 @@ fn send_stream(target: SocketAddr, length: u64) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&target, PATIENCE)?;
     stream.set_write_timeout(Some(PATIENCE))?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    let bytes: Vec<u8> = filling(length).take(length as usize).collect();
+    let bytes: Vec<u8> = words(length).flatten().take(length as usize).collect();
     stream.write_all(&length.to_be_bytes())?;
     stream.write_all(&bytes)?;
     let mut sum = [0; 8];
@@ -357,104 +327,19 @@ fn receive_stream(mut stream: TcpStream) -> std::io::Result<bool> {
     Ok(true)
 }
 
-/// Bytes without end that follow from a seed.
-fn filling(seed: u64) -> impl Iterator<Item = u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    std::iter::repeat_with(move || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
+/// Starts an agent in a container, which sends to all these addresses.
+pub fn start(
+    container: &Namespace,
+    (number, seed): (usize, u64),
+    others: &[String],
+) -> Outcome<Reporter<Counts>> {
+    let mut agent = command(
+        container,
+        &["agent", &number.to_string(), &seed.to_string()],
+    );
+    Reporter::start(agent.args(others), |counts, line| {
+        *counts = Counts::read_line(line).unwrap_or(*counts);
     })
-    .flatten()
-}
-
-/// FNV-1a over words of eight bytes; it notices words that change places.
-fn checksum(bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let mix = |sum: u64, word: u64| {
-        (sum ^ word)
-            .wrapping_mul(0x0000_0100_0000_01b3)
-            .rotate_left(5)
-    };
-    let sum = words.iter().fold(0xcbf2_9ce4_8422_2325, |sum, word| {
-        mix(sum, u64::from_le_bytes(*word))
-    });
-    rest.iter()
-        .fold(sum, |sum, byte| mix(sum, u64::from(*byte)))
-}
-
-/// An agent as seen from outside.
-pub(super) struct Agent {
-    child: Child,
-    input: Option<ChildStdin>,
-    counts: Arc<Mutex<Counts>>,
-    reader: Option<JoinHandle<()>>,
-}
-
-const NO_PANIC: &str = "nobody panics while holding it";
-
-impl Agent {
-    /// Starts traffic from a container to all these addresses.
-    pub(super) fn start(
-        stage: &Stage,
-        container: &str,
-        (number, seed): (usize, u64),
-        others: &[String],
-    ) -> Outcome<Self> {
-        let (number, seed) = (number.to_string(), seed.to_string());
-        let mut command = inside(stage, container, &["agent", &number, &seed]);
-        let mut child = command
-            .args(others)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|error| format!("an agent in {container}: {error}"))?;
-        let input = child.stdin.take();
-        let output = child.stdout.take().ok_or("an agent without output")?;
-        let counts = Arc::new(Mutex::new(Counts::default()));
-        let shared = Arc::clone(&counts);
-        let reader = thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                if let Some(counts) = Counts::read_line(&line) {
-                    *shared.lock().expect(NO_PANIC) = counts;
-                }
-            }
-        });
-        Ok(Self {
-            child,
-            input,
-            counts,
-            reader: Some(reader),
-        })
-    }
-
-    /// What it has counted so far.
-    pub(super) fn counts(&self) -> Counts {
-        *self.counts.lock().expect(NO_PANIC)
-    }
-
-    /// Whether it still runs, as it should.
-    pub(super) fn is_running(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(None))
-    }
-
-    /// Ends the traffic; returns everything it counted.
-    pub(super) fn finish(&mut self) -> Counts {
-        self.input = None;
-        if let Some(reader) = self.reader.take() {
-            reader.join().expect("the reader does not panic");
-        }
-        self.counts()
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        // It has usually ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 #[cfg(test)]
@@ -482,10 +367,16 @@ mod tests {
         counters.add(Event::Altered, 1);
         let counts = Counts::read_line(&counters.line()).expect("all numbers");
         assert_eq!(
-            (counts.sent(), counts.received(), counts.altered()),
+            (counts.sent(), counts.received(), counts.of(Event::Altered)),
             (10, 9, 1)
         );
-        assert_eq!((counts.sent_to(5), counts.received_from(0)), (10, 9));
+        assert_eq!(
+            (
+                counts.of(Event::SentTo(5)),
+                counts.of(Event::ReceivedFrom(0))
+            ),
+            (10, 9)
+        );
         assert_eq!(counts.plus(&counts).since(&counts), counts);
         assert_eq!(Counts::read_line("1 2"), None);
     }

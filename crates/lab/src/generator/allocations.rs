@@ -1,13 +1,13 @@
 //! Clients of the address allocation of a daemon: each asks for one address after the other over a
-//! connection it keeps, as the original's HTTP interface has it (spec/ipam.md 11).
+//! connection it keeps, as in Weave Net's HTTP API (spec/ipam.md 11).
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::PATIENCE;
-use crate::stopwatch::Stopwatch;
+use super::{PATIENCE, percentiles};
+use crate::patience::Stopwatch;
 
 /// Longest body of an answer that is read.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -39,14 +39,12 @@ pub(super) fn run(server: &str, clients: u64, count: u64) -> std::io::Result<Str
     let seconds = whole.elapsed().as_secs_f64();
     let times: std::io::Result<Vec<_>> = outcomes.into_iter().collect();
     let mut times: Vec<Duration> = times?.into_iter().flatten().collect();
-    times.sort_unstable();
     let mut client = Client::connect(server)?;
     for number in 0..count {
         client.ask("DELETE", &path(number))?;
     }
-    let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e6;
     let rate = times.len() as f64 / seconds;
-    Ok(format!("{rate:.1} {:.1} {:.1}", at(0.5), at(0.99)))
+    Ok(format!("{rate:.1} {}", percentiles(&mut times)))
 }
 
 /// Where a container asks; its id is as long as Docker's.

@@ -13,7 +13,7 @@ use std::net::UdpSocket;
 use std::thread;
 use std::time::Duration;
 
-use crate::stopwatch::Stopwatch;
+use crate::patience::Stopwatch;
 
 const PORT: u16 = 7779;
 

@@ -1,17 +1,18 @@
 //! Numbered datagrams that come back: whether and when containers reach each other.
 //!
-//! `echo` and `ping` are this tool started again inside a container; [`Probe`] reads what `ping` says.
+//! `udp-echo` and `udp-ping` run inside containers; [`start`] reads what `udp-ping` prints.
 //! Times are seconds since the machine started, which all processes have in common, to 10 ms.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpStream, UdpSocket};
-use std::process::{Child, ChildStdin, Stdio};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::io::Write;
+use std::net::UdpSocket;
+use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
-use crate::stage::{Outcome, Stage, own_program};
+use super::{command, end_of_input};
+use crate::Outcome;
+use crate::namespace::Namespace;
+use crate::program::{Reporter, Running};
 
 const PORT: u16 = 7790;
 /// What a datagram carries behind its number.
@@ -20,30 +21,15 @@ const FILLING: [u8; 56] = [0x77; 56];
 const LOST_AFTER_SECS: f64 = 2.0;
 /// How many answers are remembered.
 const REMEMBERED: usize = 20_000;
-/// How long an answer over HTTP may take.
-const HTTP_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Runs one of the programs that belong inside a namespace.
-pub(crate) fn run(arguments: &[&str]) -> Result<String, String> {
-    match *arguments {
-        ["echo"] => echo().map_err(|error| format!("echo: {error}")),
-        ["ping", target, every_ms] => {
-            let every = every_ms.parse().map_err(|e| format!("{every_ms}: {e}"))?;
-            ping(target, Duration::from_millis(every)).map_err(|e| format!("ping {target}: {e}"))
-        }
-        ["get", address, path] => get(address, path),
-        _ => Err("unknown probe".to_owned()),
-    }
-}
 
 /// Seconds since the machine started.
-pub(crate) fn uptime_secs() -> f64 {
+pub fn uptime_secs() -> f64 {
     let text = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
     let seconds = text.split(' ').next().and_then(|word| word.parse().ok());
     seconds.expect("every Linux has this file")
 }
 
-fn echo() -> std::io::Result<String> {
+pub(super) fn echo() -> std::io::Result<String> {
     let socket = UdpSocket::bind(("0.0.0.0", PORT))?;
     let mut bytes = [0; 2048];
     loop {
@@ -54,14 +40,10 @@ fn echo() -> std::io::Result<String> {
 }
 
 /// Sends until its standard input is closed, and says what came of each datagram.
-fn ping(target: &str, every: Duration) -> std::io::Result<String> {
+pub(super) fn ping(target: &str, every: Duration) -> std::io::Result<String> {
     let socket = UdpSocket::bind(("0.0.0.0", 0))?;
     socket.connect((target, PORT))?;
-    let (told, stop) = std::sync::mpsc::channel::<()>();
-    thread::spawn(move || {
-        let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        drop(told);
-    });
+    let stop = end_of_input();
     let mut out = std::io::stdout();
     let mut waiting = Waiting::default();
     let mut next_secs = uptime_secs();
@@ -69,10 +51,7 @@ fn ping(target: &str, every: Duration) -> std::io::Result<String> {
     let mut stopped_secs = None;
     loop {
         let now = uptime_secs();
-        let over = matches!(
-            stop.try_recv(),
-            Err(std::sync::mpsc::TryRecvError::Disconnected)
-        );
+        let over = stop.try_recv() == Err(TryRecvError::Disconnected);
         if over && stopped_secs.is_none() {
             stopped_secs = Some(now);
         }
@@ -135,38 +114,19 @@ impl Waiting {
     }
 }
 
-/// A page over HTTP, for what runs in a namespace of its own.
-fn get(address: &str, path: &str) -> Result<String, String> {
-    let exchange = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(HTTP_PATIENCE))?;
-        write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer)?;
-        Ok(crate::stage::text(&answer))
-    };
-    let answer = exchange().map_err(|error| format!("{address}{path}: {error}"))?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no body")?;
-    if head.split(' ').nth(1) == Some("200") {
-        Ok(body.to_owned())
-    } else {
-        Err(answer)
-    }
-}
-
 /// What a stream of datagrams has shown so far.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Heard {
+pub struct Heard {
     /// When answers came, oldest first.
     answers_secs: VecDeque<f64>,
     /// When the lost ones were sent.
-    pub(crate) lost_secs: Vec<f64>,
+    pub lost_secs: Vec<f64>,
     /// Number of answers.
-    pub(crate) answered: u64,
+    pub answered: u64,
     /// Longest time between two answers, seconds.
-    pub(crate) longest_gap_secs: f64,
+    pub longest_gap_secs: f64,
     /// Number of datagrams; known at the end.
-    pub(crate) sent: Option<u64>,
+    pub sent: Option<u64>,
 }
 
 impl Heard {
@@ -192,104 +152,24 @@ impl Heard {
     }
 
     /// When the first answer came after that time.
-    pub(crate) fn first_after(&self, secs: f64) -> Option<f64> {
+    pub fn first_after(&self, secs: f64) -> Option<f64> {
         let place = self.answers_secs.partition_point(|at| *at <= secs);
         self.answers_secs.get(place).copied()
     }
 }
 
-/// A stream of datagrams from one container to another and back.
-pub(crate) struct Probe {
-    /// Where from and where to.
-    pub(crate) name: String,
-    child: Child,
-    input: Option<ChildStdin>,
-    heard: Arc<Mutex<Heard>>,
-    reader: Option<JoinHandle<()>>,
+/// Starts sending a datagram at each interval from a container to an address where [`start_echo`] runs.
+pub fn start(from: &Namespace, address: &str, every: Duration) -> Outcome<Reporter<Heard>> {
+    let every = every.as_millis().to_string();
+    Reporter::start(
+        &mut command(from, &["udp-ping", address, &every]),
+        Heard::read_line,
+    )
 }
 
-impl Probe {
-    /// Starts sending every so often.
-    pub(crate) fn start(
-        stage: &Stage,
-        (from, to): (&str, &str),
-        address: &str,
-        every: Duration,
-    ) -> Outcome<Self> {
-        let every = every.as_millis().to_string();
-        let mut command = inside(stage, from, &["ping", address, &every]);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|error| format!("a probe in {from}: {error}"))?;
-        let input = child.stdin.take();
-        let heard = Arc::new(Mutex::new(Heard::default()));
-        let shared = Arc::clone(&heard);
-        let output = child.stdout.take().ok_or("a probe without output")?;
-        let reader = thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                shared.lock().expect(NO_PANIC).read_line(&line);
-            }
-        });
-        let name = format!("{from} to {to}");
-        Ok(Self {
-            name,
-            child,
-            input,
-            heard,
-            reader: Some(reader),
-        })
-    }
-
-    /// What it has heard so far.
-    pub(crate) fn heard<T>(&self, look: impl FnOnce(&Heard) -> T) -> T {
-        look(&self.heard.lock().expect(NO_PANIC))
-    }
-
-    /// Stops sending and waits for what is under way.
-    pub(crate) fn finish(mut self) -> Heard {
-        self.input = None;
-        if let Some(reader) = self.reader.take() {
-            reader.join().expect("the reader does not panic");
-        }
-        self.heard(Heard::clone)
-    }
-}
-
-const NO_PANIC: &str = "nobody panics while holding it";
-
-impl Drop for Probe {
-    fn drop(&mut self) {
-        // It has usually ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// A child that is ended when dropped.
-pub(crate) struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Starts answering in a container.
-pub(crate) fn start_echo(stage: &Stage, container: &str) -> Outcome<Ended> {
-    inside(stage, container, &["echo"])
-        .spawn()
-        .map(Ended)
-        .map_err(|error| format!("an echo in {container}: {error}"))
-}
-
-/// One of the programs of this file, to be run in a namespace.
-pub(crate) fn inside(stage: &Stage, space: &str, arguments: &[&str]) -> std::process::Command {
-    let mut command = stage.command(space, own_program());
-    command.arg("probe").args(arguments);
-    command
+/// Starts sending datagrams back in a container.
+pub fn start_echo(container: &Namespace) -> Outcome<Running> {
+    Running::start(&mut command(container, &["udp-echo"]))
 }
 
 #[cfg(test)]

@@ -1,0 +1,46 @@
+//! The part of a host that only tests use.
+
+use rustix::process::Signal;
+
+use super::Host;
+use crate::namespace::signal;
+use crate::patience::wait_until;
+
+impl Host {
+    /// Prepares it for a test, which is to see the same whatever modules this kernel has. The kernel's WireGuard is
+    /// tested in emulated machines.
+    pub(crate) fn for_test(mut self, password: Option<&str>) -> Self {
+        for part in ["state", "run"] {
+            std::fs::create_dir_all(self.path(part)).expect("the lab's directory is writable");
+        }
+        self.set_password(password);
+        self.has_userspace_wireguard = true;
+        self
+    }
+
+    /// Ends the daemon the hard way, and only it.
+    pub fn kill_daemon(&self) -> i32 {
+        let pid = self.daemon_pid().expect("a daemon runs");
+        signal(pid, Signal::KILL);
+        pid
+    }
+
+    /// Ends every process on this host the hard way.
+    pub fn kill_everything(&self) {
+        let pids = self.namespace.pids();
+        pids.iter().for_each(|pid| signal(*pid, Signal::KILL));
+        if !std::thread::panicking() {
+            wait_until("killed processes to be gone", || {
+                pids.iter().all(|pid| is_gone(*pid))
+            });
+        }
+    }
+}
+
+/// Whether a process has ended and given back what it held; nobody may have asked for its status yet.
+fn is_gone(pid: i32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit(") ")
+        .next()
+        .is_none_or(|rest| rest.is_empty() || rest.starts_with('Z'))
+}
