@@ -17,11 +17,11 @@ use std::thread;
 use std::time::Duration;
 
 use crate::engine;
-use crate::histories;
-use crate::stopwatch::{Stopwatch, since_1970};
 use lab::Outcome;
 use lab::cargo::cargo;
 use lab::cargo::workspace_root;
+use lab::chance::SEEDS_APART;
+use lab::patience::{Stopwatch, since_1970};
 use lab::setup;
 use programs::{Rung, Target};
 use running::Run;
@@ -57,7 +57,7 @@ const FRESH_SEED: &str = "WEFT_FRESH_SEED";
 
 /// The same all day, so that a failure can be looked at again by the same command.
 fn seed_of_the_day() -> u64 {
-    since_1970().as_secs() / 86_400 * histories::SEEDS_APART
+    since_1970().as_secs() / 86_400 * SEEDS_APART
 }
 
 /// Runs everything. `only` limits it to programs whose name contains one of the words.

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::reading::{Count, Line, Reading};
-use crate::stopwatch::Stopwatch;
+use lab::patience::Stopwatch;
 
 /// Pause between two looks at a program that says nothing.
 const STEP: Duration = Duration::from_millis(20);
@@ -66,7 +66,7 @@ impl Run {
 
 /// The tests that a program has; `None` if it does not tell.
 pub(super) fn list(mut command: Command) -> Option<BTreeSet<String>> {
-    let listed = crate::stage::run(command.args(["--list", "--format=terse"])).ok()?;
+    let listed = lab::program::output(command.args(["--list", "--format=terse"])).ok()?;
     let tests = listed
         .lines()
         .filter_map(|line| line.strip_suffix(": test"));
@@ -123,5 +123,5 @@ fn follow(
 fn pass_on(pipe: Option<impl Read + Send + 'static>, kind: fn(String) -> Line, to: Sender<Line>) {
     let lines = BufReader::new(pipe.expect("started with pipes")).split(b'\n');
     let mut lines = lines.map_while(Result::ok);
-    thread::spawn(move || lines.try_for_each(|line| to.send(kind(crate::stage::text(&line)))));
+    thread::spawn(move || lines.try_for_each(|line| to.send(kind(lab::program::text(&line)))));
 }
