@@ -1,19 +1,17 @@
 //! `cargo xtask demo`: one network over three hosts, on this machine, told step by step.
 //!
-//! This is the process that the terminal knows. It does nothing on the stage itself: it starts this
-//! program again to play (`story`) and once more to remove everything (`sweep`), each in a process group
+//! This is the process that the terminal knows. It does nothing on the testbed itself: it starts this
+//! program again to play (`story`) and once more to remove everything (`lab::sweep`), each in a process group
 //! of its own. So a signal, however often it comes, never ends the removing, and the prompt is back only
 //! when that is done.
 
 mod docker;
 mod shell;
 mod story;
-mod sweep;
 mod text;
 
 use std::io::{self, Read as _};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{self, Command, ExitCode, Stdio};
@@ -26,14 +24,16 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use self::text::{complain, say};
 use crate::options::Options;
-use crate::stage::{Outcome, claim, own_program};
-use crate::stopwatch::Stopwatch;
+use lab::Outcome;
+use lab::patience::Stopwatch;
+use lab::program::own_program;
 use lab::setup;
+use lab::testbed::{self, claim, directory};
 
-const STAGE: &str = "weftdemo";
+const TESTBED: &str = "weftdemo";
 /// Longer names would not leave room in the paths of the engines' sockets.
 const NAME_CHARACTERS_MAX: usize = 12;
-/// A file in the stage's directory, which says that it was left standing on purpose.
+/// A file in the testbed's directory, which says that it was left standing on purpose.
 const KEPT: &str = "kept";
 /// What shells report of a program that Ctrl-C ended.
 const INTERRUPTED: u8 = 130;
@@ -53,9 +53,9 @@ struct Wish {
 pub(crate) fn run_demo(arguments: &[&str]) -> ExitCode {
     let outcome = match arguments {
         ["play", rest @ ..] => Wish::read(rest).and_then(|wish| play(&wish)),
-        ["sweep", stage, group @ ..] if stage.starts_with(STAGE) => {
+        ["sweep", testbed, group @ ..] if testbed.starts_with(TESTBED) => {
             let group = group.first().and_then(|group| group.parse().ok());
-            sweep::sweep(stage, group).map(|()| ExitCode::SUCCESS)
+            lab::sweep::sweep(testbed, group).map(|()| ExitCode::SUCCESS)
         }
         _ => Wish::read(arguments).and_then(|wish| direct(&wish, arguments)),
     };
@@ -91,9 +91,9 @@ impl Wish {
     }
 
     /// Without a dash, so that the namespaces of one never begin like those of another.
-    fn stage(&self) -> String {
+    fn testbed(&self) -> String {
         let name = self.name.as_ref();
-        name.map_or_else(|| STAGE.to_owned(), |name| format!("{STAGE}_{name}"))
+        name.map_or_else(|| TESTBED.to_owned(), |name| format!("{TESTBED}_{name}"))
     }
 
     /// The command that removes this demo.
@@ -111,16 +111,16 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
     let watch = Stopwatch::start();
     let interrupted = notice_signals().map_err(|error| format!("signals: {error}"))?;
     let is_interrupted = || interrupted.load(Ordering::Relaxed);
-    let stage = wish.stage();
-    let _lock = lock(&stage)?;
-    claim(&directory(&stage))?;
-    if !wish.remove && directory(&stage).join(KEPT).exists() {
+    let testbed = wish.testbed();
+    let _lock = lock(&testbed)?;
+    claim(&directory(&testbed))?;
+    if !wish.remove && directory(&testbed).join(KEPT).exists() {
         return Err(format!(
             "another demo was kept here; remove it, or run one beside it with --name WORD:\n    {}",
             wish.removal()
         ));
     }
-    remove(&stage, None)?;
+    remove(&testbed, None)?;
     if wish.remove {
         say("Nothing of the demo is left.");
         return Ok(ExitCode::SUCCESS);
@@ -141,7 +141,7 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
         say("Interrupted. Removing what was made for this.");
     }
     if is_interrupted() || !has_worked || !wish.keep {
-        remove(&stage, Some(player.id()))?;
+        remove(&testbed, Some(player.id()))?;
         say("All daemons are stopped and everything made for this has been removed.");
     }
     if has_worked {
@@ -163,18 +163,16 @@ fn notice_signals() -> io::Result<Arc<AtomicBool>> {
     Ok(interrupted)
 }
 
-/// Holds the stage's name while this process lives: an abstract socket, of which no file remains.
-fn lock(stage: &str) -> Outcome<UnixListener> {
-    let address = SocketAddr::from_abstract_name(stage);
-    let bound = address.and_then(|address| UnixListener::bind_addr(&address));
-    bound.map_err(|error| {
+/// Holds the testbed's name while this process lives.
+fn lock(testbed: &str) -> Outcome<UnixListener> {
+    testbed::lock(testbed).map_err(|error| {
         if error.kind() == io::ErrorKind::AddrInUse {
             format!(
-                "another demo is running in the namespaces {stage}-*; wait for its end, or run one \
+                "another demo is running in the namespaces {testbed}-*; wait for its end, or run one \
                  beside it with --name WORD"
             )
         } else {
-            format!("the lock of {stage}: {error}")
+            format!("the lock of {testbed}: {error}")
         }
     })
 }
@@ -194,11 +192,6 @@ fn install(is_interrupted: impl Fn() -> bool) -> Outcome<()> {
     Ok(())
 }
 
-/// Where a stage has its files.
-fn directory(stage: &str) -> PathBuf {
-    std::env::temp_dir().join(stage)
-}
-
 /// A part of the demo, out of reach of the terminal's signals.
 fn apart(arguments: &[&str]) -> Command {
     let mut command = Command::new(own_program());
@@ -209,24 +202,24 @@ fn apart(arguments: &[&str]) -> Command {
     command
 }
 
-/// Has the stage removed, with what is left of the process group that played on it.
-fn remove(stage: &str, group: Option<u32>) -> Outcome<()> {
-    let mut sweeper = apart(&["sweep", stage]);
+/// Has the testbed removed, with what is left of the process group that played on it.
+fn remove(testbed: &str, group: Option<u32>) -> Outcome<()> {
+    let mut sweeper = apart(&["sweep", testbed]);
     sweeper.args(group.map(|group| group.to_string()));
     // A signal can hit it in the moment before it has left our group.
     if (0..3).any(|_| sweeper.status().is_ok_and(|status| status.success())) {
         Ok(())
     } else {
-        Err(format!("not all of {stage} could be removed"))
+        Err(format!("not all of {testbed} could be removed"))
     }
 }
 
 fn play(wish: &Wish) -> Outcome<ExitCode> {
-    let stage = wish.stage();
+    let testbed = wish.testbed();
     thread::spawn(move || {
         // Nothing is ever written: this returns if who started us was killed, and cannot tidy up.
         let _ = io::stdin().read(&mut [0]);
-        let _ = remove(&stage, Some(process::id()));
+        let _ = remove(&testbed, Some(process::id()));
     });
     let weft = wish.weft.clone().map_or_else(build_for_demo, Ok)?;
     let weft = (weft.canonicalize()).map_err(|error| format!("{}: {error}", weft.display()))?;
@@ -237,7 +230,7 @@ fn play(wish: &Wish) -> Outcome<ExitCode> {
 fn build_for_demo() -> Outcome<PathBuf> {
     say(
         "Building weft without optimisation, which is quickest. So no time below says how fast Weft \
-         is; `cargo xtask race` measures that.",
+         is; `cargo xtask bench throughput` measures that.",
     );
     lab::cargo::build_weft("demo")
 }
@@ -252,7 +245,7 @@ mod tests {
             assert!(Wish::read(&["--name", name]).is_err(), "{name}");
         }
         let wish = Wish::read(&["--keep", "--name", "a"]).unwrap();
-        assert_eq!(wish.stage(), "weftdemo_a");
+        assert_eq!(wish.testbed(), "weftdemo_a");
         assert_eq!(wish.removal(), "cargo xtask demo --remove --name a");
     }
 }

@@ -20,10 +20,11 @@ use std::process::{Command, ExitCode, Stdio};
 use lab::weaver::{self, Launch, Setting, VARIABLE as PEER};
 
 use crate::options::{Options, exit_code};
-use crate::stage::{Outcome, own_program};
-use crate::stopwatch::Stopwatch;
 use guest::{Guest, Load};
+use lab::Outcome;
 use lab::cargo::build_release;
+use lab::patience::Stopwatch;
+use lab::program::own_program;
 use lab::setup;
 
 pub(crate) use guest::MIRROR;
@@ -326,7 +327,7 @@ mod tests {
     fn the_script_starts_an_original_with_its_own_variables_and_peers() {
         let function = become_original().replace("exec \"ip\"", "printf '[%s]'");
         let script = format!("ORIGINAL=/o HERE=/ host=dev name=n; {function}; become_original p q");
-        let words = crate::stage::run(Command::new("sh").args(["-c", &script])).unwrap();
+        let words = lab::program::output(Command::new("sh").args(["-c", &script])).unwrap();
         for part in [
             "[netns][exec][dev][busybox][unshare]",
             "[/o][--datapath][datapath][--docker-api][][--no-dns]",

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use lab::program::{command, output};
 
 use crate::options::{Options, exit_code};
-use crate::stage::Outcome;
+use lab::Outcome;
 use lab::cargo::build_static;
 use lab::cargo::workspace_root;
 use lab::setup;

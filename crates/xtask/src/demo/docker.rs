@@ -2,14 +2,15 @@
 
 use super::shell::Shell;
 use super::text::say;
-use crate::docker::{Engine, IMAGE};
-use crate::stage::{Outcome, Stage};
+use lab::Outcome;
+use lab::dockerd::{BUSYBOX_IMAGE as IMAGE, Dockerd};
+use lab::host::Host;
 
-/// The hosts with an engine, and the networks of its own bridge.
-const ENGINES: [(&str, &str); 2] = [("a", "172.21.1.1/24"), ("c", "172.21.2.1/24")];
+/// The addresses of the Docker bridges on the two hosts.
+const BRIDGES: [&str; 2] = ["172.21.1.1/24", "172.21.2.1/24"];
 
-/// Shows it, or says why not.
-pub(super) fn show(stage: &Stage, shell: &Shell) -> Outcome<()> {
+/// Shows it on hosts a and c, or says why not.
+pub(super) fn show(hosts: [&Host; 2], shell: &Shell) -> Outcome<()> {
     say("Second act: a and c get a Docker engine each.");
     let programs = ["dockerd", "docker", "busybox", "nsenter"];
     if let Some(missing) = programs
@@ -19,9 +20,9 @@ pub(super) fn show(stage: &Stage, shell: &Shell) -> Outcome<()> {
         say(&format!("Left out: there is no {missing} here."));
         return Ok(());
     }
-    for (host, bridge) in ENGINES {
-        match Engine::start(stage, host, bridge) {
-            // It runs on until the stage is swept.
+    for (host, bridge) in hosts.into_iter().zip(BRIDGES) {
+        match Dockerd::start_on(host, bridge) {
+            // It runs on until the testbed is swept.
             Ok(engine) => std::mem::forget(engine),
             Err(error) => {
                 say(&format!("Left out: no engine starts here: {error}"));
@@ -35,7 +36,7 @@ pub(super) fn show(stage: &Stage, shell: &Shell) -> Outcome<()> {
     );
     let docker = |host: &str| format!("on {host} docker $(on {host} weft config)");
     let (on_a, on_c) = (docker("a"), docker("c"));
-    for (host, _) in ENGINES {
+    for host in hosts.map(Host::name) {
         // If `weft config` fails, the client would ask the engine itself.
         let ask = format!("proxy=$(on {host} weft config) && on {host} docker $proxy version");
         shell.until(&ask, |_| true)?;

@@ -1,15 +1,17 @@
 //! Runs the commands that the demo shows, as the text that it shows, so that they can be pasted.
 //!
-//! They reach hosts and containers by a script `on`, which lies in the stage's directory beside `weft`.
+//! They reach hosts and containers by a script `on`, which lies in the testbed's directory beside `weft`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use super::text::{quote, say, show_command, show_output};
-use crate::stage::{Outcome, Stage, text, wait_for};
+use lab::Outcome;
+use lab::patience::try_for;
+use lab::program::text;
+use lab::testbed::Testbed;
 
 const PASSWORD: &str = "a-long-random-passphrase-for-the-demo";
 /// The longest wait is for a silent link to be given up, which takes a minute.
@@ -22,12 +24,12 @@ pub(super) struct Shell {
 
 impl Shell {
     /// Writes `on`, and shows how a shell gets to know it.
-    pub(super) fn open(stage: &Stage, weft: &Path) -> Outcome<Self> {
-        let bin = stage.directory().join("bin");
+    pub(super) fn open(testbed: &Testbed) -> Outcome<Self> {
+        let bin = testbed.directory().join("bin");
         let made = || -> std::io::Result<()> {
             fs::create_dir(&bin)?;
-            symlink(weft, bin.join("weft"))?;
-            fs::write(bin.join("on"), script(stage))?;
+            symlink(testbed.weft(), bin.join("weft"))?;
+            fs::write(bin.join("on"), script(testbed))?;
             fs::set_permissions(bin.join("on"), fs::Permissions::from_mode(0o755))
         };
         made().map_err(|error| format!("{}: {error}", bin.display()))?;
@@ -71,7 +73,7 @@ impl Shell {
         command: &str,
         is_expected: impl Fn(&str) -> bool,
     ) -> Outcome<String> {
-        wait_for(
+        try_for(
             &format!("the expected output of `{command}`"),
             LIMIT,
             || {
@@ -98,9 +100,9 @@ impl Shell {
     }
 }
 
-fn script(stage: &Stage) -> String {
-    let directory = quote(&stage.directory().to_string_lossy());
-    let prefix = stage.full("");
+fn script(testbed: &Testbed) -> String {
+    let directory = quote(&testbed.directory().to_string_lossy());
+    let prefix = testbed.full_name("");
     format!(
         r#"#!/bin/sh
 # on PLACE COMMAND...: runs a command on a host or in a container of Weft's demo.

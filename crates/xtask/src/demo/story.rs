@@ -1,4 +1,4 @@
-//! What the demo does and says, step by step. It removes nothing: that is for `sweep`.
+//! What the demo does and says, step by step. It removes nothing: that is for `lab::sweep`.
 //!
 //! ```text
 //!   host a                 host b                  host c
@@ -15,11 +15,13 @@ use std::process::Child;
 use super::shell::{LIMIT, Shell};
 use super::text::{confirm, say, show_command, show_output};
 use super::{KEPT, Wish, docker};
-use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
-use crate::stopwatch::Stopwatch;
-use crate::traffic;
+use lab::host::Host;
+use lab::namespace::Namespace;
+use lab::patience::{Stopwatch, try_for};
+use lab::program::{finish, output, start};
+use lab::testbed::{Testbed, cable};
+use lab::{Outcome, generator};
 
-const HOSTS: [&str; 3] = ["a", "b", "c"];
 /// Few enough for a binary that is not optimised.
 const MEGABYTES: u32 = 10;
 
@@ -33,41 +35,44 @@ const CONTAINERS: [(&str, &str, &str); 4] = [
 
 /// Plays all of it, and leaves it standing.
 pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
-    let mut stage = Stage::new(&wish.stage())?;
-    stage.keep();
-    let shell = Shell::open(&stage, weft)?;
-    lay_cables(&stage, &shell)?;
-    let record = Record::start(&stage)?;
+    let testbed = Testbed::new(&wish.testbed(), weft)?;
+    let shell = Shell::open(&testbed)?;
+    let [a, b, c] = lay_cables(&testbed, &shell)?;
+    let record = Record::start(&testbed, b)?;
     launch(&shell)?;
-    attach(&stage, &shell)?;
+    let containers = attach(&testbed, &shell)?;
     tell_status(&shell)?;
-    move_data(&stage, &shell)?;
+    move_data((containers[0], containers[2]), &shell)?;
     record.tell()?;
     say(
         "Weft can show that by itself: it sends marked frames, and watches how they leave the host.",
     );
     shell.show_when("on b weft verify-encryption", |_| true)?;
-    find_by_name(&stage, &shell)?;
-    docker::show(&stage, &shell)?;
+    find_by_name(&testbed, &shell)?;
+    docker::show([a, c], &shell)?;
     cut(&shell)?;
     heal(&shell)?;
     if wish.keep {
-        leave(wish, &stage, &shell)?;
+        leave(wish, &testbed, &shell)?;
     }
     Ok(())
 }
 
-/// Makes the stage fit for the commands that were shown, and says how to go on.
-fn leave(wish: &Wish, stage: &Stage, shell: &Shell) -> Outcome<()> {
+/// Keeps a host or namespace from being removed when this process ends.
+fn keep<T>(value: T) -> &'static T {
+    Box::leak(Box::new(value))
+}
+
+/// Makes the testbed fit for the commands that were shown, and says how to go on.
+fn leave(wish: &Wish, testbed: &Testbed, shell: &Shell) -> Outcome<()> {
     let [.., (host, cache, address)] = CONTAINERS;
-    stage.add(cache)?;
     // The address of the dead is kept for half a minute.
-    let name = stage.full(cache);
+    let name = keep(testbed.namespace(cache)?).name();
     shell.until(
         &format!("on {host} weft attach {address} --netns {name}"),
         |_| true,
     )?;
-    fs::write(stage.directory().join(KEPT), "").map_err(|error| format!("{KEPT}: {error}"))?;
+    fs::write(testbed.directory().join(KEPT), "").map_err(|error| format!("{KEPT}: {error}"))?;
     say(
         "Everything is left running, and there is a new cache. Paste the two `export` lines from the \
          top, then any command; `on a bash` gives you a shell on a host. To launch the daemons \
@@ -79,20 +84,18 @@ fn leave(wish: &Wish, stage: &Stage, shell: &Shell) -> Outcome<()> {
     Ok(())
 }
 
-fn lay_cables(stage: &Stage, shell: &Shell) -> Outcome<()> {
+fn lay_cables(testbed: &Testbed, shell: &Shell) -> Outcome<[&'static Host; 3]> {
     say(
         "Three hosts, a, b and c, each a network namespace of this machine. Cables go from a to b and \
          from b to c. There is none from a to c, and b does not forward packets between its cables.",
     );
-    HOSTS.into_iter().try_for_each(|host| stage.add(host))?;
-    stage.cable(("a", "eth0", "192.0.2.1/24"), ("b", "eth0", "192.0.2.2/24"))?;
-    stage.cable(
-        ("b", "eth1", "198.51.100.1/24"),
-        ("c", "eth0", "198.51.100.2/24"),
-    )?;
+    let host = |name, number| testbed.host(name, number).map(keep);
+    let [a, b, c] = [host("a", 0xa)?, host("b", 0xb)?, host("c", 0xc)?];
+    cable((a, "192.0.2.1/24"), (b, "192.0.2.2/24"))?;
+    cable((b, "198.51.100.1/24"), (c, "198.51.100.2/24"))?;
     ping_in_vain(shell, "a", "198.51.100.2")?;
     confirm("a does not reach c.");
-    Ok(())
+    Ok([a, b, c])
 }
 
 fn launch(shell: &Shell) -> Outcome<()> {
@@ -113,14 +116,17 @@ fn launch(shell: &Shell) -> Outcome<()> {
     Ok(())
 }
 
-fn attach(stage: &Stage, shell: &Shell) -> Outcome<()> {
+/// Returns the namespaces in the order of [`CONTAINERS`].
+fn attach(testbed: &Testbed, shell: &Shell) -> Outcome<Vec<&'static Namespace>> {
     say("Four containers, here bare namespaces, are attached with addresses of one subnet.");
+    let mut containers = Vec::new();
     for (host, container, address) in CONTAINERS {
-        stage.add(container)?;
-        let name = stage.full(container);
+        let container = keep(testbed.namespace(container)?);
+        let name = container.name();
         shell.show(&format!("on {host} weft attach {address} --netns {name}"))?;
+        containers.push(container);
     }
-    Ok(())
+    Ok(containers)
 }
 
 fn tell_status(shell: &Shell) -> Outcome<()> {
@@ -145,21 +151,24 @@ fn has_both_connections(status: &str) -> bool {
     status.lines().filter(stands).count() == 2
 }
 
-fn move_data(stage: &Stage, shell: &Shell) -> Outcome<()> {
+fn move_data((web, db): (&Namespace, &Namespace), shell: &Shell) -> Outcome<()> {
     say("Container web on a pings container db on c. The frames pass through b.");
     ping(shell, "web", "10.32.0.3")?;
     say(&format!(
         "web sends db {MEGABYTES} megabytes by TCP; both ends count the bytes and compute a checksum."
     ));
-    let receiver = start(&mut stage.traffic("db", &["receive", "10.32.0.3"]))?;
-    let (watch, sent) = wait_for("the transfer", LIMIT, || {
+    let receiver = start(&mut generator::command(db, &["receive", "10.32.0.3"]))?;
+    let (watch, sent) = try_for("the transfer", LIMIT, || {
         let (watch, megabytes) = (Stopwatch::start(), MEGABYTES.to_string());
         Ok((
             watch,
-            run(&mut stage.traffic("web", &["send", "10.32.0.3", &megabytes]))?,
+            output(&mut generator::command(
+                web,
+                &["send", "10.32.0.3", &megabytes],
+            ))?,
         ))
     })?;
-    let received = finish_started(receiver, "the receiving end")?;
+    let received = finish(receiver, "the receiving end")?;
     let megabits = f64::from(8 * MEGABYTES) / watch.elapsed().as_secs_f64();
     if sent != received {
         return Err(format!("sent {sent}, but received {received}"));
@@ -172,9 +181,9 @@ fn move_data(stage: &Stage, shell: &Shell) -> Outcome<()> {
     Ok(())
 }
 
-fn find_by_name(stage: &Stage, shell: &Shell) -> Outcome<()> {
+fn find_by_name(testbed: &Testbed, shell: &Shell) -> Outcome<()> {
     const LOOK_UP: &str = "on a weft dns-lookup shop";
-    let [middle, cache] = ["middle", "cache"].map(|container| stage.full(container));
+    let [middle, cache] = ["middle", "cache"].map(|container| testbed.full_name(container));
     let name = |host: &str, container: &str| {
         shell.show(&format!(
             "on {host} weft dns-add --netns {container} -h shop.weave.local"
@@ -258,9 +267,9 @@ struct Record {
 }
 
 impl Record {
-    fn start(stage: &Stage) -> Outcome<Self> {
-        let file = stage.directory().join("cables.pcap");
-        let mut command = stage.command("b", "tcpdump");
+    fn start(testbed: &Testbed, host: &Host) -> Outcome<Self> {
+        let file = testbed.directory().join("cables.pcap");
+        let mut command = host.namespace.command("tcpdump");
         command.args(["-i", "any", "--immediate-mode", "-U", "-s", "0"]);
         command.args(["-B", "65536", "-Z", "root", "-w"]).arg(&file);
         // What a kernel's WireGuard is handed is on no cable.
@@ -278,7 +287,7 @@ impl Record {
     }
 
     fn tell(mut self) -> Outcome<()> {
-        wait_for("a recording long enough to prove anything", LIMIT, || {
+        try_for("a recording long enough to prove anything", LIMIT, || {
             let bytes = fs::metadata(&self.file).map_or(0, |file| file.len());
             (bytes >= 1_000_000)
                 .then_some(())
@@ -288,7 +297,7 @@ impl Record {
         // It ends by the signal; its verdict on itself is of no interest.
         let _ = self.tcpdump.wait();
         let bytes = fs::read(&self.file).map_err(|e| format!("{}: {e}", self.file.display()))?;
-        if String::from_utf8_lossy(&bytes).contains(&*String::from_utf8_lossy(traffic::TEXT)) {
+        if String::from_utf8_lossy(&bytes).contains(&*String::from_utf8_lossy(generator::TEXT)) {
             return Err("container bytes were on a cable in clear".to_owned());
         }
         confirm(&format!(

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::limited;
-use crate::stage::{Outcome, run};
+use lab::Outcome;
 use lab::cargo::workspace_root;
+use lab::program::output as run;
 use lab::program::{find, libraries, search_path};
 
 /// What turns a kernel into a system.

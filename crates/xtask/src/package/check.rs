@@ -7,7 +7,7 @@ use lab::program::{command, in_front_of, output};
 
 use super::tree::{Tree, about};
 use crate::kernels::MIRROR;
-use crate::stage::Outcome;
+use lab::Outcome;
 use lab::cargo::cargo;
 use lab::cargo::workspace_root;
 

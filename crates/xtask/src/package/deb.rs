@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use lab::program::{command, output};
 
 use super::tree::{Origin, Tree, VERSION, about};
-use crate::stage::Outcome;
+use lab::Outcome;
 use lab::cargo::workspace_root;
 
 /// Files of `packaging/`, and where they go.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use lab::program::{command, find, libraries, output};
 
 use super::tree::{Origin, Tree, VERSION, about};
-use crate::stage::Outcome;
+use lab::Outcome;
 
 /// What the daemon calls, of this machine's packages.
 const PROGRAMS: [&str; 4] = ["nft", "iptables", "iptables-nft", "iptables-legacy"];

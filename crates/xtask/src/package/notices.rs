@@ -6,7 +6,7 @@ use std::path::Path;
 
 use lab::program::output;
 
-use crate::stage::Outcome;
+use lab::Outcome;
 use lab::cargo::cargo;
 
 /// How the files begin that have them.

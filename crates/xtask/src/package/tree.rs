@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use lab::program::{command, output};
 
-use crate::stage::Outcome;
+use lab::Outcome;
 use lab::cargo::workspace_root;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
