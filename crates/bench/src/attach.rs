@@ -1,134 +1,143 @@
-//! `cargo xtask attaching`: how long it takes to attach a container, beside the `ip` commands that do the
+//! `cargo xtask bench attach`: how long it takes to attach a container, beside the `ip` commands that do the
 //! same to the kernel, and beside another binary of Weft.
 //!
 //! The commands are those one would type: make the pair, move one end into the namespace, plug the other
 //! into the bridge, an address, both ends up, the route for multicast. Weft finds a free address besides,
 //! writes it to disk, guards against other subnets' multicast, and waits until packets get through.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::PathBuf;
+use std::process::Command;
 
-use crate::bench::{Bench, summary};
-use crate::options::exit_code;
-use crate::race::document;
-use crate::stage::{Outcome, Stage, run};
-use crate::stopwatch::Stopwatch;
-use lab::setup;
+use clap::Args;
+use lab::control::ADDRESS;
+use lab::host::Host;
+use lab::namespace::Namespace;
+use lab::patience::Stopwatch;
+use lab::program::output;
+use lab::setup::{self, Program};
+use lab::testbed::Testbed;
+use lab::{Outcome, generator};
 
-const STAGE: &str = "weftattach";
-const SERVER: &str = "127.0.0.1:6784";
+use crate::document;
+use crate::frame::{Benchmark, Run, between, binary};
+use crate::table::{Column, Comparison, Ratio, Table};
 
-/// The goals: one attachment and many at once, beside the commands.
-const ONE_GOAL: f64 = 2.0;
-const MANY_GOAL: f64 = 1.5;
+const IP: &str = "ip commands";
+const BEFORE: &str = "weft before";
 
-/// What was asked for on the command line.
-struct Plan {
+const COLUMNS: &[Column] = &[
+    Column::new("one, ms", 1).ratio(Ratio::Of("the time for one")),
+    Column::new("all at once, ms", 1).ratio(Ratio::Of("the time for all at once")),
+];
+
+const COMPARISONS: [Comparison; 2] = [
+    Comparison {
+        words: "Weft to the `ip` commands",
+        weft: "weft",
+        other: IP,
+    },
+    Comparison {
+        words: "Weft to the Weft before",
+        weft: "weft",
+        other: BEFORE,
+    },
+];
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Rounds; the table shows their median
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = between(1, 100))]
     rounds: u64,
+    /// Containers that are attached at once
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = between(2, 250))]
     count: u64,
-    bench: Bench,
+    /// Measure a second Weft binary in the same rounds
+    #[arg(long, value_name = "PATH", value_parser = binary)]
     before: Option<PathBuf>,
 }
 
-/// Who attaches.
-struct Contestant {
-    name: &'static str,
-    /// The host it attaches to.
-    space: &'static str,
-    /// The program, unless it is `ip`.
-    weft: Option<PathBuf>,
-    /// Seconds for one, and for many at once, by round.
-    rounds: Vec<[f64; 2]>,
-}
+impl Benchmark for Options {
+    const TESTBED: &str = "weft_attach";
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_DEMO];
 
-/// Runs the measurement and prints the table.
-pub(crate) fn run_attaching(arguments: &[&str]) -> ExitCode {
-    exit_code(
-        "the measurement failed",
-        read(arguments).and_then(|plan| measure(&plan)),
-    )
-}
-
-fn read(arguments: &[&str]) -> Outcome<Plan> {
-    let mut plan = Plan {
-        rounds: 5,
-        count: 100,
-        bench: Bench::default(),
-        before: None,
-    };
-    let bench = Bench::read(arguments, |name, options| {
-        match name {
-            "--rounds" => plan.rounds = options.number()?.clamp(1, 100),
-            "--count" => plan.count = options.number()?.clamp(2, 250),
-            "--before" => plan.before = Some(PathBuf::from(options.value()?)),
-            _ => return Ok(false),
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        let testbed = &run.testbed;
+        let mut rows = vec![
+            (IP, testbed.host("ip", 1)?),
+            ("weft", testbed.host("weft", 1)?),
+        ];
+        if let Some(before) = &self.before {
+            let host = testbed.host("before", 1)?;
+            host.set_program(before);
+            rows.push((BEFORE, host));
         }
-        Ok(true)
-    })?;
-    Ok(Plan { bench, ..plan })
-}
-
-/// Whether everything that was to be checked is well.
-fn measure(plan: &Plan) -> Outcome<bool> {
-    let missing = setup::ensure(setup::FOR_DEMO);
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
-    }
-    let weft = plan.bench.weft()?;
-    let stage = Stage::new(STAGE)?;
-    let contestant = |name, space, weft| Contestant {
-        name,
-        space,
-        weft,
-        rounds: Vec::new(),
-    };
-    let mut contestants = vec![contestant("ip commands", "ip", None)];
-    contestants.push(contestant("weft", "weft", Some(weft)));
-    let before = plan.before.clone();
-    contestants.extend(before.map(|weft| contestant("weft before", "before", Some(weft))));
-    for contestant in &contestants {
-        contestant.set_up(&stage)?;
-    }
-    for round in 1..=plan.rounds {
-        for contestant in &mut contestants {
-            let one = contestant.one_after_another(&stage, plan.count / 5 + 1)?;
-            let many = contestant.at_once(&stage, plan.count)?;
-            println!(
-                "round {round} of {}: {}: one {:.1} ms, {} at once {:.0} ms",
-                plan.rounds,
-                contestant.name,
-                one * 1e3,
-                plan.count,
-                many * 1e3
-            );
-            contestant.rounds.push([one, many]);
+        let bridged = &rows[0].1.namespace;
+        bridged.try_ip(&["link", "add", "weave", "type", "bridge"])?;
+        bridged.try_ip(&["link", "set", "weave", "up"])?;
+        for (_, host) in &rows[1..] {
+            output(&mut host.launch_command(&["--ipalloc-init", "consensus=1"]))?;
         }
+        let names: Vec<_> = rows.iter().map(|(name, _)| *name).collect();
+        let mut table = Table::new(COLUMNS, &names);
+        for round in 1..=self.rounds {
+            for (row, (name, host)) in rows.iter().enumerate() {
+                let attacher = Attacher {
+                    testbed,
+                    host,
+                    has_weft: *name != IP,
+                };
+                let one = attacher.one_after_another(self.count / 5 + 1)? * 1e3;
+                let many = attacher.at_once(self.count)? * 1e3;
+                println!(
+                    "round {round} of {}: {name}: one {one:.1} ms, {} at once {many:.0} ms",
+                    self.rounds, self.count
+                );
+                table.add(row, vec![one, many]);
+            }
+        }
+        let text = format!(
+            "## Attaching containers\n\n\
+             Written by `cargo xtask bench attach --write`. Namespaces are attached with any free address by one \
+             `weft attach` each, then {} at once by one client. Beside it the seven `ip` commands that do as much \
+             to the kernel, one after another for each namespace. Medians of {} interleaved rounds \
+             (lowest–highest), {}.\n\n{}",
+            self.count,
+            self.rounds,
+            document::machine(),
+            table.render("method", &COMPARISONS),
+        );
+        run.publish("attach", &text)
     }
-    let (text, reached) = report(plan, &contestants);
-    plan.bench.finish("attaching", &text, reached)
 }
 
-impl Contestant {
-    fn set_up(&self, stage: &Stage) -> Outcome<()> {
-        stage.add(self.space)?;
-        stage.ip(self.space, &["link", "set", "lo", "up"])?;
-        let Some(weft) = &self.weft else {
-            stage.ip(self.space, &["link", "add", "weave", "type", "bridge"])?;
-            return stage.ip(self.space, &["link", "set", "weave", "up"]);
-        };
-        let mut launch = stage.weft(self.space, weft, &["launch", "--name", "00:00:00:00:00:01"]);
-        run(launch.args(["--ipalloc-init", "consensus=1"])).map(drop)
+/// Attaches containers to one host, by its daemon or by `ip`.
+struct Attacher<'a> {
+    testbed: &'a Testbed,
+    host: &'a Host,
+    has_weft: bool,
+}
+
+impl Attacher<'_> {
+    /// How the names of its containers begin; a number follows.
+    fn prefix(&self) -> String {
+        format!("{}-c", self.host.name())
+    }
+
+    fn containers(&self, count: u64) -> Outcome<Vec<Namespace>> {
+        let names = (0..count).map(|number| format!("{}{number}", self.prefix()));
+        names.map(|name| self.testbed.namespace(&name)).collect()
     }
 
     /// Median seconds of one attachment.
-    fn one_after_another(&self, stage: &Stage, count: u64) -> Outcome<f64> {
-        let containers = Containers::add(stage, self.space, count)?;
+    fn one_after_another(&self, count: u64) -> Outcome<f64> {
         let mut times = Vec::new();
-        for number in 0..count {
+        for (number, container) in self.containers(count)?.iter().enumerate() {
             let time = Stopwatch::start();
-            match &self.weft {
-                Some(weft) => self.attach(stage, weft, &containers.name(number))?,
-                None => self.commands(stage, &containers.name(number), number)?,
+            if self.has_weft {
+                self.host
+                    .try_weft(&["attach", "--netns", container.name()])?;
+            } else {
+                attach_by_ip(self.host.namespace.name(), container.name(), number)?;
             }
             times.push(time.elapsed().as_secs_f64());
         }
@@ -137,155 +146,45 @@ impl Contestant {
     }
 
     /// Seconds until many that were asked for at once are attached.
-    fn at_once(&self, stage: &Stage, count: u64) -> Outcome<f64> {
-        let containers = Containers::add(stage, self.space, count)?;
-        if self.weft.is_some() {
-            let arguments = [
-                "attachments",
-                SERVER,
-                &containers.prefix,
-                &count.to_string(),
-            ];
-            let said = run(&mut stage.traffic(self.space, &arguments))?;
-            let seconds = said.trim().parse();
-            return seconds.map_err(|_| format!("odd answer: {said}"));
+    fn at_once(&self, count: u64) -> Outcome<f64> {
+        let (host, containers) = (&self.host.namespace, self.containers(count)?);
+        if self.has_weft {
+            let prefix = self.testbed.full_name(&self.prefix());
+            let arguments = ["attachments", ADDRESS, &prefix, &count.to_string()];
+            let [seconds] =
+                generator::numbers(&output(&mut generator::command(host, &arguments))?)?;
+            return Ok(seconds);
         }
         let time = Stopwatch::start();
         std::thread::scope(|scope| {
-            let commands = |number| self.commands(stage, &containers.name(number), number);
-            let running: Vec<_> = (0..count)
-                .map(|number| scope.spawn(move || commands(number)))
+            let running: Vec<_> = (containers.iter().enumerate())
+                .map(|(number, container)| {
+                    scope.spawn(move || attach_by_ip(host.name(), container.name(), number))
+                })
                 .collect();
             let mut ended = running.into_iter().map(|thread| thread.join());
             ended.try_for_each(|end| end.expect("no panic"))
         })?;
         Ok(time.elapsed().as_secs_f64())
     }
-
-    fn attach(&self, stage: &Stage, weft: &Path, container: &str) -> Outcome<()> {
-        run(&mut stage.weft(self.space, weft, &["attach", "--netns", container])).map(drop)
-    }
-
-    fn commands(&self, stage: &Stage, container: &str, number: u64) -> Outcome<()> {
-        let host = stage.full(self.space);
-        let (near, far) = (format!("near{number}"), format!("far{number}"));
-        let address = format!("10.32.0.{}/12", number + 1);
-        for words in [
-            &[
-                "-n", &host, "link", "add", &near, "type", "veth", "peer", "name", &far,
-            ][..],
-            &["-n", &host, "link", "set", &far, "netns", container],
-            &["-n", &host, "link", "set", &near, "master", "weave"],
-            &["-n", container, "address", "add", &address, "dev", &far],
-            &["-n", &host, "link", "set", &near, "up"],
-            &["-n", container, "link", "set", &far, "up"],
-            &["-n", container, "route", "add", "224.0.0.0/4", "dev", &far],
-        ] {
-            run(Command::new("ip").args(words))?;
-        }
-        Ok(())
-    }
 }
 
-/// Namespaces that go, and their interfaces with them, when this does.
-struct Containers {
-    prefix: String,
-    count: u64,
-}
-
-impl Containers {
-    fn add(stage: &Stage, space: &str, count: u64) -> Outcome<Self> {
-        let prefix = format!("{}-c", stage.full(space));
-        let containers = Self { prefix, count };
-        for number in 0..count {
-            run(Command::new("ip").args(["netns", "add", &containers.name(number)]))?;
-        }
-        Ok(containers)
+fn attach_by_ip(host: &str, container: &str, number: usize) -> Outcome<()> {
+    let (near, far) = (format!("near{number}"), format!("far{number}"));
+    let address = format!("10.32.0.{}/12", number + 1);
+    for words in [
+        &[
+            "-n", host, "link", "add", &near, "type", "veth", "peer", "name", &far,
+        ][..],
+        &["-n", host, "link", "set", &far, "netns", container],
+        &["-n", host, "link", "set", &near, "master", "weave"],
+        &["-n", container, "address", "add", &address, "dev", &far],
+        &["-n", host, "link", "set", &near, "up"],
+        &["-n", container, "link", "set", &far, "up"],
+        &["-n", container, "route", "add", "224.0.0.0/4", "dev", &far],
+    ] {
+        // Not `Namespace::try_ip`, whose changed search path makes a process slower to start.
+        output(Command::new("ip").args(words))?;
     }
-
-    fn name(&self, number: u64) -> String {
-        format!("{}{number}", self.prefix)
-    }
-}
-
-impl Drop for Containers {
-    fn drop(&mut self) {
-        for number in 0..self.count {
-            // One that was never made is no matter.
-            let _ = run(Command::new("ip").args(["netns", "delete", &self.name(number)]));
-        }
-    }
-}
-
-/// Text for the document, and whether the goals were reached.
-fn report(plan: &Plan, contestants: &[Contestant]) -> (String, bool) {
-    let mut text = format!(
-        "## Attaching containers\n\n\
-         Written by `cargo xtask attaching --write`. Namespaces are attached with any free address by one \
-         `weft attach` each, then {} at once by one client. Beside it the seven `ip` commands that do as much \
-         to the kernel, one after another for each namespace. Medians of {} interleaved rounds \
-         (lowest–highest), {}.\n\n\
-         | who | one, ms | {} at once, ms |\n\
-         |---|---|---|\n",
-        plan.count,
-        plan.rounds,
-        document::machine(),
-        plan.count,
-    );
-    for contestant in contestants {
-        let cells = [0, 1].map(|column| {
-            let (low, median, high) = contestant.summary(column);
-            format!("{:.1} ({:.1}–{:.1})", median * 1e3, low * 1e3, high * 1e3)
-        });
-        text.push_str(&format!(
-            "| {} | {} |\n",
-            contestant.name,
-            cells.join(" | ")
-        ));
-    }
-    let [commands, weft, ..] = contestants else {
-        return (text, false);
-    };
-    let ratio = |column| weft.summary(column).1 / commands.summary(column).1;
-    let (one, many) = (ratio(0), ratio(1));
-    let is_reached = one <= ONE_GOAL && many <= MANY_GOAL;
-    let word = if is_reached { "reached" } else { "missed" };
-    text.push_str(&format!(
-        "\nWeft beside the commands: {one:.2} of their time for one (goal {ONE_GOAL}), {many:.2} for many \
-         (goal {MANY_GOAL}): {word}.\n"
-    ));
-    (text, is_reached)
-}
-
-impl Contestant {
-    /// Lowest, median and highest of the rounds.
-    fn summary(&self, column: usize) -> (f64, f64, f64) {
-        summary(self.rounds.iter().map(|round| round[column]))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_goals_are_judged_by_medians_beside_the_commands() {
-        let plan = read(&["--rounds", "3"]).expect("read");
-        let contestant = |name, one: f64, many: f64| Contestant {
-            name,
-            space: name,
-            weft: None,
-            rounds: [1.0, 3.0, 2.0]
-                .map(|factor| [one * factor, many * factor])
-                .to_vec(),
-        };
-        let commands = || contestant("ip commands", 0.01, 1.0);
-        let (text, reached) = report(&plan, &[commands(), contestant("weft", 0.02, 1.5)]);
-        assert!(
-            reached && text.contains("| weft | 40.0 (20.0–60.0) |"),
-            "{text}"
-        );
-        assert!(!report(&plan, &[commands(), contestant("weft", 0.021, 1.0)]).1);
-        assert!(!report(&plan, &[commands(), contestant("weft", 0.01, 1.6)]).1);
-    }
+    Ok(())
 }

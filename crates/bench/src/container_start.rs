@@ -1,137 +1,149 @@
-//! `cargo xtask starts`: how long it takes until a Docker container runs its program, through the proxy and
+//! `cargo xtask bench container-start`: how long it takes until a Docker container runs its program, through the proxy and
 //! without it.
 //!
-//! Each contestant has a host and an engine of its own. A start lasts from the client's beginning to the first word
+//! Each row has a host and a Docker Engine of its own. A start lasts from the client's beginning to the first word
 //! of the container's program, which has address, name and hosts file by then if it came through a proxy.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
+use clap::Args;
+use lab::Outcome;
+use lab::dockerd::{BUSYBOX_IMAGE as IMAGE, Dockerd};
+use lab::host::Host;
+use lab::patience::{Stopwatch, try_for};
+use lab::program::{finish, output, start};
+use lab::setup::{self, Program};
+use lab::testbed::Testbed;
+use lab::weaver::{self, Setting};
 
-use crate::bench::{Bench, summary};
-use crate::docker::{Engine, IMAGE, socket};
-use crate::options::exit_code;
-use crate::race::document;
-use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
-use crate::stopwatch::Stopwatch;
-use lab::setup;
+use crate::document;
+use crate::frame::{self, Benchmark, Run, WEAVE_NET, between};
+use crate::table::{Column, Comparison, Ratio, Table};
 
-const STAGE: &str = "weftstarts";
-/// Names the program that the original puts into containers.
-const ORIGINAL_WAIT: &str = "WEFT_PEER_WAIT";
-/// Where the original's proxy listens: its Unix socket has one place on a machine.
-const ORIGINAL_PROXY: &str = "tcp://127.0.0.1:12375";
+/// Where Weave Net's proxy listens: its Unix socket has one place on a machine.
+const WEAVE_PROXY: &str = "tcp://127.0.0.1:12375";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The goals: milliseconds added to one start, and the time of many beside the engine alone.
-const ONE_GOAL_MS: f64 = 30.0;
-const MANY_GOAL: f64 = 1.3;
+const ALONE: &str = "Docker Engine alone";
+const WEFT: &str = "through Weft";
 
-/// What was asked for on the command line.
-struct Plan {
+const ONE: Column = Column::new("one, ms", 0);
+const COLUMNS: &[Column] = &[
+    ONE,
+    Column::new("all at once, s", 1).ratio(Ratio::Of("the time for all at once")),
+];
+const COMPARISON: Comparison = Comparison {
+    words: "Weft to Docker Engine alone",
+    weft: WEFT,
+    other: ALONE,
+};
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Rounds; the table shows their median
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = between(1, 100))]
     rounds: u64,
+    /// Containers that are started at once
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = between(2, 250))]
     count: u64,
-    bench: Bench,
 }
 
 /// A way to start containers.
-struct Contestant {
+struct Starter {
     name: &'static str,
-    engine: Engine,
-    /// Where its clients go, unless to the engine itself.
-    proxy: Option<String>,
-    /// How many of those started at once did not start, or whose clients never had an answer.
+    // Before the host, so that it removes its containers and stops before the host's processes are killed.
+    engine: Dockerd,
+    host: Host,
+    /// Where its clients connect: a proxy, or Docker Engine itself.
+    url: String,
+    /// How many containers did not start, or timed out.
     failed: usize,
-    /// Seconds for one, and for many at once, by round.
-    rounds: [Vec<f64>; 2],
 }
 
-/// Runs the measurement and prints the table.
-pub(crate) fn run_starts(arguments: &[&str]) -> std::process::ExitCode {
-    let done = read(arguments).and_then(|plan| measure(&plan));
-    exit_code("the measurement failed", done)
-}
+impl Benchmark for Options {
+    const TESTBED: &str = "weft_start";
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_DEMO, setup::DOCKER, setup::FOR_IMAGES];
 
-fn read(arguments: &[&str]) -> Outcome<Plan> {
-    let mut plan = Plan {
-        rounds: 5,
-        count: 100,
-        bench: Bench::default(),
-    };
-    let bench = Bench::read(arguments, |name, options| {
-        match name {
-            "--rounds" => plan.rounds = options.number()?.clamp(1, 100),
-            "--count" => plan.count = options.number()?.clamp(2, 250),
-            _ => return Ok(false),
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        let testbed = &run.testbed;
+        let mut starters = vec![
+            Starter::on(testbed, ALONE, ("alone", "172.21.5.1/24"))?,
+            behind_weft(testbed)?,
+        ];
+        let wait = frame::peer_program(WEAVE_NET, "WEFT_PEER_WAIT");
+        if let Some((weaver, wait)) = frame::weaver().zip(wait) {
+            starters.push(behind_weave(testbed, &weaver, &wait)?);
         }
-        Ok(true)
-    })?;
-    Ok(Plan { bench, ..plan })
-}
-
-/// Whether everything that was to be checked is well.
-fn measure(plan: &Plan) -> Outcome<bool> {
-    let missing = [setup::FOR_DEMO, setup::DOCKER, setup::FOR_IMAGES]
-        .map(setup::ensure)
-        .concat();
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
-    }
-    let weft = plan.bench.weft()?;
-    let stage = Stage::new(STAGE)?;
-    let mut contestants = vec![
-        Contestant::on(&stage, "the engine alone", ("alone", "172.21.5.1/24"))?,
-        behind_weft(&stage, &weft)?,
-    ];
-    match [
-        weaver::path(),
-        std::env::var_os(ORIGINAL_WAIT).map(PathBuf::from),
-    ] {
-        [Some(weaver), Some(wait)] => contestants.push(behind_original(&stage, &weaver, &wait)?),
-        _ => println!("NOT TAKING PART: the original; set {ORIGINAL} and {ORIGINAL_WAIT}"),
-    }
-    // First all that is to be quick: an engine is busy for long with what many at once leave behind.
-    for (at, unit) in [(0, "ms for one"), (1, "s for many at once")] {
-        for round in 1..=plan.rounds {
-            for contestant in &mut contestants {
-                let seconds = if at == 0 {
-                    contestant.one_after_another(plan.count / 10 + 1)?
-                } else {
-                    contestant.at_once(plan.count)?
-                };
-                let shown = if at == 0 { seconds * 1e3 } else { seconds };
+        // Single starts come first: Docker Engine is busy for long after many at once.
+        let mut singles = Vec::new();
+        for round in 1..=self.rounds {
+            for starter in &mut starters {
+                let millis = starter.one_after_another(self.count / 10 + 1)? * 1e3;
                 println!(
-                    "round {round} of {}: {}: {shown:.1} {unit}",
-                    plan.rounds, contestant.name
+                    "round {round} of {}: {}: {millis:.1} ms for one",
+                    self.rounds, starter.name
                 );
-                contestant.rounds[at].push(seconds);
+                singles.push(millis);
             }
         }
+        let names: Vec<_> = starters.iter().map(|starter| starter.name).collect();
+        let mut table = Table::new(COLUMNS, &names);
+        for (round, singles) in (1..).zip(singles.chunks(names.len())) {
+            for (row, starter) in starters.iter_mut().enumerate() {
+                let seconds = starter.at_once(self.count)?;
+                println!(
+                    "round {round} of {}: {}: {seconds:.1} s for all at once",
+                    self.rounds, starter.name
+                );
+                table.add(row, vec![singles[row], seconds]);
+            }
+        }
+        let mut text = self.report(&table);
+        for starter in starters.iter().filter(|starter| starter.failed > 0) {
+            text += &format!("\n{}: {} starts failed.\n", starter.name, starter.failed);
+        }
+        run.publish("container-start", &text)
     }
-    let (text, reached) = report(plan, &contestants);
-    plan.bench.finish("starts", &text, reached)
 }
 
-fn behind_weft(stage: &Stage, weft: &Path) -> Outcome<Contestant> {
-    let host = "weft";
-    let mut contestant = Contestant::on(stage, "through Weft", (host, "172.21.6.1/24"))?;
-    let mut launch = stage.weft(host, weft, &["launch", "--name", "00:00:00:00:00:01"]);
-    launch.args(["--ipalloc-init", "consensus=1", "--plugin=false"]);
-    run(launch.env("DOCKER_HOST", socket(stage, host)))?;
-    let proxy = run(&mut stage.weft(host, weft, &["config"]))?;
-    contestant.proxy = Some(proxy.trim().trim_start_matches("-H=").to_owned());
-    Ok(contestant)
+impl Options {
+    fn report(&self, table: &Table) -> String {
+        let one = |name| table.median(name, &ONE).unwrap_or(f64::NAN);
+        format!(
+            "## Starting Docker containers\n\n\
+             Written by `cargo xtask bench container-start --write`. `docker run` until the container's first output, one \
+             after another, and {} of `docker run --detach` at once until all have returned. Each row has a host \
+             and a Docker Engine of its own. Medians of {} interleaved rounds (lowest–highest), {}.\n\n\
+             {}\nWeft adds {:.0} ms to one start.\n",
+            self.count,
+            self.rounds,
+            document::machine(),
+            table.render("method", &[COMPARISON]),
+            one(WEFT) - one(ALONE),
+        )
+    }
 }
 
-/// The original finds its program in the volumes of a container of a certain name.
-fn behind_original(stage: &Stage, weaver: &Path, wait: &Path) -> Outcome<Contestant> {
-    let host = "original";
-    let name = "through the original";
-    let mut contestant = Contestant::on(stage, name, (host, "172.21.7.1/24"))?;
-    let directory = stage.directory().join(host);
+fn behind_weft(testbed: &Testbed) -> Outcome<Starter> {
+    let mut starter = Starter::on(testbed, WEFT, ("weft", "172.21.6.1/24"))?;
+    let mut launch =
+        starter
+            .host
+            .launch_command(&["--ipalloc-init", "consensus=1", "--plugin=false"]);
+    output(launch.env("DOCKER_HOST", starter.engine.url()))?;
+    let proxy = starter.host.try_weft(&["config"])?;
+    starter.url = proxy.trim().trim_start_matches("-H=").to_owned();
+    Ok(starter)
+}
+
+/// Weave Net finds its wait program in the volumes of a container named `weave`.
+fn behind_weave(testbed: &Testbed, weaver: &Path, wait: &Path) -> Outcome<Starter> {
+    let mut starter = Starter::on(testbed, "through Weave Net", ("weave", "172.21.7.1/24"))?;
+    let directory = starter.host.directory();
     let error = |error: std::io::Error| format!("{}: {error}", directory.display());
     let mut make = vec!["create".to_owned(), "--name=weave".to_owned()];
     for volume in ["w", "w-noop", "w-nomcast"] {
@@ -142,51 +154,49 @@ fn behind_original(stage: &Stage, weaver: &Path, wait: &Path) -> Outcome<Contest
     }
     let mut words: Vec<&str> = make.iter().map(String::as_str).collect();
     words.extend([IMAGE, "sh"]);
-    run(&mut contestant.engine.client(&words))?;
+    output(&mut starter.client(&words))?;
     let arguments = [
-        &["--proxy", "-H", ORIGINAL_PROXY, "--no-rewrite-hosts"][..],
+        &["--proxy", "-H", WEAVE_PROXY, "--no-rewrite-hosts"][..],
         &[weaver::DNS_LISTEN, "172.21.7.1:53"],
         &["--ipalloc-range", "10.32.0.0/12"],
         &["--ipalloc-init", "consensus=1"],
     ];
-    let launch = Launch {
-        program: weaver,
-        netns: &stage.full(host),
-        directory: &directory,
-        name: "00:00:00:00:00:01",
-        nickname: host,
-        password: None,
-        setting: Setting::Engine(&socket(stage, host)),
-        arguments: &arguments.concat(),
-    };
-    launch.spawn()?;
-    contestant.proxy = Some(ORIGINAL_PROXY.to_owned());
-    wait_for("the proxy of the original", LIMIT, || contestant.one())?;
-    Ok(contestant)
+    let setting = Setting::Engine(&starter.url);
+    weaver::spawn_on(
+        &starter.host,
+        (weaver, setting),
+        &arguments.concat(),
+        |command| command,
+    )?;
+    starter.url = WEAVE_PROXY.to_owned();
+    try_for("the proxy of Weave Net", LIMIT, || starter.one())?;
+    Ok(starter)
 }
 
-impl Contestant {
-    fn on(
-        stage: &Stage,
-        name: &'static str,
-        (host, bridge): (&'static str, &str),
-    ) -> Outcome<Self> {
-        stage.add(host)?;
-        stage.ip(host, &["link", "set", "lo", "up"])?;
+impl Starter {
+    fn on(testbed: &Testbed, name: &'static str, (host, bridge): (&str, &str)) -> Outcome<Self> {
+        let host = testbed.host(host, 1)?;
+        let engine = Dockerd::start_on(&host, bridge)?;
         Ok(Self {
             name,
-            engine: Engine::start(stage, host, bridge)?,
-            proxy: None,
+            url: engine.url(),
+            engine,
+            host,
             failed: 0,
-            rounds: [Vec::new(), Vec::new()],
         })
     }
 
-    fn client(&self, words: &[&str]) -> std::process::Command {
-        match &self.proxy {
-            Some(proxy) => self.engine.client_at(proxy, words),
-            None => self.engine.client(words),
-        }
+    fn client(&self, words: &[&str]) -> Command {
+        self.client_at(&self.url, words)
+    }
+
+    fn client_at(&self, url: &str, words: &[&str]) -> Command {
+        // A proxy may never respond.
+        let mut command = self.host.namespace.entered("timeout");
+        command
+            .args(["-k", "5", "60", "docker", "--host", url])
+            .args(words);
+        command
     }
 
     /// Seconds until a container's program says something.
@@ -197,11 +207,11 @@ impl Contestant {
         let output = client.stdout.as_mut().ok_or("a client without output")?;
         let said = output.read(&mut first).map_err(|error| error.to_string())?;
         let seconds = time.elapsed().as_secs_f64();
-        finish_started(client, "docker run")?;
+        finish(client, "docker run")?;
         if said == 1 {
             Ok(seconds)
         } else {
-            Err("a silent container".to_owned())
+            Err("the container printed nothing".to_owned())
         }
     }
 
@@ -213,7 +223,7 @@ impl Contestant {
             match self.one() {
                 Ok(time) => times.push(time),
                 Err(error) => {
-                    println!("{}: not started, or no answer in time: {error}", self.name);
+                    println!("{}: not started, or timed out: {error}", self.name);
                     self.failed += 1;
                     failed = error;
                 }
@@ -231,85 +241,27 @@ impl Contestant {
             .map(|_| start(&mut self.client(&words)))
             .collect();
         for client in begun? {
-            if let Err(error) = finish_started(client, "docker run") {
-                println!("{}: not started, or no answer in time: {error}", self.name);
+            if let Err(error) = finish(client, "docker run") {
+                println!("{}: not started, or timed out: {error}", self.name);
                 self.failed += 1;
             }
         }
         let seconds = time.elapsed().as_secs_f64();
         // One whose client had no answer may still be starting.
+        let direct = self.engine.url();
         loop {
-            let ids = run(&mut self.engine.client(&["ps", "--quiet"]))?;
+            let ids = output(&mut self.client_at(&direct, &["ps", "--quiet"]))?;
             if ids.trim().is_empty() {
                 break;
             }
             for some in ids.lines().collect::<Vec<_>>().chunks(20) {
-                run(&mut self.engine.client(&[&["rm", "--force"], some].concat()))?;
+                output(&mut self.client_at(&direct, &[&["rm", "--force"], some].concat()))?;
             }
         }
         // What removing leaves to do is done by then.
         thread::sleep(Duration::from_secs(2));
         Ok(seconds)
     }
-
-    /// Lowest, median and highest of the rounds.
-    fn summary(&self, column: usize) -> (f64, f64, f64) {
-        summary(self.rounds[column].iter().copied())
-    }
-}
-
-/// Text for the document, and whether the goals were reached.
-fn report(plan: &Plan, contestants: &[Contestant]) -> (String, bool) {
-    let mut text = format!(
-        "## Starting Docker containers\n\n\
-         Written by `cargo xtask starts --write`. `docker run` until the container's program says its first word, one \
-         after another, and {} of `docker run --detach` at once until all have returned. Each contestant has a host \
-         and an engine of its own. Medians of {} interleaved rounds (lowest–highest), {}.\n\n\
-         | who | one, ms | {} at once, s |\n\
-         |---|---|---|\n",
-        plan.count,
-        plan.rounds,
-        document::machine(),
-        plan.count,
-    );
-    for contestant in contestants {
-        let [one, many] = [0, 1].map(|column| contestant.summary(column));
-        text.push_str(&format!(
-            "| {} | {:.0} ({:.0}–{:.0}) | {:.1} ({:.1}–{:.1}){} |\n",
-            contestant.name,
-            one.1 * 1e3,
-            one.0 * 1e3,
-            one.2 * 1e3,
-            many.1,
-            many.0,
-            many.2,
-            match contestant.failed {
-                0 => String::new(),
-                failed => format!(", {failed} failed"),
-            }
-        ));
-    }
-    let [alone, weft, ..] = contestants else {
-        return (text, false);
-    };
-    let failed = alone.failed + weft.failed;
-    let (verdict, is_reached) = judge(
-        (weft.summary(0).1 - alone.summary(0).1) * 1e3,
-        weft.summary(1).1 / alone.summary(1).1,
-        failed,
-    );
-    (text + &verdict, is_reached)
-}
-
-/// Milliseconds added to one start, the time of many beside the engine alone, and how many failed.
-fn judge(added_ms: f64, ratio: f64, failed: usize) -> (String, bool) {
-    let is_reached = added_ms <= ONE_GOAL_MS && ratio <= MANY_GOAL && failed == 0;
-    let word = if is_reached { "reached" } else { "missed" };
-    let text = format!(
-        "\nWeft adds {added_ms:.0} ms to one start (goal {ONE_GOAL_MS}); many take {ratio:.2} of the engine's time \
-         (goal {MANY_GOAL}): {word}.\n"
-    );
-    (text, is_reached)
 }
 
 #[cfg(test)]
@@ -317,10 +269,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_goals_are_to_be_reached() {
-        assert!(judge(30.0, 1.3, 0).1);
-        assert!(!judge(31.0, 1.0, 0).1 && !judge(0.0, 1.4, 0).1 && !judge(0.0, 1.0, 1).1);
-        assert_eq!(summary([3.0, 1.0, 2.0].into_iter()), (1.0, 2.0, 3.0));
-        assert!(read(&["--count", "x"]).is_err());
+    fn weft_is_compared_with_docker_engine_alone() {
+        let mut table = Table::new(COLUMNS, &[ALONE, WEFT]);
+        table.add(0, vec![200.0, 10.0]);
+        table.add(1, vec![230.0, 13.0]);
+        let text = frame::parse::<Options>(&[]).unwrap().report(&table);
+        assert!(text.contains("1.30 of the time for all at once"), "{text}");
+        assert!(text.contains("Weft adds 30 ms to one start"), "{text}");
     }
 }

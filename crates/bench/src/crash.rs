@@ -1,4 +1,4 @@
-//! `cargo xtask crash`: daemons killed again and again, at random moments, under traffic.
+//! `cargo xtask bench crash`: daemons killed again and again, at random moments, under traffic.
 //!
 //! ```text
 //!   host a ──┬── host b        each host: containers 1 and 2, which send each other a datagram every
@@ -12,23 +12,29 @@
 mod faults;
 pub(crate) mod host;
 mod leftovers;
-pub(crate) mod probe;
 mod verdict;
 
-use std::process::{Command, ExitCode};
 use std::thread;
 use std::time::Duration;
 
-use crate::options::{Ordeal, exit_code};
-use crate::stage::{Outcome, Stage, run, wait_for};
-use crate::stopwatch::Stopwatch;
+use clap::Args;
+use lab::Outcome;
+use lab::chance::Chance;
+use lab::generator::probe::{self, Heard};
+use lab::host::count_established;
+use lab::patience::{Stopwatch, try_for};
+use lab::program::{Reporter, Running};
+use lab::setup::{self, Program};
+use lab::testbed::Testbed;
+use lab::traffic::try_ping;
+
+use crate::document;
+use crate::frame::{Benchmark, Run, between};
 use faults::{Faults, reset};
-use host::{Host, lay_host, lay_switch};
+use host::{Member, UNDERLAY};
 use leftovers::Inventory;
-use probe::{Ended, Probe, start_echo};
 use verdict::Verdict;
 
-const STAGE: &str = "weftcrash";
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Containers of a host that talk all the time.
 const TALKERS: [usize; 2] = [1, 2];
@@ -42,90 +48,72 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Longest pause between a recovery and the next fault.
 const PAUSE_MAX: Duration = Duration::from_millis(700);
 
-/// What was asked for on the command line.
-struct Plan {
-    kills: usize,
-    ordeal: Ordeal,
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Processes to kill
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = between(1, 100_000))]
+    kills: u64,
+    /// Determines the faults and their times [default: a new one]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
 }
 
-impl Plan {
-    fn read(arguments: &[&str]) -> Outcome<Self> {
-        let mut kills = 200;
-        let ordeal = Ordeal::read(arguments, |name, options| {
-            if name == "--kills" {
-                kills = options.number()?.clamp(1, 100_000) as usize;
-            }
-            Ok(name == "--kills")
-        })?;
-        Ok(Self { kills, ordeal })
-    }
-}
+impl Benchmark for Options {
+    const TESTBED: &str = "weft_crash";
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_TEST];
+    const PAGE: &str = document::RELIABILITY;
 
-/// Kills, watches, resets, and says what came of it.
-pub(crate) fn run_crash(arguments: &[&str]) -> ExitCode {
-    exit_code(
-        "the crash loop broke off",
-        Plan::read(arguments).and_then(|plan| crash(&plan)),
-    )
-}
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        let seed = self.seed.unwrap_or_else(Chance::fresh_seed);
+        println!("seed {seed}");
+        let (testbed, watch) = (&run.testbed, Stopwatch::start());
+        let (switch, hosts) = (testbed.switch("sw")?, members(testbed)?);
+        switch.network(
+            UNDERLAY,
+            &hosts.iter().map(|member| &member.host).collect::<Vec<_>>(),
+        )?;
+        // Addresses the kernel gives by itself take a moment to settle.
+        thread::sleep(Duration::from_secs(3));
+        let before = Inventory::take(testbed, &hosts)?;
 
-fn crash(plan: &Plan) -> Outcome<bool> {
-    let weft = plan.ordeal.prepare()?;
-    let watch = Stopwatch::start();
-    let stage = Stage::new(STAGE)?;
-    let hosts = lay_out(&stage, &weft)?;
-    let containers: Vec<String> = hosts
-        .iter()
-        .flat_map(|host| (TALKERS[0]..=GUEST).map(|number| host.container(number)))
-        .collect();
-    // Addresses the kernel gives by itself take a moment to settle.
-    thread::sleep(Duration::from_secs(3));
-    let before = Inventory::take(&stage, &hosts, &containers)?;
-
-    start_hosts(&hosts)?;
-    let talk = Talk::start(&stage, &hosts)?;
-    let mut verdict = Verdict::new(plan.ordeal.seed);
-    let mut faults = Faults::new(&hosts, &talk, plan.ordeal.seed);
-    while faults.kills < plan.kills {
-        let recovery = faults.strike()?;
-        println!("{:4} of {}: {recovery}", faults.kills, plan.kills);
-        verdict.add(&recovery);
-        thread::sleep(faults.chance.time(PAUSE_MAX));
-    }
-    verdict.kills = faults.kills;
-    let mut chance = faults.chance;
-    talk.finish(&mut verdict);
-
-    for host in &hosts {
-        reset(host, &mut chance)?;
-    }
-    let after = Inventory::take(&stage, &hosts, &containers)?;
-    verdict.left_over = after.beyond(&before);
-    verdict.took = watch.elapsed();
-    println!("\n{verdict}");
-    if plan.ordeal.write {
-        verdict.write()?;
-    }
-    Ok(verdict.is_good())
-}
-
-fn lay_out<'a>(stage: &'a Stage, weft: &std::path::Path) -> Outcome<Vec<Host<'a>>> {
-    lay_switch(stage)?;
-    let mut hosts = Vec::new();
-    for (index, name) in NAMES.iter().enumerate() {
-        let mut host = Host::new(stage, weft, (name, index + 1));
-        // The first is told of nobody, so it depends on the others when it comes back.
-        host.set_peers(&(1..=index).collect::<Vec<_>>());
-        lay_host(stage, name, host.number)?;
-        for number in TALKERS[0]..=GUEST {
-            stage.add(&host.container(number))?;
+        start_hosts(&hosts)?;
+        let talk = Talk::start(&hosts)?;
+        let mut verdict = Verdict::new(seed);
+        let mut faults = Faults::new(&hosts, &talk, seed);
+        while faults.kills < self.kills as usize {
+            let recovery = faults.strike()?;
+            println!("{:4} of {}: {recovery}", faults.kills, self.kills);
+            verdict.add(&recovery);
+            thread::sleep(faults.chance.time(PAUSE_MAX));
         }
-        hosts.push(host);
+        verdict.kills = faults.kills;
+        let mut chance = faults.chance;
+        talk.finish(&mut verdict);
+
+        for host in &hosts {
+            reset(host, &mut chance)?;
+        }
+        let after = Inventory::take(testbed, &hosts)?;
+        verdict.left_over = after.beyond(&before);
+        verdict.took = watch.elapsed();
+        run.publish("crash", &format!("```text\n{verdict}```\n"))?;
+        verdict
+            .is_good()
+            .then_some(())
+            .ok_or_else(|| format!("the trial failed with seed {seed}"))
     }
-    Ok(hosts)
 }
 
-fn start_hosts(hosts: &[Host<'_>]) -> Outcome<()> {
+fn members(testbed: &Testbed) -> Outcome<Vec<Member>> {
+    let member = |(number, name)| {
+        // The first is told of nobody, so it depends on the others when it comes back.
+        let peers: Vec<usize> = (1..number).collect();
+        Member::new(testbed, (name, number), GUEST, &peers)
+    };
+    (1..).zip(NAMES).map(member).collect()
+}
+
+fn start_hosts(hosts: &[Member]) -> Outcome<()> {
     for host in hosts {
         host.launch()?;
         for number in TALKERS {
@@ -133,16 +121,16 @@ fn start_hosts(hosts: &[Host<'_>]) -> Outcome<()> {
         }
     }
     for host in hosts {
-        wait_for("all hosts to be connected", LIMIT, || {
+        try_for("all hosts to be connected", LIMIT, || {
             let connections = host.connections()?;
-            if host::established(&connections) == hosts.len() - 1 {
+            if count_established(&connections) == hosts.len() - 1 {
                 Ok(())
             } else {
                 Err(host.story())
             }
         })?;
         for other in hosts.iter().filter(|other| other.number != host.number) {
-            wait_for("containers to reach each other", LIMIT, || {
+            try_for("containers to reach each other", LIMIT, || {
                 ping(host, TALKERS[0], &other.container_address(TALKERS[0]))
             })?;
         }
@@ -152,14 +140,16 @@ fn start_hosts(hosts: &[Host<'_>]) -> Outcome<()> {
 }
 
 /// One ping from a container, answered.
-fn ping(host: &Host<'_>, container: usize, address: &str) -> Outcome<()> {
-    let mut command: Command = host.stage.command(&host.container(container), "ping");
-    run(command.args(["-n", "-c", "1", "-W", "1", address])).map(drop)
+fn ping(host: &Member, container: usize, address: &str) -> Outcome<()> {
+    try_ping(host.container(container), address)
 }
+
+/// Where from and where to, and the datagrams between them.
+type Probe = (String, Reporter<Heard>);
 
 /// The traffic that goes on all the time.
 struct Talk {
-    _echoes: Vec<Ended>,
+    _echoes: Vec<Running>,
     /// One per host, in their order.
     same_host: Vec<Probe>,
     /// From each host to the next, in their order.
@@ -167,17 +157,22 @@ struct Talk {
 }
 
 impl Talk {
-    fn start(stage: &Stage, hosts: &[Host<'_>]) -> Outcome<Self> {
+    fn start(hosts: &[Member]) -> Outcome<Self> {
         let mut echoes = Vec::new();
         for host in hosts {
             for number in TALKERS {
-                echoes.push(start_echo(stage, &host.container(number))?);
+                echoes.push(probe::start_echo(host.container(number))?);
             }
         }
         thread::sleep(Duration::from_millis(500));
-        let probe = |from: &Host<'_>, to: (&Host<'_>, usize), every| {
-            let places = (&*from.container(TALKERS[0]), &*to.0.container(to.1));
-            Probe::start(stage, places, &to.0.container_address(to.1), every)
+        let probe = |from: &Member, to: (&Member, usize), every| {
+            let name = format!("{}{} to {}{}", from.name(), TALKERS[0], to.0.name(), to.1);
+            let probe = probe::start(
+                from.container(TALKERS[0]),
+                &to.0.container_address(to.1),
+                every,
+            );
+            probe.map(|probe| (name, probe))
         };
         let mut same_host = Vec::new();
         let mut cross = Vec::new();
@@ -194,13 +189,11 @@ impl Talk {
     }
 
     fn finish(self, verdict: &mut Verdict) {
-        for probe in self.same_host {
-            let name = probe.name.clone();
-            verdict.same_host.push((name, probe.finish()));
-        }
-        for probe in self.cross {
-            let name = probe.name.clone();
-            verdict.cross.push((name, probe.finish()));
-        }
+        let finish = |(name, mut probe): Probe| {
+            probe.finish();
+            (name, probe.read(Heard::clone))
+        };
+        verdict.same_host = self.same_host.into_iter().map(finish).collect();
+        verdict.cross = self.cross.into_iter().map(finish).collect();
     }
 }

@@ -1,45 +1,28 @@
-//! What a bench finds that has nobody to compare itself with: values, each with a limit.
+//! Single figures that are not compared in rounds, and the CPU time and memory of a process.
 
 use std::fs;
 
-use crate::stage::Outcome;
+use lab::Outcome;
 
-/// Units per second of the counters in `/proc/PID/stat` (`USER_HZ`).
-const TICKS_PER_SECOND: f64 = 100.0;
+/// Units per second of the counters in `/proc` (`USER_HZ`).
+pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 
-/// One value and the most it may be.
-pub(crate) struct Finding {
+/// One measured value.
+pub(crate) struct Figure {
     what: String,
     value: f64,
-    goal: f64,
     unit: &'static str,
 }
 
-pub(crate) const fn finding(what: String, value: f64, goal: f64, unit: &'static str) -> Finding {
-    Finding {
-        what,
-        value,
-        goal,
-        unit,
-    }
+pub(crate) const fn figure(what: String, value: f64, unit: &'static str) -> Figure {
+    Figure { what, value, unit }
 }
 
-/// A table of them, and whether all goals were reached.
-pub(crate) fn table(findings: &[Finding]) -> (String, bool) {
-    let mut text = "| what | measured | at most |\n|---|---|---|\n".to_owned();
-    for Finding {
-        what,
-        value,
-        goal,
-        unit,
-    } in findings
-    {
-        text.push_str(&format!("| {what} | {value:.2} {unit} | {goal} {unit} |\n"));
-    }
-    let is_reached = findings.iter().all(|finding| finding.value <= finding.goal);
-    let word = if is_reached { "reached" } else { "missed" };
-    text.push_str(&format!("\nGoals: {word}.\n"));
-    (text, is_reached)
+/// A Markdown table of them.
+pub(crate) fn table(figures: &[Figure]) -> String {
+    let row = |Figure { what, value, unit }: &Figure| format!("| {what} | {value:.2} {unit} |\n");
+    let rows: String = figures.iter().map(row).collect();
+    format!("| what | measured |\n|---|---|\n{rows}")
 }
 
 /// Memory of a process that is its own or shared, MiB.
@@ -70,17 +53,4 @@ pub(crate) fn cpu_seconds(pid: u32) -> Outcome<f64> {
     let fields = fields.split(' ').skip(11).take(4);
     let ticks: f64 = fields.filter_map(|field| field.parse::<f64>().ok()).sum();
     Ok(ticks / TICKS_PER_SECOND)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_goal_has_to_be_reached() {
-        let one = |value| finding("it".to_owned(), value, 1.0, "s");
-        let (text, reached) = table(&[one(0.5), one(1.0)]);
-        assert!(reached && text.contains("| it | 0.50 s | 1 s |"), "{text}");
-        assert!(!table(&[one(0.5), one(1.1)]).1);
-    }
 }

@@ -1,66 +1,120 @@
-//! What the benches have in common that compare contestants round by round: the options that are not their own, what
-//! becomes of the result, and the summary of rounds.
+//! What every benchmark has in common: `--weft` and `--write`, the programs it needs, a testbed that is removed however
+//! the command ends, and the output of its results.
 
 use std::path::PathBuf;
 
-use crate::options::Options;
-use crate::race::document;
-use crate::stage::Outcome;
+use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use lab::Outcome;
 use lab::cargo::build_release;
+use lab::setup::{self, Program};
+use lab::testbed::Testbed;
 
-/// What every bench is told.
-#[derive(Default)]
-pub(crate) struct Bench {
-    /// Whether the result goes into `docs/performance.md`.
-    write: bool,
-    /// Whether a goal that was missed is a failure.
-    check: bool,
-    /// A binary to be measured instead of one built from these sources.
+use crate::document;
+use crate::guard::Guard;
+
+/// How the results and rows of Weave Net are labelled.
+pub(crate) const WEAVE_NET: &str = "Weave Net";
+
+/// The options of one benchmark or trial, and what it does with them.
+pub(crate) trait Benchmark: Args {
+    /// The name of its testbed. Only one command at a time can use it.
+    const TESTBED: &str;
+    /// The system programs it runs.
+    const PROGRAMS: &[&[Program]];
+    /// The page that `--write` updates.
+    const PAGE: &str = document::PERFORMANCE;
+
+    /// Measures, and passes each result to [`Run::publish`].
+    fn measure(&self, run: &Run) -> Outcome<()>;
+}
+
+/// The command line of a benchmark.
+#[derive(Args)]
+pub(crate) struct Invocation<B: Benchmark> {
+    #[command(flatten)]
+    options: B,
+    /// Use this binary instead of building a release binary
+    #[arg(long, value_name = "PATH", value_parser = binary)]
     weft: Option<PathBuf>,
+    /// Record the results in docs/
+    #[arg(long)]
+    write: bool,
 }
 
-impl Bench {
-    /// Reads the options every bench has, and leaves others to `own`, which takes its value and says whether it
-    /// knows the name.
-    pub(crate) fn read(
-        arguments: &[&str],
-        mut own: impl FnMut(&str, &mut Options<'_>) -> Outcome<bool>,
-    ) -> Outcome<Self> {
-        let mut bench = Self::default();
-        let mut options = Options::of(arguments);
-        while let Some(name) = options.next_name() {
-            match name {
-                "--write" => bench.write = true,
-                "--check" => bench.check = true,
-                "--weft" => bench.weft = Some(PathBuf::from(options.value()?)),
-                _ if own(name, &mut options)? => {}
-                _ => return options.unknown(),
-            }
+impl<B: Benchmark> Invocation<B> {
+    pub(crate) fn run(self) -> Outcome<()> {
+        if !setup::is_root() {
+            return Err("network namespaces need root; please run it with sudo".to_owned());
         }
-        Ok(bench)
+        B::PROGRAMS.iter().copied().try_for_each(install)?;
+        let weft = self.weft.map_or_else(build_release, Ok)?;
+        let _guard = Guard::start(B::TESTBED)?;
+        let testbed = Testbed::new(B::TESTBED, &weft)?;
+        testbed.clear()?;
+        let page = self.write.then_some(B::PAGE);
+        self.options.measure(&Run { testbed, page })
     }
+}
 
-    /// The binary to be measured.
-    pub(crate) fn weft(&self) -> Outcome<PathBuf> {
-        self.weft.clone().map_or_else(build_release, Ok)
-    }
+/// A benchmark in progress.
+pub(crate) struct Run {
+    pub(crate) testbed: Testbed,
+    /// Where results are recorded, if anywhere.
+    page: Option<&'static str>,
+}
 
-    /// Shows the result, and writes it to the part of that name if that is wanted. Returns whether everything that
-    /// was to be checked is well.
-    pub(crate) fn finish(&self, name: &str, text: &str, is_reached: bool) -> Outcome<bool> {
+impl Run {
+    /// Prints a result. With `--write` it also replaces the section of that name in the page.
+    pub(crate) fn publish(&self, section: &str, text: &str) -> Outcome<()> {
         println!("\n{text}");
-        if self.write {
-            document::write(name, text)?;
-        }
-        Ok(!self.check || is_reached)
+        self.page
+            .map_or(Ok(()), |page| document::write(page, section, text))
     }
 }
 
-/// Lowest, median and highest of the values of some rounds, at least one.
-pub(crate) fn summary(values: impl Iterator<Item = f64>) -> (f64, f64, f64) {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    let last = values.len() - 1;
-    let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);
-    (values[0], median, values[last])
+/// Installs the programs that are missing, or says which could not be installed.
+pub(crate) fn install(programs: &[Program]) -> Outcome<()> {
+    match setup::ensure(programs).as_slice() {
+        [] => Ok(()),
+        missing => Err(format!("please install: {}", missing.join(" "))),
+    }
+}
+
+/// The program that an environment variable names. If it is not set, says that `what` is skipped.
+pub(crate) fn peer_program(what: &str, variable: &str) -> Option<PathBuf> {
+    let Some(program) = std::env::var_os(variable).map(PathBuf::from) else {
+        println!("skipped: {what}; set {variable} to its program");
+        return None;
+    };
+    // Some are started in another directory. A bare name is looked up in the search path.
+    let absolute = std::path::absolute(&program).ok();
+    Some(absolute.filter(|path| path.is_file()).unwrap_or(program))
+}
+
+/// Weave Net's `weaver`, as [`peer_program`] finds it.
+pub(crate) fn weaver() -> Option<PathBuf> {
+    peer_program(WEAVE_NET, lab::weaver::VARIABLE)
+}
+
+/// Parses the path of a binary, which must exist.
+pub(crate) fn binary(path: &str) -> Outcome<PathBuf> {
+    let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+    path.is_file()
+        .then_some(path)
+        .ok_or_else(|| "no such file".to_owned())
+}
+
+/// Parses a number from `min` to `max`.
+pub(crate) fn between(min: u64, max: u64) -> RangedU64ValueParser {
+    RangedU64ValueParser::new().range(min..=max)
+}
+
+/// Parses the options of one benchmark.
+#[cfg(test)]
+pub(crate) fn parse<B: Args>(arguments: &[&str]) -> Outcome<B> {
+    let command = B::augment_args(clap::Command::new("bench").no_binary_name(true));
+    let matches = command.try_get_matches_from(arguments);
+    let options = matches.and_then(|matches| B::from_arg_matches(&matches));
+    options.map_err(|error| error.to_string())
 }

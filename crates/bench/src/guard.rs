@@ -1,76 +1,74 @@
-//! Removes namespaces and control groups however the command ends, interrupts included.
+//! Removes a benchmark's testbed and control groups however the command ends, including Ctrl-C and SIGKILL.
 //!
-//! A second process of this tool waits for the end of a pipe whose other end the first one holds. The kernel
-//! closes it when the first one is gone, for whatever reason. A lock keeps two commands off one stage.
+//! A second process waits for the end of a pipe whose other end the first one holds. The kernel closes the pipe when
+//! the first process is gone. The second process also holds the lock that keeps two commands off one testbed.
 
-use std::fs::File;
+use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use super::meter::Meter;
-use crate::stage::{Outcome, Stage, own_program, wait_for};
+use lab::Outcome;
+use lab::patience::try_for;
+use lab::program::{Running, own_program};
+use lab::sweep::sweep;
+use lab::testbed;
 
-/// An earlier guard needs this long at most to clean up.
+use crate::meter::Meter;
+
+/// How long the guard of an earlier command may need to clean up.
 const LIMIT: Duration = Duration::from_secs(20);
-
+/// Every userspace WireGuard interface of a machine has a socket here, which a killed process leaves behind.
+const WIREGUARD_SOCKETS: &str = "/var/run/wireguard";
 const READY: &str = "ready";
 
-/// The guard of this process. Dropping it lets it clean up and waits for it.
-pub(super) struct Guard(Child);
+/// The cleanup process. Dropping it starts the cleanup and waits for it.
+pub(crate) struct Guard(Running);
 
-/// Posts a guard.
-pub(super) fn post() -> Outcome<Guard> {
-    let mut command = Command::new(own_program());
-    command.args(["race", "--guard"]);
-    // An interrupt from the terminal goes to a whole process group; the guard must outlive it.
-    command.process_group(0);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command
-        .spawn()
-        .map_err(|error| format!("the guard: {error}"))?;
-    let said = child.stdout.take().expect("its output is a pipe");
-    let mut line = String::new();
-    let read = BufReader::new(said).read_line(&mut line);
-    let guard = Guard(child);
-    match read {
-        Ok(_) if line.trim() == READY => Ok(guard),
-        _ => Err(line.trim().to_owned()),
+impl Guard {
+    /// Returns when it holds the lock.
+    pub(crate) fn start(testbed: &str) -> Outcome<Self> {
+        let mut command = Command::new(own_program());
+        // Ctrl-C goes to a whole process group, and the guard must outlive it.
+        let mut process = Running::start(command.args(["guard", testbed]).process_group(0))?;
+        let output = process.0.stdout.take().expect("it is piped");
+        let guard = Self(process);
+        match BufReader::new(output).lines().next() {
+            Some(Ok(line)) if line == READY => Ok(guard),
+            _ => Err(format!("cannot reserve the namespaces {testbed}-*")),
+        }
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        drop(self.0.stdin.take());
-        // Nothing depends on how it ended.
-        let _ = self.0.wait();
+        // Waiting closes its input. It prints its own errors.
+        let _ = self.0.0.wait();
     }
 }
 
-/// What the guard does: waits for the end of its input, then removes everything of that name.
-pub(super) fn watch(name: &str) -> ExitCode {
-    let path = std::env::temp_dir().join(format!("{name}.lock"));
-    let lock = wait_for("the lock", LIMIT, || {
-        let file = File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        file.try_lock()
-            .map_err(|_| "another race runs on this machine".to_owned())?;
-        Ok(file)
-    });
-    let _lock = match lock {
-        Ok(lock) => lock,
-        Err(error) => {
-            println!("{error}");
-            return ExitCode::FAILURE;
-        }
-    };
+/// Runs in the guard's process: waits for the end of its input, then removes everything of that testbed.
+pub(crate) fn watch(name: &str) -> Outcome<()> {
+    if !name.starts_with("weft_") {
+        return Err(format!("{name} is not the testbed of a benchmark"));
+    }
+    let _lock = try_for("another run of this benchmark to end", LIMIT, || {
+        testbed::lock(name).map_err(|error| error.to_string())
+    })?;
     println!("{READY}");
-    let mut rest = Vec::new();
     // However the pipe ends, the other process is gone or done.
-    let _ = std::io::stdin().read_to_end(&mut rest);
-    // A new stage removes what stands there, and goes with everything when dropped.
-    let stage = Stage::new(name);
-    drop(stage);
+    let _ = std::io::stdin().read_to_end(&mut Vec::new());
+    let swept = sweep(name, None);
     Meter::new(name, 1).remove();
-    ExitCode::SUCCESS
+    for socket in fs::read_dir(WIREGUARD_SOCKETS)
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        if socket.file_name().to_string_lossy().starts_with(name) {
+            let _ = fs::remove_file(socket.path());
+        }
+    }
+    swept
 }

@@ -1,86 +1,75 @@
-//! `cargo xtask histories`: simulated histories from a seed that nobody has tried yet.
+//! `cargo xtask bench histories`: simulated histories from a seed that nobody has tried yet.
 //!
 //! Of addresses alone, of whole meshes, and of meshes among liars. Those that break a rule are printed
 //! with what repeats them, shortened, and end none of the others until there are a hundred.
 
 use std::io::{BufRead, BufReader};
-use std::process::{ExitCode, Stdio};
+use std::process::Stdio;
 
-use crate::chance::Chance;
-use crate::options::{Options, exit_code};
-use crate::reliability;
-use crate::stage::Outcome;
+use clap::Args;
+use lab::Outcome;
+use lab::chance::{Chance, SEEDS_APART};
 
-/// So many seeds lie between two that are drawn: no two runs share any.
-pub(crate) const SEEDS_APART: u64 = 10_000_000;
+use crate::document;
+
 const MILLION: u64 = 1_000_000;
 
-/// What was asked for on the command line.
-struct Plan {
-    seed: u64,
-    /// Histories of addresses.
-    addresses: u64,
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Histories of address allocation; the mesh gets a tenth as many, and a thousandth with hostile peers
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
+    count: u64,
+    /// The same as --count 1000000; from that count on, every rule must have been exercised
+    #[arg(long, conflicts_with = "count")]
+    million: bool,
+    /// The first seed [default: a new one]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+    /// Record the results in docs/
+    #[arg(long)]
     write: bool,
 }
 
-impl Plan {
-    fn read(arguments: &[&str]) -> Outcome<Self> {
-        let mut plan = Self {
-            seed: SEEDS_APART * Chance::fresh_seed(),
-            addresses: 10_000,
-            write: false,
-        };
-        let mut options = Options::of(arguments);
-        while let Some(name) = options.next_name() {
-            match name {
-                "--million" => plan.addresses = MILLION,
-                "--count" => plan.addresses = options.number()?,
-                "--seed" => plan.seed = options.number()?,
-                "--write" => plan.write = true,
-                _ => return options.unknown(),
-            }
+impl Options {
+    /// Runs the simulator, which needs no testbed.
+    pub(crate) fn run(&self) -> Outcome<()> {
+        let seed = self
+            .seed
+            .unwrap_or_else(|| SEEDS_APART * Chance::fresh_seed());
+        let addresses = if self.million { MILLION } else { self.count };
+        println!("from seed {seed}");
+        let kinds = [
+            (
+                "of addresses",
+                &["--addresses", "--shrink", "--rules"][..],
+                1,
+            ),
+            ("of the mesh", &[], 10),
+            ("of the mesh, hostile", &["--hostile"], 1000),
+        ];
+        let (mut text, mut is_right) = ("```text\n".to_owned(), true);
+        for (name, flags, part) in kinds {
+            let count = addresses.div_ceil(part);
+            let head = format!("{count} histories {name}, from seed {seed}");
+            println!("{head}");
+            let (lines, is_ok) = simulate(flags, seed, count)?;
+            text += &format!("{head}\n{lines}");
+            is_right &= is_ok;
         }
-        Ok(plan)
+        // What never happened was not shown to be right. Fewer histories are not expected to meet everything.
+        let never = text.lines().filter(|line| line.ends_with("| 0 |"));
+        for row in never.filter(|_| addresses >= MILLION) {
+            println!("NEVER MET: {row}");
+            is_right = false;
+        }
+        text += "```\n";
+        if self.write {
+            document::write(document::RELIABILITY, "histories", &text)?;
+        }
+        is_right
+            .then_some(())
+            .ok_or_else(|| "the simulation failed".to_owned())
     }
-}
-
-/// Lets them happen, and says what came of it.
-pub(crate) fn run_histories(arguments: &[&str]) -> ExitCode {
-    let outcome = Plan::read(arguments).and_then(|plan| histories(&plan));
-    exit_code("the histories broke off", outcome)
-}
-
-fn histories(plan: &Plan) -> Outcome<bool> {
-    println!("from seed {}", plan.seed);
-    let kinds = [
-        (
-            "of addresses",
-            &["--addresses", "--shrink", "--rules"][..],
-            1,
-        ),
-        ("of the mesh", &[], 10),
-        ("of the mesh, hostile", &["--hostile"], 1000),
-    ];
-    let (mut text, mut is_right) = ("```text\n".to_owned(), true);
-    for (name, flags, part) in kinds {
-        let count = plan.addresses.div_ceil(part);
-        let head = format!("{count} histories {name}, from seed {}", plan.seed);
-        println!("{head}");
-        let (lines, is_ok) = simulate(flags, plan.seed, count)?;
-        text += &format!("{head}\n{lines}");
-        is_right &= is_ok;
-    }
-    // What never happened was not shown to be right. Fewer histories are not expected to meet everything.
-    let never = text.lines().filter(|line| line.ends_with("| 0 |"));
-    for row in never.filter(|_| plan.addresses >= MILLION) {
-        println!("NEVER MET: {row}");
-        is_right = false;
-    }
-    text += "```\n";
-    if plan.write {
-        reliability::write("histories", &text)?;
-    }
-    Ok(is_right)
 }
 
 /// What the simulator prints of so many histories, and whether none broke a rule.

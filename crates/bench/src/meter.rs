@@ -5,7 +5,7 @@
 //! that hit an idle core; the machine's own count, taken beside it, says how much that is.
 //!
 //! ```text
-//!   race / path / namespace      every host's daemon, every container's programs
+//!   testbed / path / namespace      every host's daemon, every container's programs
 //! ```
 //!
 //! The groups below a path also take part in scheduling: where a daemon and programs want the same core,
@@ -18,10 +18,16 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-/// Units per second of the counters in `/proc/stat` (`USER_HZ`).
-const TICKS_PER_SECOND: f64 = 100.0;
+use lab::Outcome;
+use lab::host::Host;
+use lab::program::in_front_of;
 
-/// The control groups of one command.
+use crate::figures::TICKS_PER_SECOND;
+
+/// The largest weight that version 2 of control groups can express.
+pub(crate) const WEIGHT_MAX: u64 = 100;
+
+/// The control groups of one command. The guard removes them.
 pub(crate) struct Meter {
     name: String,
     /// Where groups are made; the first one has the time.
@@ -86,10 +92,10 @@ impl Meter {
     /// The command, started so that it and its children are counted for `lane`, in a group of those that run
     /// in namespace `space`.
     pub(crate) fn inside(&self, lane: &str, space: &str, command: &Command) -> Command {
-        let mut shell = Command::new("sh");
         // Without control groups the column shows "-"; nothing else depends on it.
         let enter = "while [ \"$1\" != -- ]; do echo $$ > \"$1\"; shift; done 2>/dev/null";
-        shell.args(["-c", &format!("{enter}; shift; exec \"$@\""), "sh"]);
+        let script = format!("{enter}; shift; exec \"$@\"");
+        let mut options = vec!["-c".to_owned(), script, "sh".to_owned()];
         for root in &self.roots {
             let path = root.join(&self.name).join(lane.replace(' ', "-"));
             let group = path.join(space);
@@ -98,18 +104,10 @@ impl Meter {
                 // Version 2 schedules by a group only when told so from above.
                 let _ = fs::write(above.join("cgroup.subtree_control"), "+cpu");
             }
-            shell.arg(group.join("cgroup.procs"));
+            options.push(group.join("cgroup.procs").display().to_string());
         }
-        shell
-            .arg("--")
-            .arg(command.get_program())
-            .args(command.get_args());
-        for (name, value) in command.get_envs() {
-            if let Some(value) = value {
-                shell.env(name, value);
-            }
-        }
-        shell
+        let options: Vec<&str> = options.iter().map(String::as_str).chain(["--"]).collect();
+        in_front_of("sh", &options, command)
     }
 
     /// The command, started so that it runs only while no path wants its core.
@@ -165,16 +163,18 @@ impl Meter {
     }
 }
 
+/// Has one core process the packets that a host receives (RPS). Otherwise the sender's core does, and is charged for it.
+pub(crate) fn receive_on_core(host: &Host, core: u8) -> Outcome<()> {
+    let mask = 1_u32 << core;
+    let script =
+        format!("for q in /sys/class/net/eth*/queues/rx-0/rps_cpus; do echo {mask:x} > $q; done");
+    host.namespace.try_run("sh", &["-c", &script]).map(drop)
+}
+
 fn directories(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     paths.filter(|path| path.is_dir()).collect()
-}
-
-impl Drop for Meter {
-    fn drop(&mut self) {
-        self.remove();
-    }
 }
 
 /// Seconds all cores were busy for us: user, nice, system, irq and softirq of the first line.

@@ -1,8 +1,8 @@
-//! `cargo xtask soak`: a network of both kinds of routers under traffic and faults, for long.
+//! `cargo xtask bench soak`: a network of both kinds of routers under traffic and faults, for long.
 //!
 //! ```text
 //!   w1  w2  w3  o4  o5  o6     six hosts on one switch, a router and a container each: three Weft and
-//!    │   │   │   │   │   │     three originals where WEFT_PEER_WEAVER names one, else six Weft
+//!    │   │   │   │   │   │     three Weave Net where WEFT_PEER_WEAVER names one, else six Weft
 //!   ─┴───┴───┴───┴───┴───┴─    every container sends datagrams and streams to all others all the time
 //! ```
 //!
@@ -10,34 +10,34 @@
 //! to relay, and cables are pulled. Then everything is healed and has to be well again; memory of each
 //! Weft has to be flat, and descriptors, threads and interfaces as many as before.
 
-mod agent;
 mod memory;
 mod peer;
 mod schedule;
 mod verdict;
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use crate::chance::Chance;
-use crate::crash::host::lay_switch;
-use crate::options::{Ordeal, exit_code};
-use crate::stage::{Outcome, Stage, wait_for};
-use crate::stopwatch::Stopwatch;
-use agent::{Agent, Counts};
+use clap::Args;
+use lab::Outcome;
+use lab::chance::Chance;
+use lab::generator::agent::{self, Counts, PEERS};
+use lab::patience::{Stopwatch, try_for};
+use lab::program::Reporter;
+use lab::setup::{self, Program};
+use lab::testbed::Cable;
+
+use crate::crash::host::UNDERLAY;
+use crate::document;
+use crate::frame::{self, Benchmark, Run, between};
 use memory::{Register, Vitals};
-use peer::{Peer, cut, heal, pause, reaches, set_cable};
+use peer::{Peer, cut, heal, pause, reaches};
 use schedule::{Action, schedule};
 use verdict::Verdict;
 
-pub(crate) use agent::run as run_agent;
-
-const STAGE: &str = "weftsoak";
-const PEERS: usize = 6;
-const WEFTS_AMONG_ORIGINALS: usize = 3;
+/// How many of the peers run Weft if Weave Net takes part.
+const WEFT_PEERS_IF_MIXED: usize = 3;
 const LIMIT: Duration = Duration::from_secs(120);
 /// After the last fault is healed everything has to be well within this: peers that could not reach
 /// each other for long try again every minute or two.
@@ -51,76 +51,55 @@ const REST: Duration = Duration::from_secs(15);
 /// How long routers get to put away what they used for traffic.
 const REST_MAX: Duration = Duration::from_secs(90);
 
-/// What was asked for on the command line.
-struct Plan {
-    length: Duration,
-    ordeal: Ordeal,
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Length of the trial
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = between(3, 60 * 24 * 7))]
+    minutes: u64,
+    /// Determines the faults and their times [default: a new one]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
 }
 
-impl Plan {
-    fn read(arguments: &[&str]) -> Outcome<Self> {
-        let mut minutes = 30;
-        let ordeal = Ordeal::read(arguments, |name, options| {
-            if name == "--minutes" {
-                minutes = options.number()?.clamp(3, 60 * 24 * 7);
-            }
-            Ok(name == "--minutes")
-        })?;
-        let length = Duration::from_secs(minutes * 60);
-        Ok(Self { length, ordeal })
-    }
-}
+impl Benchmark for Options {
+    const TESTBED: &str = "weft_soak";
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_TEST];
+    const PAGE: &str = document::RELIABILITY;
 
-/// Soaks, and says what came of it.
-pub(crate) fn run_soak(arguments: &[&str]) -> ExitCode {
-    exit_code(
-        "the soak broke off",
-        Plan::read(arguments).and_then(|plan| soak(&plan)),
-    )
-}
-
-fn soak(plan: &Plan) -> Outcome<bool> {
-    let weft = plan.ordeal.prepare()?;
-    let weaver = lab::weaver::path();
-    match &weaver {
-        Some(_) => println!("three Weft (w) and three original (o) peers"),
-        None => println!(
-            "six Weft peers; set {} to have originals among them",
-            lab::weaver::VARIABLE
-        ),
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        let seed = self.seed.unwrap_or_else(Chance::fresh_seed);
+        println!("seed {seed}");
+        let (length, weaver) = (Duration::from_secs(self.minutes * 60), frame::weaver());
+        let peers = (1..=PEERS).map(|number| {
+            let weaver = weaver.as_deref().filter(|_| number > WEFT_PEERS_IF_MIXED);
+            Peer::new(&run.testbed, (number, PEERS), weaver)
+        });
+        let peers = peers.collect::<Outcome<Vec<_>>>()?;
+        let switch = run.testbed.switch("sw")?;
+        let hosts: Vec<_> = peers.iter().map(|peer| &peer.member.host).collect();
+        let cables = switch.network(UNDERLAY, &hosts)?;
+        let mut chance = Chance::new(seed);
+        let mut soak = Soak::start(cables, peers, (seed, length), &mut chance)?;
+        for (at, action) in schedule(length, PEERS, &mut chance) {
+            soak.go_on_until(at)?;
+            soak.act(action)?;
+        }
+        let verdict = soak.end(length)?;
+        run.publish("soak", &format!("```text\n{verdict}```\n"))?;
+        verdict
+            .is_good()
+            .then_some(())
+            .ok_or_else(|| format!("the trial failed with seed {seed}"))
     }
-    let stage = Stage::new(STAGE)?;
-    let mut chance = Chance::new(plan.ordeal.seed);
-    let peers = lay_out(&stage, &weft, weaver.as_deref())?;
-    let mut soak = Soak::start(&stage, peers, plan, &mut chance)?;
-    for (at, action) in schedule(plan.length, PEERS, &mut chance) {
-        soak.go_on_until(at)?;
-        soak.act(action)?;
-    }
-    let verdict = soak.end(plan.length)?;
-    println!("\n{verdict}");
-    if plan.ordeal.write {
-        verdict.write()?;
-    }
-    Ok(verdict.is_good())
-}
-
-fn lay_out<'a>(stage: &'a Stage, weft: &Path, weaver: Option<&Path>) -> Outcome<Vec<Peer<'a>>> {
-    lay_switch(stage)?;
-    (1..=PEERS)
-        .map(|number| {
-            let weaver = weaver.filter(|_| number > WEFTS_AMONG_ORIGINALS);
-            Peer::lay(stage, (number, PEERS), weft, weaver)
-        })
-        .collect()
 }
 
 /// A soak under way.
 struct Soak<'a> {
-    stage: &'a Stage,
+    /// Of the peers, in their order.
+    cables: Vec<Cable<'a>>,
     // Agents before peers: traffic ends before what carries it.
-    agents: Vec<Agent>,
-    peers: Vec<Peer<'a>>,
+    agents: Vec<Reporter<Counts>>,
+    peers: Vec<Peer>,
     watch: Stopwatch,
     at_rest: Vec<Vitals>,
     register: Register,
@@ -135,15 +114,15 @@ struct Soak<'a> {
 impl<'a> Soak<'a> {
     /// Starts all routers, waits until all is well, and begins the traffic.
     fn start(
-        stage: &'a Stage,
-        mut peers: Vec<Peer<'a>>,
-        plan: &Plan,
+        cables: Vec<Cable<'a>>,
+        mut peers: Vec<Peer>,
+        (seed, length): (u64, Duration),
         chance: &mut Chance,
     ) -> Outcome<Self> {
         for peer in &mut peers {
             peer.start()?;
         }
-        wait_for("the network to be whole", LIMIT, || is_well(&peers))?;
+        try_for("the network to be whole", LIMIT, || is_well(&peers))?;
         thread::sleep(REST);
         let at_rest: Outcome<Vec<Vitals>> = peers.iter().map(Peer::vitals).collect();
         let addresses: Vec<String> = peers.iter().map(Peer::address).collect();
@@ -152,22 +131,17 @@ impl<'a> Soak<'a> {
             let mut others = addresses.clone();
             others.remove(index);
             let number = (index + 1, chance.below(u64::MAX));
-            agents.push(Agent::start(
-                stage,
-                &peer.host.container(1),
-                number,
-                &others,
-            )?);
+            agents.push(agent::start(peer.member.container(1), number, &others)?);
         }
         let wefts = peers.iter().filter(|peer| peer.is_weft()).count();
         Ok(Self {
-            stage,
+            cables,
             agents,
             peers,
             watch: Stopwatch::start(),
             at_rest: at_rest?,
             register: Register::default(),
-            verdict: Verdict::new(plan.ordeal.seed, plan.length, (wefts, PEERS - wefts)),
+            verdict: Verdict::new(seed, length, (wefts, PEERS - wefts)),
             sampled: Duration::ZERO,
             shown: Duration::ZERO,
             last_counts: Counts::default(),
@@ -195,7 +169,7 @@ impl<'a> Soak<'a> {
     /// Looks at the memory of every router, and whether all run that should.
     fn sample(&mut self, now: Duration) -> Outcome<()> {
         for peer in &mut self.peers {
-            let name = peer.host.name.clone();
+            let name = peer.member.name().to_owned();
             if peer.router() == Some(peer.pid) {
                 let vitals = peer.vitals()?;
                 if peer.is_weft() {
@@ -207,13 +181,13 @@ impl<'a> Soak<'a> {
             let story = peer.story();
             self.verdict
                 .problem(format!("{name} died by itself at {now:.0?}\n{story}"));
-            peer.pid = wait_for("it to come back", LIMIT, || {
+            peer.pid = try_for("it to come back", LIMIT, || {
                 peer.router().ok_or_else(|| peer.story())
             })?;
         }
         for (peer, agent) in self.peers.iter().zip(&mut self.agents) {
             if !agent.is_running() {
-                return Err(format!("the agent on {} ended", peer.host.name));
+                return Err(format!("the agent on {} ended", peer.member.name()));
             }
         }
         Ok(())
@@ -226,19 +200,19 @@ impl<'a> Soak<'a> {
             Action::Restart(peer) => self.peers[peer].restart()?,
             Action::Kill(peer) => self.peers[peer].kill()?,
             Action::Cut(a, b) => {
-                cut(self.stage, (&self.peers[a], &self.peers[b]))?;
+                cut((&self.peers[a], &self.peers[b]))?;
                 self.standing.insert(format!("{}-{}", a + 1, b + 1), ());
             }
             Action::Heal(a, b) => {
-                heal(self.stage, (&self.peers[a], &self.peers[b]))?;
+                heal((&self.peers[a], &self.peers[b]))?;
                 self.standing.remove(&format!("{}-{}", a + 1, b + 1));
             }
             Action::Isolate(peer) => {
-                set_cable(self.stage, &self.peers[peer], "down")?;
+                self.cables[peer].set_connected(false)?;
                 self.standing.insert(format!("{}", peer + 1), ());
             }
             Action::Rejoin(peer) => {
-                set_cable(self.stage, &self.peers[peer], "up")?;
+                self.cables[peer].set_connected(true)?;
                 self.standing.remove(&format!("{}", peer + 1));
             }
         }
@@ -247,7 +221,10 @@ impl<'a> Soak<'a> {
 
     /// What each agent has counted so far.
     fn counts(&self) -> Vec<Counts> {
-        self.agents.iter().map(Agent::counts).collect()
+        self.agents
+            .iter()
+            .map(|agent| agent.read(Counts::clone))
+            .collect()
     }
 
     /// Prints how things are.
@@ -270,7 +247,7 @@ impl<'a> Soak<'a> {
                 .map_or_else(|| "?".to_owned(), |n| n.to_string());
             println!(
                 "    {:4}  {established:>11}  {:10.1}  {:11}  {:7}  {:10}",
-                peer.host.name,
+                peer.member.name(),
                 vitals.resident_kib as f64 / 1024.0,
                 vitals.descriptors,
                 vitals.threads,
@@ -312,7 +289,8 @@ impl<'a> Soak<'a> {
         self.verdict.trends = trends.collect();
         for peer in self.peers.iter().filter(|peer| peer.is_weft()) {
             for line in peer.panics() {
-                self.verdict.problem(format!("{}: {line}", peer.host.name));
+                self.verdict
+                    .problem(format!("{}: {line}", peer.member.name()));
             }
         }
         Ok(self.verdict)
@@ -324,7 +302,7 @@ impl<'a> Soak<'a> {
             if !peer.is_weft() {
                 continue;
             }
-            let rest = wait_for("rest", REST_MAX, || {
+            let rest = try_for("rest", REST_MAX, || {
                 let now = peer.vitals()?;
                 if now.is_no_more_than(before) {
                     Ok(now)
@@ -335,11 +313,11 @@ impl<'a> Soak<'a> {
             let now = peer.vitals()?;
             self.verdict
                 .rests
-                .push((peer.host.name.clone(), *before, now));
+                .push((peer.member.name().to_owned(), *before, now));
             if let Err(error) = rest {
                 let problem = format!(
                     "{} uses more than before {before:?}: {error}",
-                    peer.host.name
+                    peer.member.name()
                 );
                 self.verdict.problem(problem);
             }
@@ -349,22 +327,26 @@ impl<'a> Soak<'a> {
 }
 
 /// Whether all routers are connected with all others, and all containers reach all others.
-fn is_well(peers: &[Peer<'_>]) -> Outcome<()> {
+fn is_well(peers: &[Peer]) -> Outcome<()> {
     for peer in peers {
         let established = peer.established();
         if established != Some(peers.len() - 1) {
             return Err(format!(
                 "{} has {established:?} connections",
-                peer.host.name
+                peer.member.name()
             ));
         }
     }
     for from in peers {
-        for to in peers.iter().filter(|to| to.host.number != from.host.number) {
+        for to in peers
+            .iter()
+            .filter(|to| to.member.number != from.member.number)
+        {
             if !reaches(from, to) {
                 return Err(format!(
                     "{} does not reach {}",
-                    from.host.name, to.host.name
+                    from.member.name(),
+                    to.member.name()
                 ));
             }
         }

@@ -1,13 +1,19 @@
 //! Samples to medians, and medians to a table in Markdown.
 
 use std::fmt::Write as _;
-use std::ops::RangeInclusive;
 
-use super::plan::{Comparison, Contestant};
+/// A row of Weft, and the row that it is divided by.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Comparison {
+    /// What is compared, for the reader.
+    pub(crate) words: &'static str,
+    pub(crate) weft: &'static str,
+    pub(crate) other: &'static str,
+}
 
 /// What is measured, and how it is shown.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Column {
+pub(crate) struct Column {
     title: &'static str,
     digits: usize,
     of_raw: bool,
@@ -16,15 +22,15 @@ pub(super) struct Column {
 
 /// How Weft's number stands to another, in words that follow the number.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Ratio {
-    /// More is better: "10.5 times ...".
+pub(crate) enum Ratio {
+    /// More is better: "10.50 times ...".
     Times(&'static str),
     /// Less is better: "0.11 of ...".
     Of(&'static str),
 }
 
 impl Column {
-    pub(super) const fn new(title: &'static str, digits: usize) -> Self {
+    pub(crate) const fn new(title: &'static str, digits: usize) -> Self {
         Self {
             title,
             digits,
@@ -34,31 +40,31 @@ impl Column {
     }
 
     /// With a column beside it: the share of what the first row has.
-    pub(super) const fn of_raw(mut self) -> Self {
+    pub(crate) const fn of_raw(mut self) -> Self {
         self.of_raw = true;
         self
     }
 
-    pub(super) const fn ratio(mut self, ratio: Ratio) -> Self {
+    pub(crate) const fn ratio(mut self, ratio: Ratio) -> Self {
         self.ratio = Some(ratio);
         self
     }
 }
 
-/// All rounds of one path. A sample has one value per column.
-pub(super) struct Row {
+/// All rounds of one program or path. A sample has one value per column.
+pub(crate) struct Row {
     name: &'static str,
     samples: Vec<Vec<f64>>,
 }
 
-/// All paths of one kind of traffic; the first row is the raw network.
-pub(super) struct Table {
+/// The rows that are measured in the same rounds.
+pub(crate) struct Table {
     columns: &'static [Column],
     rows: Vec<Row>,
 }
 
 impl Table {
-    pub(super) fn new(columns: &'static [Column], names: &[&'static str]) -> Self {
+    pub(crate) fn new(columns: &'static [Column], names: &[&'static str]) -> Self {
         let row = |name: &&'static str| Row {
             name,
             samples: Vec::new(),
@@ -70,36 +76,26 @@ impl Table {
     }
 
     /// Adds a round to row number `row`.
-    pub(super) fn add(&mut self, row: usize, sample: Vec<f64>) {
+    pub(crate) fn add(&mut self, row: usize, sample: Vec<f64>) {
         assert_eq!(sample.len(), self.columns.len(), "one value per column");
         self.rows[row].samples.push(sample);
     }
 
     /// Weft's median in a column divided by the other's, if both took part.
-    pub(super) fn ratio(&self, rows: &Comparison, column: &Column) -> Option<f64> {
+    pub(crate) fn ratio(&self, rows: &Comparison, column: &Column) -> Option<f64> {
         Some(self.median(rows.weft, column)? / self.median(rows.other, column)?)
     }
 
     /// The median of a row, if it took part.
-    pub(super) fn median(&self, who: Contestant, column: &Column) -> Option<f64> {
-        self.summary(who, column).map(|summary| summary.median)
-    }
-
-    /// From its lowest value to its highest.
-    pub(super) fn spread(&self, who: Contestant, column: &Column) -> Option<RangeInclusive<f64>> {
-        self.summary(who, column)
-            .map(|summary| summary.low..=summary.high)
-    }
-
-    fn summary(&self, who: Contestant, column: &Column) -> Option<Summary> {
+    pub(crate) fn median(&self, name: &str, column: &Column) -> Option<f64> {
         let at = self.columns.iter().position(|c| c.title == column.title)?;
-        let row = self.rows.iter().find(|row| row.name == who.name())?;
-        row.summary(at)
+        let row = self.rows.iter().find(|row| row.name == name)?;
+        row.summary(at).map(|summary| summary.median)
     }
 
-    /// The table, and a sentence for each comparison that has both rows.
-    pub(super) fn render(&self) -> String {
-        let mut text = String::from("| path |");
+    /// The table, and a sentence for each comparison that has both rows. `heading` stands above the rows' names.
+    pub(crate) fn render(&self, heading: &str, comparisons: &[Comparison]) -> String {
+        let mut text = format!("| {heading} |");
         let mut rule = String::from("|---|");
         for column in self.columns {
             let _ = write!(text, " {} |", column.title);
@@ -124,7 +120,7 @@ impl Table {
             }
             text.push('\n');
         }
-        for rows in &Comparison::ALL {
+        for rows in comparisons {
             let parts: Vec<String> = self.sentences(rows);
             if !parts.is_empty() {
                 let (words, parts) = (rows.words, parts.join(", "));
@@ -138,9 +134,9 @@ impl Table {
         let columns = self.columns.iter();
         columns
             .filter_map(|column| {
-                let number = self.ratio(rows, column)?;
+                let number = self.ratio(rows, column).filter(|number| !number.is_nan())?;
                 column.ratio.map(|ratio| match ratio {
-                    Ratio::Times(words) => format!("{number:.1} times {words}"),
+                    Ratio::Times(words) => format!("{number:.2} times {words}"),
                     Ratio::Of(words) => format!("{number:.2} of {words}"),
                 })
             })
@@ -151,7 +147,21 @@ impl Table {
 impl Row {
     /// Of the rounds so far, if there were any.
     fn summary(&self, column: usize) -> Option<Summary> {
-        let mut values: Vec<f64> = self.samples.iter().map(|sample| sample[column]).collect();
+        Summary::of(self.samples.iter().map(|sample| sample[column]).collect())
+    }
+}
+
+/// Median, lowest and highest of some values.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Summary {
+    pub(crate) median: f64,
+    low: f64,
+    high: f64,
+}
+
+impl Summary {
+    /// `None` if there are no values.
+    pub(crate) fn of(mut values: Vec<f64>) -> Option<Self> {
         values.sort_by(f64::total_cmp);
         let middle = values.len() / 2;
         let median = match values.len() {
@@ -159,22 +169,13 @@ impl Row {
             count if count % 2 == 1 => values[middle],
             _ => f64::midpoint(values[middle - 1], values[middle]),
         };
-        Some(Summary {
+        Some(Self {
             median,
             low: values[0],
             high: values[values.len() - 1],
         })
     }
-}
 
-#[derive(Debug, PartialEq)]
-struct Summary {
-    median: f64,
-    low: f64,
-    high: f64,
-}
-
-impl Summary {
     fn cell(&self, digits: usize) -> String {
         if self.median.is_nan() {
             return "-".to_owned();
@@ -187,7 +188,7 @@ impl Summary {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
 
     const SPEED: Column = Column::new("speed", 2)
@@ -195,13 +196,25 @@ pub(super) mod tests {
         .ratio(Ratio::Times("the speed"));
     const COST: Column = Column::new("cost", 0).ratio(Ratio::Of("the cost"));
 
+    const fn compare(words: &'static str, weft: &'static str) -> Comparison {
+        Comparison {
+            words,
+            weft,
+            other: "Weave Net encrypted",
+        }
+    }
+
+    const ENCRYPTED: Comparison = compare("encrypted", "weft sleeve encrypted");
+    const SECRETBOX: Comparison = compare("secretbox", "weft sleeve secretbox");
+    const PLAIN: Comparison = compare("plain", "weft sleeve plain");
+
     fn table() -> Table {
         const COLUMNS: &[Column] = &[SPEED, COST];
         let names = [
             "raw veth",
             "weft sleeve encrypted",
             "weft sleeve secretbox",
-            "original encrypted",
+            "Weave Net encrypted",
         ];
         let mut table = Table::new(COLUMNS, &names);
         for value in [3.0, 1.0, 2.0] {
@@ -215,7 +228,7 @@ pub(super) mod tests {
 
     #[test]
     fn medians_and_spread_are_those_of_the_rounds() {
-        let text = table().render();
+        let text = table().render("path", &[]);
         assert!(text.starts_with("| path | speed | of raw | cost |\n|---|---|---|---|\n"));
         assert!(
             text.contains("| raw veth | 8.00 (4.00–12.00) | 1.00 | - |"),
@@ -239,13 +252,13 @@ pub(super) mod tests {
     #[test]
     fn ratios_are_told_for_comparisons_that_have_both() {
         let table = table();
-        assert_eq!(table.ratio(&Comparison::ENCRYPTED, &SPEED), Some(20.0));
-        assert_eq!(table.ratio(&Comparison::SECRETBOX, &SPEED), Some(10.0));
-        assert_eq!(table.ratio(&Comparison::PLAIN, &SPEED), None);
-        let text = table.render();
+        assert_eq!(table.ratio(&ENCRYPTED, &SPEED), Some(20.0));
+        assert_eq!(table.ratio(&SECRETBOX, &SPEED), Some(10.0));
+        assert_eq!(table.ratio(&PLAIN, &SPEED), None);
+        let text = table.render("path", &[PLAIN, ENCRYPTED, SECRETBOX]);
         for sentence in [
-            "encrypted: 20.0 times the speed, 0.10 of the cost.\n",
-            "encrypted, with the original's cipher: 10.0 times the speed, 0.20 of the cost.\n",
+            "encrypted: 20.00 times the speed, 0.10 of the cost.\n",
+            "secretbox: 10.00 times the speed, 0.20 of the cost.\n",
         ] {
             assert!(text.contains(sentence), "{text}");
         }

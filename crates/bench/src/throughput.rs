@@ -1,4 +1,4 @@
-//! `cargo xtask race`: throughput, CPU cost and round trips of each path, side by side.
+//! `cargo xtask bench throughput`: throughput, CPU cost and latency of each path, side by side.
 //!
 //! Every path is a set of hosts (namespaces joined by veths) with a container each. The paths of a part
 //! stand all at once and are measured in turn, round after round, so that whatever else the machine does hits
@@ -7,15 +7,10 @@
 //!
 //! `--underlay nic` lets packets of the MTU's size cross the cables, as through network cards, and `jumbo` those
 //! of 9000 bytes; with `free` hosts have both cores;
-//! `--before FILE` measures another binary of Weft beside this one.
+//! `--before PATH` measures another binary of Weft beside this one.
 
-mod contestants;
-pub(crate) mod document;
 mod fastdp;
-mod goals;
-mod guard;
 mod measure;
-pub(crate) mod meter;
 mod network;
 mod overhead;
 mod paced;
@@ -23,26 +18,25 @@ mod plan;
 pub(crate) mod profile;
 mod rates;
 mod samples;
-mod table;
 mod turns;
+mod variants;
 
-use std::process::ExitCode;
+use lab::Outcome;
+use lab::setup::{self, Program};
 
-use lab::weaver;
-
-use crate::stage::{Outcome, Stage};
-use contestants::{Binaries, Ground};
+use crate::document;
+use crate::frame::{self, Benchmark, Run};
+use crate::meter::Meter;
+use crate::table::Table;
 use fastdp::Loads;
-use lab::cargo::build_release;
-use lab::setup;
 use measure::{Bench, Flood};
-use meter::Meter;
-use network::{Lane, Underlay};
-use plan::{Comparison, Contestant, Part, Plan};
-use table::Table;
+use network::{Ground, Lane, Network, Underlay};
+pub(crate) use plan::Options;
+use plan::{COMPARISONS, Part, Variant};
 use turns::Together;
 
-const STAGE: &str = "weftrace";
+/// WireGuard interfaces begin with it, and their names have at most 15 characters.
+const TESTBED: &str = "weft_tput";
 
 /// What `flows` offers; the rate is found before the first round.
 const FLOWS: Flood = Flood {
@@ -60,104 +54,69 @@ const PACKETS: Flood = Flood {
     millis: 0,
 };
 
-/// Runs the measurement and prints the tables.
-pub(crate) fn run_race(arguments: &[&str]) -> ExitCode {
-    if arguments == ["--guard"] {
-        return guard::watch(STAGE);
-    }
-    match Plan::read(arguments).and_then(|plan| race(&plan)) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            println!("the race failed: {error}");
-            ExitCode::FAILURE
-        }
-    }
-}
+impl Benchmark for Options {
+    const TESTBED: &str = TESTBED;
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_RACE];
 
-/// Whether everything that was to be checked is well.
-fn race(plan: &Plan) -> Outcome<bool> {
-    let missing = setup::ensure(setup::FOR_RACE);
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
-    }
-    let parts = measurable(plan);
-    // The goals of a part that is left out are not reached.
-    let mut reached = vec![false; plan.parts.len() - parts.len()];
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    if cores < 2 {
-        return Err("needs two cores, one per host".to_owned());
-    }
-    let binaries = Binaries {
-        weft: plan.weft.clone().map_or_else(build_release, Ok)?,
-        before: plan.before.clone(),
-    };
-    let _guard = guard::post()?;
-    let meter = Meter::new(STAGE, plan.weight);
-    let mut done = Vec::new();
-    for &underlay in &plan.underlays {
-        for parts in parts.chunk_by(|a, b| a.shares_stage_with(*b)) {
-            let stage = Stage::new(STAGE)?;
-            let words: Vec<&str> = parts.iter().map(|part| part.word()).collect();
-            println!("setting up: {} ({})", words.join(", "), underlay.word());
-            let ground = Ground {
-                stage: &stage,
-                meter: &meter,
-                shape: parts[0].shape(),
-                underlay,
-            };
-            let lanes = contestants::lanes(ground, &binaries, parts[0].contestants())?;
-            let bench = Bench {
-                stage: &stage,
-                meter: &meter,
-                seconds: plan.seconds,
-            };
-            for &part in parts {
-                let (table, text) = measure_part(&bench, &lanes, part, plan)?;
-                let mut text = section(part, underlay, plan, &text);
-                if let Some((words, all)) = goals::verdict(part, underlay, &table) {
-                    text.push_str(&format!("\n{words}"));
-                    reached.push(all);
-                }
-                println!("\n{text}");
-                done.push(document::Measured {
-                    part,
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        if std::thread::available_parallelism().map_or(1, usize::from) < 2 {
+            return Err("this benchmark needs two cores, one per host".to_owned());
+        }
+        let (testbed, parts) = (&run.testbed, measurable(self)?);
+        let meter = Meter::new(TESTBED, self.weight);
+        let bench = Bench {
+            testbed,
+            meter: &meter,
+            seconds: self.seconds,
+        };
+        for underlay in self.underlays() {
+            for parts in parts.chunk_by(|a, b| a.shares_hosts_with(*b)) {
+                testbed.clear()?;
+                let words: Vec<&str> = parts.iter().map(|part| part.word()).collect();
+                println!("setting up: {} ({})", words.join(", "), underlay.word());
+                let ground = Ground {
+                    testbed,
+                    meter: &meter,
+                    shape: parts[0].shape(),
                     underlay,
-                    text,
-                });
+                };
+                let networks =
+                    variants::set_up(ground, self.before.as_deref(), parts[0].variants())?;
+                let lanes: Vec<Lane<'_>> = networks.iter().map(Network::lane).collect();
+                for &part in parts {
+                    let table = measure_part(&bench, &lanes, part, self.rounds)?;
+                    let [_, ending] = underlay.titles();
+                    let name = format!("throughput-{}{ending}", part.word());
+                    run.publish(&name, &section(part, underlay, self, &table))?;
+                }
             }
         }
+        Ok(())
     }
-    if plan.write {
-        document::write_race(&done)?;
-    }
-    if plan.check && reached.is_empty() {
-        println!("nothing that was measured has goals");
-    }
-    let is_well = !reached.is_empty() && reached.iter().all(|reached| *reached);
-    Ok(!plan.check || is_well)
 }
 
-/// The parts that were asked for and can be measured here; says which cannot.
-fn measurable(plan: &Plan) -> Vec<Part> {
-    let mut parts = plan.parts.clone();
-    if let Err(error) = overhead::can_be_measured(&parts) {
-        println!("NOT IN THE RACE: {}; {error}", Part::Overhead.word());
-        parts.retain(|part| *part != Part::Overhead);
+/// The parts to measure. One that cannot be measured here is an error if `--only` names it, and is skipped otherwise.
+fn measurable(options: &Options) -> Outcome<Vec<Part>> {
+    let mut parts = Vec::new();
+    for part in options.parts() {
+        let checked = if part == Part::Overhead {
+            overhead::check_perf()
+        } else if part == Part::Mixed && frame::weaver().is_none() {
+            Err("it needs Weave Net".to_owned())
+        } else {
+            Ok(())
+        };
+        match checked {
+            Ok(()) => parts.push(part),
+            Err(error) if options.only.is_empty() => println!("skipped: {}; {error}", part.word()),
+            Err(error) => return Err(format!("cannot measure {}: {error}", part.word())),
+        }
     }
-    if parts.contains(&Part::Mixed) && weaver::path().is_none() {
-        println!(
-            "NOT IN THE RACE: {}; set {} to the original's weaver",
-            Part::Mixed.word(),
-            weaver::VARIABLE
-        );
-        parts.retain(|part| *part != Part::Mixed);
-    }
-    parts
+    Ok(parts)
 }
 
 /// A part of the document: title, what was done, the table and what follows from it.
-fn section(part: Part, underlay: Underlay, plan: &Plan, table: &str) -> String {
+fn section(part: Part, underlay: Underlay, plan: &Options, table: &str) -> String {
     let (rounds, seconds) = (plan.rounds, plan.seconds);
     let plural = if rounds == 1 { "round" } else { "rounds" };
     let [mode, _] = underlay.titles();
@@ -170,41 +129,30 @@ fn section(part: Part, underlay: Underlay, plan: &Plan, table: &str) -> String {
     )
 }
 
-/// All rounds of a part; the table, and its text with what else is to be said.
-fn measure_part(
-    bench: &Bench<'_>,
-    lanes: &[Lane],
-    part: Part,
-    plan: &Plan,
-) -> Outcome<(Table, String)> {
+/// Runs all rounds of a part and returns its table with the ratios.
+fn measure_part(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part, rounds: u64) -> Outcome<String> {
     let floods = floods(bench, lanes, part)?;
     let loads = (part == Part::Fastdp).then(|| Loads::find(bench, &lanes[0]));
     let loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
     let mut table = Table::new(part.columns(), &names);
     let mut missing = vec![0; lanes.len()];
-    for round in 1..=plan.rounds {
+    for round in 1..=rounds {
         let together = together(bench, lanes, part, loads.as_ref())?;
         for (at, lane) in lanes.iter().enumerate() {
-            println!(
-                "{} round {round} of {}: {}",
-                part.word(),
-                plan.rounds,
-                lane.name
-            );
+            println!("{} round {round} of {rounds}: {}", part.word(), lane.name);
             match sample(
                 bench,
                 lane,
                 part,
                 (floods.get(at), loads.as_ref(), &together),
-                &plan.daemon(),
             ) {
                 Ok(values) => {
                     println!("    {values:.2?}");
                     table.add(at, values);
                 }
                 // A path that hangs now and then is measured by its other rounds.
-                Err(error) if (missing[at] + 1) * 2 <= plan.rounds => {
+                Err(error) if (missing[at] + 1) * 2 <= rounds => {
                     println!("    NOT COUNTED: {error}");
                     missing[at] += 1;
                 }
@@ -212,16 +160,17 @@ fn measure_part(
             }
         }
     }
-    let mut text = table.render();
+    let mut text = table.render("path", &COMPARISONS);
+    if part == Part::Overhead {
+        text.extend(overhead::sentence(&table));
+    }
     for (lane, missing) in lanes
         .iter()
         .zip(missing)
         .filter(|(_, missing)| *missing > 0)
     {
         let name = lane.name;
-        text.push_str(&format!(
-            "\n{name} did not get through in {missing} of the rounds.\n"
-        ));
+        text.push_str(&format!("\n{name} failed in {missing} of the rounds.\n"));
     }
     if let (Part::Flows, Some(flood)) = (part, floods.first()) {
         let offered = flood.per_second as f64 / 1e3;
@@ -230,20 +179,20 @@ fn measure_part(
     if let Some(loads) = loads {
         text = format!("{}\n\n{text}", loads.sentence());
     }
-    Ok((table, text))
+    Ok(text)
 }
 
 /// What a round measures of lanes that take turns, where a part has that.
 fn together(
     bench: &Bench<'_>,
-    lanes: &[Lane],
+    lanes: &[Lane<'_>],
     part: Part,
     loads: Option<&Loads>,
 ) -> Outcome<Together> {
-    // At full speed only Wefts do: they are near each other, and what an original leaves to do would fall into the next one's turn.
-    let others = [Contestant::Raw, Contestant::OriginalEncrypted].map(Contestant::name);
+    // At full speed only Weft's paths take turns: they are close, and work that Weave Net leaves would fall into the next turn.
+    let others = [Variant::Raw, Variant::WeaveEncrypted].map(Variant::name);
     let wefts = lanes.iter().filter(|lane| !others.contains(&lane.name));
-    let wefts: Vec<&Lane> = wefts.collect();
+    let wefts: Vec<&Lane<'_>> = wefts.collect();
     let in_turns = || match (part, loads) {
         (Part::Paths, _) => turns::speeds(bench, &wefts),
         (_, Some(loads)) => loads.costs(bench, lanes),
@@ -256,7 +205,7 @@ fn together(
 }
 
 /// What to offer on each lane, where a part sends datagrams.
-fn floods(bench: &Bench<'_>, lanes: &[Lane], part: Part) -> Outcome<Vec<Flood>> {
+fn floods(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part) -> Outcome<Vec<Flood>> {
     let at = |flood: Flood, per_second| Flood {
         per_second,
         millis: bench.seconds * 1000,
@@ -278,7 +227,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane], part: Part) -> Outcome<Vec<Flood>> 
         Part::Tcp
         | Part::Many
         | Part::Relay
-        | Part::Trips
+        | Part::Latency
         | Part::Fastdp
         | Part::Wireguard
         | Part::Paths
@@ -290,10 +239,9 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane], part: Part) -> Outcome<Vec<Flood>> 
 /// One round of one lane, a value for each column of the part.
 fn sample(
     bench: &Bench<'_>,
-    lane: &Lane,
+    lane: &Lane<'_>,
     part: Part,
     (flood, loads, together): (Option<&Flood>, Option<&Loads>, &Together),
-    daemon: &str,
 ) -> Outcome<Vec<f64>> {
     Ok(match part {
         Part::Fastdp => loads
@@ -301,7 +249,7 @@ fn sample(
             .sample(bench, lane, together)?,
         Part::Tcp | Part::Wireguard => streams_and_trips(bench, lane)?,
         Part::Paths => {
-            let in_turns = together.beside(lane, Comparison::PATH_TO_ALONE.other);
+            let in_turns = together.beside(lane, Variant::WeftWireguardNarrow);
             [in_turns.to_vec(), streams_and_trips(bench, lane)?].concat()
         }
         Part::Flows => {
@@ -327,7 +275,7 @@ fn sample(
                 got.counted,
             ]
         }
-        Part::Overhead => overhead::sample(bench, lane, daemon)?,
+        Part::Overhead => overhead::sample(bench, lane)?,
         Part::Mixed => {
             let (a, c) = lane.from.split_at(1);
             let rates = [a, c, &lane.from].map(|places| bench.tcp_back_to(lane, places));
@@ -347,7 +295,7 @@ fn sample(
                 one.counted,
             ]
         }
-        Part::Trips => {
+        Part::Latency => {
             let trips = bench.round_trips(lane)?;
             vec![
                 trips.median_micros,
@@ -360,7 +308,7 @@ fn sample(
 }
 
 /// One stream, four, and round trips.
-fn streams_and_trips(bench: &Bench<'_>, lane: &Lane) -> Outcome<Vec<f64>> {
+fn streams_and_trips(bench: &Bench<'_>, lane: &Lane<'_>) -> Outcome<Vec<f64>> {
     let (one, four) = (bench.tcp(lane, 1)?, bench.tcp(lane, 4)?);
     Ok(vec![
         one.gbits_per_second,

@@ -1,35 +1,40 @@
-//! `cargo xtask tunnels`: what interfaces of `weft wg` bear: many peers, many allowed addresses, small packets, strangers
-//! who flood them, and hours of new keys.
+//! `cargo xtask bench wireguard`: `weft wg` with many peers, many allowed IPs, datagrams, handshake floods, and hours
+//! of rekeying.
 //!
 //! ```text
 //!   stranger ── veth 192.168.89.0/24 ── two ── veth 192.168.88.0/24 ── one
 //!                                    10.9.1.2 ═════ WireGuard ═════ 10.9.1.1
 //! ```
 
-use std::ffi::OsString;
+use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::fs;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use crate::bench::{Bench, summary};
-use crate::findings::{Finding, anonymous_mb, cpu_seconds, finding, resident_mb, table};
-use crate::options::exit_code;
-use crate::race::document;
-use crate::stage::{Outcome, Stage, finish_started, run, start, wait_for};
-use crate::stopwatch::Stopwatch;
-use lab::setup;
+use clap::Args;
+use lab::host::Host;
+use lab::patience::{Stopwatch, try_for};
+use lab::program::{finish, output, start};
+use lab::setup::{self, Program};
+use lab::testbed::{Testbed, cable};
+use lab::traffic::try_ping;
+use lab::{Outcome, generator};
 
-const STAGE: &str = "wefttunnels";
+use crate::document;
+use crate::figures::{Figure, anonymous_mb, cpu_seconds, figure, resident_mb, table};
+use crate::frame::{Benchmark, Run, between, peer_program};
+use crate::table::Summary;
+
+/// The interfaces begin with it, and their names have at most 15 characters.
+const TESTBED: &str = "weft_wg";
 /// Environment variable with the path of another program of this kind, whose memory is compared, and which is the
 /// second end of a long run.
 const OTHER: &str = "WEFT_PEER_WIREGUARD_GO";
 const LIMIT: Duration = Duration::from_secs(90);
 const PEERS: usize = 1000;
 const ALLOWED_IPS: u32 = 10_000;
-/// Rounds in which few and many allowed addresses are compared: single streams differ by a fifth from one to the next.
-const ROUNDS: usize = 15;
 /// Datagrams per second, and the length of each, bytes.
 const RATE: &str = "37000";
 const DATAGRAM_BYTES: &str = "1350";
@@ -40,137 +45,118 @@ const STRANGERS: [(&str, &str, &str); 3] = [
     ("one", "one address", "30"),
     ("crowd", "a million addresses", "100"),
 ];
-/// Messages per second that a flood has to reach to count.
-const FLOOD_RATE: f64 = 100_000.0;
-/// Cores that a flood may cost: handshakes have one thread, and taking datagrams from the kernel is little beside it.
-const FLOOD_CORES: f64 = 1.25;
 /// How often an end forgets its keys in the long run.
 const NEW_KEYS_EVERY: Duration = Duration::from_secs(5);
 /// How long after an answer the handshake may be shown. The thread that notes it, and that wipes keys, gives way to packets
 /// and to other programs. Shorter than any timer that would begin a handshake by itself.
 const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 
-/// What was asked for on the command line.
-struct Plan {
-    minutes: u64,
-    bench: Bench,
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Rounds that compare few and many allowed IPs; single streams vary by a fifth
+    #[arg(long, value_name = "N", default_value_t = 15, value_parser = between(1, 100))]
+    rounds: u64,
+    /// Instead, send traffic for this long while both ends keep losing their keys; one end is wireguard-go, if it is named
+    #[arg(long, value_name = "N", value_parser = between(1, 10_000), conflicts_with = "rounds")]
+    minutes: Option<u64>,
 }
 
-/// Runs the measurement and prints the table.
-pub(crate) fn run_tunnels(arguments: &[&str]) -> ExitCode {
-    let done = read(arguments).and_then(|plan| measure(&plan));
-    exit_code("the measurement failed", done)
-}
+impl Benchmark for Options {
+    const TESTBED: &str = TESTBED;
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_RACE];
 
-fn read(arguments: &[&str]) -> Outcome<Plan> {
-    let mut minutes = 0;
-    let bench = Bench::read(arguments, |name, options| {
-        match name {
-            "--minutes" => minutes = options.number()?.clamp(1, 10_000),
-            _ => return Ok(false),
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        let testbed = &run.testbed;
+        let weft = [testbed.weft().as_os_str(), "wg".as_ref()];
+        let other = peer_program("wireguard-go", OTHER);
+        let other = other.as_ref().map(|program| [program.as_os_str()]);
+        let other = other.as_ref().map(|program| &program[..]);
+        let hosts = [testbed.host("one", 1)?, testbed.host("two", 2)?];
+        cable(
+            (&hosts[0], "192.168.88.1/24"),
+            (&hosts[1], "192.168.88.2/24"),
+        )?;
+        if let Some(minutes) = self.minutes {
+            let pair = Pair::start(testbed, &hosts, [&weft, other.unwrap_or(&weft)], 1)?;
+            let figures = pair.endure(minutes, other.is_some())?;
+            return run.publish(
+                "wireguard-long",
+                &report("New keys all the time", " --minutes N", &figures),
+            );
         }
-        Ok(true)
-    })?;
-    Ok(Plan { minutes, bench })
+        let pair = Pair::start(testbed, &hosts, [&weft; 2], 1)?;
+        let mut figures = vec![pair.lose()?];
+        figures.extend(pair.compare_memory(other)?);
+        figures.push(pair.look_up(self.rounds)?);
+        // Memory that the others have freed would be used again, and not be seen to grow.
+        let pair = Pair::start(testbed, &hosts, [&weft; 2], 3)?;
+        figures.extend(pair.know_many()?);
+        figures.extend(pair.flood(&weft)?);
+        run.publish(
+            "wireguard",
+            &report("A WireGuard interface under load", "", &figures),
+        )
+    }
 }
 
-/// Whether everything that was to be checked is well.
-fn measure(plan: &Plan) -> Outcome<bool> {
-    let missing = setup::ensure(setup::FOR_RACE);
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
-    }
-    let weft = vec![plan.bench.weft()?.into_os_string(), "wg".into()];
-    let stage = Stage::new(STAGE)?;
-    stage.add("one")?;
-    stage.add("two")?;
-    let near = ("one", "eth0", "192.168.88.1/24");
-    stage.cable(near, ("two", "eth0", "192.168.88.2/24"))?;
-    if plan.minutes > 0 {
-        let other = std::env::var_os(OTHER).map(|program| vec![program]);
-        let programs = [&weft[..], other.as_ref().unwrap_or(&weft)];
-        let pair = Pair::start(&stage, programs, ("long", 1))?;
-        let findings = pair.endure(plan.minutes, other.is_some())?;
-        let (text, reached) = report("long", &findings);
-        return plan.bench.finish("tunnels-long", &text, reached);
-    }
-    let pair = Pair::start(&stage, [&weft; 2], ("weft", 1))?;
-    let mut findings = vec![pair.lose()?];
-    findings.push(pair.compare_memory()?);
-    findings.extend(pair.look_up()?);
-    // Memory that the others have freed would be used again, and not be seen to grow.
-    let pair = Pair::start(&stage, [&weft; 2], ("fresh", 3))?;
-    findings.extend(pair.know_many()?);
-    findings.extend(pair.bear_strangers(&weft)?);
-    let (text, reached) = report("", &findings);
-    plan.bench.finish("tunnels", &text, reached)
-}
-
-/// Text for the document, and whether the goals were reached.
-fn report(kind: &str, findings: &[Finding]) -> (String, bool) {
-    let (title, option) = match kind {
-        "long" => ("New keys all the time", " --minutes N"),
-        _ => ("What an interface of WireGuard bears", ""),
-    };
-    let (table, is_reached) = table(findings);
-    let text = format!(
-        "## {title}\n\nWritten by `cargo xtask tunnels{option} --write`: two interfaces on one machine, {}.\n\n{table}",
+fn report(title: &str, option: &str, figures: &[Figure]) -> String {
+    format!(
+        "## {title}\n\nWritten by `cargo xtask bench wireguard{option} --write`: two interfaces on one machine, {}.\n\n{}",
         document::machine(),
-    );
-    (text, is_reached)
+        table(figures),
+    )
 }
 
 /// Two interfaces that know each other.
-struct Pair<'s> {
-    stage: &'s Stage,
-    /// Of the hosts `one` and `two`.
+struct Pair<'a> {
+    testbed: &'a Testbed,
+    hosts: &'a [Host; 2],
+    /// Of the interfaces.
     names: [String; 2],
-    /// What they are called by others.
+    /// Their public keys.
     keys: [String; 2],
     /// Of their addresses: `10.9.N.1` and `10.9.N.2`.
     net: u8,
 }
 
-const HOSTS: [&str; 2] = ["one", "two"];
-
-impl<'s> Pair<'s> {
-    /// The program of each end takes the name of an interface; all names begin with `prefix`.
+impl<'a> Pair<'a> {
+    /// The program of each end takes the name of an interface.
     fn start(
-        stage: &'s Stage,
-        programs: [&[OsString]; 2],
-        (prefix, net): (&str, u8),
+        testbed: &'a Testbed,
+        hosts: &'a [Host; 2],
+        programs: [&[&OsStr]; 2],
+        net: u8,
     ) -> Outcome<Self> {
-        let secrets = [genkey()?, genkey()?];
-        let public = |secret: &String| {
-            let mut shell = Command::new("sh");
-            run(shell
-                .args(["-c", "echo \"$KEY\" | wg pubkey"])
-                .env("KEY", secret))
-        };
-        let keys = [public(&secrets[0])?, public(&secrets[1])?];
+        let keys = [KeyPair::generate()?, KeyPair::generate()?];
         let pair = Self {
-            stage,
-            names: [1, 2].map(|number| format!("{prefix}tunnel{number}")),
-            keys: keys.map(|key| key.trim().to_owned()),
+            testbed,
+            hosts,
+            names: [1, 2].map(|number| format!("{TESTBED}{net}_{number}")),
+            keys: keys.each_ref().map(|key| key.public.clone()),
             net,
         };
-        for (at, secret) in secrets.iter().enumerate() {
-            let (host, name) = (HOSTS[at], &pair.names[at]);
-            serve(stage, host, programs[at], name)?;
+        for (at, key) in keys.iter().enumerate() {
+            let (host, name) = (&hosts[at], &pair.names[at]);
+            serve(host, programs[at], name, |command| command)?;
             let port = 51_820 + u16::from(net);
-            let script = format!(
-                "echo \"$KEY\" | wg set {name} private-key /dev/stdin listen-port {port} peer {} \
-                 allowed-ips 10.9.{net}.0/24 endpoint 192.168.88.{}:{port} && \
-                 ip address add 10.9.{net}.{}/24 dev {name} && ip link set {name} up",
+            let settings = format!(
+                "listen-port {port} peer {} allowed-ips 10.9.{net}.0/24 endpoint 192.168.88.{}:{port}",
                 pair.keys[1 - at],
                 2 - at,
-                at + 1,
             );
-            let mut shell = stage.command(host, "sh");
-            run(shell.args(["-c", &script]).env("KEY", secret))?;
+            key.configure(host, name, &settings)?;
+            let address = format!("{}/24", pair.address(at));
+            host.namespace
+                .try_ip(&["address", "add", &address, "dev", name])?;
+            host.namespace.try_ip(&["link", "set", name, "up"])?;
         }
         pair.answer()?;
         Ok(pair)
+    }
+
+    /// A program that will run on the host of an end.
+    fn command(&self, end: usize, program: &str) -> Command {
+        self.hosts[end].namespace.command(program)
     }
 
     fn address(&self, end: usize) -> String {
@@ -180,9 +166,8 @@ impl<'s> Pair<'s> {
     /// Seconds until there is an answer.
     fn answer(&self) -> Outcome<f64> {
         let time = Stopwatch::start();
-        wait_for("an answer through WireGuard", LIMIT, || {
-            let mut ping = self.stage.command("one", "ping");
-            run(ping.args(["-n", "-c", "1", "-W", "1", &self.address(1)]))
+        try_for("an answer through WireGuard", LIMIT, || {
+            try_ping(&self.hosts[0].namespace, &self.address(1))
         })?;
         Ok(time.elapsed().as_secs_f64())
     }
@@ -193,24 +178,22 @@ impl<'s> Pair<'s> {
 
     /// The process that serves an end.
     fn pid(&self, end: usize) -> Outcome<u32> {
-        let mut pids = self.stage.pids(HOSTS[end]).into_iter();
-        let serves = |pid: &u32| {
-            let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let mut words = words.split(|byte| *byte == 0);
-            words.any(|word| word == self.names[end].as_bytes())
-        };
-        Ok(pids.find(serves).ok_or("nobody serves the interface")?)
+        let mut processes = self.hosts[end].processes().into_iter();
+        let serving =
+            processes.find(|(_, line)| line.split(' ').any(|word| word == self.names[end]));
+        let (pid, _) = serving.ok_or("no process serves the interface")?;
+        Ok(pid.cast_unsigned())
     }
 
     /// Gbit/s of one TCP stream.
     fn stream(&self, seconds: u64) -> Outcome<f64> {
         let address = self.address(1);
-        let server = start(self.stage.command("two", "iperf3").args(["-s", "-1"]))?;
-        let said = wait_for("iperf3", LIMIT, || {
-            let mut client = self.stage.command("one", "iperf3");
-            run(client.args(["-f", "m", "-c", &address, "-t", &seconds.to_string()]))
+        let server = start(self.command(1, "iperf3").args(["-s", "-1"]))?;
+        let said = try_for("iperf3", LIMIT, || {
+            let mut client = self.command(0, "iperf3");
+            output(client.args(["-f", "m", "-c", &address, "-t", &seconds.to_string()]))
         })?;
-        finish_started(server, "iperf3")?;
+        finish(server, "iperf3")?;
         let line = said.lines().find(|line| line.ends_with("receiver"));
         let rate = line.and_then(|line| line.split(" Mbits/sec").next()?.split(' ').next_back());
         let rate: Option<f64> = rate.and_then(|rate| rate.parse().ok());
@@ -219,41 +202,40 @@ impl<'s> Pair<'s> {
     }
 
     /// Datagrams at a steady rate.
-    fn lose(&self) -> Outcome<Finding> {
+    fn lose(&self) -> Outcome<Figure> {
         let address = self.address(1);
-        let count = start(&mut self.stage.traffic("two", &["count", &address]))?;
+        let count = start(&mut generator::command(
+            &self.hosts[1].namespace,
+            &["count", &address],
+        ))?;
         let load = ["datagrams", &address, "1", DATAGRAM_BYTES, RATE, "10000"];
-        let sent = run(&mut self.stage.traffic("one", &load))?;
-        let heard = finish_started(count, "the receiver of datagrams")?;
-        let first = |said: &str| {
-            said.split(' ')
-                .next()
-                .and_then(|word| word.parse::<f64>().ok())
-        };
-        let (sent, heard) = first(&sent).zip(first(&heard)).ok_or("no numbers")?;
+        let sent = output(&mut generator::command(&self.hosts[0].namespace, &load))?;
+        let heard = finish(count, "the receiver of datagrams")?;
+        let ([sent, _], [heard, _, _, _]) =
+            (generator::numbers(&sent)?, generator::numbers(&heard)?);
         let what = format!("{RATE} datagrams of {DATAGRAM_BYTES} bytes per second: lost");
-        Ok(finding(what, (1.0 - heard / sent) * 100.0, 1.0, "%"))
+        Ok(figure(what, (1.0 - heard / sent) * 100.0, "%"))
     }
 
     /// Gives an end what `wg addconf` takes; how long that took, seconds.
     fn configure(&self, end: usize, text: &str) -> Outcome<f64> {
-        let file = self.stage.directory().join("configuration");
+        let file = self.testbed.directory().join("configuration");
         fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;
-        let mut wg = self.stage.command(HOSTS[end], "wg");
+        let mut wg = self.command(end, "wg");
         let time = Stopwatch::start();
-        run(wg.args(["addconf", &self.names[end]]).arg(file))?;
+        output(wg.args(["addconf", &self.names[end]]).arg(file))?;
         Ok(time.elapsed().as_secs_f64())
     }
 
     /// Both ends have many allowed addresses, and then few again.
-    fn look_up(&self) -> Outcome<Vec<Finding>> {
+    fn look_up(&self, rounds: u64) -> Outcome<Figure> {
         let mut many = String::new();
         for number in 0..ALLOWED_IPS {
             let [_, _, high, low] = number.to_be_bytes();
             let _ = writeln!(many, "AllowedIPs = 10.20.{high}.{low}/32");
         }
         let mut ratios = Vec::new();
-        for round in 0..ROUNDS {
+        for round in 0..rounds as usize {
             let mut rates = [0.0; 2];
             // Each goes first in every other round.
             for turn in [round % 2, (round + 1) % 2] {
@@ -268,28 +250,33 @@ impl<'s> Pair<'s> {
             println!("few and many allowed addresses: {rates:.2?} Gbit/s");
             ratios.push(1.0 - rates[1] / rates[0]);
         }
-        let (_, slower, _) = summary(ratios.into_iter());
+        let slower = Summary::of(ratios)
+            .expect("there is at least one round")
+            .median;
         let what = format!("{ALLOWED_IPS} allowed addresses: a stream slower by");
-        Ok(vec![finding(what, slower.max(0.0) * 100.0, 10.0, "%")])
+        Ok(figure(what, slower.max(0.0) * 100.0, "%"))
     }
 
-    fn compare_memory(&self) -> Outcome<Finding> {
+    /// Memory after a stream, and its share of wireguard-go's if that is given.
+    fn compare_memory(&self, other: Option<&[&OsStr]>) -> Outcome<Vec<Figure>> {
         self.stream(5)?;
         let ours = self.resident_mb(1)?;
-        let what = format!("memory after streams ({ours:.1} MB), share of wireguard-go's");
-        let Some(program) = std::env::var_os(OTHER) else {
-            println!("NOT COMPARED: the memory of wireguard-go; set {OTHER} to its program");
-            return Ok(finding(what, f64::INFINITY, 10.0, "%"));
-        };
-        let other = Pair::start(self.stage, [std::slice::from_ref(&program); 2], ("go", 2))?;
-        other.stream(5)?;
-        let theirs = other.resident_mb(1)?;
-        println!("memory after streams: {ours:.1} MB, wireguard-go {theirs:.1} MB");
-        Ok(finding(what, ours / theirs * 100.0, 10.0, "%"))
+        let mut figures = vec![figure("memory after streams".to_owned(), ours, "MB")];
+        if let Some(program) = other {
+            let other = Pair::start(self.testbed, self.hosts, [program; 2], 2)?;
+            other.stream(5)?;
+            let share = ours / other.resident_mb(1)? * 100.0;
+            figures.push(figure(
+                "that as a share of wireguard-go's".to_owned(),
+                share,
+                "%",
+            ));
+        }
+        Ok(figures)
     }
 
     /// A thousand more peers.
-    fn know_many(&self) -> Outcome<Vec<Finding>> {
+    fn know_many(&self) -> Outcome<Vec<Figure>> {
         let mut many = String::new();
         for number in 0..PEERS {
             // Any 32 bytes are a public key.
@@ -304,35 +291,37 @@ impl<'s> Pair<'s> {
         let seconds = self.configure(1, &many)?;
         let each = (self.resident_mb(1)? - before) * 1024.0 / PEERS as f64;
         Ok(vec![
-            finding(format!("{PEERS} peers configured after"), seconds, 1.0, "s"),
-            finding("memory of a peer".to_owned(), each, 10.0, "KB"),
+            figure(format!("{PEERS} peers configured after"), seconds, "s"),
+            figure("memory of a peer".to_owned(), each, "KB"),
         ])
     }
 
     /// A peer that has no keys yet connects while strangers begin handshakes.
-    fn bear_strangers(&self, program: &[OsString]) -> Outcome<Vec<Finding>> {
-        let stage = self.stage;
-        stage.add("stranger")?;
-        let near = ("stranger", "eth0", "192.168.89.1/24");
-        stage.cable(near, ("two", "eth1", "192.168.89.2/24"))?;
+    fn flood(&self, program: &[&OsStr]) -> Outcome<Vec<Figure>> {
+        let (stranger, two) = (self.testbed.host("stranger", 3)?, &self.hosts[1]);
+        cable((&stranger, "192.168.89.1/24"), (two, "192.168.89.2/24"))?;
         let crowd = "10.64.0.0/12";
-        stage.ip("stranger", &["route", "add", "local", crowd, "dev", "lo"])?;
-        stage.ip("two", &["route", "add", crowd, "via", "192.168.89.1"])?;
-        serve(stage, "stranger", program, "weftstranger")?;
-        let script = format!(
-            "wg genkey | wg set weftstranger private-key /dev/stdin peer {} endpoint 127.0.0.1:7200 \
-             persistent-keepalive 1 && ip link set weftstranger up",
+        stranger
+            .namespace
+            .try_ip(&["route", "add", "local", crowd, "dev", "lo"])?;
+        two.namespace
+            .try_ip(&["route", "add", crowd, "via", "192.168.89.1"])?;
+        let name = format!("{TESTBED}_flood");
+        serve(&stranger, program, &name, |command| command)?;
+        let peer = format!(
+            "peer {} endpoint 127.0.0.1:7200 persistent-keepalive 1",
             self.keys[1]
         );
-        run(stage.command("stranger", "sh").args(["-c", &script]))?;
+        KeyPair::generate()?.configure(&stranger, &name, &peer)?;
+        stranger.namespace.try_ip(&["link", "set", &name, "up"])?;
         let before = self.resident_mb(1)?;
-        let mut findings = Vec::new();
+        let mut figures = Vec::new();
         let to = format!("192.168.89.2:{}", 51_820 + u16::from(self.net));
-        let (pid, mut slowest, mut cores) = (self.pid(1)?, f64::INFINITY, 0.0_f64);
+        let (pid, mut cores) = (self.pid(1)?, 0.0_f64);
         for (kind, who, seconds) in STRANGERS {
             let (time, spent) = (Stopwatch::start(), cpu_seconds(pid)?);
-            let flood = ["strangers", &to, kind, seconds];
-            let mut flood = start(&mut stage.traffic("stranger", &flood))?;
+            let flood = ["handshakes", &to, kind, seconds];
+            let mut flood = start(&mut generator::command(&stranger.namespace, &flood))?;
             thread::sleep(Duration::from_secs(7));
             for end in [0, 1] {
                 self.forget(end)?;
@@ -345,28 +334,20 @@ impl<'s> Pair<'s> {
                     "a peer did not connect until the flood of {who} ended"
                 ));
             }
-            let rate = finish_started(flood, "the strangers")?;
+            let rate = finish(flood, "the handshake flood")?;
             cores = cores.max((cpu_seconds(pid)? - spent) / time.elapsed().as_secs_f64());
-            slowest = slowest.min(rate.trim().parse().unwrap_or(0.0));
             let what = format!(
                 "{} handshakes per second begun by {who}: a peer connects after",
                 rate.trim()
             );
-            findings.push(finding(what, connected, 20.0, "s"));
+            figures.push(figure(what, connected, "s"));
             let what = "and one whose address is not known, after".to_owned();
-            findings.push(finding(what, unknown, 60.0, "s"));
+            figures.push(figure(what, unknown, "s"));
         }
-        let what = format!("the slowest flood stayed below {FLOOD_RATE} per second by");
-        findings.push(finding(what, (FLOOD_RATE - slowest).max(0.0), 0.0, "/s"));
-        findings.push(finding(
-            "CPU of the costliest".to_owned(),
-            cores,
-            FLOOD_CORES,
-            "cores",
-        ));
+        figures.push(figure("CPU of the costliest".to_owned(), cores, "cores"));
         let more = self.resident_mb(1)? - before;
-        findings.push(finding("memory all that cost".to_owned(), more, 10.0, "MB"));
-        Ok(findings)
+        figures.push(figure("memory all that cost".to_owned(), more, "MB"));
+        Ok(figures)
     }
 
     /// The second end no longer knows where the first is, so keeps no room for it; the first has neither keys nor a cookie.
@@ -387,21 +368,21 @@ impl<'s> Pair<'s> {
             let port = 51_820 + u16::from(net);
             let _ = write!(script, " endpoint 192.168.88.{}:{port}", 2 - end);
         }
-        run(self.stage.command(HOSTS[end], "sh").args(["-c", &script])).map(drop)
+        output(self.command(end, "sh").args(["-c", &script])).map(drop)
     }
 
     /// An end that is Weft forgets all keys; wireguard-go keeps them while its link is down.
     fn forget(&self, end: usize) -> Outcome<()> {
-        let name = &self.names[end];
-        self.stage.ip(HOSTS[end], &["link", "set", name, "down"])?;
+        let (namespace, name) = (&self.hosts[end].namespace, &self.names[end]);
+        namespace.try_ip(&["link", "set", name, "down"])?;
         thread::sleep(Duration::from_millis(100));
-        self.stage.ip(HOSTS[end], &["link", "set", name, "up"])
+        namespace.try_ip(&["link", "set", name, "up"]).map(drop)
     }
 
     /// When the first end last shook hands, as `wg` prints it: in whole seconds.
     fn latest_handshake(&self) -> Outcome<String> {
-        let mut wg = self.stage.command("one", "wg");
-        run(wg.args(["show", &self.names[0], "latest-handshakes"]))
+        let mut wg = self.command(0, "wg");
+        output(wg.args(["show", &self.names[0], "latest-handshakes"]))
     }
 
     /// Whether that is no longer `old`, in time. Says so unless it is at once.
@@ -410,7 +391,7 @@ impl<'s> Pair<'s> {
             return Ok(true);
         }
         let time = Stopwatch::start();
-        let shown = wait_for("a new handshake", SHOWN_WITHIN, || {
+        let shown = try_for("a new handshake", SHOWN_WITHIN, || {
             let is_new = self.latest_handshake()? != old;
             is_new.then_some(()).ok_or_else(|| old.to_owned())
         });
@@ -422,18 +403,18 @@ impl<'s> Pair<'s> {
     }
 
     /// Streams both ways for long, while the ends lose their keys in turn. `is_mixed`: the second is wireguard-go.
-    fn endure(&self, minutes: u64, is_mixed: bool) -> Outcome<Vec<Finding>> {
+    fn endure(&self, minutes: u64, is_mixed: bool) -> Outcome<Vec<Figure>> {
         // Buffers take memory when they are first filled.
         self.stream(2)?;
         // Nobody reads what it says until it ends, and what waits for that is less than an hour's.
         let silent = ["-s", "-1", "--logfile", "/dev/null"];
-        let server = start(self.stage.command("two", "iperf3").args(silent))?;
+        let server = start(self.command(1, "iperf3").args(silent))?;
         thread::sleep(Duration::from_secs(1));
         let seconds = (minutes * 60).to_string();
         let address = self.address(1);
-        let mut client = self.stage.command("one", "iperf3");
+        let mut client = self.command(0, "iperf3");
         client.args(["-c", &address, "--bidir", "-b", "20M", "-t", &seconds]);
-        let log = fs::File::create(self.stage.directory().join("iperf3"));
+        let log = fs::File::create(self.testbed.directory().join("iperf3"));
         client.stdout(log.map_err(|error| error.to_string())?);
         client.stderr(Stdio::piped());
         let mut client = client.spawn().map_err(|error| error.to_string())?;
@@ -464,8 +445,8 @@ impl<'s> Pair<'s> {
                 missing += 1;
             }
         }
-        finish_started(client, "iperf3")?;
-        finish_started(server, "iperf3")?;
+        finish(client, "iperf3")?;
+        finish(server, "iperf3")?;
         let more = [0, 1].map(|end| after[end] - before[end]);
         let (more, with) = if is_mixed {
             (more[0], " with wireguard-go")
@@ -474,17 +455,11 @@ impl<'s> Pair<'s> {
         };
         let what = format!("{minutes} minutes{with}, keys lost {keys} times");
         Ok(vec![
-            finding(
-                format!("{what}: longest wait for an answer"),
-                longest,
-                20.0,
-                "s",
-            ),
-            finding(format!("{what}: more memory"), more, 1.0, "MB"),
-            finding(
+            figure(format!("{what}: longest wait for an answer"), longest, "s"),
+            figure(format!("{what}: more memory"), more, "MB"),
+            figure(
                 format!("{what}: no new handshake"),
                 f64::from(missing),
-                0.0,
                 "times",
             ),
         ])
@@ -492,17 +467,55 @@ impl<'s> Pair<'s> {
 }
 
 fn genkey() -> Outcome<String> {
-    let key = run(Command::new("wg").arg("genkey"))?;
+    let key = output(Command::new("wg").arg("genkey"))?;
     Ok(key.trim().to_owned())
 }
 
-/// Starts a program that serves an interface and goes on in the background.
-fn serve(stage: &Stage, host: &str, program: &[OsString], name: &str) -> Outcome<()> {
-    let mut serve = stage.command(host, "env");
-    serve.args(program).arg(name);
+/// The keys of a WireGuard interface.
+pub(crate) struct KeyPair {
+    secret: String,
+    pub(crate) public: String,
+}
+
+impl KeyPair {
+    pub(crate) fn generate() -> Outcome<Self> {
+        let secret = genkey()?;
+        let mut shell = Command::new("sh");
+        let public = output(
+            shell
+                .args(["-c", "echo \"$KEY\" | wg pubkey"])
+                .env("KEY", &secret),
+        )?;
+        let public = public.trim().to_owned();
+        Ok(Self { secret, public })
+    }
+
+    /// Gives an interface these keys and further arguments of `wg set`.
+    pub(crate) fn configure(&self, host: &Host, name: &str, settings: &str) -> Outcome<()> {
+        let script = format!("echo \"$KEY\" | wg set {name} private-key /dev/stdin {settings}");
+        let mut shell = host.namespace.command("sh");
+        output(shell.args(["-c", &script]).env("KEY", &self.secret)).map(drop)
+    }
+}
+
+/// Starts a program that serves an interface and goes on in the background. `around` may wrap its command.
+///
+/// The name must begin with that of the testbed, by which the guard finds the interface's socket.
+pub(crate) fn serve(
+    host: &Host,
+    program: &[&OsStr],
+    name: &str,
+    around: impl FnOnce(Command) -> Command,
+) -> Outcome<()> {
+    let mut serve = host.namespace.command("env");
+    // Some want to become the user who called `sudo`, and fail without one.
+    serve.args(program).arg(name).env("WG_SUDO", "true");
     // It may keep what it was given to write to.
-    serve.stdout(Stdio::null()).stderr(Stdio::null());
-    let served = serve.status().map_err(|error| format!("{name}: {error}"))?;
-    let failed = || format!("{} does not serve {name}", program[0].display());
+    let served = around(serve)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
+    let served = served.map_err(|error| format!("{name}: {error}"))?;
+    let failed = || format!("{} could not create {name}: {served}", program[0].display());
     served.success().then_some(()).ok_or_else(failed)
 }

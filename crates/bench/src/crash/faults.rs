@@ -1,15 +1,19 @@
 //! The faults of the crash loop, and how long it takes until all is well again.
 
 use std::fmt;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
-use super::host::{Host, kill};
-use super::probe::uptime_secs;
+use lab::Outcome;
+use lab::chance::Chance;
+use lab::generator::probe::uptime_secs;
+use lab::namespace::Namespace;
+use lab::patience::try_for;
+use lab::program::{finish, start};
+
+use super::host::{Member, kill};
 use super::{GUEST, LIMIT, TALKERS, Talk, ping};
-use crate::chance::Chance;
-use crate::stage::{Outcome, finish_started, run, wait_for};
 
 /// A daemon is starting up for at most so long.
 const START_UP: Duration = Duration::from_secs(2);
@@ -22,7 +26,7 @@ const NOBODY: &str = "192.168.77.99";
 
 /// Makes faults.
 pub(super) struct Faults<'a> {
-    hosts: &'a [Host<'a>],
+    hosts: &'a [Member],
     talk: &'a Talk,
     pub(super) chance: Chance,
     /// Processes ended so far.
@@ -86,7 +90,7 @@ enum Order {
 }
 
 impl<'a> Faults<'a> {
-    pub(super) fn new(hosts: &'a [Host<'a>], talk: &'a Talk, seed: u64) -> Self {
+    pub(super) fn new(hosts: &'a [Member], talk: &'a Talk, seed: u64) -> Self {
         Self {
             hosts,
             talk,
@@ -116,7 +120,7 @@ impl<'a> Faults<'a> {
         self.kill_daemon(index)?;
         Ok(Fault {
             kind: "killed",
-            what: format!("{} killed", self.hosts[index].name),
+            what: format!("{} killed", self.hosts[index].name()),
             struck: vec![index],
             first_secs,
         })
@@ -132,7 +136,7 @@ impl<'a> Faults<'a> {
             kind: "killed again at start-up",
             what: format!(
                 "{} killed, and again {wait:.2?} after its start",
-                self.hosts[index].name
+                self.hosts[index].name()
             ),
             struck: vec![index],
             first_secs,
@@ -143,33 +147,30 @@ impl<'a> Faults<'a> {
         let order = [Order::Attach, Order::Connect, Order::Expose][self.chance.index(3)];
         let on = !self.is_given(index, order);
         let arguments = self.words(index, order, on);
-        let mut command = self.hosts[index].weft(&words(&arguments));
-        let child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .map_err(|error| format!("weft {arguments:?}: {error}"))?;
+        let child = start(self.hosts[index].host.command().args(&arguments))?;
         thread::sleep(self.chance.time(COMMAND));
         let first_secs = uptime_secs();
         self.kill_daemon(index)?;
-        let done = finish_started(child, "it").is_ok();
+        let done = finish(child, "it").is_ok();
         // What the command said it did has to be so now, though the daemon died.
         if done {
             self.expect(index, order, on, "after a command that succeeded");
         }
         // And given again, it has to work; what is detached already is not found.
         let host = &self.hosts[index];
-        let what = format!("weft {arguments:?} on {}", host.name);
-        wait_for(&what, LIMIT, || match host.run(&words(&arguments)) {
-            Err(error) if on || !error.contains("is not attached") => Err(error),
-            Ok(_) | Err(_) => Ok(()),
+        let what = format!("weft {arguments:?} on {}", host.name());
+        try_for(&what, LIMIT, || {
+            match host.host.try_weft(&words(&arguments)) {
+                Err(error) if on || !error.contains("is not attached") => Err(error),
+                Ok(_) | Err(_) => Ok(()),
+            }
         })?;
         self.expect(index, order, on, "after the command was given again");
         *self.given_mut(index, order) = on;
         let outcome = if done { "after" } else { "under" };
         Ok(Fault {
             kind: "killed under a command",
-            what: format!("{} killed {outcome} {}", host.name, arguments[0]),
+            what: format!("{} killed {outcome} {}", host.name(), arguments[0]),
             struck: vec![index],
             first_secs,
         })
@@ -184,7 +185,7 @@ impl<'a> Faults<'a> {
         let first_secs = uptime_secs();
         let polite = self.chance.below(2) == 0;
         if polite {
-            host.run(&["stop"])?;
+            host.host.try_weft(&["stop"])?;
         } else {
             let orphan = host.daemon().ok_or_else(|| host.story())?;
             kill(orphan.pid);
@@ -200,7 +201,10 @@ impl<'a> Faults<'a> {
         };
         Ok(Fault {
             kind: "lost the supervisor",
-            what: format!("{} lost its supervisor, was {then} and launched", host.name),
+            what: format!(
+                "{} lost its supervisor, was {then} and launched",
+                host.name()
+            ),
             struck: vec![index],
             first_secs,
         })
@@ -214,40 +218,32 @@ impl<'a> Faults<'a> {
             self.kills += 1;
         }
         host.wait_empty()?;
-        let mut command = host.launch_command();
-        let launch = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
-        let launch: Child = launch.map_err(|error| format!("weft launch: {error}"))?;
+        let launch = start(&mut host.launch_command())?;
         let wait = self.chance.time(Duration::from_millis(300));
         thread::sleep(wait);
-        let victim = match self.chance.below(3) {
-            0 => host.supervisor(),
-            _ => host.daemon(),
+        let (role, victim) = match self.chance.below(3) {
+            0 => ("its supervisor", host.supervisor()),
+            _ => ("its daemon", host.daemon()),
         };
         if let Some(victim) = &victim {
             kill(victim.pid);
             self.kills += 1;
         }
-        let launched = finish_started(launch, "weft launch").is_ok();
+        let launched = finish(launch, "weft launch").is_ok();
         if host.supervisor().is_none() {
             // Whatever is left is in the way of nobody.
-            host.run(&["stop"])?;
+            host.host.try_weft(&["stop"])?;
             host.wait_empty()?;
             host.launch()?;
         }
         self.given[index].connected = false;
-        let victim = victim.map_or_else(
-            || "nobody".to_owned(),
-            |victim| format!("{:?}", victim.role),
-        );
+        let victim = victim.map_or("no process", |_| role);
         let result = if launched { "succeeded" } else { "failed" };
         Ok(Fault {
             kind: "killed in a launch",
             what: format!(
-                "{} lost its {victim} {wait:.2?} into a launch that {result}",
-                host.name
+                "{} lost {victim} {wait:.2?} into a launch that {result}",
+                host.name()
             ),
             struck: vec![index],
             first_secs,
@@ -269,7 +265,8 @@ impl<'a> Faults<'a> {
             kind: "two killed at once",
             what: format!(
                 "{} and {} killed",
-                self.hosts[index].name, self.hosts[other].name
+                self.hosts[index].name(),
+                self.hosts[other].name()
             ),
             struck: vec![index, other],
             first_secs,
@@ -290,31 +287,31 @@ impl<'a> Faults<'a> {
         let count = self.hosts.len();
         let (mut back_secs, mut outage_secs) = (0.0_f64, 0.0_f64);
         let mut slowest = String::new();
-        for (from, probe) in self.talk.cross.iter().enumerate() {
+        for (from, (name, probe)) in self.talk.cross.iter().enumerate() {
             let ends = [from, (from + 1) % count];
             if !ends.iter().any(|end| fault.struck.contains(end)) {
                 continue;
             }
-            let first = wait_for(&format!("packets {}", probe.name), LIMIT, || {
+            let first = try_for(&format!("packets {name}"), LIMIT, || {
                 let started = self.started_secs(ends)?;
-                let first = probe.heard(|heard| heard.first_after(started));
+                let first = probe.read(|heard| heard.first_after(started));
                 let stories = || ends.map(|end| self.hosts[end].story()).join("\n");
                 first.map(|first| (first, started)).ok_or_else(stories)
             });
             let (first, started) = first?;
             if first - started > back_secs {
-                slowest.clone_from(&probe.name);
+                slowest.clone_from(name);
             }
             back_secs = back_secs.max(first - started);
             outage_secs = outage_secs.max(first - fault.first_secs);
         }
-        for probe in &self.talk.same_host {
+        for (name, probe) in &self.talk.same_host {
             let now = uptime_secs();
             if probe
-                .heard(|heard| heard.first_after(now - SILENT_SECS))
+                .read(|heard| heard.first_after(now - SILENT_SECS))
                 .is_none()
             {
-                let problem = format!("{} silent for {SILENT_SECS} s", probe.name);
+                let problem = format!("{name} silent for {SILENT_SECS} s");
                 self.problems.push(problem);
             }
         }
@@ -369,7 +366,7 @@ impl<'a> Faults<'a> {
             Order::Attach => {
                 words.push(format!("{}/12", host.container_address(GUEST)));
                 words.push("--netns".to_owned());
-                words.push(host.stage.full(&host.container(GUEST)));
+                words.push(host.container(GUEST).name().to_owned());
             }
             Order::Connect => words.push(NOBODY.to_owned()),
             Order::Expose => words.push(exposed_address(host)),
@@ -381,21 +378,19 @@ impl<'a> Faults<'a> {
     fn expect(&mut self, index: usize, order: Order, on: bool, when: &str) {
         let host = &self.hosts[index];
         let is_on = match order {
-            Order::Attach => {
-                let guest = host.stage.full(&host.container(GUEST));
-                holds(&guest, &host.container_address(GUEST))
-            }
-            Order::Connect => wait_for("targets", LIMIT, || {
-                host.run(&["status", "targets"])
+            Order::Attach => holds(host.container(GUEST), &host.container_address(GUEST)),
+            Order::Connect => try_for("targets", LIMIT, || {
+                host.host
+                    .try_weft(&["status", "targets"])
                     .map(|said| said.contains(NOBODY))
             }),
-            Order::Expose => holds(&host.stage.full(&host.name), &exposed_address(host)),
+            Order::Expose => holds(&host.host.namespace, &exposed_address(host)),
         };
         let reached = match order {
             Order::Attach if on => ping(host, GUEST, &host.container_address(TALKERS[0])),
             Order::Attach | Order::Connect | Order::Expose => Ok(()),
         };
-        let name = &host.name;
+        let name = host.name();
         let found = match (is_on, reached) {
             (Err(error), _) | (_, Err(error)) => error,
             (Ok(is_on), _) if is_on == on => return,
@@ -407,40 +402,40 @@ impl<'a> Faults<'a> {
 }
 
 /// Resets a host, each in another of the states it may be found in.
-pub(super) fn reset(host: &Host<'_>, chance: &mut Chance) -> Outcome<()> {
+pub(super) fn reset(host: &Member, chance: &mut Chance) -> Outcome<()> {
     match host.number {
-        1 => host.run(&["reset"]).map(drop)?,
+        1 => host.host.try_weft(&["reset"]).map(drop)?,
         2 => {
             for process in [host.supervisor(), host.daemon()].into_iter().flatten() {
                 kill(process.pid);
             }
-            let mut command = host.weft(&["reset", "--force"]);
+            let mut command = host.host.command();
+            command.args(["reset", "--force"]);
             let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
             let mut child = child.map_err(|error| format!("weft reset: {error}"))?;
             thread::sleep(chance.time(COMMAND));
             // Both fail only if it has ended.
             let _ = child.kill();
             let _ = child.wait();
-            host.run(&["reset", "--force"]).map(drop)?;
+            host.host.try_weft(&["reset", "--force"]).map(drop)?;
         }
         _ => {
             if let Some(daemon) = host.daemon() {
                 kill(daemon.pid);
             }
-            host.run(&["reset", "--force"]).map(drop)?;
+            host.host.try_weft(&["reset", "--force"]).map(drop)?;
         }
     }
     Ok(())
 }
 
-fn exposed_address(host: &Host<'_>) -> String {
+fn exposed_address(host: &Member) -> String {
     format!("{}/12", host.container_address(100))
 }
 
 /// Whether a namespace has an address.
-fn holds(space: &str, address: &str) -> Outcome<bool> {
-    let mut command = std::process::Command::new("ip");
-    let said = run(command.args(["-n", space, "-o", "addr"]))?;
+fn holds(namespace: &Namespace, address: &str) -> Outcome<bool> {
+    let said = namespace.try_ip(&["-o", "addr"])?;
     Ok(said.contains(&format!(" {address}")))
 }
 

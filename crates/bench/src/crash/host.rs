@@ -1,25 +1,29 @@
-//! A host of `crash` and `soak`: its cable, its daemon's processes, and what they answer.
+//! A host of `crash` and `soak`: its containers, and the processes of its daemon.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::probe::inside;
-use crate::stage::{Outcome, Stage, run, wait_for};
+use lab::host::Host;
+use lab::namespace::Namespace;
+use lab::patience::try_for;
+use lab::program::output;
+use lab::testbed::Testbed;
+use lab::{Outcome, control};
 
-/// All routers share it.
-pub(crate) const PASSWORD: &str = "crash-password-with-enough-letters";
-/// The kernel counts the start of processes in hundredths of seconds.
-const TICKS_PER_SECOND: f64 = 100.0;
+use crate::figures::TICKS_PER_SECOND;
+
+/// The underlay network; host N has the address `.N`.
+pub(crate) const UNDERLAY: &str = "192.168.77";
+const PASSWORD: &str = "crash-password-with-enough-letters";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A host that runs Weft.
-pub(crate) struct Host<'a> {
-    pub(crate) stage: &'a Stage,
-    weft: PathBuf,
-    pub(crate) name: String,
+/// A host with its containers and the peers it is launched with.
+pub(crate) struct Member {
+    pub(crate) host: Host,
     pub(crate) number: usize,
+    containers: Vec<Namespace>,
     /// Addresses given to `launch`.
     peers: Vec<String>,
 }
@@ -28,48 +32,49 @@ pub(crate) struct Host<'a> {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Process {
     pub(crate) pid: u32,
-    pub(crate) role: Role,
     /// Seconds since the machine started.
     pub(crate) started_secs: f64,
 }
 
-/// What a process is there for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
-    Daemon,
-    Supervisor,
-    Other,
-}
-
-impl<'a> Host<'a> {
-    pub(crate) fn new(stage: &'a Stage, weft: &Path, (name, number): (&str, usize)) -> Self {
-        Self {
-            stage,
-            weft: weft.to_owned(),
-            name: name.to_owned(),
+impl Member {
+    /// Creates the host and its containers, without a cable. `peers` are numbers of hosts.
+    pub(crate) fn new(
+        testbed: &Testbed,
+        (name, number): (&str, usize),
+        containers: usize,
+        peers: &[usize],
+    ) -> Outcome<Self> {
+        let host = testbed.host(name, number)?;
+        host.set_password(Some(PASSWORD));
+        let containers =
+            (1..=containers).map(|number| testbed.namespace(&format!("{name}{number}")));
+        Ok(Self {
+            host,
             number,
-            peers: Vec::new(),
-        }
+            containers: containers.collect::<Outcome<_>>()?,
+            peers: peers
+                .iter()
+                .map(|peer| format!("{UNDERLAY}.{peer}"))
+                .collect(),
+        })
     }
 
-    /// Which hosts it is launched with.
-    pub(crate) fn set_peers(&mut self, numbers: &[usize]) {
-        self.peers = numbers.iter().map(|number| underlay(*number)).collect();
+    pub(crate) fn name(&self) -> &str {
+        self.host.name()
     }
 
     /// Addresses it is launched with.
-    pub(crate) fn peers(&self) -> &[String] {
-        &self.peers
+    pub(crate) fn peers(&self) -> Vec<&str> {
+        self.peers.iter().map(String::as_str).collect()
     }
 
-    /// The name its daemon gets.
-    pub(crate) fn peer_name(&self) -> String {
-        format!("00:00:00:00:00:{:02x}", self.number)
+    pub(crate) fn containers(&self) -> &[Namespace] {
+        &self.containers
     }
 
-    /// A namespace of one of its containers.
-    pub(crate) fn container(&self, number: usize) -> String {
-        format!("{}{number}", self.name)
+    /// One of its containers, counted from 1.
+    pub(crate) fn container(&self, number: usize) -> &Namespace {
+        &self.containers[number - 1]
     }
 
     /// The address of one of its containers.
@@ -77,62 +82,44 @@ impl<'a> Host<'a> {
         format!("10.32.{}.{number}", self.number)
     }
 
-    /// The command line of Weft on this host.
-    pub(crate) fn weft(&self, arguments: &[&str]) -> Command {
-        self.stage.weft(&self.name, &self.weft, arguments)
-    }
-
-    /// Runs Weft's command line to its end.
-    pub(crate) fn run(&self, arguments: &[&str]) -> Outcome<String> {
-        run(&mut self.weft(arguments))
-    }
-
-    /// `weft launch`, with a name of its own: all hosts are one machine and would take the same.
+    /// `weft launch` with its peers.
     pub(crate) fn launch_command(&self) -> Command {
-        let mut command = self.weft(&["launch", "--nickname", &self.name]);
-        command
-            .args(["--name", &self.peer_name()])
-            .args(&self.peers);
-        command.env("WEAVE_PASSWORD", PASSWORD);
-        command
+        self.host.launch_command(&self.peers())
     }
 
     pub(crate) fn launch(&self) -> Outcome<()> {
-        run(&mut self.launch_command()).map(drop)
+        output(&mut self.launch_command()).map(drop)
     }
 
     /// Attaches one of its containers.
     pub(crate) fn attach(&self, number: usize) -> Outcome<()> {
         let address = format!("{}/12", self.container_address(number));
-        let space = self.stage.full(&self.container(number));
-        self.run(&["attach", &address, "--netns", &space]).map(drop)
+        let container = self.container(number).name();
+        self.host
+            .try_weft(&["attach", &address, "--netns", container])
+            .map(drop)
     }
 
     /// The processes in its namespace; those that have ended are not among them.
-    pub(crate) fn processes(&self) -> Vec<Process> {
-        let pids = self.stage.pids(&self.name);
-        pids.into_iter().filter_map(Process::read).collect()
+    pub(crate) fn processes(&self) -> Vec<(i32, String)> {
+        let mut processes = self.host.processes();
+        processes.retain(|(pid, _)| Process::read(*pid).is_some());
+        processes
     }
 
     /// The daemon, if one runs.
     pub(crate) fn daemon(&self) -> Option<Process> {
-        self.find(Role::Daemon)
+        Process::read(self.host.daemon_pid()?)
     }
 
     /// The process that would start another daemon, if one runs.
     pub(crate) fn supervisor(&self) -> Option<Process> {
-        self.find(Role::Supervisor)
-    }
-
-    fn find(&self, role: Role) -> Option<Process> {
-        self.processes()
-            .into_iter()
-            .find(|process| process.role == role)
+        Process::read(self.host.supervisor_pid()?)
     }
 
     /// Waits for a daemon that is not `old`.
     pub(crate) fn wait_daemon(&self, old: Option<u32>) -> Outcome<Process> {
-        wait_for(&format!("a daemon on {}", self.name), LIMIT, || {
+        try_for(&format!("a daemon on {}", self.name()), LIMIT, || {
             self.daemon()
                 .filter(|daemon| Some(daemon.pid) != old)
                 .ok_or_else(|| self.story())
@@ -141,8 +128,8 @@ impl<'a> Host<'a> {
 
     /// Waits until nothing runs here.
     pub(crate) fn wait_empty(&self) -> Outcome<()> {
-        wait_for(
-            &format!("the processes on {} to end", self.name),
+        try_for(
+            &format!("the processes on {} to end", self.name()),
             LIMIT,
             || {
                 let left = self.processes();
@@ -155,63 +142,26 @@ impl<'a> Host<'a> {
         )
     }
 
-    /// `status connections`, asked as any router is asked.
+    /// `status connections` by HTTP, which Weft and Weave Net both serve.
     pub(crate) fn connections(&self) -> Outcome<String> {
-        connections(self.stage, &self.name)
+        let response = self
+            .host
+            .namespace
+            .within(|| control::request("GET", "/status/connections"))?;
+        match response.status {
+            200 => Ok(response.body),
+            status => Err(format!("HTTP status {status}: {}", response.body)),
+        }
     }
 
-    /// Status and the end of the log.
+    /// Status, the end of the logs, and the processes.
     pub(crate) fn story(&self) -> String {
-        let status = self.connections().unwrap_or_else(|error| error);
-        let log = self.stage.directory().join(&self.name).join("run/weft.log");
-        let log = fs::read(log).map(|bytes| crate::stage::text(&bytes));
-        let log = log.unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        let tail = lines[lines.len().saturating_sub(30)..].join("\n");
-        let processes = self.processes();
-        format!("host {}\n{processes:?}\n{status}\n{tail}\n", self.name)
+        format!("{}{:?}\n", self.host.story(), self.processes())
     }
-}
-
-/// `status connections` of a router, Weft or not.
-pub(crate) fn connections(stage: &Stage, host: &str) -> Outcome<String> {
-    let request = ["get", "127.0.0.1:6784", "/status/connections"];
-    run(&mut inside(stage, host, &request))
-}
-
-/// How many of the lines are of connections that work.
-pub(crate) fn established(connections: &str) -> usize {
-    let state = |line: &str| line.split_whitespace().nth(2) == Some("established");
-    connections.lines().filter(|line| state(line)).count()
-}
-
-/// The address of a host on the cable.
-pub(crate) fn underlay(number: usize) -> String {
-    format!("192.168.77.{number}")
-}
-
-/// Lays the switch that all hosts are plugged into.
-pub(crate) fn lay_switch(stage: &Stage) -> Outcome<()> {
-    stage.add("sw")?;
-    stage.ip("sw", &["link", "add", "br0", "type", "bridge"])?;
-    stage.ip("sw", &["link", "set", "br0", "up"])
-}
-
-/// Makes the namespace of a host and plugs it into the switch.
-pub(crate) fn lay_host(stage: &Stage, name: &str, number: usize) -> Outcome<()> {
-    stage.add(name)?;
-    let port = format!("p{number}");
-    let far = stage.full(name);
-    let veth = ["type", "veth", "peer", "name", "eth0", "netns", &far];
-    stage.ip("sw", &[&["link", "add", &port][..], &veth].concat())?;
-    stage.ip("sw", &["link", "set", &port, "master", "br0", "up"])?;
-    let address = format!("{}/24", underlay(number));
-    stage.ip(name, &["addr", "add", &address, "dev", "eth0"])?;
-    stage.ip(name, &["link", "set", "eth0", "up"])
 }
 
 impl Process {
-    fn read(pid: u32) -> Option<Self> {
+    fn read(pid: i32) -> Option<Self> {
         let directory = Path::new("/proc").join(pid.to_string());
         let stat = fs::read_to_string(directory.join("stat")).ok()?;
         // Behind the name, which may hold anything, come the fields from the third on (proc(5)).
@@ -223,15 +173,8 @@ impl Process {
             return None;
         }
         let ticks: f64 = fields.get(19)?.parse().ok()?;
-        let words = fs::read(directory.join("cmdline")).ok()?;
-        let role = match words.split(|byte| *byte == 0).nth(1) {
-            Some(b"daemon") => Role::Daemon,
-            Some(b"supervise") => Role::Supervisor,
-            _ => Role::Other,
-        };
         Some(Self {
-            pid,
-            role,
+            pid: pid.cast_unsigned(),
             started_secs: ticks / TICKS_PER_SECOND,
         })
     }
@@ -247,18 +190,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_established_connections_are_counted() {
-        let status = "-> 192.168.77.1:6783     established encrypted   sleeve 00:00:00:00:00:01(a) mtu=1414\n\
-                      <- 192.168.77.3:41230    pending     encrypted   sleeve 00:00:00:00:00:03(c)\n\
-                      -> 192.168.77.9:6783     failed      dial tcp: timeout, retry: never\n";
-        assert_eq!(established(status), 1);
-    }
-
-    #[test]
     fn this_process_is_read_from_the_kernel() {
-        let own = Process::read(std::process::id()).expect("we run");
-        assert_eq!(own.role, Role::Other);
-        let age = super::super::probe::uptime_secs() - own.started_secs;
+        let own = Process::read(std::process::id().cast_signed()).expect("we run");
+        assert_eq!(own.pid, std::process::id());
+        let age = lab::generator::probe::uptime_secs() - own.started_secs;
         assert!((-0.1..3600.0).contains(&age), "{age}");
     }
 }

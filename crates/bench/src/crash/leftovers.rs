@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::host::Host;
-use crate::stage::{Outcome, Stage, run};
+use lab::Outcome;
+use lab::namespace::Namespace;
+use lab::testbed::Testbed;
+
+use super::host::Member;
 
 /// Everything Weft could leave behind, one thing per line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,25 +16,24 @@ pub(crate) struct Inventory(BTreeSet<String>);
 
 impl Inventory {
     /// Looks at hosts and at namespaces of containers.
-    pub(crate) fn take(stage: &Stage, hosts: &[Host<'_>], containers: &[String]) -> Outcome<Self> {
+    pub(crate) fn take(testbed: &Testbed, members: &[Member]) -> Outcome<Self> {
         let mut found = BTreeSet::new();
-        for host in hosts {
-            look_inside(stage, &host.name, &mut found)?;
-            for process in host.processes() {
-                found.insert(format!("{}: process {process:?}", host.name));
+        for member in members {
+            for namespace in member.containers().iter().chain([&member.host.namespace]) {
+                look_inside(namespace, &mut found)?;
             }
-            for (_, directory) in stage.environment(&host.name) {
-                list_files(&directory, &mut found);
+            for process in member.processes() {
+                found.insert(format!("{}: process {process:?}", member.name()));
+            }
+            for part in ["state", "run"] {
+                list_files(&member.host.path(part), &mut found);
             }
         }
-        for container in containers {
-            look_inside(stage, container, &mut found)?;
-        }
-        for name in lab::netns::list(&stage.full("")) {
+        for name in lab::netns::list(&testbed.full_name("")) {
             found.insert(format!("namespace {name}"));
         }
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-        let directory = stage.directory().display().to_string();
+        let directory = testbed.directory().display().to_string();
         for mount in mounts.lines().filter(|line| line.contains(&directory)) {
             found.insert(format!("mount {mount}"));
         }
@@ -45,7 +47,7 @@ impl Inventory {
 }
 
 /// Links, addresses, routes, rules and firewall of a namespace.
-fn look_inside(stage: &Stage, space: &str, found: &mut BTreeSet<String>) -> Outcome<()> {
+fn look_inside(namespace: &Namespace, found: &mut BTreeSet<String>) -> Outcome<()> {
     let questions: [(&str, &[&str]); 5] = [
         ("ip", &["-o", "link"]),
         ("ip", &["-o", "addr"]),
@@ -54,7 +56,7 @@ fn look_inside(stage: &Stage, space: &str, found: &mut BTreeSet<String>) -> Outc
         ("nft", &["list", "ruleset"]),
     ];
     for (program, arguments) in questions {
-        let said = run(stage.command(space, program).args(arguments))?;
+        let said = namespace.try_run(program, arguments)?;
         for line in said.lines().filter(|line| !line.trim().is_empty()) {
             // Flags and counters behind names and addresses change by themselves.
             let words: Vec<&str> = match arguments {
@@ -65,7 +67,7 @@ fn look_inside(stage: &Stage, space: &str, found: &mut BTreeSet<String>) -> Outc
                 ["-o", "link"] => words[..1].join(" "),
                 _ => words.join(" "),
             };
-            found.insert(format!("{space}: {program} {words}"));
+            found.insert(format!("{}: {program} {words}", namespace.name()));
         }
     }
     Ok(())

@@ -3,9 +3,9 @@
 use std::fmt::{self, Write as _};
 use std::time::Duration;
 
+use lab::generator::probe::Heard;
+
 use super::faults::Recovery;
-use super::probe::Heard;
-use crate::stage::Outcome;
 
 /// Containers of different hosts have to talk again so soon after the start of the daemon, seconds.
 const BACK_WITHIN_SECS: f64 = 5.0;
@@ -68,11 +68,6 @@ impl Verdict {
             && self.left_over.is_empty()
             && self.same_host.iter().all(lossless)
             && !self.back_secs.is_empty()
-    }
-
-    /// Puts the summary into the documentation.
-    pub(super) fn write(&self) -> Outcome<()> {
-        crate::reliability::write("crash", &format!("```text\n{self}```\n"))
     }
 }
 

@@ -9,7 +9,7 @@
 //!   left out             [stood][piled up]        at half the rate, what piled up takes as long again
 //! ```
 
-use crate::stage::Outcome;
+use lab::Outcome;
 
 /// The share of answers that may be later than what is told.
 const SLOWEST: f64 = 0.01;

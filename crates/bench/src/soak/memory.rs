@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::stage::Outcome;
+use lab::Outcome;
 
 /// A life shorter than this, after its warm-up, tells nothing, seconds.
 const LIFE_SECS_MIN: f64 = 180.0;

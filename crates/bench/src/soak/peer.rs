@@ -1,23 +1,26 @@
-//! The peers of a soak: Weft, and the original when its path is given.
+//! The peers of a soak: Weft, and Weave Net when its path is given.
 
-use std::fs::{self};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
+use lab::Outcome;
+use lab::host::count_established;
+use lab::patience::try_for;
 use lab::program::signal;
-use lab::weaver::{self, Launch, Setting};
+use lab::testbed::Testbed;
+use lab::traffic::try_ping;
+use lab::weaver::{self, Setting};
 
 use super::memory::Vitals;
-use crate::crash::host::{self, Host, PASSWORD, underlay};
-use crate::stage::{Outcome, Stage, run, wait_for};
+use crate::crash::host::{Member, kill};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A host with a router of one kind and a container.
-pub(super) struct Peer<'a> {
-    pub(super) host: Host<'a>,
+pub(super) struct Peer {
+    pub(super) member: Member,
     kind: Kind,
     /// The process that is expected to run.
     pub(super) pid: u32,
@@ -25,34 +28,35 @@ pub(super) struct Peer<'a> {
 
 enum Kind {
     Weft,
-    Original {
+    Weave {
         weaver: PathBuf,
         child: Option<Child>,
     },
 }
 
-impl<'a> Peer<'a> {
-    /// A host on the switch, with an empty container; `weaver` makes it an original.
-    pub(super) fn lay(
-        stage: &'a Stage,
+impl Peer {
+    /// A host with an empty container; with `weaver` it runs Weave Net.
+    pub(super) fn new(
+        testbed: &Testbed,
         (number, count): (usize, usize),
-        weft: &Path,
         weaver: Option<&Path>,
     ) -> Outcome<Self> {
         let kind = match weaver {
-            Some(weaver) => Kind::Original {
+            Some(weaver) => Kind::Weave {
                 weaver: weaver.to_owned(),
                 child: None,
             },
             None => Kind::Weft,
         };
         let letter = if weaver.is_some() { "o" } else { "w" };
-        let mut host = Host::new(stage, weft, (&format!("{letter}{number}"), number));
         // The next two, so that every peer finds the others whoever is away.
-        host.set_peers(&[number % count + 1, (number + 1) % count + 1]);
-        host::lay_host(stage, &host.name, number)?;
-        stage.add(&host.container(1))?;
-        Ok(Self { host, kind, pid: 0 })
+        let peers = [number % count + 1, (number + 1) % count + 1];
+        let member = Member::new(testbed, (&format!("{letter}{number}"), number), 1, &peers)?;
+        Ok(Self {
+            member,
+            kind,
+            pid: 0,
+        })
     }
 
     pub(super) fn is_weft(&self) -> bool {
@@ -60,24 +64,30 @@ impl<'a> Peer<'a> {
     }
 
     pub(super) fn address(&self) -> String {
-        self.host.container_address(1)
+        self.member.container_address(1)
     }
 
     /// Starts the router for the first time and plugs the container in.
     pub(super) fn start(&mut self) -> Outcome<()> {
         self.launch()?;
         match self.kind {
-            Kind::Weft => self.host.attach(1),
-            Kind::Original { .. } => self.plug(),
+            Kind::Weft => self.member.attach(1),
+            Kind::Weave { .. } => self.plug(),
         }
     }
 
     fn launch(&mut self) -> Outcome<()> {
         match &mut self.kind {
-            Kind::Weft => self.host.launch()?,
-            Kind::Original { weaver, child } => {
-                *child = Some(start_original(&self.host, weaver)?);
-                wait_for("the original to answer", LIMIT, || self.host.connections())?;
+            Kind::Weft => self.member.launch()?,
+            Kind::Weave { weaver, child } => {
+                let (host, peers) = (&self.member.host, self.member.peers());
+                *child = Some(weaver::spawn_on(
+                    host,
+                    (weaver, Setting::Alone),
+                    &peers,
+                    |command| command,
+                )?);
+                try_for("Weave Net to answer", LIMIT, || self.member.connections())?;
             }
         }
         self.pid = self.router().ok_or_else(|| self.story())?;
@@ -87,17 +97,17 @@ impl<'a> Peer<'a> {
     /// Stops the router politely and starts it again.
     pub(super) fn restart(&mut self) -> Outcome<()> {
         match &mut self.kind {
-            Kind::Weft => self.host.run(&["stop"]).map(drop)?,
-            Kind::Original { .. } => self.end("TERM")?,
+            Kind::Weft => self.member.host.try_weft(&["stop"]).map(drop)?,
+            Kind::Weave { .. } => self.end("TERM")?,
         }
         self.launch()
     }
 
-    /// Ends the router the hard way; Weft is started by its supervisor, the original by us.
+    /// Ends the router the hard way; Weft is started by its supervisor, Weave Net by us.
     pub(super) fn kill(&mut self) -> Outcome<()> {
         if self.is_weft() {
-            host::kill(self.pid);
-            self.pid = self.host.wait_daemon(Some(self.pid))?.pid;
+            kill(self.pid);
+            self.pid = self.member.wait_daemon(Some(self.pid))?.pid;
             return Ok(());
         }
         self.end("KILL")?;
@@ -106,10 +116,10 @@ impl<'a> Peer<'a> {
 
     fn end(&mut self, how: &str) -> Outcome<()> {
         signal(&[self.pid], how);
-        if let Kind::Original { child, .. } = &mut self.kind
+        if let Kind::Weave { child, .. } = &mut self.kind
             && let Some(mut outer) = child.take()
         {
-            wait_for("the original to end", LIMIT, || match outer.try_wait() {
+            try_for("Weave Net to end", LIMIT, || match outer.try_wait() {
                 Ok(None) => Err("it runs".to_owned()),
                 Ok(Some(_)) | Err(_) => Ok(()),
             })?;
@@ -120,59 +130,53 @@ impl<'a> Peer<'a> {
     /// The process that is the router, if it runs.
     pub(super) fn router(&self) -> Option<u32> {
         match &self.kind {
-            Kind::Weft => self.host.daemon().map(|daemon| daemon.pid),
-            Kind::Original { weaver, .. } => {
-                let is_it = |pid: &u32| {
-                    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-                    words.starts_with(weaver.as_os_str().as_encoded_bytes())
-                };
-                self.host.processes().iter().map(|p| p.pid).find(is_it)
+            Kind::Weft => self.member.daemon().map(|daemon| daemon.pid),
+            Kind::Weave { weaver, .. } => {
+                let mut processes = self.member.processes().into_iter();
+                let found =
+                    processes.find(|(_, line)| line.starts_with(&*weaver.to_string_lossy()));
+                found.map(|(pid, _)| pid.cast_unsigned())
             }
         }
     }
 
     /// What the router uses now.
     pub(super) fn vitals(&self) -> Outcome<Vitals> {
-        let full = self.host.stage.full(&self.host.name);
-        let links = run(Command::new("ip").args(["-n", &full, "-o", "link"]))?;
+        let links = self.member.host.namespace.try_ip(&["-o", "link"])?;
         Vitals::read(self.pid, links.lines().count())
     }
 
     /// How many connections work; `None` if it does not answer.
     pub(super) fn established(&self) -> Option<usize> {
-        let connections = self.host.connections().ok()?;
-        Some(host::established(&connections))
+        let connections = self.member.connections().ok()?;
+        Some(count_established(&connections))
     }
 
     /// Lines of the log of Weft that tell of a broken invariant.
     pub(super) fn panics(&self) -> Vec<String> {
-        let log = self
-            .host
-            .stage
-            .directory()
-            .join(&self.host.name)
-            .join("run/weft.log");
-        let log = fs::read(log).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
+        let log = self.member.host.log();
         let lines = log.lines().filter(|line| line.contains("panicked"));
         lines.map(str::to_owned).collect()
     }
 
     pub(super) fn story(&self) -> String {
-        self.host.story()
+        self.member.story()
     }
 
-    /// Plugs the container into the original's bridge, as its own tools do.
+    /// Plugs the container into Weave Net's bridge, as its own tools do.
     fn plug(&self) -> Outcome<()> {
-        let [host, container] =
-            [&self.host.name, &self.host.container(1)].map(|space| self.host.stage.full(space));
-        weaver::plug(&host, &container, &format!("{}/12", self.address()))
+        let (host, container) = (&self.member.host.namespace, self.member.container(1));
+        weaver::plug(
+            host.name(),
+            container.name(),
+            &format!("{}/12", self.address()),
+        )
     }
 }
 
-impl Drop for Peer<'_> {
+impl Drop for Peer {
     fn drop(&mut self) {
-        if let Kind::Original {
+        if let Kind::Weave {
             child: Some(child), ..
         } = &mut self.kind
         {
@@ -183,52 +187,31 @@ impl Drop for Peer<'_> {
     }
 }
 
-fn start_original(host: &Host<'_>, weaver: &Path) -> Outcome<Child> {
-    let peers: Vec<&str> = host.peers().iter().map(String::as_str).collect();
-    let launch = Launch {
-        program: weaver,
-        netns: &host.stage.full(&host.name),
-        directory: &host.stage.directory().join(&host.name),
-        name: &host.peer_name(),
-        nickname: &host.name,
-        password: Some(PASSWORD),
-        setting: Setting::Alone,
-        arguments: &peers,
-    };
-    launch.spawn()
-}
-
 /// Drops what two hosts send each other.
-pub(super) fn cut(stage: &Stage, (a, b): (&Peer<'_>, &Peer<'_>)) -> Outcome<()> {
-    let table = format!("soakcut{}", b.host.number);
-    let other = underlay(b.host.number);
+pub(super) fn cut((a, b): (&Peer, &Peer)) -> Outcome<()> {
+    let table = format!("soakcut{}", b.member.number);
+    let other = b.member.host.address(0);
     let rules = format!(
         "table ip {table} {{\n\
          chain in {{ type filter hook input priority -300; ip saddr {other} drop; }}\n\
          chain out {{ type filter hook output priority -300; ip daddr {other} drop; }}\n}}"
     );
-    run(stage.command(&a.host.name, "nft").arg(rules)).map(drop)
+    a.member.host.namespace.try_run("nft", &[&rules]).map(drop)
 }
 
 /// Ends what `cut` did.
-pub(super) fn heal(stage: &Stage, (a, b): (&Peer<'_>, &Peer<'_>)) -> Outcome<()> {
-    let table = format!("soakcut{}", b.host.number);
-    let mut command = stage.command(&a.host.name, "nft");
-    run(command.args(["delete", "table", "ip", &table])).map(drop)
-}
-
-/// Pulls the cable of a host, or plugs it in.
-pub(super) fn set_cable(stage: &Stage, peer: &Peer<'_>, state: &str) -> Outcome<()> {
-    stage.ip(
-        "sw",
-        &["link", "set", &format!("p{}", peer.host.number), state],
-    )
+pub(super) fn heal((a, b): (&Peer, &Peer)) -> Outcome<()> {
+    let table = format!("soakcut{}", b.member.number);
+    a.member
+        .host
+        .namespace
+        .try_run("nft", &["delete", "table", "ip", &table])
+        .map(drop)
 }
 
 /// One ping from the container of a peer to that of another.
-pub(super) fn reaches(from: &Peer<'_>, to: &Peer<'_>) -> bool {
-    let mut command = from.host.stage.command(&from.host.container(1), "ping");
-    run(command.args(["-n", "-c", "1", "-W", "1", &to.address()])).is_ok()
+pub(super) fn reaches(from: &Peer, to: &Peer) -> bool {
+    try_ping(from.member.container(1), &to.address()).is_ok()
 }
 
 /// Waits a little between two looks at something that changes by itself.

@@ -3,22 +3,22 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::agent::Counts;
+use lab::generator::agent::{Counts, Event};
+
 use super::memory::{Trend, Vitals};
 use super::schedule::Action;
-use crate::stage::Outcome;
 
 /// When all is well, this share of datagrams between containers of Weft peers may be lost all the same:
 /// large ones are refused until the sender knows the path, and buffers of a busy machine overflow.
 const CALM_LOSS_MAX: f64 = 0.01;
-/// And this of those from or to an original, which refuses more and reads by packet capture.
+/// And this of those from or to Weave Net, which refuses more and reads by packet capture.
 const CALM_ORIGINAL_LOSS_MAX: f64 = 0.05;
 
 /// Everything that was seen.
 pub(super) struct Verdict {
     seed: u64,
     length: Duration,
-    /// Weft and original peers.
+    /// Weft and Weave Net peers.
     kinds: (usize, usize),
     restarts: usize,
     kills: usize,
@@ -77,11 +77,11 @@ impl Verdict {
 
     /// Nothing may ever arrive altered, and when all is well everything has to arrive.
     pub(super) fn judge_traffic(&mut self) {
-        if self.all.altered() > 0 {
-            self.problem(format!("{} arrived altered", self.all.altered()));
+        if self.all.of(Event::Altered) > 0 {
+            self.problem(format!("{} arrived altered", self.all.of(Event::Altered)));
         }
         let calm = sum(&self.calm);
-        if calm.streams_failed() > 0 || calm.streams_done() == 0 {
+        if calm.of(Event::StreamFailed) > 0 || calm.of(Event::StreamDone) == 0 {
             self.problem(format!("after the faults: {}", describe(&calm)));
         }
         for (loss, most, whose) in [
@@ -89,7 +89,7 @@ impl Verdict {
             (
                 self.calm_loss(false),
                 CALM_ORIGINAL_LOSS_MAX,
-                "with originals",
+                "with Weave Net peers",
             ),
         ] {
             if loss > most {
@@ -107,8 +107,8 @@ impl Verdict {
         for (from, source) in self.calm.iter().enumerate() {
             for (to, target) in self.calm.iter().enumerate() {
                 if (from < self.kinds.0 && to < self.kinds.0) == among_wefts && from != to {
-                    sent += source.sent_to(to);
-                    received += target.received_from(from);
+                    sent += source.of(Event::SentTo(to));
+                    received += target.of(Event::ReceivedFrom(from));
                 }
             }
         }
@@ -119,11 +119,6 @@ impl Verdict {
         self.problems.is_empty()
             && self.well.is_some()
             && self.trends.iter().all(|(_, trend)| trend.is_flat())
-    }
-
-    /// Puts the summary into the documentation.
-    pub(super) fn write(&self) -> Outcome<()> {
-        crate::reliability::write("soak", &format!("```text\n{self}```\n"))
     }
 }
 
@@ -144,21 +139,21 @@ pub(super) fn describe(counts: &Counts) -> String {
         "{} datagrams, {:.2} % lost, {} repeated; {} streams ({} MB), {} failed; {} altered",
         counts.sent(),
         share_lost(counts.sent(), counts.received()) * 100.0,
-        counts.repeated(),
-        counts.streams_done(),
-        counts.stream_bytes() / 1_000_000,
-        counts.streams_failed(),
-        counts.altered()
+        counts.of(Event::Repeated),
+        counts.of(Event::StreamDone),
+        counts.of(Event::StreamByte) / 1_000_000,
+        counts.of(Event::StreamFailed),
+        counts.of(Event::Altered)
     )
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let minutes = self.length.as_secs() / 60;
-        let (wefts, originals) = self.kinds;
+        let (wefts, weaves) = self.kinds;
         writeln!(
             f,
-            "{minutes} minutes, {wefts} Weft and {originals} original peers, encrypted, seed {}",
+            "{minutes} minutes, {wefts} Weft and {weaves} Weave Net peers, encrypted, seed {}",
             self.seed
         )?;
         writeln!(
@@ -186,7 +181,7 @@ impl fmt::Display for Verdict {
         if self.kinds.1 > 0 {
             write!(
                 f,
-                ", from or to originals: {:.2} %",
+                ", from or to Weave Net peers: {:.2} %",
                 self.calm_loss(false) * 100.0
             )?;
         }
@@ -232,7 +227,10 @@ mod tests {
     }
 
     fn exchange(other: usize, received: u64) -> Counts {
-        Counts::example(other, 1000, received)
+        Counts::default()
+            .with(Event::SentTo(other), 1000)
+            .with(Event::ReceivedFrom(other), received)
+            .with(Event::StreamDone, 1)
     }
 
     #[test]
@@ -255,7 +253,7 @@ mod tests {
         lossy.calm[0] = exchange(1, 900);
         lossy.judge_traffic();
         let mut altered = good();
-        altered.all = Counts::altered_example();
+        altered.all = Counts::default().with(Event::Altered, 1);
         altered.judge_traffic();
         let mut never = good();
         never.well = None;

@@ -1,16 +1,12 @@
-//! The fast datapath beside the kernel's own VXLAN: at full speed and at given rates, and whether it is no worse.
+//! The fast datapath beside the kernel's own VXLAN: at full speed and at given rates.
 
-use std::fmt::Write as _;
+use lab::Outcome;
 
 use super::measure::{Bench, Flood};
 use super::network::Lane;
-use super::plan::{
-    CPU_OF_VXLAN, Comparison, FOUR_STREAMS, LOST_HALF, LOST_STEADY, ONE_STREAM, TRIP,
-};
-use super::table::Table;
+use super::plan::Variant;
 use super::turns::Together;
 use super::{paced, rates};
-use crate::stage::Outcome;
 
 /// The rates that all paths are offered.
 pub(super) struct Loads {
@@ -23,7 +19,7 @@ pub(super) struct Loads {
 
 impl Loads {
     /// Finds them on the raw network.
-    pub(super) fn find(bench: &Bench<'_>, raw: &Lane) -> Outcome<Self> {
+    pub(super) fn find(bench: &Bench<'_>, raw: &Lane<'_>) -> Outcome<Self> {
         let steady = Flood {
             flows: 1,
             bytes: 1350,
@@ -50,7 +46,7 @@ impl Loads {
     }
 
     /// What the paced stream costs on each lane: CPU seconds per gigabit.
-    pub(super) fn costs(&self, bench: &Bench<'_>, lanes: &[Lane]) -> Outcome<Together> {
+    pub(super) fn costs(&self, bench: &Bench<'_>, lanes: &[Lane<'_>]) -> Outcome<Together> {
         paced::costs(bench, lanes, self.paced_gbits)
     }
 
@@ -58,10 +54,10 @@ impl Loads {
     pub(super) fn sample(
         &self,
         bench: &Bench<'_>,
-        lane: &Lane,
+        lane: &Lane<'_>,
         costs: &Together,
     ) -> Outcome<Vec<f64>> {
-        let [cost, of_vxlan] = costs.beside(lane, Comparison::FASTDP.other);
+        let [cost, of_vxlan] = costs.beside(lane, Variant::Vxlan);
         Ok(vec![
             bench.tcp(lane, 1)?.gbits_per_second,
             bench.tcp(lane, 4)?.gbits_per_second,
@@ -72,31 +68,4 @@ impl Loads {
             bench.datagrams(lane, self.half)?.lost * 100.0,
         ])
     }
-}
-
-/// One line for each goal, and whether all are reached.
-pub(super) fn verdict(table: &Table) -> Option<(String, bool)> {
-    let rows = Comparison::FASTDP;
-    let ours = |column| table.median(rows.weft, column);
-    let is_as_high = |column| Some(ours(column)? >= *table.spread(rows.other, column)?.start());
-    let is_as_low = |column| Some(ours(column)? <= *table.spread(rows.other, column)?.end());
-    let goals = [
-        ("one stream no worse", is_as_high(&ONE_STREAM)?),
-        ("four streams no worse", is_as_high(&FOUR_STREAMS)?),
-        ("round trip no worse", is_as_low(&TRIP)?),
-        ("loss at 37,000 a second no worse", is_as_low(&LOST_STEADY)?),
-        ("loss at half of raw no worse", is_as_low(&LOST_HALF)?),
-        (
-            "less CPU time when paced, by the hundredth that can be told",
-            ours(&CPU_OF_VXLAN)? <= 0.99,
-        ),
-    ];
-    let mut text = String::from(
-        "Goals, beside the kernel's VXLAN; a median within its spread is no worse:\n\n",
-    );
-    for (what, is_reached) in goals {
-        let word = if is_reached { "reached" } else { "MISSED" };
-        let _ = writeln!(text, "* {what}: {word}");
-    }
-    Some((text, goals.iter().all(|(_, is_reached)| *is_reached)))
 }

@@ -4,9 +4,14 @@ use std::process::{Child, Command};
 use std::thread;
 use std::time::Duration;
 
-use super::meter::{CpuTime, Meter};
+use lab::Outcome;
+use lab::generator::numbers;
+use lab::patience::try_for;
+use lab::program::{finish, output, own_program, start};
+use lab::testbed::Testbed;
+
 use super::network::{Lane, Place};
-use crate::stage::{Outcome, Stage, finish_started, own_program, run, start, wait_for};
+use crate::meter::{CpuTime, Meter};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -18,7 +23,7 @@ const TRIP_SECONDS: &str = "2";
 
 /// Where and how to measure.
 pub(super) struct Bench<'a> {
-    pub(super) stage: &'a Stage,
+    pub(super) testbed: &'a Testbed,
     pub(super) meter: &'a Meter,
     pub(super) seconds: u64,
 }
@@ -67,17 +72,17 @@ pub(super) struct Delivery {
 
 impl Bench<'_> {
     /// TCP from the first sender, with as many parallel streams.
-    pub(super) fn tcp(&self, lane: &Lane, streams: u32) -> Outcome<Throughput> {
+    pub(super) fn tcp(&self, lane: &Lane<'_>, streams: u32) -> Outcome<Throughput> {
         self.streams(lane, &lane.from[..1], &["-P", &streams.to_string()])
     }
 
     /// TCP from every sender at once, a stream each.
-    pub(super) fn tcp_from_all(&self, lane: &Lane) -> Outcome<Throughput> {
+    pub(super) fn tcp_from_all(&self, lane: &Lane<'_>) -> Outcome<Throughput> {
         self.streams(lane, &lane.from, &["-P", "1"])
     }
 
     /// TCP the other way, to these of the senders at once: gigabits per second to each.
-    pub(super) fn tcp_back_to(&self, lane: &Lane, places: &[Place]) -> Outcome<Vec<f64>> {
+    pub(super) fn tcp_back_to(&self, lane: &Lane<'_>, places: &[Place<'_>]) -> Outcome<Vec<f64>> {
         let (received, _) = self.iperf(lane, places, &["--reverse"])?;
         Ok(received
             .iter()
@@ -85,7 +90,7 @@ impl Bench<'_> {
             .collect())
     }
 
-    fn streams(&self, lane: &Lane, from: &[Place], option: &[&str]) -> Outcome<Throughput> {
+    fn streams(&self, lane: &Lane<'_>, from: &[Place<'_>], option: &[&str]) -> Outcome<Throughput> {
         let (received, used) = self.iperf(lane, from, option)?;
         let mut sum = Received::default();
         for one in received {
@@ -104,8 +109,8 @@ impl Bench<'_> {
     /// A client in each of the places, all at once.
     fn iperf(
         &self,
-        lane: &Lane,
-        from: &[Place],
+        lane: &Lane<'_>,
+        from: &[Place<'_>],
         option: &[&str],
     ) -> Outcome<(Vec<Received>, CpuTime)> {
         let servers = (PORT..)
@@ -138,19 +143,19 @@ impl Bench<'_> {
 
     fn iperf_client(
         &self,
-        lane: &Lane,
-        from: &Place,
+        lane: &Lane<'_>,
+        from: &Place<'_>,
         port: u16,
         option: &[&str],
     ) -> Outcome<String> {
         let patience = (self.seconds + 10).to_string();
         let (port, seconds) = (port.to_string(), self.seconds.to_string());
-        wait_for("iperf3", LIMIT, || {
+        try_for("iperf3", LIMIT, || {
             let program = ["timeout", "-k", "5", &patience, "iperf3", "-J"];
             let target = ["-c", &lane.to.address, "-p", &port];
             let words = [&program[..], &target, &["-t", &seconds], option].concat();
             // With -J iperf3 ends well even when it could not connect.
-            let said = run(&mut self.counted(lane, from, &words))?;
+            let said = output(&mut self.counted(lane, from, &words))?;
             if said.contains("\"error\":") {
                 Err(said)
             } else {
@@ -160,10 +165,10 @@ impl Bench<'_> {
     }
 
     /// Datagrams from the first sender.
-    pub(super) fn datagrams(&self, lane: &Lane, flood: Flood) -> Outcome<Delivery> {
+    pub(super) fn datagrams(&self, lane: &Lane<'_>, flood: Flood) -> Outcome<Delivery> {
         let from = &lane.from[0];
         let own = own_program();
-        let numbers = [
+        let load = [
             flood.flows.to_string(),
             flood.bytes.to_string(),
             flood.per_second.to_string(),
@@ -172,10 +177,10 @@ impl Bench<'_> {
         let address = lane.to.address.as_str();
         let count = [own.as_str(), "traffic", "count", address];
         let mut send = vec![own.as_str(), "traffic", "datagrams", address];
-        send.extend(numbers.iter().map(String::as_str));
+        send.extend(load.iter().map(String::as_str));
         let mut counter = start(&mut self.counted(lane, &lane.to, &count))?;
         let before = self.meter.now(lane.name);
-        let sent = match run(&mut self.counted(lane, from, &send)) {
+        let sent = match output(&mut self.counted(lane, from, &send)) {
             Ok(sent) => sent,
             Err(error) => {
                 // It would wait for its first datagram.
@@ -186,28 +191,28 @@ impl Bench<'_> {
         let said = if saw_nothing(&mut counter) {
             "0 0 0 0".to_owned()
         } else {
-            finish_started(counter, "the receiver of datagrams")?
+            finish(counter, "the receiver of datagrams")?
         };
         let used = self.meter.now(lane.name).since(before);
-        let (sent, said) = (numbers_of::<2>(&sent)?, numbers_of::<4>(&said)?);
+        let (sent, said) = (numbers::<2>(&sent)?, numbers::<4>(&said)?);
         Ok(delivery(sent, said, used))
     }
 
     /// Round trips one after the other.
-    pub(super) fn round_trips(&self, lane: &Lane) -> Outcome<RoundTrips> {
+    pub(super) fn round_trips(&self, lane: &Lane<'_>) -> Outcome<RoundTrips> {
         let own = own_program();
         let address = lane.to.address.as_str();
         let echo = [own.as_str(), "traffic", "echo", address];
         let echo = start(&mut self.counted(lane, &lane.to, &echo))?;
         let mut before = self.meter.now(lane.name);
-        let said = wait_for("a ping-pong", LIMIT, || {
+        let said = try_for("a ping-pong", LIMIT, || {
             before = self.meter.now(lane.name);
             let words = [own.as_str(), "traffic", "pingpong", address, TRIP_SECONDS];
-            run(&mut self.counted(lane, &lane.from[0], &words))
+            output(&mut self.counted(lane, &lane.from[0], &words))
         });
         let used = self.meter.now(lane.name).since(before);
         end(echo)?;
-        let [median, slow, count] = numbers_of::<3>(&said?)?;
+        let [median, slow, count] = numbers::<3>(&said?)?;
         Ok(RoundTrips {
             median_micros: median,
             slow_micros: slow,
@@ -217,8 +222,8 @@ impl Bench<'_> {
     }
 
     /// A command in a place, on its core, counted for the lane.
-    pub(super) fn counted(&self, lane: &Lane, place: &Place, words: &[&str]) -> Command {
-        let mut command = self.stage.command(&place.space, "taskset");
+    pub(super) fn counted(&self, lane: &Lane<'_>, place: &Place<'_>, words: &[&str]) -> Command {
+        let mut command = place.namespace.command("taskset");
         command.args(["-c", &place.cores]).args(words);
         self.meter.inside(lane.name, &place.group(), &command)
     }
@@ -254,17 +259,6 @@ fn delivery(sent: [f64; 2], said: [f64; 4], used: CpuTime) -> Delivery {
 
 fn share(used: CpuTime) -> f64 {
     used.group / used.machine
-}
-
-/// The numbers one of our traffic programs printed.
-fn numbers_of<const N: usize>(said: &str) -> Outcome<[f64; N]> {
-    let numbers: Vec<f64> = said
-        .split_whitespace()
-        .filter_map(|word| word.parse().ok())
-        .collect();
-    numbers
-        .try_into()
-        .map_err(|_| format!("the traffic program said {said}"))
 }
 
 /// Ends a server whose client is done. One that waits for another client would wait for ever.
@@ -339,11 +333,5 @@ mod tests {
         assert_eq!(slow.counted, 0.5);
         let burst = delivery([1000.0, 1e6], [1000.0, 100_000.0, 1.0, 10.0], used);
         assert_eq!((burst.delivered, burst.lost), (1000.0, 0.0));
-    }
-
-    #[test]
-    fn what_a_traffic_program_prints_must_have_all_numbers() {
-        assert_eq!(numbers_of::<2>("10 20.5\n").unwrap(), [10.0, 20.5]);
-        assert!(numbers_of::<3>("10 20.5").is_err());
     }
 }

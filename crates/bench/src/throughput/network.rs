@@ -1,17 +1,24 @@
-//! The hosts of one contestant, their containers and the cables between them.
+//! The hosts of one variant, their containers and the cables between them.
 //!
 //! ```text
 //!   Pair   h1 ── h2                      traffic from h1 to h2
 //!   Star   h1 ── switch ── h2 … h9       traffic from h2 … h9 to h1
 //!   Line   h1 ── h2 ── h3                traffic from h1 to h3
-//!   Mixed  h1 ── h2 ── h3                traffic between h2 and both others; h3 is an original
+//!   Mixed  h1 ── h2 ── h3                traffic between h2 and both others; h3 runs Weave Net
 //! ```
 
 use std::process::Command;
 
-use super::plan::Contestant;
-use crate::race::meter::Meter;
-use crate::stage::{Outcome, Stage, run};
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+use lab::Outcome;
+use lab::host::Host;
+use lab::namespace::Namespace;
+use lab::program::in_front_of;
+use lab::testbed::{Switch, Testbed, cable};
+
+use super::plan::Variant;
+use crate::meter::{Meter, receive_on_core};
 
 /// By how much the MTU of a container in a network by VXLAN is smaller than that of the cable, bytes.
 pub(super) const VXLAN_BYTES: u32 = 50;
@@ -26,8 +33,8 @@ pub(crate) enum Shape {
 }
 
 impl Shape {
-    /// Whether a host runs the original, whoever the contestant is.
-    pub(super) const fn has_original_at(self, host: usize) -> bool {
+    /// Whether a host runs Weave Net, whoever the variant is.
+    pub(super) const fn has_weave_at(self, host: usize) -> bool {
         matches!((self, host), (Self::Mixed, 3))
     }
 
@@ -104,8 +111,6 @@ pub(crate) enum Underlay {
 
 impl Underlay {
     pub(super) const ALL: [Self; 4] = [Self::Veth, Self::Nic, Self::Jumbo, Self::Free];
-    /// Those in which goals have to be reached.
-    pub(super) const WITH_GOALS: [Self; 2] = [Self::Veth, Self::Nic];
 
     /// Its name on the command line.
     pub(super) const fn word(self) -> &'static str {
@@ -115,21 +120,6 @@ impl Underlay {
             Self::Jumbo => "jumbo",
             Self::Free => "free",
         }
-    }
-
-    /// Modes separated by commas, in the order of the race.
-    pub(super) fn read(words: &str) -> Outcome<Vec<Self>> {
-        let mut modes = Vec::new();
-        for word in words.split(',') {
-            let mode = Self::ALL.into_iter().find(|mode| mode.word() == word);
-            modes.push(mode.ok_or_else(|| {
-                let known = Self::ALL.map(Self::word).join(", ");
-                format!("no underlay is called {word}; there are {known}")
-            })?);
-        }
-        modes.sort_unstable();
-        modes.dedup();
-        Ok(modes)
     }
 
     /// What is added to the title of a table, and to the name of its place in the document.
@@ -168,20 +158,45 @@ impl Underlay {
     }
 }
 
+impl ValueEnum for Underlay {
+    fn value_variants<'a>() -> &'a [Self] {
+        &Self::ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(PossibleValue::new(self.word()).help(match self {
+            Self::Veth => "GSO packets of up to 64 KiB cross in one piece; one core per host",
+            Self::Nic => "packets are segmented to the MTU, as by a network card",
+            Self::Jumbo => "as nic, with an MTU of 9000",
+            Self::Free => "as veth, but every host uses both cores",
+        }))
+    }
+}
+
+/// Between what the traffic of a path flows.
+#[derive(Clone, Copy)]
+pub(super) enum Endpoints {
+    /// The hosts' underlay addresses.
+    Hosts,
+    /// Tunnel interfaces of the hosts, 10.9.0.1 and 10.9.0.2.
+    Tunnels,
+    /// The containers, 10.32.0.1 and so on.
+    Containers,
+}
+
 /// Where a stream begins or ends.
-pub(super) struct Place {
-    /// Namespace.
-    pub(super) space: String,
+pub(super) struct Place<'a> {
+    pub(super) namespace: &'a Namespace,
     /// Its address on the path.
     pub(super) address: String,
     /// Cores of its host, as `taskset` takes them.
     pub(super) cores: String,
 }
 
-impl Place {
+impl Place<'_> {
     /// The control group of its traffic programs, apart from that of a daemon in the same namespace.
     pub(super) fn group(&self) -> String {
-        format!("{}-traffic", self.space)
+        format!("{}-traffic", self.namespace.name())
     }
 }
 
@@ -190,31 +205,77 @@ pub(super) fn tunnel_address(host: usize) -> String {
     format!("10.9.0.{host}")
 }
 
-/// One contestant, ready to run.
-pub(super) struct Lane {
+/// The ends of one path.
+pub(super) struct Lane<'a> {
     pub(super) name: &'static str,
-    pub(super) from: Vec<Place>,
-    pub(super) to: Place,
+    pub(super) from: Vec<Place<'a>>,
+    pub(super) to: Place<'a>,
 }
 
-/// Hosts before anything runs on them.
-pub(super) struct Network<'a> {
-    pub(super) stage: &'a Stage,
+/// What all paths of a table have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Ground<'a> {
+    pub(super) testbed: &'a Testbed,
     pub(super) meter: &'a Meter,
-    pub(super) contestant: Contestant,
     pub(super) shape: Shape,
     pub(super) underlay: Underlay,
 }
 
-impl Network<'_> {
-    pub(super) fn hosts(&self) -> std::ops::RangeInclusive<usize> {
-        1..=self.shape.cores().len()
+/// The hosts of one path, numbered from 1, each with a container.
+pub(super) struct Network<'a> {
+    pub(super) testbed: &'a Testbed,
+    meter: &'a Meter,
+    pub(super) variant: Variant,
+    pub(super) shape: Shape,
+    pub(super) underlay: Underlay,
+    hosts: Vec<(Host, Namespace)>,
+    switch: Option<Switch>,
+}
+
+impl<'a> Network<'a> {
+    /// Creates the hosts and their cables; what arrives at a host is processed by its core.
+    pub(super) fn lay(ground: Ground<'a>, variant: Variant) -> Outcome<Self> {
+        let Ground {
+            testbed,
+            meter,
+            shape,
+            underlay,
+        } = ground;
+        let tag = variant.tag();
+        let hosts = (1..=shape.cores().len()).map(|number| {
+            let host = testbed.host(&format!("{tag}-h{number}"), number)?;
+            Ok((host, testbed.namespace(&format!("{tag}-c{number}"))?))
+        });
+        let switch = (shape == Shape::Star).then(|| testbed.switch(&format!("{tag}-sw")));
+        let network = Self {
+            testbed,
+            meter,
+            variant,
+            shape,
+            underlay,
+            hosts: hosts.collect::<Outcome<_>>()?,
+            switch: switch.transpose()?,
+        };
+        network.connect()?;
+        for number in network.hosts() {
+            let host = network.host(number);
+            for device in host.interfaces() {
+                network.set_up_end(&host.namespace, &device)?;
+            }
+            if let [core] = network.cores(number)[..] {
+                receive_on_core(host, core)?;
+            }
+        }
+        Ok(network)
     }
 
-    /// Those that run the contestant's own daemon.
+    pub(super) fn hosts(&self) -> std::ops::RangeInclusive<usize> {
+        1..=self.hosts.len()
+    }
+
+    /// Those that run the variant's own daemon.
     pub(super) fn own_hosts(&self) -> impl Iterator<Item = usize> {
-        self.hosts()
-            .filter(|host| !self.shape.has_original_at(*host))
+        self.hosts().filter(|host| !self.shape.has_weave_at(*host))
     }
 
     /// The core of a host, or both.
@@ -231,107 +292,57 @@ impl Network<'_> {
         cores.join(",")
     }
 
-    /// The namespace of a host.
-    pub(super) fn host(&self, host: usize) -> String {
-        format!("{}-h{host}", self.contestant.tag())
+    pub(super) fn host(&self, number: usize) -> &Host {
+        &self.hosts[number - 1].0
     }
 
-    /// The namespace of the container on a host.
-    pub(super) fn container(&self, host: usize) -> String {
-        format!("{}-c{host}", self.contestant.tag())
+    /// The container on a host.
+    pub(super) fn container(&self, host: usize) -> &Namespace {
+        &self.hosts[host - 1].1
     }
 
-    /// Makes the hosts and their cables; what arrives at a host is processed by its core.
-    pub(super) fn lay(&self) -> Outcome<()> {
-        for host in self.hosts() {
-            self.stage.add(&self.host(host))?;
-            self.stage.add(&self.container(host))?;
+    fn connect(&self) -> Outcome<()> {
+        if let Some(switch) = &self.switch {
+            let hosts: Vec<&Host> = self.hosts().map(|number| self.host(number)).collect();
+            switch.network("192.168.99", &hosts)?;
+            let set_up = |port: &String| self.set_up_end(&switch.namespace, port);
+            return switch.ports().iter().try_for_each(set_up);
         }
-        let end = |host: usize| (self.host(host), format!("192.168.99.{host}/24"));
-        let ((one, one_address), (two, two_address)) = (end(1), end(2));
-        match self.shape {
-            Shape::Pair => self
-                .stage
-                .cable((&one, "eth0", &one_address), (&two, "eth0", &two_address))?,
-            Shape::Star => self.lay_star()?,
-            Shape::Line | Shape::Mixed => {
-                self.stage
-                    .cable((&one, "eth0", &one_address), (&two, "eth0", &two_address))?;
-                self.stage.cable(
-                    (&two, "eth1", "192.168.98.2/24"),
-                    (&self.host(3), "eth0", "192.168.98.3/24"),
-                )?;
-            }
-        }
-        for host in self.hosts() {
-            for device in self.devices(host) {
-                self.set_up_end(&self.host(host), device)?;
-            }
-            if let [core] = self.cores(host)[..] {
-                let mask = 1 << core;
-                self.shell(
-                    host,
-                    &format!(
-                        "for q in /sys/class/net/eth*/queues/rx-0/rps_cpus; do echo {mask} > $q; done"
-                    ),
-                )?;
-            }
+        cable(
+            (self.host(1), "192.168.99.1/24"),
+            (self.host(2), "192.168.99.2/24"),
+        )?;
+        if self.shape != Shape::Pair {
+            cable(
+                (self.host(2), "192.168.98.2/24"),
+                (self.host(3), "192.168.98.3/24"),
+            )?;
         }
         Ok(())
-    }
-
-    fn lay_star(&self) -> Outcome<()> {
-        let switch = format!("{}-sw", self.contestant.tag());
-        self.stage.add(&switch)?;
-        self.stage
-            .ip(&switch, &["link", "add", "br0", "type", "bridge"])?;
-        self.stage.ip(&switch, &["link", "set", "br0", "up"])?;
-        for number in self.hosts() {
-            let (host, port) = (self.host(number), format!("p{number}"));
-            let address = format!("{}/24", self.shape.address(number));
-            self.stage.plug((&switch, &port), (&host, "eth0"))?;
-            self.stage
-                .ip(&switch, &["link", "set", &port, "master", "br0"])?;
-            self.stage
-                .ip(&host, &["addr", "add", &address, "dev", "eth0"])?;
-            self.set_up_end(&switch, &port)?;
-        }
-        Ok(())
-    }
-
-    /// The ends of cables on a host.
-    const fn devices(&self, host: usize) -> &'static [&'static str] {
-        match (self.shape, host) {
-            (Shape::Line | Shape::Mixed, 2) => &["eth0", "eth1"],
-            (Shape::Pair | Shape::Star | Shape::Line | Shape::Mixed, _) => &["eth0"],
-        }
     }
 
     /// Gives an end of a cable the MTU and the offloads of the mode.
-    fn set_up_end(&self, space: &str, device: &str) -> Outcome<()> {
+    fn set_up_end(&self, namespace: &Namespace, device: &str) -> Outcome<()> {
         let mtu = self.underlay.mtu().to_string();
-        self.stage
-            .ip(space, &["link", "set", device, "mtu", &mtu])?;
+        namespace.try_ip(&["link", "set", device, "mtu", &mtu])?;
         let offloads = self.underlay.offloads();
-        if offloads.is_empty() {
-            return Ok(());
+        if !offloads.is_empty() {
+            namespace.try_run("ethtool", &[&["-K", device], offloads].concat())?;
         }
-        let mut ethtool = self.stage.command(space, "ethtool");
-        run(ethtool.args(["-K", device]).args(offloads)).map(drop)
+        Ok(())
     }
 
     /// A bridge with a container and a VXLAN device of the kernel on each host of a pair.
     pub(super) fn lay_vxlan(&self) -> Outcome<()> {
         for (host, other) in [(1, 2), (2, 1)] {
-            let name = self.host(host);
+            let container = self.container(host);
             let (local, remote) = (self.shape.address(host), self.shape.address(other));
-            let far = self.stage.full(&self.container(host));
             let ends = ["local", &local, "remote", &remote, "dstport", "4789"];
             let vxlan = ["link", "add", "vx0", "type", "vxlan", "id", "7"];
             let mtu_bytes = (self.underlay.mtu() - VXLAN_BYTES).to_string();
             let mtu = ["mtu", mtu_bytes.as_str()];
             let veth = ["type", "veth", "peer", "name", "ethwe"];
-            let place = ["netns", far.as_str()];
+            let place = ["netns", container.name()];
             for words in [
                 &["link", "add", "weave", "type", "bridge"][..],
                 &["link", "set", "weave", "up"],
@@ -340,13 +351,11 @@ impl Network<'_> {
                 &[&["link", "add", "ctr"][..], &mtu, &veth, &mtu, &place].concat(),
                 &["link", "set", "ctr", "master", "weave", "up"],
             ] {
-                self.stage.ip(&name, words)?;
+                self.host(host).namespace.try_ip(words)?;
             }
-            let (container, address) = (self.container(host), container_address(host));
-            let address = format!("{address}/24");
-            self.stage
-                .ip(&container, &["addr", "add", &address, "dev", "ethwe"])?;
-            self.stage.ip(&container, &["link", "set", "ethwe", "up"])?;
+            let address = format!("{}/24", container_address(host));
+            container.try_ip(&["addr", "add", &address, "dev", "ethwe"])?;
+            container.try_ip(&["link", "set", "ethwe", "up"])?;
         }
         Ok(())
     }
@@ -356,46 +365,32 @@ impl Network<'_> {
         if self.shape != Shape::Line {
             return Ok(());
         }
-        self.shell(2, "echo 1 > /proc/sys/net/ipv4/ip_forward")?;
+        let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
+        self.host(2).namespace.try_run("sh", &["-c", forward])?;
         let route = |host: usize, net: &str, via: &str| {
             let words = ["route", "add", net, "via", via];
-            self.stage.ip(&self.host(host), &words)
+            self.host(host).namespace.try_ip(&words).map(drop)
         };
         route(1, "192.168.98.0/24", "192.168.99.2")?;
         route(3, "192.168.99.0/24", "192.168.98.2")
     }
 
-    pub(super) fn shell(&self, host: usize, script: &str) -> Outcome<()> {
-        let mut shell = self.stage.command(&self.host(host), "sh");
-        run(shell.args(["-c", script])).map(drop)
-    }
-
-    /// The lane between the hosts themselves.
-    pub(super) fn host_lane(&self) -> Lane {
-        self.lane(|host| (self.host(host), self.shape.address(host)))
-    }
-
-    /// The lane between the hosts through interfaces with the addresses 10.9.0.1 and 10.9.0.2.
-    pub(super) fn tunnel_lane(&self) -> Lane {
-        self.lane(|host| (self.host(host), tunnel_address(host)))
-    }
-
-    /// The lane between the containers, whose addresses are 10.32.0.1 and so on.
-    pub(super) fn container_lane(&self) -> Lane {
-        self.lane(|host| (self.container(host), container_address(host)))
-    }
-
-    fn lane(&self, place: impl Fn(usize) -> (String, String)) -> Lane {
+    /// Where its traffic begins and ends.
+    pub(super) fn lane(&self) -> Lane<'_> {
         let place = |host: usize| {
-            let (space, address) = place(host);
+            let (namespace, address) = match self.variant.endpoints() {
+                Endpoints::Hosts => (&self.host(host).namespace, self.shape.address(host)),
+                Endpoints::Tunnels => (&self.host(host).namespace, tunnel_address(host)),
+                Endpoints::Containers => (self.container(host), container_address(host)),
+            };
             Place {
-                space,
+                namespace,
                 address,
                 cores: self.core_list(host),
             }
         };
         Lane {
-            name: self.contestant.name(),
+            name: self.variant.name(),
             from: self
                 .shape
                 .senders()
@@ -406,11 +401,11 @@ impl Network<'_> {
         }
     }
 
-    /// A command on the core of a host, counted for this contestant.
+    /// A command on the core of a host, counted for this variant.
     pub(super) fn pinned(&self, host: usize, command: &Command) -> Command {
-        let pinned = lab::program::in_front_of("taskset", &["-c", &self.core_list(host)], command);
+        let pinned = in_front_of("taskset", &["-c", &self.core_list(host)], command);
         self.meter
-            .inside(self.contestant.name(), &self.host(host), &pinned)
+            .inside(self.variant.name(), self.host(host).name(), &pinned)
     }
 }
 

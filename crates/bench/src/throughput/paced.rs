@@ -9,17 +9,19 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
+use lab::Outcome;
+use lab::program::own_program;
+
 use super::measure::Bench;
 use super::network::Lane;
 use super::turns::{Player, Stream, TURN_MILLIS, Together, order};
-use crate::stage::{Outcome, own_program};
 
 /// The spinning begins so much earlier, and ends so much later: the kernel frees some memory only after a grace period.
 const LEAD_MILLIS: u64 = 2;
 const TAIL_MILLIS: u64 = 25;
 
 /// CPU seconds per gigabit of each lane, in one round.
-pub(super) fn costs(bench: &Bench<'_>, lanes: &[Lane], gbits: f64) -> Outcome<Together> {
+pub(super) fn costs(bench: &Bench<'_>, lanes: &[Lane<'_>], gbits: f64) -> Outcome<Together> {
     let own = own_program();
     let rate = format!("{:.0}", gbits * 1e3);
     let streams = lanes

@@ -1,13 +1,16 @@
-//! What was asked for on the command line, and the parts of the race.
+//! The options of the throughput benchmark, its parts, and the rows and columns of their tables.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use super::network::{Shape, Underlay};
-use super::table::{Column, Ratio};
-use crate::options::Options;
-use crate::stage::Outcome;
+use clap::builder::PossibleValue;
+use clap::{Args, ValueEnum};
 
-/// One kind of traffic, measured for every contestant.
+use super::network::{Endpoints, Shape, Underlay};
+use crate::frame::{between, binary};
+use crate::meter::WEIGHT_MAX;
+use crate::table::{Column, Comparison, Ratio};
+
+/// One kind of traffic, measured for every variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Tcp,
@@ -15,7 +18,7 @@ pub(super) enum Part {
     Packets,
     Many,
     Relay,
-    Trips,
+    Latency,
     Wireguard,
     Paths,
     Mixed,
@@ -25,16 +28,17 @@ pub(super) enum Part {
 
 /// Who takes part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Contestant {
+pub(super) enum Variant {
     Raw,
     /// The kernel's own tunnel, without any daemon.
     Vxlan,
     /// Another binary of Weft, usually an older one.
     BeforePlain,
     BeforeEncrypted,
+    BeforeByDefault,
     WeftPlain,
     WeftEncrypted,
-    /// Encrypted, with the one cipher the original knows.
+    /// Encrypted, with the one cipher Weave Net knows.
     WeftSecretbox,
     /// Encrypted, by the path that the daemons choose.
     WeftByDefault,
@@ -48,8 +52,8 @@ pub(super) enum Contestant {
     WeftWireguardNarrow,
     /// In clear, by the kernel.
     WeftFastdp,
-    OriginalPlain,
-    OriginalEncrypted,
+    WeavePlain,
+    WeaveEncrypted,
     /// Interfaces of `weft wg`, and of others' programs that are used alike.
     WeftWireguard,
     WireguardGo,
@@ -59,67 +63,54 @@ pub(super) enum Contestant {
     Nebula,
 }
 
-/// The command line.
-#[derive(Debug)]
-pub(super) struct Plan {
-    pub(super) rounds: usize,
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Rounds per part; the tables show their median
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = between(1, 100))]
+    pub(super) rounds: u64,
+    /// Length of each measurement
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = between(1, 600))]
     pub(super) seconds: u64,
-    pub(super) write: bool,
-    /// Missed goals end the command with an error.
-    pub(super) check: bool,
-    pub(super) parts: Vec<Part>,
-    pub(super) underlays: Vec<Underlay>,
-    /// Share of a core beside another program, for machines that are not quiet.
+    /// Measure only these parts, separated by commas
+    #[arg(long, value_name = "PART", value_delimiter = ',')]
+    pub(super) only: Vec<Part>,
+    /// Links between hosts, separated by commas
+    #[arg(
+        long,
+        value_name = "MODE",
+        value_delimiter = ',',
+        default_value = "veth"
+    )]
+    underlay: Vec<Underlay>,
+    /// CPU weight relative to other programs, for a machine that is not idle
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = between(1, WEIGHT_MAX))]
     pub(super) weight: u64,
-    /// A binary to measure instead of one built from these sources.
-    pub(super) weft: Option<PathBuf>,
-    /// Another binary to measure beside it.
+    /// Measure a second Weft binary in the same rounds (parts tcp, flows, packets, many, relay, latency and paths)
+    #[arg(long, value_name = "PATH", value_parser = binary)]
     pub(super) before: Option<PathBuf>,
 }
 
-/// What version 2 of control groups can express.
-pub(super) const WEIGHT_MAX: u64 = 100;
-
-impl Plan {
-    pub(super) fn read(arguments: &[&str]) -> Outcome<Self> {
-        let mut plan = Self {
-            rounds: 5,
-            seconds: 4,
-            write: false,
-            check: false,
-            parts: Part::ALL.to_vec(),
-            underlays: Vec::new(),
-            weight: 1,
-            weft: None,
-            before: None,
-        };
-        let mut options = Options::of(arguments);
-        while let Some(name) = options.next_name() {
-            match name {
-                "--rounds" => plan.rounds = options.number()?.clamp(1, 100) as usize,
-                "--seconds" => plan.seconds = options.number()?.clamp(1, 600),
-                "--weight" => plan.weight = options.number()?.clamp(1, WEIGHT_MAX),
-                "--write" => plan.write = true,
-                "--check" => plan.check = true,
-                "--only" => plan.parts = Part::read(options.value()?)?,
-                "--underlay" => plan.underlays = Underlay::read(options.value()?)?,
-                "--weft" => plan.weft = Some(PathBuf::from(options.value()?)),
-                "--before" => plan.before = Some(PathBuf::from(options.value()?)),
-                _ => return options.unknown(),
-            }
-        }
-        if plan.underlays.is_empty() {
-            // Goals have to be reached in every mode.
-            let modes = if plan.check { 2 } else { 1 };
-            plan.underlays = Underlay::WITH_GOALS[..modes].to_vec();
-        }
-        Ok(plan)
+impl Options {
+    /// The selected parts, each once and in the usual order.
+    pub(super) fn parts(&self) -> Vec<Part> {
+        let is_selected = |part: &Part| self.only.is_empty() || self.only.contains(part);
+        Part::ALL.into_iter().filter(is_selected).collect()
     }
 
-    /// The file name of the measured binary.
-    pub(super) fn daemon(&self) -> String {
-        let name = self.weft.as_deref().and_then(Path::file_name);
-        name.map_or_else(|| "weft".into(), |name| name.to_string_lossy().into_owned())
+    /// The selected underlays, likewise.
+    pub(super) fn underlays(&self) -> Vec<Underlay> {
+        let all = Underlay::ALL.into_iter();
+        all.filter(|mode| self.underlay.contains(mode)).collect()
+    }
+}
+
+impl ValueEnum for Part {
+    fn value_variants<'a>() -> &'a [Self] {
+        &Self::ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(PossibleValue::new(self.word()).help(self.title()))
     }
 }
 
@@ -130,28 +121,13 @@ impl Part {
         Self::Packets,
         Self::Many,
         Self::Relay,
-        Self::Trips,
+        Self::Latency,
         Self::Wireguard,
         Self::Paths,
         Self::Mixed,
         Self::Overhead,
         Self::Fastdp,
     ];
-
-    /// Parts separated by commas, in the order of the race.
-    fn read(words: &str) -> Outcome<Vec<Self>> {
-        let mut parts = Vec::new();
-        for word in words.split(',') {
-            let part = Self::ALL.into_iter().find(|part| part.word() == word);
-            parts.push(part.ok_or_else(|| {
-                let known = Self::ALL.map(Self::word).join(", ");
-                format!("no part is called {word}; there are {known}")
-            })?);
-        }
-        parts.sort_unstable();
-        parts.dedup();
-        Ok(parts)
-    }
 
     /// Its name on the command line.
     pub(super) const fn word(self) -> &'static str {
@@ -161,7 +137,7 @@ impl Part {
             Self::Packets => "packets",
             Self::Many => "many",
             Self::Relay => "relay",
-            Self::Trips => "trips",
+            Self::Latency => "latency",
             Self::Wireguard => "wireguard",
             Self::Paths => "paths",
             Self::Mixed => "mixed",
@@ -177,10 +153,10 @@ impl Part {
             Self::Packets => "64-byte packets",
             Self::Many => "Many to one: eight peers send to a ninth",
             Self::Relay => "A relay in the middle",
-            Self::Trips => "Round trips",
+            Self::Latency => "Round trips",
             Self::Wireguard => "WireGuard in user space",
-            Self::Paths => "The encrypted paths between Wefts",
-            Self::Mixed => "To a Weft and to an original at once",
+            Self::Paths => "The encrypted paths between Weft peers",
+            Self::Mixed => "To a Weft peer and a Weave Net peer at once",
             Self::Overhead => "What a packet costs besides its cipher",
             Self::Fastdp => "In clear, by the kernel",
         }
@@ -191,7 +167,7 @@ impl Part {
             Self::Tcp
             | Self::Flows
             | Self::Packets
-            | Self::Trips
+            | Self::Latency
             | Self::Wireguard
             | Self::Paths
             | Self::Overhead
@@ -203,75 +179,76 @@ impl Part {
     }
 
     /// Whether what stands for this part serves the other too.
-    pub(super) fn shares_stage_with(self, other: Self) -> bool {
-        self.shape() == other.shape() && self.contestants() == other.contestants()
+    pub(super) fn shares_hosts_with(self, other: Self) -> bool {
+        self.shape() == other.shape() && self.variants() == other.variants()
     }
 
     /// Ciphers are told apart where streams keep a core busy with them. Nine plain daemons beside nine
     /// encrypted ones would take the measurement's own time.
-    pub(super) const fn contestants(self) -> &'static [Contestant] {
+    pub(super) const fn variants(self) -> &'static [Variant] {
         match self {
             Self::Tcp | Self::Relay => &[
-                Contestant::Raw,
-                Contestant::BeforePlain,
-                Contestant::WeftPlain,
-                Contestant::BeforeEncrypted,
-                Contestant::WeftEncrypted,
-                Contestant::WeftSecretbox,
-                Contestant::OriginalPlain,
-                Contestant::OriginalEncrypted,
+                Variant::Raw,
+                Variant::BeforePlain,
+                Variant::WeftPlain,
+                Variant::BeforeEncrypted,
+                Variant::WeftEncrypted,
+                Variant::WeftSecretbox,
+                Variant::WeavePlain,
+                Variant::WeaveEncrypted,
             ],
             Self::Flows | Self::Packets => &[
-                Contestant::Raw,
-                Contestant::BeforePlain,
-                Contestant::WeftPlain,
-                Contestant::BeforeEncrypted,
-                Contestant::WeftEncrypted,
-                Contestant::OriginalPlain,
-                Contestant::OriginalEncrypted,
+                Variant::Raw,
+                Variant::BeforePlain,
+                Variant::WeftPlain,
+                Variant::BeforeEncrypted,
+                Variant::WeftEncrypted,
+                Variant::WeavePlain,
+                Variant::WeaveEncrypted,
             ],
             Self::Many => &[
-                Contestant::Raw,
-                Contestant::BeforeEncrypted,
-                Contestant::WeftEncrypted,
-                Contestant::WeftSecretbox,
-                Contestant::OriginalEncrypted,
+                Variant::Raw,
+                Variant::BeforeEncrypted,
+                Variant::WeftEncrypted,
+                Variant::WeftSecretbox,
+                Variant::WeaveEncrypted,
             ],
-            Self::Trips => &[
-                Contestant::Raw,
-                Contestant::Vxlan,
-                Contestant::BeforeEncrypted,
-                Contestant::WeftEncrypted,
-                Contestant::OriginalEncrypted,
+            Self::Latency => &[
+                Variant::Raw,
+                Variant::Vxlan,
+                Variant::BeforeEncrypted,
+                Variant::WeftEncrypted,
+                Variant::WeaveEncrypted,
             ],
             Self::Wireguard => &[
-                Contestant::Raw,
-                Contestant::WeftWireguard,
-                Contestant::WeftSecretbox,
-                Contestant::WireguardGo,
-                Contestant::Gotatun,
-                Contestant::Boringtun,
-                Contestant::Nebula,
+                Variant::Raw,
+                Variant::WeftWireguard,
+                Variant::WeftSecretbox,
+                Variant::WireguardGo,
+                Variant::Gotatun,
+                Variant::Boringtun,
+                Variant::Nebula,
             ],
             Self::Paths => &[
-                Contestant::Raw,
-                Contestant::WeftByDefault,
-                Contestant::WeftBySleeve,
-                Contestant::WeftByWireguard,
-                Contestant::WeftByWireguardBridged,
-                Contestant::WeftWireguardNarrow,
-                Contestant::OriginalEncrypted,
+                Variant::Raw,
+                Variant::BeforeByDefault,
+                Variant::WeftByDefault,
+                Variant::WeftBySleeve,
+                Variant::WeftByWireguard,
+                Variant::WeftByWireguardBridged,
+                Variant::WeftWireguardNarrow,
+                Variant::WeaveEncrypted,
             ],
             Self::Mixed => &[
-                Contestant::WeftByDefault,
-                Contestant::WeftByWireguard,
-                Contestant::OriginalEncrypted,
+                Variant::WeftByDefault,
+                Variant::WeftByWireguard,
+                Variant::WeaveEncrypted,
             ],
-            Self::Fastdp => &[Contestant::Raw, Contestant::Vxlan, Contestant::WeftFastdp],
+            Self::Fastdp => &[Variant::Raw, Variant::Vxlan, Variant::WeftFastdp],
             Self::Overhead => &[
-                Contestant::WeftEncrypted,
-                Contestant::WeftSecretbox,
-                Contestant::WeftWireguard,
+                Variant::WeftEncrypted,
+                Variant::WeftSecretbox,
+                Variant::WeftWireguard,
             ],
         }
     }
@@ -310,7 +287,7 @@ impl Part {
             Self::Mixed => &[TO_A, TO_C, TO_A_AT_ONCE, TO_C_AT_ONCE],
             Self::Many => &[EIGHT_STREAMS, CPU_PER_GBIT, COUNTED],
             Self::Relay => &[ONE_STREAM, CPU_PER_GBIT, TRIP, COUNTED],
-            Self::Trips => &[TRIP, SLOW_TRIP, CPU_PER_TRIP, COUNTED],
+            Self::Latency => &[TRIP, SLOW_TRIP, CPU_PER_TRIP, COUNTED],
             Self::Overhead => &[PACKET_RATE, CIPHER, REST, COUNTED],
         }
     }
@@ -326,7 +303,7 @@ impl Part {
             Self::Flows => {
                 "1,000 source ports send 200 bytes in turn, at a rate that is the same for all, found before \
                  the first round by raising it: the highest at which Weft loses less than 1 %, or the \
-                 first at which the original loses more than 25 % (both encrypted), whichever is higher."
+                 first at which Weave Net loses more than 25 % (both encrypted), whichever is higher."
             }
             Self::Packets => {
                 "One UDP flow with 64 bytes in each datagram, for each path at the offered rate at \
@@ -343,7 +320,7 @@ impl Part {
                  raw row it does): one TCP stream from a container on A to one on C. B has a core of \
                  its own; A and C share the other."
             }
-            Self::Trips => {
+            Self::Latency => {
                 "64 bytes over TCP to a container on the other host and back, one after the other, for \
                  two seconds in each round. Each end, its daemon and its interrupts have a core: the two \
                  ends wait for each other, so what counts is how often a core falls asleep and a program \
@@ -363,14 +340,14 @@ impl Part {
             Self::Paths => {
                 "One TCP stream, four, and round trips between containers on two hosts with a passphrase: by the path that the \
                  daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. Here \
-                 Wefts are launched without `--no-fastdp`, so containers have the usual MTU of 1376, and shortcuts past the bridge \
+                 Weft peers are launched without `--no-fastdp`, so containers have the usual MTU of 1376, and shortcuts past the bridge \
                  (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too. \
-                 For the first two columns the Wefts take turns of 0.1 s, each until its last byte has arrived: that tells a few hundredths, \
-                 which the goals near 1 need and the other columns do not."
+                 For the first two columns the Weft rows take turns of 0.1 s, each until its last byte has arrived: that resolves differences of a few percent, \
+                 which the other columns do not."
             }
             Self::Mixed => {
-                "B sends one TCP stream to A, then one to C, then both at once; all have a passphrase. C is an original, and is reached by sleeve. \
-                 A and B are Wefts, launched as for the encrypted paths; in the last row they are originals too. B has a core of its own. A and C share \
+                "B sends one TCP stream to A, then one to C, then both at once; all have a passphrase. C runs Weave Net, and is reached by sleeve. \
+                 A and B run Weft, launched as for the encrypted paths; in the last row they run Weave Net too. B has a core of its own. A and C share \
                  the other, so what C does is lost to A. What C gets is bounded by C."
             }
             Self::Overhead => {
@@ -382,9 +359,10 @@ impl Part {
     }
 }
 
-impl Contestant {
+impl Variant {
     #[cfg(test)]
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
+        Self::BeforeByDefault,
         Self::WeftByDefault,
         Self::WeftBySleeve,
         Self::WeftByWireguardBridged,
@@ -398,8 +376,8 @@ impl Contestant {
         Self::WeftEncrypted,
         Self::WeftSecretbox,
         Self::WeftFastdp,
-        Self::OriginalPlain,
-        Self::OriginalEncrypted,
+        Self::WeavePlain,
+        Self::WeaveEncrypted,
         Self::WeftWireguard,
         Self::WireguardGo,
         Self::Gotatun,
@@ -413,6 +391,7 @@ impl Contestant {
             Self::Vxlan => "kernel VXLAN",
             Self::BeforePlain => "weft before plain",
             Self::BeforeEncrypted => "weft before encrypted",
+            Self::BeforeByDefault => "weft before default path",
             Self::WeftPlain => "weft sleeve plain",
             Self::WeftEncrypted => "weft sleeve encrypted",
             Self::WeftSecretbox => "weft sleeve secretbox",
@@ -422,8 +401,8 @@ impl Contestant {
             Self::WeftBySleeve => "weft by sleeve",
             Self::WeftWireguardNarrow => "weft wg, same MTU",
             Self::WeftFastdp => "weft fast datapath",
-            Self::OriginalPlain => "original plain",
-            Self::OriginalEncrypted => "original encrypted",
+            Self::WeavePlain => "Weave Net plain",
+            Self::WeaveEncrypted => "Weave Net encrypted",
             Self::WeftWireguard => "weft wg",
             Self::WireguardGo => "wireguard-go",
             Self::Gotatun => "gotatun",
@@ -439,6 +418,7 @@ impl Contestant {
             Self::Vxlan => "vx",
             Self::BeforePlain => "bp",
             Self::BeforeEncrypted => "be",
+            Self::BeforeByDefault => "bd",
             Self::WeftPlain => "wp",
             Self::WeftEncrypted => "we",
             Self::WeftSecretbox => "ws",
@@ -448,8 +428,8 @@ impl Contestant {
             Self::WeftBySleeve => "wv",
             Self::WeftWireguardNarrow => "wn",
             Self::WeftFastdp => "wf",
-            Self::OriginalPlain => "op",
-            Self::OriginalEncrypted => "oe",
+            Self::WeavePlain => "op",
+            Self::WeaveEncrypted => "oe",
             Self::WeftWireguard => "wt",
             Self::WireguardGo => "go",
             Self::Gotatun => "gt",
@@ -458,17 +438,40 @@ impl Contestant {
         }
     }
 
-    pub(super) const fn is_original(self) -> bool {
-        matches!(self, Self::OriginalPlain | Self::OriginalEncrypted)
+    /// Where its traffic begins and ends.
+    pub(super) const fn endpoints(self) -> Endpoints {
+        match self {
+            Self::Raw => Endpoints::Hosts,
+            Self::WeftWireguard
+            | Self::WeftWireguardNarrow
+            | Self::WireguardGo
+            | Self::Gotatun
+            | Self::Boringtun
+            | Self::Nebula => Endpoints::Tunnels,
+            Self::Vxlan
+            | Self::BeforePlain
+            | Self::BeforeEncrypted
+            | Self::BeforeByDefault
+            | Self::WeftPlain
+            | Self::WeftEncrypted
+            | Self::WeftSecretbox
+            | Self::WeftByDefault
+            | Self::WeftByWireguard
+            | Self::WeftByWireguardBridged
+            | Self::WeftBySleeve
+            | Self::WeftFastdp
+            | Self::WeavePlain
+            | Self::WeaveEncrypted => Endpoints::Containers,
+        }
     }
 
     pub(super) const fn is_encrypted(self) -> bool {
-        self.sleeve_cipher().is_some() || matches!(self, Self::OriginalEncrypted)
+        self.sleeve_cipher().is_some() || matches!(self, Self::WeaveEncrypted)
     }
 
     /// Whether its daemons are launched as users do: with the kernel's programs, and the MTU that goes with them.
     pub(super) fn is_launched_as_usual(self) -> bool {
-        Part::Paths.contestants().contains(&self)
+        Part::Paths.variants().contains(&self)
     }
 
     /// The path that its daemons are asked for.
@@ -484,6 +487,7 @@ impl Contestant {
     pub(super) const fn sleeve_cipher(self) -> Option<&'static str> {
         match self {
             Self::BeforeEncrypted
+            | Self::BeforeByDefault
             | Self::WeftEncrypted
             | Self::WeftByDefault
             | Self::WeftBySleeve
@@ -495,8 +499,8 @@ impl Contestant {
             | Self::BeforePlain
             | Self::WeftPlain
             | Self::WeftFastdp
-            | Self::OriginalPlain
-            | Self::OriginalEncrypted
+            | Self::WeavePlain
+            | Self::WeaveEncrypted
             | Self::WeftWireguard
             | Self::WeftWireguardNarrow
             | Self::WireguardGo
@@ -507,157 +511,126 @@ impl Contestant {
     }
 }
 
-/// A row of Weft and the row it stands beside.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Comparison {
-    /// What is compared, for the reader.
-    pub(super) words: &'static str,
-    pub(super) weft: Contestant,
-    pub(super) other: Contestant,
+const fn compare(words: &'static str, weft: Variant, other: Variant) -> Comparison {
+    Comparison {
+        words,
+        weft: weft.name(),
+        other: other.name(),
+    }
 }
 
-impl Comparison {
-    pub(super) const ALL: [Self; 17] = [
-        Self::PLAIN,
-        Self::ENCRYPTED,
-        Self::SECRETBOX,
-        Self::BEFORE_PLAIN,
-        Self::BEFORE,
-        Self::VXLAN,
-        Self::WIREGUARD_GO,
-        Self::GOTATUN,
-        Self::BORINGTUN,
-        Self::NEBULA,
-        Self::SLEEVE,
-        Self::FASTDP,
-        Self::PATH_TO_ORIGINAL,
-        Self::PATH_TO_ALONE,
-        Self::DEFAULT_TO_ORIGINAL,
-        Self::DEFAULT_TO_SLEEVE,
-        Self::DEFAULT_TO_WIREGUARD,
-    ];
+/// The ratios that are printed under a table that has both rows.
+pub(super) const COMPARISONS: [Comparison; 18] = [
+    compare(
+        "Weft's sleeve to Weave Net's, plain",
+        Variant::WeftPlain,
+        Variant::WeavePlain,
+    ),
+    compare(
+        "Weft's sleeve to Weave Net's, encrypted",
+        Variant::WeftEncrypted,
+        Variant::WeaveEncrypted,
+    ),
+    compare(
+        "Weft's sleeve to Weave Net's, encrypted, with Weave Net's cipher",
+        Variant::WeftSecretbox,
+        Variant::WeaveEncrypted,
+    ),
+    compare(
+        "Weft to the Weft before, plain",
+        Variant::WeftPlain,
+        Variant::BeforePlain,
+    ),
+    compare(
+        "Weft to the Weft before, encrypted",
+        Variant::WeftEncrypted,
+        Variant::BeforeEncrypted,
+    ),
+    compare(
+        "Weft to the Weft before, default path",
+        Variant::WeftByDefault,
+        Variant::BeforeByDefault,
+    ),
+    compare(
+        "Weft's sleeve, encrypted, to the kernel's VXLAN in clear",
+        Variant::WeftEncrypted,
+        Variant::Vxlan,
+    ),
+    compare(
+        "`weft wg` to wireguard-go",
+        Variant::WeftWireguard,
+        Variant::WireguardGo,
+    ),
+    compare(
+        "`weft wg` to GotaTun",
+        Variant::WeftWireguard,
+        Variant::Gotatun,
+    ),
+    compare(
+        "`weft wg` to BoringTun",
+        Variant::WeftWireguard,
+        Variant::Boringtun,
+    ),
+    compare(
+        "`weft wg` to Nebula",
+        Variant::WeftWireguard,
+        Variant::Nebula,
+    ),
+    compare(
+        "`weft wg` to the sleeve with secretbox",
+        Variant::WeftWireguard,
+        Variant::WeftSecretbox,
+    ),
+    compare(
+        "Weft's fast datapath to the kernel's VXLAN",
+        Variant::WeftFastdp,
+        Variant::Vxlan,
+    ),
+    compare(
+        "Weft by WireGuard to encrypted Weave Net",
+        Variant::WeftByWireguard,
+        Variant::WeaveEncrypted,
+    ),
+    compare(
+        "Weft by WireGuard to `weft wg` alone",
+        Variant::WeftByWireguard,
+        Variant::WeftWireguardNarrow,
+    ),
+    compare(
+        "The default path to encrypted Weave Net",
+        Variant::WeftByDefault,
+        Variant::WeaveEncrypted,
+    ),
+    compare(
+        "The default path to sleeve",
+        Variant::WeftByDefault,
+        Variant::WeftBySleeve,
+    ),
+    compare(
+        "The default path to WireGuard",
+        Variant::WeftByDefault,
+        Variant::WeftByWireguard,
+    ),
+];
 
-    pub(super) const PATH_TO_ORIGINAL: Self = Self {
-        words: "Weft by WireGuard to the encrypted original",
-        weft: Contestant::WeftByWireguard,
-        other: Contestant::OriginalEncrypted,
-    };
-
-    pub(super) const PATH_TO_ALONE: Self = Self {
-        words: "Weft by WireGuard to `weft wg` alone",
-        weft: Contestant::WeftByWireguard,
-        other: Contestant::WeftWireguardNarrow,
-    };
-
-    pub(super) const DEFAULT_TO_ORIGINAL: Self = Self {
-        words: "The default path to the encrypted original",
-        weft: Contestant::WeftByDefault,
-        other: Contestant::OriginalEncrypted,
-    };
-
-    pub(super) const DEFAULT_TO_SLEEVE: Self = Self {
-        words: "The default path to sleeve",
-        weft: Contestant::WeftByDefault,
-        other: Contestant::WeftBySleeve,
-    };
-
-    pub(super) const DEFAULT_TO_WIREGUARD: Self = Self {
-        words: "The default path to WireGuard",
-        weft: Contestant::WeftByDefault,
-        other: Contestant::WeftByWireguard,
-    };
-
-    pub(super) const FASTDP: Self = Self {
-        words: "Weft's fast datapath to the kernel's VXLAN",
-        weft: Contestant::WeftFastdp,
-        other: Contestant::Vxlan,
-    };
-
-    pub(super) const WIREGUARD_GO: Self = Self {
-        words: "`weft wg` to wireguard-go",
-        weft: Contestant::WeftWireguard,
-        other: Contestant::WireguardGo,
-    };
-
-    pub(super) const GOTATUN: Self = Self {
-        words: "`weft wg` to GotaTun",
-        weft: Contestant::WeftWireguard,
-        other: Contestant::Gotatun,
-    };
-
-    pub(super) const BORINGTUN: Self = Self {
-        words: "`weft wg` to BoringTun",
-        weft: Contestant::WeftWireguard,
-        other: Contestant::Boringtun,
-    };
-
-    pub(super) const NEBULA: Self = Self {
-        words: "`weft wg` to Nebula",
-        weft: Contestant::WeftWireguard,
-        other: Contestant::Nebula,
-    };
-
-    pub(super) const SLEEVE: Self = Self {
-        words: "`weft wg` to the sleeve with secretbox",
-        weft: Contestant::WeftWireguard,
-        other: Contestant::WeftSecretbox,
-    };
-
-    pub(super) const PLAIN: Self = Self {
-        words: "Weft's sleeve to the original's, plain",
-        weft: Contestant::WeftPlain,
-        other: Contestant::OriginalPlain,
-    };
-
-    pub(super) const ENCRYPTED: Self = Self {
-        words: "Weft's sleeve to the original's, encrypted",
-        weft: Contestant::WeftEncrypted,
-        other: Contestant::OriginalEncrypted,
-    };
-
-    pub(super) const SECRETBOX: Self = Self {
-        words: "Weft's sleeve to the original's, encrypted, with the original's cipher",
-        weft: Contestant::WeftSecretbox,
-        other: Contestant::OriginalEncrypted,
-    };
-
-    pub(super) const BEFORE_PLAIN: Self = Self {
-        words: "Weft to the Weft before, plain",
-        weft: Contestant::WeftPlain,
-        other: Contestant::BeforePlain,
-    };
-
-    pub(super) const BEFORE: Self = Self {
-        words: "Weft to the Weft before, encrypted",
-        weft: Contestant::WeftEncrypted,
-        other: Contestant::BeforeEncrypted,
-    };
-
-    pub(super) const VXLAN: Self = Self {
-        words: "Weft's sleeve, encrypted, to the kernel's VXLAN in clear",
-        weft: Contestant::WeftEncrypted,
-        other: Contestant::Vxlan,
-    };
-}
-
-/// Of `tcp` and `relay`; the goals name them.
-pub(super) const ONE_STREAM: Column = Column::new("1 stream, Gbit/s", 2)
+/// Of `tcp` and `relay`.
+const ONE_STREAM: Column = Column::new("1 stream, Gbit/s", 2)
     .of_raw()
     .ratio(Ratio::Times("the throughput with one stream"));
-pub(super) const CPU_PER_GBIT: Column =
+const CPU_PER_GBIT: Column =
     Column::new("CPU-s per Gbit", 3).ratio(Ratio::Of("the CPU time per gigabit"));
-pub(super) const TRIP: Column = Column::new("round trip, µs", 0).ratio(Ratio::Of("the round trip"));
+const TRIP: Column = Column::new("round trip, µs", 0).ratio(Ratio::Of("the round trip"));
 
-/// Of `trips` alone.
+/// Of `latency` alone.
 const SLOW_TRIP: Column = Column::new("99th percentile, µs", 0);
 const CPU_PER_TRIP: Column =
-    Column::new("CPU-s per million trips", 0).ratio(Ratio::Of("the CPU time per trip"));
+    Column::new("CPU-s per million round trips", 0).ratio(Ratio::Of("the CPU time per round trip"));
 
-/// Of `tcp` alone; the goals name them.
-pub(super) const FOUR_STREAMS: Column = Column::new("4 streams, Gbit/s", 2)
+/// Of `tcp` alone.
+const FOUR_STREAMS: Column = Column::new("4 streams, Gbit/s", 2)
     .of_raw()
     .ratio(Ratio::Times("the throughput with four"));
-pub(super) const CPU_FOUR: Column = Column::new("CPU-s per Gbit, 4 streams", 3)
+const CPU_FOUR: Column = Column::new("CPU-s per Gbit, 4 streams", 3)
     .ratio(Ratio::Of("the CPU time per gigabit with four"));
 
 const EIGHT_STREAMS: Column = Column::new("8 streams, Gbit/s", 2)
@@ -671,7 +644,7 @@ const LOST: Column = Column::new("lost, %", 1);
 const FLOWS: Column = Column::new("flows seen", 0);
 const CPU_PER_MILLION: Column =
     Column::new("CPU-s per million delivered", 2).ratio(Ratio::Of("the CPU time per packet"));
-/// Of `overhead` alone; the goals name them.
+/// Of `overhead` alone.
 pub(super) const PACKET_RATE: Column = Column::new("1 stream, 1,000 packets/s", 0);
 pub(super) const CIPHER: Column = Column::new("cipher, CPU ns per packet", 0);
 pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
@@ -679,20 +652,21 @@ pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
 
 /// Of `paths` alone.
 const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
-pub(super) const OF_ALONE: Column = Column::new("of `weft wg`'s in that round", 3);
+const OF_ALONE: Column =
+    Column::new("of `weft wg`'s in that round", 3).ratio(Ratio::Times("the throughput in turns"));
 
 /// Of `mixed` alone.
 const TO_A: Column = Column::new("to A, Gbit/s", 2).ratio(Ratio::Times("the throughput to A"));
 const TO_C: Column = Column::new("to C, Gbit/s", 2);
-pub(super) const TO_A_AT_ONCE: Column =
-    Column::new("both: to A", 2).ratio(Ratio::Times("that to A beside C"));
+const TO_A_AT_ONCE: Column = Column::new("both: to A", 2).ratio(Ratio::Times("that to A beside C"));
 const TO_C_AT_ONCE: Column = Column::new("both: to C", 2);
 
 /// Of `fastdp` alone.
 const CPU_PACED: Column = Column::new("CPU-s per Gbit, paced", 4);
-pub(super) const CPU_OF_VXLAN: Column = Column::new("of kernel VXLAN's in that round", 3);
-pub(super) const LOST_STEADY: Column = Column::new("lost at 37,000/s, %", 2);
-pub(super) const LOST_HALF: Column = Column::new("lost at half of raw, %", 2);
+const CPU_OF_VXLAN: Column =
+    Column::new("of kernel VXLAN's in that round", 3).ratio(Ratio::Of("the CPU time when paced"));
+const LOST_STEADY: Column = Column::new("lost at 37,000/s, %", 2);
+const LOST_HALF: Column = Column::new("lost at half of raw, %", 2);
 
 const COUNTED: Column = Column::new("counted CPU of all", 2);
 

@@ -1,24 +1,26 @@
-//! `cargo xtask profile`: where the CPU time of an encrypted TCP stream, or of small packets, goes.
+//! `cargo xtask bench profile`: where the CPU time of an encrypted TCP stream, or of small packets, goes.
 //!
-//! Traffic between two hosts as in `race`, while `perf` samples both cores by the clock.
+//! Traffic between two hosts as in `throughput`, while `perf` samples both cores by the clock.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use super::contestants::{Binaries, Ground};
+use clap::Args;
+use lab::Outcome;
+use lab::program::{finish, output, start};
+use lab::setup::{self, Program};
+
 use super::measure::{Bench, Flood};
-use super::meter::Meter;
-use super::network::{Lane, Shape, Underlay};
-use super::plan::{Contestant, WEIGHT_MAX};
+use super::network::{Ground, Lane, Shape, Underlay};
+use super::plan::Variant;
 use super::samples::{Sample, Tally, Work};
-use super::{PACKETS, STAGE, contestants, document, guard};
-use crate::options::Options;
-use crate::stage::{Outcome, Stage, finish_started, run, start};
-use lab::cargo::build_release;
-use lab::setup;
+use super::{PACKETS, TESTBED, variants};
+use crate::document;
+use crate::frame::{Benchmark, Run, between};
+use crate::meter::{Meter, WEIGHT_MAX};
 
 /// Samples per second and core; not a divisor of anything periodic.
 const SAMPLES_PER_SECOND: &str = "997";
@@ -29,37 +31,17 @@ pub(super) const MARGIN: Duration = Duration::from_secs(1);
 /// How many functions of each kind are named.
 const NAMED: usize = 3;
 
-struct Plan {
+#[derive(Args)]
+pub(crate) struct Options {
+    /// How long perf samples
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = between(1, 600))]
     seconds: u64,
-    write: bool,
-    /// Small packets at this rate per second, in place of a TCP stream.
+    /// Send 64-byte datagrams at this rate per second instead of a TCP stream
+    #[arg(long, value_name = "RATE", value_parser = between(1, 10_000_000))]
     packets: Option<u64>,
+    /// CPU weight relative to other programs, for a machine that is not idle
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = between(1, WEIGHT_MAX))]
     weight: u64,
-    weft: Option<PathBuf>,
-}
-
-impl Plan {
-    fn read(arguments: &[&str]) -> Outcome<Self> {
-        let mut plan = Self {
-            seconds: 10,
-            write: false,
-            packets: None,
-            weight: 1,
-            weft: None,
-        };
-        let mut options = Options::of(arguments);
-        while let Some(name) = options.next_name() {
-            match name {
-                "--seconds" => plan.seconds = options.number()?.clamp(1, 600),
-                "--packets" => plan.packets = Some(options.number()?.clamp(1, 10_000_000)),
-                "--weight" => plan.weight = options.number()?.clamp(1, WEIGHT_MAX),
-                "--write" => plan.write = true,
-                "--weft" => plan.weft = Some(PathBuf::from(options.value()?)),
-                _ => return options.unknown(),
-            }
-        }
-        Ok(plan)
-    }
 }
 
 /// What the traffic achieved, sampled as it was.
@@ -73,7 +55,7 @@ struct Achieved {
 }
 
 impl Achieved {
-    fn by(bench: &Bench<'_>, lane: &Lane, packets: Option<u64>) -> Outcome<Self> {
+    fn by(bench: &Bench<'_>, lane: &Lane<'_>, packets: Option<u64>) -> Outcome<Self> {
         let Some(per_second) = packets else {
             let stream = bench.tcp(lane, 1)?;
             return Ok(Self {
@@ -102,74 +84,52 @@ impl Achieved {
     }
 }
 
-/// Takes the profile and prints the table.
-pub(crate) fn run_profile(arguments: &[&str]) -> ExitCode {
-    match Plan::read(arguments).and_then(|plan| profile(&plan)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            println!("the profile failed: {error}");
-            ExitCode::FAILURE
-        }
+impl Benchmark for Options {
+    const TESTBED: &str = TESTBED;
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_PROFILE];
+
+    fn measure(&self, run: &Run) -> Outcome<()> {
+        let testbed = &run.testbed;
+        let meter = Meter::new(TESTBED, self.weight);
+        let file = testbed.directory().join("perf.data");
+        try_perf(&file)?;
+        let ground = Ground {
+            testbed,
+            meter: &meter,
+            shape: Shape::Pair,
+            underlay: Underlay::Veth,
+        };
+        let networks = variants::set_up(ground, None, &[Variant::WeftEncrypted])?;
+        let lane = &networks[0].lane();
+        let bench = Bench {
+            testbed,
+            meter: &meter,
+            seconds: self.seconds + 2 * MARGIN.as_secs(),
+        };
+        println!("sending for {} s", bench.seconds);
+        let mut processes = Vec::new();
+        let achieved = thread::scope(|scope| {
+            let traffic = scope.spawn(|| Achieved::by(&bench, lane, self.packets));
+            thread::sleep(MARGIN);
+            let recording = record(&file, &self.seconds.to_string(), || {
+                processes.extend(meter.processes(lane.name));
+            });
+            traffic
+                .join()
+                .expect("a measurement does not panic")
+                .and_then(|achieved| recording.map(|()| achieved))
+        })?;
+        let text = read_samples(&file)?;
+        let tally = sort(&text, &processes, &file_name(testbed.weft()));
+        let section = self.packets.map_or("profile", |_| "profile-packets");
+        run.publish(section, &render(&tally, &achieved, self)?)
     }
 }
 
-fn profile(plan: &Plan) -> Outcome<()> {
-    let missing = setup::ensure(setup::FOR_PROFILE);
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
-    }
-    let weft = plan.weft.clone().map_or_else(build_release, Ok)?;
-    let _guard = guard::post()?;
-    let meter = Meter::new(STAGE, plan.weight);
-    let stage = Stage::new(STAGE)?;
-    let file = stage.directory().join("perf.data");
-    try_perf(&file)?;
-    let contestants = [Contestant::WeftEncrypted];
-    let ground = Ground {
-        stage: &stage,
-        meter: &meter,
-        shape: Shape::Pair,
-        underlay: Underlay::Veth,
-    };
-    let binaries = Binaries {
-        weft: weft.clone(),
-        before: None,
-    };
-    let lanes = contestants::lanes(ground, &binaries, &contestants)?;
-    let lane = lanes.first().ok_or("weft did not take part")?;
-    let bench = Bench {
-        stage: &stage,
-        meter: &meter,
-        seconds: plan.seconds + 2 * MARGIN.as_secs(),
-    };
-    println!("sending for {} s", bench.seconds);
-    let mut processes = Vec::new();
-    let achieved = thread::scope(|scope| {
-        let traffic = scope.spawn(|| Achieved::by(&bench, lane, plan.packets));
-        thread::sleep(MARGIN);
-        let recording = record(&file, &plan.seconds.to_string(), || {
-            processes.extend(meter.processes(lane.name));
-        });
-        traffic
-            .join()
-            .expect("a measurement does not panic")
-            .and_then(|achieved| recording.map(|()| achieved))
-    })?;
-    let text = read_samples(&file)?;
-    let daemon = weft
-        .file_name()
-        .map(|name| name.to_string_lossy().into_owned());
-    let tally = sort(&text, &processes, &daemon.unwrap_or_default());
-    let text = render(&tally, &achieved, plan)?;
-    println!("\n{text}");
-    if plan.write {
-        let name = match plan.packets {
-            None => "profile",
-            Some(_) => "profile-packets",
-        };
-        document::write(name, &text)?;
-    }
-    Ok(())
+/// The name under which perf shows a binary.
+pub(super) fn file_name(binary: &Path) -> String {
+    let name = binary.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }
 
 fn perf(words: &[&str]) -> Command {
@@ -194,12 +154,12 @@ pub(super) fn record(file: &Path, seconds: &str, mut meanwhile: impl FnMut()) ->
         meanwhile();
         thread::sleep(Duration::from_millis(100));
     }
-    finish_started(child, "perf record").map(drop)
+    finish(child, "perf record").map(drop)
 }
 
 pub(super) fn read_samples(file: &Path) -> Outcome<String> {
     let mut command = perf(&["script", "-F", "comm,pid,ip,sym,dso"]);
-    run(command.arg("-i").arg(file))
+    output(command.arg("-i").arg(file))
 }
 
 pub(super) fn sort(text: &str, processes: &[u32], daemon: &str) -> Tally {
@@ -211,7 +171,7 @@ pub(super) fn sort(text: &str, processes: &[u32], daemon: &str) -> Tally {
     tally
 }
 
-fn render(tally: &Tally, achieved: &Achieved, plan: &Plan) -> Outcome<String> {
+fn render(tally: &Tally, achieved: &Achieved, plan: &Options) -> Outcome<String> {
     let busy = tally.busy() as f64;
     if busy == 0.0 {
         return Err("perf saw nothing of the test".to_owned());
@@ -220,7 +180,7 @@ fn render(tally: &Tally, achieved: &Achieved, plan: &Plan) -> Outcome<String> {
     let percent = |work: Work| tally.of(work) as f64 / all * 100.0;
     let mut text = format!(
         "## Where the CPU time goes{}\n\n\
-         Written by `cargo xtask profile --write`. {} between two hosts, one core per host, sampled on \
+         Written by `cargo xtask bench profile --write`. {} between two hosts, one core per host, sampled on \
          both cores for {} s: {}, {:.3} {} with sampling on; {}{}. The cores were idle for {:.0} % of \
          the time, and {:.0} % went to programs outside the test; shares are of the rest, {} samples. \
          Time with interrupts off shows in the function that lets them in again.\n\n\
@@ -260,6 +220,7 @@ fn render(tally: &Tally, achieved: &Achieved, plan: &Plan) -> Outcome<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::parse;
 
     const SEEN: &str = "\
          weft-rx  4242      55d0c1a2b3c4 dryoc::salsa20::xor_chunk (/opt/bin/weft)
@@ -282,7 +243,7 @@ mod tests {
     #[test]
     fn shares_are_of_what_the_test_did() {
         let tally = sort(SEEN, &[4242, 4243], "weft");
-        let plan = Plan::read(&["--seconds", "1"]).unwrap();
+        let plan = parse::<Options>(&["--seconds", "1"]).unwrap();
         let text = render(&tally, &achieved(), &plan).unwrap();
         assert!(text.contains("idle for 20 %"), "{text}");
         assert!(text.contains("20 % went to programs outside"), "{text}");
@@ -294,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_profile_without_the_test_in_it_is_an_error() {
-        let plan = Plan::read(&[]).unwrap();
+        let plan = parse::<Options>(&[]).unwrap();
         assert!(render(&sort(SEEN, &[], "weft"), &achieved(), &plan).is_err());
     }
 }

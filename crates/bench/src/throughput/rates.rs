@@ -1,8 +1,10 @@
 //! Which rate of datagrams to offer: too low shows nothing, too high shows only queues overflowing.
 
+use lab::Outcome;
+
 use super::measure::{Bench, Delivery, Flood};
 use super::network::Lane;
-use crate::stage::Outcome;
+use super::plan::Variant;
 
 const FIRST_PER_SECOND: u64 = 20_000;
 
@@ -24,7 +26,7 @@ fn ladder() -> impl Iterator<Item = u64> {
         .take_while(|rate| *rate <= LAST_PER_SECOND)
 }
 
-fn trial(bench: &Bench<'_>, lane: &Lane, flood: Flood, per_second: u64) -> Outcome<Delivery> {
+fn trial(bench: &Bench<'_>, lane: &Lane<'_>, flood: Flood, per_second: u64) -> Outcome<Delivery> {
     let flood = Flood {
         per_second,
         millis: TRIAL_MILLIS,
@@ -33,12 +35,12 @@ fn trial(bench: &Bench<'_>, lane: &Lane, flood: Flood, per_second: u64) -> Outco
     bench.datagrams(lane, flood)
 }
 
-/// The highest rate that Weft carries if the original is saturated by it; otherwise the first that
-/// saturates the original. Without an original, the highest that Weft carries.
-pub(super) fn common(bench: &Bench<'_>, lanes: &[Lane], flood: Flood) -> Outcome<u64> {
-    let find = |name: &str| lanes.iter().find(|lane| lane.name == name);
-    let weft = find("weft sleeve encrypted").ok_or("weft is not in the race")?;
-    let original = find("original encrypted");
+/// The highest rate that Weft carries if Weave Net is saturated by it; otherwise the first that
+/// saturates Weave Net. Without Weave Net, the highest that Weft carries.
+pub(super) fn common(bench: &Bench<'_>, lanes: &[Lane<'_>], flood: Flood) -> Outcome<u64> {
+    let find = |row: Variant| lanes.iter().find(|lane| lane.name == row.name());
+    let weft = find(Variant::WeftEncrypted).ok_or("there is no encrypted Weft path")?;
+    let original = find(Variant::WeaveEncrypted);
     let mut climb = Climb::default();
     for rate in ladder() {
         let ours = trial(bench, weft, flood, rate)?;
@@ -57,7 +59,7 @@ pub(super) fn common(bench: &Bench<'_>, lanes: &[Lane], flood: Flood) -> Outcome
 struct Climb {
     /// The highest rate carried by Weft.
     carried: Option<u64>,
-    /// The first rate that saturated the original.
+    /// The first rate that saturated Weave Net.
     saturating: Option<u64>,
     /// Rates in a row that Weft did not carry. One alone may be the machine's fault.
     failed: u32,
@@ -91,7 +93,7 @@ impl Climb {
 }
 
 /// At which rate most arrives, for one path.
-pub(super) fn fastest(bench: &Bench<'_>, lane: &Lane, flood: Flood) -> Outcome<Peak> {
+pub(super) fn fastest(bench: &Bench<'_>, lane: &Lane<'_>, flood: Flood) -> Outcome<Peak> {
     let mut peak = Peak::default();
     for rate in ladder() {
         let delivery = trial(bench, lane, flood, rate)?;

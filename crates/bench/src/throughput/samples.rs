@@ -155,7 +155,7 @@ fn kernel_work(symbol: &str, endpoint: bool) -> Work {
 }
 
 /// The traffic programs: those of TCP, and this tool.
-/// The kernel calls ours `exe`, after the path of `stage::own_program`.
+/// The kernel calls ours `exe`, after the path of `lab::program::own_program`.
 const ENDPOINTS: &[&str] = &["iperf3", "exe"];
 
 const CIPHER: &[&str] = &[

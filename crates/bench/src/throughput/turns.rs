@@ -6,13 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command};
+
+use lab::Outcome;
+use lab::patience::Stopwatch;
+use lab::program::{Running, own_program};
 
 use super::measure::Bench;
 use super::network::Lane;
-use super::plan::Contestant;
-use crate::stage::{Outcome, own_program};
-use crate::stopwatch::Stopwatch;
+use super::plan::Variant;
 
 pub(super) const TURN_MILLIS: u64 = 100;
 /// Turns of each path for each second that a round is to take.
@@ -24,7 +26,7 @@ pub(super) struct Together(BTreeMap<&'static str, f64>);
 
 impl Together {
     pub(super) fn new<'a>(
-        lanes: impl IntoIterator<Item = &'a Lane>,
+        lanes: impl IntoIterator<Item = &'a Lane<'a>>,
         values: impl IntoIterator<Item = f64>,
     ) -> Self {
         Self(
@@ -37,14 +39,14 @@ impl Together {
     }
 
     /// The value of a lane, and that divided by the other's; not a number for one that took no turns.
-    pub(super) fn beside(&self, lane: &Lane, other: Contestant) -> [f64; 2] {
+    pub(super) fn beside(&self, lane: &Lane<'_>, other: Variant) -> [f64; 2] {
         let of = |name| self.0.get(name).copied().unwrap_or(f64::NAN);
         [of(lane.name), of(lane.name) / of(other.name())]
     }
 }
 
 /// Gigabits per second of one stream at full speed on each lane: all that it carried, in all the time that its turns took.
-pub(super) fn speeds(bench: &Bench<'_>, lanes: &[&Lane]) -> Outcome<Together> {
+pub(super) fn speeds(bench: &Bench<'_>, lanes: &[&Lane<'_>]) -> Outcome<Together> {
     let streams = lanes
         .iter()
         .map(|lane| Stream::start(bench, lane, "pour", &[]));
@@ -72,10 +74,10 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// With that program of `traffic::turns` as the sender; the `arguments` follow the address.
+    /// With that program of `lab::generator` as the sender; the `arguments` follow the address.
     pub(super) fn start(
         bench: &Bench<'_>,
-        lane: &Lane,
+        lane: &Lane<'_>,
         program: &str,
         arguments: &[&str],
     ) -> Outcome<Self> {
@@ -90,25 +92,24 @@ impl Stream {
     }
 }
 
-/// A program of `traffic::turns`, which ends with this.
+/// A program of `lab::generator`, which ends with this.
 pub(super) struct Player {
-    child: Child,
+    process: Running,
     said: BufReader<ChildStdout>,
 }
 
 impl Player {
     /// Returns when it is ready.
     pub(super) fn start(mut command: Command) -> Outcome<Self> {
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = child.map_err(|error| format!("a traffic program: {error}"))?;
-        let said = BufReader::new(child.stdout.take().expect("it is piped"));
-        let mut player = Self { child, said };
+        let mut process = Running::start(&mut command)?;
+        let said = BufReader::new(process.0.stdout.take().expect("it is piped"));
+        let mut player = Self { process, said };
         player.answer()?;
         Ok(player)
     }
 
     pub(super) fn ask(&mut self, millis: u64) -> Outcome<()> {
-        let pipe = self.child.stdin.as_mut().expect("it is piped");
+        let pipe = self.process.0.stdin.as_mut().expect("it is piped");
         let line = format!("{millis}\n");
         (pipe.write_all(line.as_bytes())).map_err(|error| format!("a traffic program: {error}"))
     }
@@ -118,14 +119,6 @@ impl Player {
         // One that has ended says no number.
         let _ = self.said.read_line(&mut line);
         (line.trim().parse()).map_err(|_| format!("a traffic program said {line:?}"))
-    }
-}
-
-impl Drop for Player {
-    fn drop(&mut self) {
-        // It may have ended by itself, which is as good.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

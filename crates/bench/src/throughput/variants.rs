@@ -1,23 +1,26 @@
-//! How each contestant is brought up on its hosts.
+//! How each variant is brought up on its hosts.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lab::weaver::{self, Launch, Setting, VARIABLE as ORIGINAL};
+use lab::Outcome;
+use lab::patience::try_for;
+use lab::program::output;
+use lab::traffic::try_ping;
+use lab::weaver::{self, Setting};
 
-use super::network::{
-    Lane, Network, Shape, Underlay, VXLAN_BYTES, container_address, tunnel_address,
-};
-use super::plan::Contestant;
-use crate::race::meter::Meter;
-use crate::stage::{Outcome, Stage, run, wait_for};
+use super::TESTBED;
+use super::network::{Ground, Network, Underlay, VXLAN_BYTES, container_address, tunnel_address};
+use super::plan::Variant;
+use crate::frame::peer_program;
+use crate::wireguard::{KeyPair, serve};
 
-/// Environment variable with the ciphers a Weft offers for the sleeve.
+/// Environment variable with the ciphers that Weft offers for the sleeve.
 const SLEEVE_CIPHER: &str = "WEFT_SLEEVE_CIPHER";
 
-const PASSWORD: &str = "race-password-with-enough-letters";
+const PASSWORD: &str = "bench-password-with-enough-letters";
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// By how much the usual MTU of a container, 1376, is smaller than that of the usual cable, bytes.
@@ -27,157 +30,134 @@ const WIREGUARD_BYTES: u32 = 80;
 /// By how much that of Nebula's is unless it is told otherwise.
 const NEBULA_BYTES: u32 = 200;
 
-/// The binaries of Weft that take part.
-pub(super) struct Binaries {
-    pub(super) weft: PathBuf,
-    /// The one it is compared with, if any.
-    pub(super) before: Option<PathBuf>,
+/// Sets up every variant whose program is available, and waits until each carries traffic.
+pub(super) fn set_up<'a>(
+    ground: Ground<'a>,
+    before: Option<&Path>,
+    variants: &[Variant],
+) -> Outcome<Vec<Network<'a>>> {
+    let mut networks = Vec::new();
+    for &variant in variants {
+        let Some((start, program)) = starter(ground, before, variant) else {
+            continue;
+        };
+        let network = Network::lay(ground, variant)?;
+        for host in network.hosts() {
+            network
+                .host(host)
+                .set_password(variant.is_encrypted().then_some(PASSWORD));
+        }
+        start(&network, &program)?;
+        let lane = network.lane();
+        for from in &lane.from {
+            let what = format!("a ping through {}", lane.name);
+            try_for(&what, LIMIT, || try_ping(from.namespace, &lane.to.address))?;
+        }
+        networks.push(network);
+    }
+    Ok(networks)
 }
 
-/// Where the contestants meet.
-#[derive(Clone, Copy)]
-pub(super) struct Ground<'a> {
-    pub(super) stage: &'a Stage,
-    pub(super) meter: &'a Meter,
-    pub(super) shape: Shape,
-    pub(super) underlay: Underlay,
-}
+/// Starts a program on hosts that are cabled.
+type Start = fn(&Network<'_>, &Path) -> Outcome<()>;
 
-/// Sets up every contestant that can take part.
-pub(super) fn lanes(
+/// How a variant is started, and with which program; `None` if it cannot take part.
+fn starter(
     ground: Ground<'_>,
-    binaries: &Binaries,
-    contestants: &[Contestant],
-) -> Outcome<Vec<Lane>> {
-    let weaver = weaver::path();
-    if weaver.is_none() && contestants.iter().any(|c| c.is_original()) {
-        println!("NOT IN THE RACE: the original router; set {ORIGINAL} to its weaver");
-    }
-    let mut lanes = Vec::new();
-    for &contestant in contestants {
-        let network = Network {
-            stage: ground.stage,
-            meter: ground.meter,
-            contestant,
-            shape: ground.shape,
-            underlay: ground.underlay,
-        };
-        let lane = match contestant {
-            Contestant::Raw => Some(raw(&network)?),
-            Contestant::Vxlan => Some(vxlan(&network)?),
-            Contestant::BeforePlain | Contestant::BeforeEncrypted => {
-                let before = binaries.before.as_deref();
-                before.map(|before| weft(&network, before)).transpose()?
-            }
-            Contestant::WeftPlain
-            | Contestant::WeftEncrypted
-            | Contestant::WeftSecretbox
-            | Contestant::WeftByDefault
-            | Contestant::WeftByWireguard
-            | Contestant::WeftByWireguardBridged
-            | Contestant::WeftBySleeve
-            | Contestant::WeftFastdp => Some(weft(&network, &binaries.weft)?),
-            Contestant::OriginalPlain | Contestant::OriginalEncrypted => {
-                let weaver = weaver.as_deref();
-                weaver
-                    .map(|weaver| original(&network, weaver))
-                    .transpose()?
-            }
-            Contestant::WeftWireguard | Contestant::WeftWireguardNarrow => {
-                let program = [binaries.weft.as_os_str(), "wg".as_ref()];
-                Some(wireguard(&network, &program)?)
-            }
-            Contestant::WireguardGo => foreign(&network, "WEFT_PEER_WIREGUARD_GO")?,
-            Contestant::Gotatun if ground.underlay == Underlay::Jumbo => {
-                println!("NOT IN THE RACE: GotaTun 0.10 carries no packets of that size");
-                None
-            }
-            Contestant::Gotatun => foreign(&network, "WEFT_PEER_GOTATUN")?,
-            Contestant::Boringtun => foreign(&network, "WEFT_PEER_BORINGTUN")?,
-            Contestant::Nebula => nebula(&network)?,
-        };
-        lanes.extend(lane);
-    }
-    Ok(lanes)
+    before: Option<&Path>,
+    variant: Variant,
+) -> Option<(Start, PathBuf)> {
+    let own = ground.testbed.weft().to_owned();
+    let named = |variable| peer_program(variant.name(), variable);
+    let foreign: Start = |network, program| wireguard(network, &[program.as_os_str()]);
+    Some(match variant {
+        Variant::Raw => (|network, _| network.forward(), own),
+        Variant::Vxlan => (|network, _| network.lay_vxlan(), own),
+        Variant::BeforePlain | Variant::BeforeEncrypted | Variant::BeforeByDefault => {
+            (weft, before?.to_owned())
+        }
+        Variant::WeftPlain
+        | Variant::WeftEncrypted
+        | Variant::WeftSecretbox
+        | Variant::WeftByDefault
+        | Variant::WeftByWireguard
+        | Variant::WeftByWireguardBridged
+        | Variant::WeftBySleeve
+        | Variant::WeftFastdp => (weft, own),
+        Variant::WeavePlain | Variant::WeaveEncrypted => (weave_net, named(weaver::VARIABLE)?),
+        Variant::WeftWireguard | Variant::WeftWireguardNarrow => (
+            |network, weft| wireguard(network, &[weft.as_os_str(), "wg".as_ref()]),
+            own,
+        ),
+        Variant::WireguardGo => (foreign, named("WEFT_PEER_WIREGUARD_GO")?),
+        Variant::Gotatun if ground.underlay == Underlay::Jumbo => {
+            println!("skipped: gotatun; version 0.10 carries no packets of that size");
+            return None;
+        }
+        Variant::Gotatun => (foreign, named("WEFT_PEER_GOTATUN")?),
+        Variant::Boringtun => (foreign, named("WEFT_PEER_BORINGTUN")?),
+        Variant::Nebula => (nebula, named("WEFT_PEER_NEBULA")?),
+    })
 }
 
-fn raw(network: &Network<'_>) -> Outcome<Lane> {
-    network.lay()?;
-    network.forward()?;
-    open(network, network.host_lane())
-}
-
-fn vxlan(network: &Network<'_>) -> Outcome<Lane> {
-    network.lay()?;
-    network.lay_vxlan()?;
-    open(network, network.container_lane())
-}
-
-fn weft(network: &Network<'_>, weft: &Path) -> Outcome<Lane> {
-    network.lay()?;
+fn weft(network: &Network<'_>, weft: &Path) -> Outcome<()> {
     for host in network
         .hosts()
-        .filter(|host| network.shape.has_original_at(*host))
+        .filter(|host| network.shape.has_weave_at(*host))
     {
-        let weaver =
-            weaver::path().ok_or_else(|| format!("set {ORIGINAL} to the original's weaver"))?;
-        start_original(network, &weaver, host)?;
+        let weaver = weaver::path().ok_or("this part needs Weave Net")?;
+        start_weaver(network, &weaver, host)?;
     }
     for host in network.own_hosts() {
-        let mut launch = network.stage.weft(&network.host(host), weft, &["launch"]);
-        // All hosts are one machine and would derive the same name from it.
-        launch.args(["--name", &peer_name(host)]);
-        launch.args(network.shape.dials(host));
-        if network.contestant == Contestant::WeftFastdp {
+        network.host(host).set_program(weft);
+        let mut launch = network
+            .host(host)
+            .launch_command(network.shape.dials(host).as_slice());
+        if network.variant == Variant::WeftFastdp {
             let mtu = network.underlay.mtu() - VXLAN_BYTES;
             launch.arg(format!("--mtu={mtu}"));
-        } else if network.contestant.is_launched_as_usual() {
+        } else if network.variant.is_launched_as_usual() {
             let mtu = network.underlay.mtu() - USUAL_ROOM_BYTES;
             launch.arg(format!("--mtu={mtu}"));
             launch.env("WEFT_WIREGUARD", "userspace");
         } else {
-            // As the original is run: containers learn what the path carries, whatever it is.
+            // As Weave Net is run: containers learn what the path carries, whatever it is.
             launch.env("WEAVE_NO_FASTDP", "1");
-        }
-        if network.contestant.is_encrypted() {
-            launch.env("WEAVE_PASSWORD", PASSWORD);
         }
         launch.args(
             network
-                .contestant
+                .variant
                 .encrypted_path()
                 .map(|path| format!("--encrypted-path={path}")),
         );
-        if let Some(cipher) = network.contestant.sleeve_cipher() {
+        if let Some(cipher) = network.variant.sleeve_cipher() {
             launch.env(SLEEVE_CIPHER, cipher);
         }
-        if network.contestant == Contestant::WeftByWireguardBridged {
-            network.shell(host, "nft add table bridge theirs")?;
+        if network.variant == Variant::WeftByWireguardBridged {
+            let table = ["add", "table", "bridge", "theirs"];
+            network.host(host).namespace.try_run("nft", &table)?;
         }
-        run(&mut network.pinned(host, &launch))?;
+        output(&mut network.pinned(host, &launch))?;
     }
     for host in network.own_hosts() {
-        let container = network.stage.full(&network.container(host));
+        let container = network.container(host).name();
         let address = format!("{}/24", container_address(host));
-        let arguments = ["attach", address.as_str(), "--netns", &container];
-        run(&mut network.stage.weft(&network.host(host), weft, &arguments))?;
+        let arguments = ["attach", address.as_str(), "--netns", container];
+        network.host(host).try_weft(&arguments)?;
     }
-    await_paths(network, weft)?;
-    open(network, network.container_lane())
+    await_paths(network)
 }
 
-/// Returns when each Weft has all its connections, by their first choice, and knows their MTU.
-fn await_paths(network: &Network<'_>, weft: &Path) -> Outcome<()> {
+/// Returns when each Weft peer has all its connections, by their first choice, and knows their MTU.
+fn await_paths(network: &Network<'_>) -> Outcome<()> {
     let first = if network.underlay.mtu() > 1500 {
         "mtu=8"
     } else {
         "mtu=1"
     };
     for host in network.own_hosts() {
-        wait_for("the path MTU to be known", LIMIT, || {
-            let host_name = network.host(host);
-            let arguments = ["status", "connections"];
-            let status = run(&mut network.stage.weft(&host_name, weft, &arguments))?;
+        try_for("the path MTU to be known", LIMIT, || {
+            let status = network.host(host).try_weft(&["status", "connections"])?;
             let known = |line: &&str| {
                 line.contains(" established ")
                     && line.contains(first)
@@ -194,46 +174,22 @@ fn await_paths(network: &Network<'_>, weft: &Path) -> Outcome<()> {
     Ok(())
 }
 
-fn original(network: &Network<'_>, weaver: &Path) -> Outcome<Lane> {
-    network.lay()?;
-    for host in network.hosts() {
-        start_original(network, weaver, host)?;
-    }
-    open(network, network.container_lane())
-}
-
-/// Somebody else's program for WireGuard, if the variable names it.
-fn foreign(network: &Network<'_>, variable: &str) -> Outcome<Option<Lane>> {
-    let program = named(network, variable);
-    program
-        .map(|program| wireguard(network, &[&program]))
-        .transpose()
-}
-
-/// The program that the variable names.
-fn named(network: &Network<'_>, variable: &str) -> Option<OsString> {
-    let program = std::env::var_os(variable);
-    if program.is_none() {
-        let name = network.contestant.name();
-        println!("NOT IN THE RACE: {name}; set {variable} to its program");
-    }
-    program
+fn weave_net(network: &Network<'_>, weaver: &Path) -> Outcome<()> {
+    network
+        .hosts()
+        .try_for_each(|host| start_weaver(network, weaver, host))
 }
 
 /// Hosts that know where the other is, with keys that one authority signed. `nebula-cert` stands beside `nebula`.
-fn nebula(network: &Network<'_>) -> Outcome<Option<Lane>> {
-    let Some(program) = named(network, "WEFT_PEER_NEBULA") else {
-        return Ok(None);
-    };
-    network.lay()?;
-    let directory = network.stage.directory().join("nebula");
+fn nebula(network: &Network<'_>, program: &Path) -> Outcome<()> {
+    let directory = network.testbed.directory().join("nebula");
     let error = |error: std::io::Error| format!("{}: {error}", directory.display());
     std::fs::create_dir_all(&directory).map_err(error)?;
     let certify = |words: &[&str]| {
-        let certify = Path::new(&program).with_file_name("nebula-cert");
-        run(Command::new(certify).current_dir(&directory).args(words))
+        let certify = program.with_file_name("nebula-cert");
+        output(Command::new(certify).current_dir(&directory).args(words))
     };
-    certify(&["ca", "-name", "race"])?;
+    certify(&["ca", "-name", "bench"])?;
     let places: String = network
         .hosts()
         .map(|host| {
@@ -257,100 +213,56 @@ fn nebula(network: &Network<'_>) -> Outcome<Option<Lane>> {
         );
         std::fs::write(&settings, text).map_err(error)?;
         let log = std::fs::File::create(directory.join(format!("{name}.log"))).map_err(error)?;
-        let mut serve = network.stage.command(&network.host(host), &program);
+        let mut serve = network.host(host).namespace.command(program);
         let serve = serve.arg("-config").arg(&settings);
         let mut serve = network.pinned(host, serve);
         let copy = log.try_clone().map_err(error)?;
-        // Ended with its namespace, when the stage is taken down.
+        // Ended with its namespace.
         serve.stdin(Stdio::null()).stdout(copy).stderr(log);
         serve.spawn().map(drop).map_err(error)?;
     }
-    open(network, network.tunnel_lane()).map(Some)
+    Ok(())
 }
 
 /// Hosts with a WireGuard interface each, which a program serves that takes the interface's name.
-fn wireguard(network: &Network<'_>, program: &[&OsStr]) -> Outcome<Lane> {
-    network.lay()?;
-    let keys = [(); 2].map(|()| run(Command::new("wg").arg("genkey")));
-    let [one, two] = keys;
-    let keys = [one?, two?];
+fn wireguard(network: &Network<'_>, program: &[&OsStr]) -> Outcome<()> {
+    let keys = [KeyPair::generate()?, KeyPair::generate()?];
     for host in network.hosts() {
-        // The sockets of all interfaces of a machine are in one directory.
-        let name = format!("race{}{host}", network.contestant.tag());
-        let mut serve = network.stage.command(&network.host(host), "env");
-        serve.args(program).arg(&name);
-        // Some want to become the user who called `sudo`, and fail without one.
-        serve.env("WG_SUDO", "true");
-        let mut serve = network.pinned(host, &serve);
-        // It goes on in the background, and may keep what it was given to write to.
-        serve.stdout(Stdio::null()).stderr(Stdio::null());
-        let served = serve.status().map_err(|error| format!("{name}: {error}"))?;
-        if !served.success() {
-            return Err(format!(
-                "{} does not serve {name}",
-                network.contestant.name()
-            ));
-        }
-        let is_narrow = network.contestant == Contestant::WeftWireguardNarrow;
+        let name = format!("{TESTBED}{}{host}", network.variant.tag());
+        serve(network.host(host), program, &name, |command| {
+            network.pinned(host, &command)
+        })?;
+        let is_narrow = network.variant == Variant::WeftWireguardNarrow;
         let overhead_bytes = if is_narrow {
             USUAL_ROOM_BYTES
         } else {
             WIREGUARD_BYTES
         };
         let other = 3 - host;
-        let configure = format!(
-            "peer=$(echo \"$THEIRS\" | wg pubkey) && echo \"$OURS\" | wg set {name} private-key /dev/stdin \
-             listen-port 51820 peer $peer allowed-ips 10.9.0.0/24 endpoint {}:51820 && \
-             ip address add {}/24 dev {name} && ip link set {name} mtu {} up",
+        let settings = format!(
+            "listen-port 51820 peer {} allowed-ips 10.9.0.0/24 endpoint {}:51820",
+            keys[other - 1].public,
             network.shape.address(other),
-            tunnel_address(host),
-            network.underlay.mtu() - overhead_bytes
         );
-        let mut shell = network.stage.command(&network.host(host), "sh");
-        let shell = shell.args(["-c", &configure]);
-        run(shell
-            .env("OURS", keys[host - 1].trim())
-            .env("THEIRS", keys[other - 1].trim()))?;
+        keys[host - 1].configure(network.host(host), &name, &settings)?;
+        let address = format!("{}/24", tunnel_address(host));
+        let mtu = (network.underlay.mtu() - overhead_bytes).to_string();
+        let namespace = &network.host(host).namespace;
+        namespace.try_ip(&["address", "add", &address, "dev", &name])?;
+        namespace.try_ip(&["link", "set", &name, "mtu", &mtu, "up"])?;
     }
-    open(network, network.tunnel_lane())
+    Ok(())
 }
 
-fn peer_name(host: usize) -> String {
-    format!("00:00:00:00:00:{host:02x}")
-}
-
-/// The lane, once every sender has an answer from the receiver.
-fn open(network: &Network<'_>, lane: Lane) -> Outcome<Lane> {
-    for from in &lane.from {
-        wait_for(&format!("an answer through {}", lane.name), LIMIT, || {
-            let mut ping = network.stage.command(&from.space, "ping");
-            run(ping.args(["-n", "-c", "1", "-W", "1", &lane.to.address]))
-        })?;
-    }
-    Ok(lane)
-}
-
-/// Starts it, and plugs the container in.
-fn start_original(network: &Network<'_>, weaver: &Path, number: usize) -> Outcome<()> {
-    let host = network.host(number);
-    let dials = network.shape.dials(number);
-    let dials: Vec<&str> = dials.iter().map(AsRef::as_ref).collect();
-    let launch = Launch {
-        program: weaver,
-        netns: &network.stage.full(&host),
-        directory: &network.stage.directory().join(&host),
-        name: &peer_name(number),
-        nickname: &host,
-        password: network.contestant.is_encrypted().then_some(PASSWORD),
-        setting: Setting::Alone,
-        arguments: &dials,
-    };
-    launch.spawn_by(|command| network.pinned(number, &command))?;
-    let [netns, container] =
-        [network.host(number), network.container(number)].map(|space| network.stage.full(&space));
+/// Starts Weave Net on a host, and attaches the container.
+fn start_weaver(network: &Network<'_>, weaver: &Path, number: usize) -> Outcome<()> {
+    let (host, dials) = (network.host(number), network.shape.dials(number));
+    let pinned = |command| network.pinned(number, &command);
+    weaver::spawn_on(host, (weaver, Setting::Alone), dials.as_slice(), pinned)?;
+    let address = format!("{}/24", container_address(number));
     weaver::plug(
-        &netns,
-        &container,
-        &format!("{}/24", container_address(number)),
+        host.namespace.name(),
+        network.container(number).name(),
+        &address,
     )
 }

@@ -1,0 +1,129 @@
+//! Benchmarks and long trials: `cargo xtask bench NAME`.
+//!
+//! A benchmark prints figures and ratios, and fails only if it cannot measure. A trial also fails if Weft misbehaves.
+//! Hosts and traffic come from `lab`; what all commands have in common is in [`frame`].
+#![expect(clippy::print_stdout, reason = "a command line tool talks to its user")]
+
+mod attach;
+mod container_start;
+mod crash;
+mod dns;
+mod document;
+mod figures;
+mod frame;
+mod guard;
+mod histories;
+mod idle_cost;
+mod ipam;
+mod meter;
+mod soak;
+mod table;
+mod throughput;
+mod wireguard;
+
+use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
+
+use frame::Invocation;
+
+/// Benchmarks and long trials of Weft. All but `histories` need root.
+#[derive(Parser)]
+#[command(
+    bin_name = "cargo xtask bench",
+    subcommand_value_name = "NAME",
+    subcommand_help_heading = "Names",
+    disable_help_subcommand = true,
+    after_help = "`cargo xtask bench NAME --help` lists the options of one.\n\
+                  Set WEFT_PEER_WEAVER to Weave Net's `weaver` to include Weave Net."
+)]
+enum Command {
+    /// Throughput, CPU cost and latency between hosts
+    ///
+    /// Measures Weft beside the bare network and, if these variables name their programs, beside others:
+    /// WEFT_PEER_WEAVER (Weave Net), WEFT_PEER_WIREGUARD_GO, WEFT_PEER_GOTATUN, WEFT_PEER_BORINGTUN, WEFT_PEER_NEBULA.
+    Throughput(Invocation<throughput::Options>),
+    /// Where the CPU time of encrypted traffic goes, sampled by perf
+    Profile(Invocation<throughput::profile::Options>),
+    /// Time to start Docker containers, with and without the proxy
+    ///
+    /// Includes Weave Net if WEFT_PEER_WEAVER names its `weaver` and WEFT_PEER_WAIT its `weavewait`.
+    ContainerStart(Invocation<container_start::Options>),
+    /// Time to attach one container and many at once, beside `ip` commands
+    Attach(Invocation<attach::Options>),
+    /// Rate and latency of address allocation
+    Ipam(Invocation<ipam::Options>),
+    /// Rate, CPU cost and latency of DNS queries, beside dnsmasq
+    Dns(Invocation<dns::Options>),
+    /// CPU and memory of a daemon with idle containers, a deleted bridge, 20,000 addresses
+    IdleCost(Invocation<idle_cost::Options>),
+    /// `weft wg` with many peers, many allowed IPs, handshake floods or rekeying
+    ///
+    /// Compares memory with wireguard-go if WEFT_PEER_WIREGUARD_GO names it.
+    Wireguard(Invocation<wireguard::Options>),
+    /// Trial: kill daemons under traffic, time their recovery, check what `reset` leaves
+    Crash(Invocation<crash::Options>),
+    /// Trial: six peers under traffic and faults; nothing may be altered, leak or stay broken
+    Soak(Invocation<soak::Options>),
+    /// Trial: simulated histories of address allocation and of the mesh, from a new seed
+    Histories(histories::Options),
+    /// Runs a traffic program of `lab`; benchmarks start it inside a namespace
+    #[command(hide = true)]
+    Traffic { arguments: Vec<String> },
+    /// Cleans up after a benchmark, which starts it
+    #[command(hide = true)]
+    Guard { testbed: String },
+}
+
+fn main() -> ExitCode {
+    let command = Command::try_parse().unwrap_or_else(|error| {
+        if error.kind() != ErrorKind::InvalidSubcommand {
+            error.exit();
+        }
+        eprint!("{error}\n{}", Command::command().render_help());
+        std::process::exit(error.exit_code())
+    });
+    let outcome = match command {
+        Command::Throughput(invocation) => invocation.run(),
+        Command::Profile(invocation) => invocation.run(),
+        Command::ContainerStart(invocation) => invocation.run(),
+        Command::Attach(invocation) => invocation.run(),
+        Command::Ipam(invocation) => invocation.run(),
+        Command::Dns(invocation) => invocation.run(),
+        Command::IdleCost(invocation) => invocation.run(),
+        Command::Wireguard(invocation) => invocation.run(),
+        Command::Crash(invocation) => invocation.run(),
+        Command::Soak(invocation) => invocation.run(),
+        Command::Histories(options) => options.run(),
+        Command::Traffic { arguments } => {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            return lab::generator::main(&arguments);
+        }
+        Command::Guard { testbed } => guard::watch(&testbed),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_option_is_declared_twice_or_has_an_invalid_default() {
+        Command::command().debug_assert();
+        for name in Command::command()
+            .get_subcommands()
+            .filter(|name| !name.is_hide_set())
+        {
+            let parsed = Command::try_parse_from(["bench", name.get_name()]);
+            assert!(parsed.is_ok(), "{}", name.get_name());
+        }
+    }
+}
