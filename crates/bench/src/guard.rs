@@ -12,8 +12,7 @@ use std::time::Duration;
 use lab::Outcome;
 use lab::patience::try_for;
 use lab::program::{Running, own_program};
-use lab::sweep::sweep;
-use lab::testbed;
+use lab::testbed::{self, sweep};
 
 use crate::meter::Meter;
 

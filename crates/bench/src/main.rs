@@ -68,15 +68,18 @@ enum Command {
     Soak(Invocation<soak::Options>),
     /// Trial: simulated histories of address allocation and of the mesh, from a new seed
     Histories(histories::Options),
-    /// Runs a traffic program of `lab`; benchmarks start it inside a namespace
-    #[command(hide = true)]
-    Traffic { arguments: Vec<String> },
     /// Cleans up after a benchmark, which starts it
     #[command(hide = true)]
     Guard { testbed: String },
 }
 
 fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().collect();
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    // The CPU time of traffic programs is measured, so they do not go through clap.
+    if let [_, "traffic", rest @ ..] = words.as_slice() {
+        return lab::generator::main(rest);
+    }
     let command = Command::try_parse().unwrap_or_else(|error| {
         if error.kind() != ErrorKind::InvalidSubcommand {
             error.exit();
@@ -96,10 +99,6 @@ fn main() -> ExitCode {
         Command::Crash(invocation) => invocation.run(),
         Command::Soak(invocation) => invocation.run(),
         Command::Histories(options) => options.run(),
-        Command::Traffic { arguments } => {
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            return lab::generator::main(&arguments);
-        }
         Command::Guard { testbed } => guard::watch(&testbed),
     };
     match outcome {

@@ -30,13 +30,10 @@ use crate::meter::Meter;
 use crate::table::Table;
 use fastdp::Loads;
 use measure::{Bench, Flood};
-use network::{Ground, Lane, Network, Underlay};
+use network::{Ground, Lane, Network, TESTBED, Underlay};
 pub(crate) use plan::Options;
 use plan::{COMPARISONS, Part, Variant};
 use turns::Together;
-
-/// WireGuard interfaces begin with it, and their names have at most 15 characters.
-const TESTBED: &str = "weft_tput";
 
 /// What `flows` offers; the rate is found before the first round.
 const FLOWS: Flood = Flood {

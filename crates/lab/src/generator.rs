@@ -26,38 +26,28 @@ mod datagrams;
 mod dns;
 mod handshakes;
 pub mod probe;
+mod runtime;
 mod stalls;
 mod turns;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, ExitCode};
-use std::sync::mpsc::{self, Receiver};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::Outcome;
-use crate::namespace::Namespace;
 use crate::patience::Stopwatch;
 use crate::payload::{Checksum, marked};
-use crate::program::own_program;
+pub use runtime::command;
+use runtime::{PATIENCE, percentiles};
 
 /// The words the payload is made of, so that it can be recognised on a cable.
 pub const TEXT: &[u8; 32] = b"the-quick-brown-weft-jumps-over-";
-
-/// No peer may keep us waiting longer.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 const PORT: u16 = 7777;
 const ECHO_PORT: u16 = 7778;
 const PING_BYTES: usize = 64;
 const BLOCK_BYTES: usize = 64 * 1024;
-
-/// A command that runs one of the programs inside a namespace.
-pub fn command(namespace: &Namespace, arguments: &[&str]) -> Command {
-    let mut command = namespace.command(own_program());
-    command.arg("traffic").args(arguments);
-    command
-}
 
 /// Runs one of the programs in this process and prints its result.
 pub fn main(arguments: &[&str]) -> ExitCode {
@@ -146,23 +136,6 @@ fn run(arguments: &[&str]) -> Outcome<String> {
         ["agent", ref rest @ ..] => agent::run(rest),
         _ => Err(format!("unknown traffic program: {}", arguments.join(" "))),
     }
-}
-
-/// A channel that is disconnected when the standard input is closed.
-fn end_of_input() -> Receiver<()> {
-    let (open, closed) = mpsc::channel();
-    std::thread::spawn(move || {
-        let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        drop(open);
-    });
-    closed
-}
-
-/// Median and 99th percentile of at least one time, in microseconds.
-fn percentiles(times: &mut [Duration]) -> String {
-    times.sort_unstable();
-    let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e6;
-    format!("{:.1} {:.1}", at(0.5), at(0.99))
 }
 
 fn receive(address: &str) -> std::io::Result<String> {

@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::rc::Rc;
 
-use crate::Outcome;
 use crate::namespace::{Namespace, run, text};
 use crate::patience::wait_for;
-use crate::program::{output, search_path};
+use crate::program::{Outcome, output, search_path};
 
 /// A host; its daemon keeps everything in a directory of its own.
 pub struct Host {

@@ -33,7 +33,6 @@ pub mod patience;
 mod payload;
 pub mod program;
 pub mod setup;
-pub mod sweep;
 pub mod testbed;
 pub mod weaver;
 
@@ -69,10 +68,8 @@ pub mod traffic;
 pub mod troubles;
 mod voice;
 
+pub use program::Outcome;
 #[cfg(feature = "harness")]
 pub use site::{Lab, PASSWORD};
 pub use testbed::Cable;
 pub use voice::{say, skip};
-
-/// A value, or an error message for the user.
-pub type Outcome<T> = Result<T, String>;

@@ -8,8 +8,9 @@ mod harness;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::program::Outcome;
 pub use crate::program::text;
-use crate::{Outcome, netns, program};
+use crate::{netns, program};
 #[cfg(feature = "harness")]
 pub use harness::signal;
 #[cfg(feature = "harness")]

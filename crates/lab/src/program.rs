@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
-use crate::Outcome;
+/// A value, or an error message for the user.
+pub type Outcome<T> = Result<T, String>;
 
 /// The search path with the system directories, which users often lack.
 pub fn search_path() -> String {

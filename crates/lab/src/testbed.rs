@@ -6,7 +6,9 @@
 //! ```
 //!
 //! Each namespace is removed when its value is dropped. All names begin with the testbed's name, so
-//! [`sweep`](crate::sweep::sweep) finds what a killed process has left.
+//! [`sweep`] finds what a killed process has left.
+
+mod sweep;
 
 use std::cell::Cell;
 use std::fs;
@@ -16,9 +18,10 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-use crate::Outcome;
 use crate::host::Host;
 use crate::namespace::Namespace;
+use crate::program::Outcome;
+pub use sweep::sweep;
 
 /// A name prefix for namespaces, a directory, and the `weft` binary that its hosts run.
 pub struct Testbed {
@@ -41,7 +44,7 @@ impl Testbed {
 
     /// Removes all its namespaces and files, so that the same host names can be used again.
     pub fn clear(&self) -> Outcome<()> {
-        crate::sweep::sweep(&self.name, None)?;
+        sweep(&self.name, None)?;
         claim(&self.directory)
     }
 

@@ -1,7 +1,7 @@
 //! `cargo xtask demo`: one network over three hosts, on this machine, told step by step.
 //!
 //! This is the process that the terminal knows. It does nothing on the testbed itself: it starts this
-//! program again to play (`story`) and once more to remove everything (`lab::sweep`), each in a process group
+//! program again to play (`story`) and once more to remove everything (`lab::testbed::sweep`), each in a process group
 //! of its own. So a signal, however often it comes, never ends the removing, and the prompt is back only
 //! when that is done.
 
@@ -55,7 +55,7 @@ pub(crate) fn run_demo(arguments: &[&str]) -> ExitCode {
         ["play", rest @ ..] => Wish::read(rest).and_then(|wish| play(&wish)),
         ["sweep", testbed, group @ ..] if testbed.starts_with(TESTBED) => {
             let group = group.first().and_then(|group| group.parse().ok());
-            lab::sweep::sweep(testbed, group).map(|()| ExitCode::SUCCESS)
+            testbed::sweep(testbed, group).map(|()| ExitCode::SUCCESS)
         }
         _ => Wish::read(arguments).and_then(|wish| direct(&wish, arguments)),
     };

@@ -20,6 +20,9 @@ use lab::testbed::{Switch, Testbed, cable};
 use super::plan::Variant;
 use crate::meter::{Meter, receive_on_core};
 
+/// The testbed's name. WireGuard interfaces begin with it, and their names have at most 15 characters.
+pub(super) const TESTBED: &str = "weft_tput";
+
 /// By how much the MTU of a container in a network by VXLAN is smaller than that of the cable, bytes.
 pub(super) const VXLAN_BYTES: u32 = 50;
 

@@ -14,10 +14,10 @@ use lab::program::{finish, output, start};
 use lab::setup::{self, Program};
 
 use super::measure::{Bench, Flood};
-use super::network::{Ground, Lane, Shape, Underlay};
+use super::network::{Ground, Lane, Shape, TESTBED, Underlay};
 use super::plan::Variant;
 use super::samples::{Sample, Tally, Work};
-use super::{PACKETS, TESTBED, variants};
+use super::{PACKETS, variants};
 use crate::document;
 use crate::frame::{Benchmark, Run, between};
 use crate::meter::{Meter, WEIGHT_MAX};

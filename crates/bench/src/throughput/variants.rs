@@ -11,8 +11,9 @@ use lab::program::output;
 use lab::traffic::try_ping;
 use lab::weaver::{self, Setting};
 
-use super::TESTBED;
-use super::network::{Ground, Network, Underlay, VXLAN_BYTES, container_address, tunnel_address};
+use super::network::{
+    Ground, Network, TESTBED, Underlay, VXLAN_BYTES, container_address, tunnel_address,
+};
 use super::plan::Variant;
 use crate::frame::peer_program;
 use crate::wireguard::{KeyPair, serve};

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{command, end_of_input};
+use super::runtime::{command, end_of_input};
 use crate::Outcome;
 use crate::chance::Chance;
 use crate::namespace::Namespace;

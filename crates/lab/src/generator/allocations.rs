@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::{PATIENCE, percentiles};
+use super::runtime::{PATIENCE, percentiles};
 use crate::patience::Stopwatch;
 
 /// Longest body of an answer that is read.

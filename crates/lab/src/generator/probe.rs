@@ -9,7 +9,7 @@ use std::net::UdpSocket;
 use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
-use super::{command, end_of_input};
+use super::runtime::{command, end_of_input};
 use crate::Outcome;
 use crate::namespace::Namespace;
 use crate::program::{Reporter, Running};

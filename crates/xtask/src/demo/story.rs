@@ -1,4 +1,4 @@
-//! What the demo does and says, step by step. It removes nothing: that is for `lab::sweep`.
+//! What the demo does and says, step by step. It removes nothing: that is for `lab::testbed::sweep`.
 //!
 //! ```text
 //!   host a                 host b                  host c

@@ -9,9 +9,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::Outcome;
 use crate::patience::try_for;
-use crate::program::{self, command, output, text};
+use crate::program::{self, Outcome, command, output, text};
 use crate::testbed::{self, claim};
 
 const NAMESPACES: &str = "/run/netns";
