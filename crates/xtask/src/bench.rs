@@ -1,66 +1,32 @@
-//! What the benches have in common that compare contestants round by round: the options that are not their own, what
-//! becomes of the result, and the summary of rounds.
+//! `cargo xtask bench`: builds and runs the crate `bench`.
 
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt as _;
+use std::process::ExitCode;
 
-use crate::options::Options;
-use crate::race::document;
-use crate::stage::Outcome;
-use lab::cargo::build_release;
+use lab::cargo::{cargo, workspace_root};
 
-/// What every bench is told.
-#[derive(Default)]
-pub(crate) struct Bench {
-    /// Whether the result goes into `docs/performance.md`.
-    write: bool,
-    /// Whether a goal that was missed is a failure.
-    check: bool,
-    /// A binary to be measured instead of one built from these sources.
-    weft: Option<PathBuf>,
+/// Replaces this process, so that signals reach the benchmark. Relative paths in the arguments keep their meaning.
+pub(crate) fn run(arguments: &[&str]) -> ExitCode {
+    let mut command = cargo(&["run", "--profile", "benchmarks", "--package", "bench"]);
+    command
+        .arg("--manifest-path")
+        .arg(workspace_root().join("Cargo.toml"));
+    command.current_dir(".").arg("--").args(arguments);
+    eprintln!("cannot run cargo: {}", command.exec());
+    ExitCode::FAILURE
 }
 
-impl Bench {
-    /// Reads the options every bench has, and leaves others to `own`, which takes its value and says whether it
-    /// knows the name.
-    pub(crate) fn read(
-        arguments: &[&str],
-        mut own: impl FnMut(&str, &mut Options<'_>) -> Outcome<bool>,
-    ) -> Outcome<Self> {
-        let mut bench = Self::default();
-        let mut options = Options::of(arguments);
-        while let Some(name) = options.next_name() {
-            match name {
-                "--write" => bench.write = true,
-                "--check" => bench.check = true,
-                "--weft" => bench.weft = Some(PathBuf::from(options.value()?)),
-                _ if own(name, &mut options)? => {}
-                _ => return options.unknown(),
-            }
-        }
-        Ok(bench)
-    }
-
-    /// The binary to be measured.
-    pub(crate) fn weft(&self) -> Outcome<PathBuf> {
-        self.weft.clone().map_or_else(build_release, Ok)
-    }
-
-    /// Shows the result, and writes it to the part of that name if that is wanted. Returns whether everything that
-    /// was to be checked is well.
-    pub(crate) fn finish(&self, name: &str, text: &str, is_reached: bool) -> Outcome<bool> {
-        println!("\n{text}");
-        if self.write {
-            document::write(name, text)?;
-        }
-        Ok(!self.check || is_reached)
-    }
-}
-
-/// Lowest, median and highest of the values of some rounds, at least one.
-pub(crate) fn summary(values: impl Iterator<Item = f64>) -> (f64, f64, f64) {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    let last = values.len() - 1;
-    let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);
-    (values[0], median, values[last])
+/// The benchmark that replaces a former command of xtask.
+pub(crate) fn new_name(command: &str) -> Option<&str> {
+    Some(match command {
+        "race" => "throughput",
+        "starts" => "container-start",
+        "upkeep" => "idle-cost",
+        "lookups" => "dns",
+        "attaching" => "attach",
+        "allocations" => "ipam",
+        "tunnels" => "wireguard",
+        "crash" | "soak" | "profile" | "histories" => command,
+        _ => return None,
+    })
 }

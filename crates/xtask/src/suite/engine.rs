@@ -48,7 +48,13 @@ pub(super) fn newer() -> Outcome<Option<String>> {
 /// The address from which this system gets Debian's packages, whether or not it has fetched their lists yet.
 fn debian_source() -> Option<String> {
     let mut apt = Command::new("apt-get");
-    let listed = run(apt.args(["indextargets", "--no-release-info", "--format", "$(REPO_URI)"])).ok()?;
+    let listed = run(apt.args([
+        "indextargets",
+        "--no-release-info",
+        "--format",
+        "$(REPO_URI)",
+    ]))
+    .ok()?;
     let is_debian = |address: &&str| address.trim_end_matches('/').ends_with("/debian");
     listed.lines().find(is_debian).map(str::to_owned)
 }

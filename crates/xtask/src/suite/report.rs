@@ -56,15 +56,21 @@ impl Report {
     /// Counts the tests in the output of Rust's own test runner.
     pub(super) fn add_libtest(&mut self, stage: &str, printed: &str) {
         let lines = printed.lines();
-        for (test, word) in lines.filter_map(|line| line.strip_prefix("test ")?.split_once(" ... ")) {
-            let verdict = if word == "ok" { Verdict::Passed } else { Verdict::Failed };
+        for (test, word) in lines.filter_map(|line| line.strip_prefix("test ")?.split_once(" ... "))
+        {
+            let verdict = if word == "ok" {
+                Verdict::Passed
+            } else {
+                Verdict::Failed
+            };
             self.add(stage, test, verdict);
         }
     }
 
     /// Notes the time that a stage took.
     pub(super) fn took(&mut self, stage: &str, watch: &Stopwatch) {
-        self.times.push(format!("{stage} {} s", watch.elapsed().as_secs()));
+        self.times
+            .push(format!("{stage} {} s", watch.elapsed().as_secs()));
     }
 
     pub(super) const fn failed(&self) -> usize {
@@ -88,7 +94,9 @@ fn verdict_of(case: &str) -> Verdict {
     let reasons = lines.filter_map(|line| line.strip_prefix(require::SKIPPED));
     // A reason that is not allowed counts before one that is.
     let reason = reasons.min_by_key(|reason| require::is_allowed(reason));
-    reason.map_or(Verdict::Passed, |reason| Verdict::Skipped(reason.to_owned()))
+    reason.map_or(Verdict::Passed, |reason| {
+        Verdict::Skipped(reason.to_owned())
+    })
 }
 
 impl fmt::Display for Report {
@@ -119,16 +127,25 @@ mod tests {
         ]);
         assert!(report.is_success());
         let summary = report.to_string();
-        assert!(summary.contains("SKIPPED 1: the kernel lacks TCX\n"), "{summary}");
-        assert!(summary.ends_with("\n1 passed, 0 failed, 2 skipped"), "{summary}");
+        assert!(
+            summary.contains("SKIPPED 1: the kernel lacks TCX\n"),
+            "{summary}"
+        );
+        assert!(
+            summary.ends_with("\n1 passed, 0 failed, 2 skipped"),
+            "{summary}"
+        );
     }
 
     #[test]
     fn a_skip_for_a_reason_that_is_not_listed_fails() {
-        let report = of(&["<system-err>skipped: not root\nskipped: the engine does not start\n</system-err>"]);
+        let report = of(&[
+            "<system-err>skipped: not root\nskipped: the engine does not start\n</system-err>",
+        ]);
         assert!(!report.is_success());
         let summary = report.to_string();
-        let line = "FAILED all: weft::it t0 may not skip for this reason: the engine does not start\n";
+        let line =
+            "FAILED all: weft::it t0 may not skip for this reason: the engine does not start\n";
         assert!(summary.contains(line), "{summary}");
     }
 
@@ -139,7 +156,11 @@ mod tests {
             "<error type=\"execution failure\"/>",
             "<system-out>&lt;failure</system-out>",
         ]);
-        assert!(report.to_string().ends_with("1 passed, 2 failed, 0 skipped"));
+        assert!(
+            report
+                .to_string()
+                .ends_with("1 passed, 2 failed, 0 skipped")
+        );
     }
 
     #[test]

@@ -50,20 +50,29 @@ pub(super) fn nextest(program: &Path) -> Command {
 
 fn ensure_nextest() -> Outcome<PathBuf> {
     // Plugins of Cargo need not be on the search path.
-    let beside_cargo = std::env::var_os("CARGO_HOME").map(|home| Path::new(&home).join("bin/cargo-nextest"));
+    let beside_cargo =
+        std::env::var_os("CARGO_HOME").map(|home| Path::new(&home).join("bin/cargo-nextest"));
     let mut found = find_tool("cargo-nextest").into_iter().chain(beside_cargo);
-    let is_accepted = |path: &PathBuf| output(nextest(path).args(["show-config", "version"])).is_ok();
+    let is_accepted =
+        |path: &PathBuf| output(nextest(path).args(["show-config", "version"])).is_ok();
     if let Some(program) = found.find(is_accepted) {
         return Ok(program);
     }
-    println!("installing {NEXTEST} in {}, which takes some minutes", tools().display());
+    println!(
+        "installing {NEXTEST} in {}, which takes some minutes",
+        tools().display()
+    );
     // An optimised build would take several times as long, and nextest mostly waits.
-    let mut install = cargo(&["install", "--quiet", "--locked", "--debug", "--force", NEXTEST]);
+    let mut install = cargo(&[
+        "install", "--quiet", "--locked", "--debug", "--force", NEXTEST,
+    ]);
     install.arg("--root").arg(tools().with_file_name(""));
     install.args(["--config", "profile.dev.debug=false"]);
     match install.status() {
         Ok(status) if status.success() => Ok(tools().join("cargo-nextest")),
-        _ => Err(format!("`cargo install --locked {NEXTEST}` failed; please install cargo-nextest")),
+        _ => Err(format!(
+            "`cargo install --locked {NEXTEST}` failed; please install cargo-nextest"
+        )),
     }
 }
 
@@ -71,7 +80,11 @@ fn ensure_unpacked(programs: &[&str], packages: &[&str]) -> Outcome<()> {
     if programs.iter().all(|name| find_tool(name).is_some()) {
         return Ok(());
     }
-    println!("unpacking {} into {}", programs.join(" "), tools().display());
+    println!(
+        "unpacking {} into {}",
+        programs.join(" "),
+        tools().display()
+    );
     let scratch = tools().with_file_name("unpacking");
     let _ = fs::remove_dir_all(&scratch);
     let made = fs::create_dir_all(&scratch).and_then(|()| fs::create_dir_all(tools()));
@@ -84,10 +97,16 @@ fn ensure_unpacked(programs: &[&str], packages: &[&str]) -> Outcome<()> {
 fn unpack(programs: &[&str], packages: &[&str], scratch: &Path) -> Outcome<()> {
     let apt = |words: &[&str]| {
         let mut apt = command("apt-get");
-        output(apt.args(["-o", "APT::Sandbox::User=root", "-qq"]).args(words).current_dir(scratch))
+        output(
+            apt.args(["-o", "APT::Sandbox::User=root", "-qq"])
+                .args(words)
+                .current_dir(scratch),
+        )
     };
     let download = || {
-        let next = |so_far: Outcome<String>, package: &&str| so_far.or_else(|_| apt(&["download", package]));
+        let next = |so_far: Outcome<String>, package: &&str| {
+            so_far.or_else(|_| apt(&["download", package]))
+        };
         packages.iter().fold(Err(String::new()), next)
     };
     download().or_else(|_| {

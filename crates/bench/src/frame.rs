@@ -1,0 +1,120 @@
+//! What every benchmark has in common: `--weft` and `--write`, the programs it needs, a testbed that is removed however
+//! the command ends, and the output of its results.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use lab::Outcome;
+use lab::cargo::build_release;
+use lab::setup::{self, Program};
+use lab::testbed::Testbed;
+
+use crate::document;
+use crate::guard::Guard;
+
+/// How the results and rows of Weave Net are labelled.
+pub(crate) const WEAVE_NET: &str = "Weave Net";
+
+/// The options of one benchmark or trial, and what it does with them.
+pub(crate) trait Benchmark: Args {
+    /// The name of its testbed. Only one command at a time can use it.
+    const TESTBED: &str;
+    /// The system programs it runs.
+    const PROGRAMS: &[&[Program]];
+    /// The page that `--write` updates.
+    const PAGE: &str = document::PERFORMANCE;
+
+    /// Measures, and passes each result to [`Run::publish`].
+    fn measure(&self, run: &Run) -> Outcome<()>;
+}
+
+/// The command line of a benchmark.
+#[derive(Args)]
+pub(crate) struct Invocation<B: Benchmark> {
+    #[command(flatten)]
+    options: B,
+    /// Use this binary instead of building a release binary
+    #[arg(long, value_name = "PATH", value_parser = binary)]
+    weft: Option<PathBuf>,
+    /// Record the results in docs/
+    #[arg(long)]
+    write: bool,
+}
+
+impl<B: Benchmark> Invocation<B> {
+    pub(crate) fn run(self) -> Outcome<()> {
+        if !setup::is_root() {
+            return Err("network namespaces need root; please run it with sudo".to_owned());
+        }
+        B::PROGRAMS.iter().copied().try_for_each(install)?;
+        let weft = self.weft.map_or_else(build_release, Ok)?;
+        let _guard = Guard::start(B::TESTBED)?;
+        let testbed = Testbed::new(B::TESTBED, &weft)?;
+        testbed.clear()?;
+        let page = self.write.then_some(B::PAGE);
+        self.options.measure(&Run { testbed, page })
+    }
+}
+
+/// A benchmark in progress.
+pub(crate) struct Run {
+    pub(crate) testbed: Testbed,
+    /// Where results are recorded, if anywhere.
+    page: Option<&'static str>,
+}
+
+impl Run {
+    /// Prints a result. With `--write` it also replaces the section of that name in the page.
+    pub(crate) fn publish(&self, section: &str, text: &str) -> Outcome<()> {
+        println!("\n{text}");
+        self.page
+            .map_or(Ok(()), |page| document::write(page, section, text))
+    }
+}
+
+/// Installs the programs that are missing, or says which could not be installed.
+pub(crate) fn install(programs: &[Program]) -> Outcome<()> {
+    match setup::ensure(programs).as_slice() {
+        [] => Ok(()),
+        missing => Err(format!("please install: {}", missing.join(" "))),
+    }
+}
+
+/// The program that an environment variable names. If it is not set, says that `what` is skipped.
+pub(crate) fn peer_program(what: &str, variable: &str) -> Option<PathBuf> {
+    let Some(program) = std::env::var_os(variable).map(PathBuf::from) else {
+        println!("skipped: {what}; set {variable} to its program");
+        return None;
+    };
+    // Some are started in another directory. A bare name is looked up in the search path.
+    let absolute = std::path::absolute(&program).ok();
+    Some(absolute.filter(|path| path.is_file()).unwrap_or(program))
+}
+
+/// Weave Net's `weaver`, as [`peer_program`] finds it.
+pub(crate) fn weaver() -> Option<PathBuf> {
+    peer_program(WEAVE_NET, lab::weaver::VARIABLE)
+}
+
+/// Parses the path of a binary, which must exist.
+pub(crate) fn binary(path: &str) -> Outcome<PathBuf> {
+    let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+    path.is_file()
+        .then_some(path)
+        .ok_or_else(|| "no such file".to_owned())
+}
+
+/// Parses a number from `min` to `max`.
+pub(crate) fn between(min: u64, max: u64) -> RangedU64ValueParser {
+    RangedU64ValueParser::new().range(min..=max)
+}
+
+/// Parses the options of one benchmark.
+#[cfg(test)]
+pub(crate) fn parse<B: Args>(arguments: &[&str]) -> Outcome<B> {
+    let command = B::augment_args(clap::Command::new("bench").no_binary_name(true));
+    let matches = command.try_get_matches_from(arguments);
+    let options = matches.and_then(|matches| B::from_arg_matches(&matches));
+    options.map_err(|error| error.to_string())
+}
