@@ -119,7 +119,7 @@ impl Kind {
 
 impl Benchmark for Options {
     const TESTBED: &str = "weft_dns";
-    const PROGRAMS: &[&[Program]] = &[setup::FOR_LOOKUPS];
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_DNS];
 
     fn measure(&self, run: &Run) -> Outcome<()> {
         let ground = Ground {

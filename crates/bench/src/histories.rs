@@ -74,7 +74,7 @@ impl Options {
 
 /// What the simulator prints of so many histories, and whether none broke a rule.
 fn simulate(flags: &[&str], seed: u64, count: u64) -> Outcome<(String, bool)> {
-    let mut command = lab::cargo::cargo(&["run", "--profile", "fast", "--package", "sim", "--"]);
+    let mut command = lab::cargo::cargo(&["run", "--release", "--package", "sim", "--"]);
     command.args(flags);
     let numbers = [seed, count].map(|number| number.to_string());
     command.args(["--seed", &numbers[0], "--histories", &numbers[1]]);

@@ -53,7 +53,7 @@ const PACKETS: Flood = Flood {
 
 impl Benchmark for Options {
     const TESTBED: &str = TESTBED;
-    const PROGRAMS: &[&[Program]] = &[setup::FOR_RACE];
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_THROUGHPUT];
 
     fn measure(&self, run: &Run) -> Outcome<()> {
         if std::thread::available_parallelism().map_or(1, usize::from) < 2 {

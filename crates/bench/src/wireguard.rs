@@ -63,7 +63,7 @@ pub(crate) struct Options {
 
 impl Benchmark for Options {
     const TESTBED: &str = TESTBED;
-    const PROGRAMS: &[&[Program]] = &[setup::FOR_RACE];
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_THROUGHPUT];
 
     fn measure(&self, run: &Run) -> Outcome<()> {
         let testbed = &run.testbed;

@@ -133,11 +133,6 @@ impl Drop for Namespace {
     }
 }
 
-/// Whether a program is on the path, or where those for root are.
-pub fn is_installed(program: &str) -> bool {
-    program::find(program).is_some()
-}
-
 /// Runs a program to its end.
 pub fn run(command: &mut Command) -> Output {
     command.stdin(std::process::Stdio::null());

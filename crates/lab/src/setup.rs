@@ -28,8 +28,8 @@ pub const FOR_DEMO: &[Program] = &[
     program("tcpdump", "tcpdump"),
 ];
 
-/// What `race` drives.
-pub const FOR_RACE: &[Program] = &[
+/// What `bench throughput` drives.
+pub const FOR_THROUGHPUT: &[Program] = &[
     program("ip", "iproute2"),
     program("ping", "iputils-ping"),
     program("iperf3", "iperf3"),
@@ -37,8 +37,8 @@ pub const FOR_RACE: &[Program] = &[
     program("wg", "wireguard-tools"),
 ];
 
-/// What `lookups` drives.
-pub const FOR_LOOKUPS: &[Program] = &[
+/// What `bench dns` drives.
+pub const FOR_DNS: &[Program] = &[
     program("ip", "iproute2"),
     program("taskset", "util-linux"),
     program("curl", "curl"),
@@ -47,7 +47,7 @@ pub const FOR_LOOKUPS: &[Program] = &[
     program("dnsmasq", "dnsmasq-base"),
 ];
 
-/// What `profile` drives.
+/// What `bench profile` drives.
 pub const FOR_PROFILE: &[Program] = &[
     program("ip", "iproute2"),
     program("ping", "iputils-ping"),

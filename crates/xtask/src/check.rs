@@ -7,8 +7,8 @@ use lab::patience::Stopwatch;
 
 /// Runs all checks, also after one has failed, and names those that failed.
 pub(crate) fn run() -> ExitCode {
-    let checks: [(&str, fn() -> bool); 3] = [
-        ("formatting", is_formatted),
+    let checks = [
+        ("formatting", is_formatted as fn() -> bool),
         ("tidy", || crate::tidy::run() == ExitCode::SUCCESS),
         ("clippy", has_no_lints),
     ];

@@ -3,7 +3,6 @@
 //! After every step the books of all peers are checked, and that no address is held by two of them.
 
 #![allow(unreachable_pub, reason = "the module is private to the tests")]
-#![allow(clippy::unwrap_used, reason = "a test that panics has failed")]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;

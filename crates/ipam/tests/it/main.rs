@@ -1,4 +1,5 @@
 //! Stories and properties of address allocation, on clusters of allocators without a network.
+#![expect(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 mod cluster;
 mod histories_reclaim;

@@ -1,8 +1,6 @@
 //! Rings that say what is not so, and addresses nobody has a use for: nothing is taken from whom it
 //! belongs to, it ends without a human, and nobody storms.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::cluster;
 use crate::cluster::{Cluster, allocate, name};
 use ipam::{Answer, Delete, Request};

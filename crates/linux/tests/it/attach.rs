@@ -6,8 +6,6 @@
 //!                  ── vethweplM ── ethwe
 //! ```
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-
 use crate::support::{Space, attach, attachment, attachment_state, cidr, detach, links, weave};
 use linux::attach::{AttachError, Sandbox};
 use linux::bridge::{bridge_state, ensure_bridge};

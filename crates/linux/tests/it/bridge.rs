@@ -1,7 +1,5 @@
 //! The bridge in a real namespace: made, repaired, refused.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-
 use crate::support::{Space, links, weave};
 use linux::bridge::{BridgeConfig, BridgeError, bridge_state, ensure_bridge, existing_mac, plug};
 use linux::netlink::{Netlink, Watch};

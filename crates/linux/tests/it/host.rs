@@ -1,5 +1,4 @@
 //! The rest of the host's side in real namespaces: expose, firewall, reset, finding attachments.
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 use crate::support;
 use crate::support::{Space, attach, attachment, cidr, links, weave};

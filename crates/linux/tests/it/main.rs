@@ -1,4 +1,5 @@
 //! Kernel access against the real kernel, in network namespaces. Most of these tests need root.
+#![expect(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 mod attach;
 mod bridge;

@@ -1,6 +1,5 @@
 //! Receive offload of fresh sockets over a cable that behaves like a network card: packets of the
 //! MTU's size on the wire, merged by the receiver alone.
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 use std::net::SocketAddr;
 

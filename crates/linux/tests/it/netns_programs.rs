@@ -1,5 +1,4 @@
 //! The programs of the fast datapath against what originals sent, and with more neighbours than a lab has hosts.
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(unreachable_pub, reason = "a benchmark shares the rig")]
 
 mod flows;

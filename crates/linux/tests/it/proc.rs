@@ -1,5 +1,4 @@
 //! Processes: a secret that leaves the process list, a session of its own.
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 use std::process::Command;
 

@@ -1,7 +1,5 @@
 //! A recorded conversation of two original peers, fed to a mesh in the place of either.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net::{PORT, base, secs, seed};
 use mesh::{DirectPeer, Mesh, MeshConfig, MeshOutput};
 use serde_json::Value;

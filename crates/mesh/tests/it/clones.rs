@@ -1,7 +1,5 @@
 //! Two machines with one peer name hear of each other; a restarted machine is no clone of itself.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use std::collections::BTreeSet;
 
 use crate::net::{Net, config, encrypted, name, secs};

@@ -1,7 +1,5 @@
 //! Whole meshes talking to each other: forming, breaking and mending.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use std::time::Duration;
 
 use crate::net::{Net, config, direct, encrypted, ip, name, original, secs};

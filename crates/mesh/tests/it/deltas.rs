@@ -1,8 +1,6 @@
 //! Topology told as differences: only to those who announced that they understand it, and with the
 //! same outcome as if nobody did.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use std::time::Instant;
 
 use crate::net;

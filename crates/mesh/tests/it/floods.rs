@@ -1,8 +1,6 @@
 //! Strangers in numbers: half-open links, nonsense, one byte at a time. What they cost is bounded,
 //! and a good peer joins meanwhile.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net;
 use crate::net::{Net, Stranger, encrypted, name, secs};
 use mesh::{DirectPeer, Mesh, MeshOutput, TokenBucket};

@@ -1,7 +1,5 @@
 //! What owners of channels can rely on, and what happens to channels nobody here owns.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net::{Net, Stranger, config, name, secs};
 use mesh::{Dialect, GossipContent, MeshConfig, UnicastError};
 use wire::PeerName;

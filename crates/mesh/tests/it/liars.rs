@@ -2,8 +2,6 @@
 //! While it lies everything stays bounded; once it is gone the honest peers agree and reach each
 //! other again.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net::{Net, Stranger, config, encrypted, ip, name, secs};
 use mesh::{DirectPeer, GossipContent, MeshConfig};
 use wire::PeerName;

@@ -1,7 +1,5 @@
 //! One link at a time: deadlines, odd messages, hostile bytes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
 use mesh::{MeshConfig, MeshOutput};
 use proptest::prelude::*;

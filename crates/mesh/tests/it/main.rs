@@ -1,4 +1,5 @@
 //! Stories and properties of links, gossip and routes, on a simulated network.
+#![expect(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 mod captures;
 mod clones;

@@ -1,8 +1,6 @@
 //! Conversations of two meshes, in both versions, both roles, in clear and encrypted, repeated to one
 //! of them with each byte changed, cut anywhere, and by somebody in the middle.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net;
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -1,8 +1,6 @@
 //! A virtual machine that was restored from one snapshot twice: what both copies have in common ends with
 //! the links that the snapshot has.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;

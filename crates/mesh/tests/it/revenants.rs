@@ -1,7 +1,5 @@
 //! Links that are dead at one end, dials nobody answers, and two peers of one name.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net::{Net, Stranger, config, encrypted, name, secs, seed};
 use mesh::MeshConfig;
 use mesh::status::TargetState;

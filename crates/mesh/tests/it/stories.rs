@@ -3,8 +3,6 @@
 //! Lines starting with `> ` are commands; what follows is the output expected. With
 //! `WEFT_REWRITE_STORIES` set, the files are written anew.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,5 @@
 //! Random histories of a small cluster: whatever happened, it heals, and all agree in the end.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on may panic")]
-
 use crate::net;
 use crate::net::{Net, config, direct, encrypted, ip, name, secs};
 use mesh::MeshConfig;

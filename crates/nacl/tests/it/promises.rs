@@ -1,8 +1,4 @@
 //! What the keys promise, told as tests of their structure.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps in vain has failed as it should"
-)]
 
 use nacl::{KeyPair, OpenError, SessionKey};
 use proptest::prelude::*;

@@ -1,8 +1,4 @@
 //! Keys, link messages and datagrams of the original, sealed and opened.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps in vain has failed as it should"
-)]
 
 use nacl::{DirectionKey, EspKey, KeyPair, OpenError, SessionKey, TAG_BYTES, WeakKeyError};
 use proptest::prelude::*;

@@ -1,5 +1,9 @@
 //! An allocator that counts, for tests of what must not allocate, or not keep what it did.
 
+#![expect(
+    unsafe_code,
+    reason = "an allocator is unsafe by nature; test code only"
+)]
 #![allow(
     dead_code,
     reason = "each program that includes this file uses a part of it"

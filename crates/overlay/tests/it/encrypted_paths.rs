@@ -1,7 +1,5 @@
 //! Two overlays with all three kinds on a link, in virtual time: which path carries as ports are blocked and opened.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

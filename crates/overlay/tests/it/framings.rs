@@ -1,7 +1,5 @@
 //! The batching path with WireGuard's framing, alone and beside sleeve's.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-
 use std::sync::Arc;
 
 use crate::support;

@@ -1,4 +1,5 @@
 //! Tunnels, their framings and the forwarding path, without sockets.
+#![expect(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 mod allocator;
 mod encrypted_paths;

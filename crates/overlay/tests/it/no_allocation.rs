@@ -3,12 +3,6 @@
 //! third, under an allocator that counts. So it is with either framing, and on the ways that frames
 //! take which do not fit.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-#![allow(
-    unsafe_code,
-    reason = "an allocator is unsafe by nature; test code only"
-)]
-
 use crate::allocator::allocations;
 use crate::support::{Buffers, Host, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;

@@ -1,7 +1,5 @@
 //! What becomes of frames and datagrams on their whole way through one or more hosts.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-
 use crate::support;
 use crate::support::{Buffers, Host, Run, ip_frame, name};
 use overlay::frame::capture::Left;

@@ -1,7 +1,5 @@
 //! What the WireGuard of the host in the middle of the line is told, table after table.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

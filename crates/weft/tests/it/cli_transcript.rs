@@ -8,7 +8,6 @@
 //! and run files are below a plain file, so that a command that would start a daemon cannot.
 
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

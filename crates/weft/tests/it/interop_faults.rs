@@ -2,7 +2,6 @@
 //! underlays, firewalls that let datagrams through one way only.
 
 use lab::mix::{Mix, Recipe, Shape, address};
-use lab::namespace;
 use lab::traffic::{assert_pings, wait_ping};
 
 /// An original refuses frames of its own containers whose MAC it knows elsewhere, so it can lose one

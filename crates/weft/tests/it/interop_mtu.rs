@@ -13,7 +13,7 @@ use lab::host::Host;
 use lab::original::{Original, find_original};
 use lab::patience::wait_for;
 use lab::traffic::{Pace, datagrams, paced, wait_ping};
-use lab::{Lab, PASSWORD, namespace};
+use lab::{Lab, PASSWORD};
 
 const MEBIBYTE: usize = 1 << 20;
 const ADDRESSES: [&str; 2] = ["10.32.0.1", "10.32.0.2"];

@@ -2,7 +2,7 @@
 //! commands of docs/migration.md. `WEFT_PEER_WEAVER` names its router and `WEFT_PEER_WAIT` its wait program.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //!       c
 //! ```
 //!
-//! `cargo xtask crash` does the same for longer and measures how soon hosts are joined again.
+//! `cargo xtask bench crash` does the same for longer and measures how soon hosts are joined again.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Stdio;
@@ -30,7 +30,7 @@ const EVERY: Duration = Duration::from_millis(50);
 /// A datagram whose answer takes longer is lost.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Much longer than hosts need to be joined again, so that a busy machine fails no test; what they
-/// need is measured by `cargo xtask crash`.
+/// need is measured by `cargo xtask bench crash`.
 const JOINED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Two containers that send each other numbered datagrams until it is asked what came of them.

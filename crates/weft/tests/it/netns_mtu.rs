@@ -14,11 +14,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use lab::Lab;
 use lab::host::{Container, Host};
 use lab::namespace::Namespace;
 use lab::patience::wait_for;
 use lab::traffic::{Pace, datagrams, paced, ping, wait_ping};
-use lab::{Lab, namespace};
 
 const MEBIBYTE: usize = 1 << 20;
 /// What every link carries at first, bytes.

@@ -8,10 +8,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use lab::Lab;
 use lab::host::{Container, Host};
 use lab::patience::{Stopwatch, holds_for, wait_for};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
-use lab::{Lab, namespace};
 
 const MEGABYTE: usize = 1_000_000;
 /// Long before a silent connection is given up.

@@ -1,10 +1,5 @@
 //! Packets take no memory and handshakes keep none, under an allocator that counts.
 
-#![allow(
-    unsafe_code,
-    reason = "an allocator is unsafe by nature; test code only"
-)]
-
 use crate::allocator::{allocations, held_bytes};
 use crate::scene::{Scene, mins, secs};
 use wireguard::message::{DATA_HEAD_BYTES, Kind};

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::cluster::cidr;
 use super::{assert_whole, cluster, gifts, give, grab, held, join, remove, rest};
+use crate::cluster::cidr;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]

@@ -7,8 +7,8 @@ use wire::Ipv4Cidr;
 use wire::ipam::{decode_state, encode_state};
 use wire::message::Delivery;
 
-use super::cluster::{Cluster, name};
 use super::{addresses, grab, grab_within, held, join, remove, rest, told_by};
+use crate::cluster::{Cluster, name};
 
 /// So many own something of 10.32.0.0/24; peer 1 has the lowest 32 addresses at least.
 fn owners(count: u8) -> Cluster {

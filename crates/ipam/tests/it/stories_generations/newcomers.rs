@@ -3,8 +3,8 @@
 use ipam::{Answer, Request, TakeOver};
 use wire::message::Delivery;
 
-use super::cluster::{Cluster, claim, name};
 use super::take_over;
+use crate::cluster::{Cluster, claim, name};
 
 /// Peer 2 removed 1 and waits for 4, which owns nothing and is gone before it answers. Peer 3 is out of its reach.
 fn awaiting() -> Cluster {

@@ -5,8 +5,8 @@ use wire::Range;
 use wire::ipam::{CUTS_MAX, Cut, Entry, decode_state, encode_state};
 use wire::message::Delivery;
 
-use super::cluster::{Cluster, allocate_soon, cidr, claim, name};
 use super::come_back;
+use crate::cluster::{Cluster, allocate_soon, cidr, claim, name};
 
 /// Peer 1 gave 10.32.0.72 to 79 to 3, and both went before 2 heard of it. Peer 2 removed 1.
 fn removed_unheard() -> Cluster {
