@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 const VARIABLE: &str = "WEFT_COMMIT";
+const REPOSITORY: &str = "../../.git";
 
 fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
@@ -16,9 +17,16 @@ fn main() {
 
 fn checked_out() -> Option<String> {
     // Otherwise git would answer for a repository that the sources were merely unpacked in.
-    if !Path::new("../../.git").exists() {
+    if !Path::new(REPOSITORY).exists() {
         return None;
     }
+    let Some(commit) = git(&["rev-parse", "HEAD"]) else {
+        println!(
+            "cargo::warning=git cannot tell the commit, so `weft version --json` will give none"
+        );
+        println!("cargo::rerun-if-changed={REPOSITORY}");
+        return None;
+    };
     // The reflog grows whenever HEAD moves, also when the branch has no file because it is packed.
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
@@ -28,7 +36,7 @@ fn checked_out() -> Option<String> {
             println!("cargo::rerun-if-changed={file}");
         }
     }
-    git(&["rev-parse", "HEAD"])
+    Some(commit)
 }
 
 /// What git prints, if it is installed and succeeds.

@@ -36,13 +36,7 @@ impl Machine {
         let made = Answer::new(&run(machine.step("make").args(packages)));
         // By now the attempt to mount has loaded the module, if there is one.
         let known = fs::read_to_string("/proc/filesystems").expect("procfs is mounted");
-        if !require::kernel(
-            "overlayfs",
-            known.contains(
-                "	overlay
-",
-            ),
-        ) {
+        if !require::kernel("overlayfs", known.contains("\toverlay\n")) {
             return None;
         }
         made.ok();

@@ -56,6 +56,18 @@ pub fn kernel(feature: &str, is_present: bool) -> bool {
     is_present
 }
 
+/// Whether the kernel can attach eBPF programs by TCX. If not, the test is skipped.
+///
+/// Judged by its version, so that a failure to use TCX is not taken for its absence.
+#[must_use]
+pub fn tcx() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("procfs is mounted");
+    let version = release
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok());
+    kernel("TCX (Linux 6.6)", version.ge([6, 6]))
+}
+
 /// Where a program is that `cargo xtask test` installs or unpacks.
 ///
 /// # Panics

@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 use crate::program::{find, search_path};
 
@@ -159,37 +159,49 @@ pub fn is_root() -> bool {
         .is_some_and(|effective| effective == "0")
 }
 
+/// Installs the packages together; if that fails, each alone, so that one that cannot be had does not stop the others.
 fn install(packages: &[&str]) {
-    let steps: [&[&str]; 2] = [
-        &["update", "-q"],
-        // What others installed stays, even if that means that we do without.
-        &[
-            "install",
-            "-q",
-            "-y",
-            "--no-install-recommends",
-            "--no-remove",
-        ],
+    // What others installed stays, even if that means that we do without.
+    let install = [
+        "install",
+        "-q",
+        "-y",
+        "--no-install-recommends",
+        "--no-remove",
     ];
-    for (step, extra) in steps.iter().zip([&[][..], packages]) {
-        let output = Command::new("apt-get")
-            .args(["-o", "Dpkg::Use-Pty=0", "-o", "DPkg::Lock::Timeout=300"])
-            .args(*step)
-            .args(extra)
-            .env("DEBIAN_FRONTEND", "noninteractive")
-            .env("PATH", search_path())
-            .output();
-        match output {
-            Ok(output) if output.status.success() => {}
-            // Ctrl-C was meant for the next step too.
-            Ok(output) if output.status.signal().is_some() => return,
-            Ok(output) => {
-                let words = String::from_utf8_lossy(&output.stderr);
-                println!("apt-get {} ended with {}:\n{words}", step[0], output.status);
-            }
-            Err(error) => println!("apt-get: {error}"),
+    // Ctrl-C was meant for the following steps too.
+    let is_interrupted = |status: Option<ExitStatus>| status.is_none_or(|s| s.signal().is_some());
+    if is_interrupted(apt_get(&["update", "-q"], &[])) {
+        return;
+    }
+    let together = apt_get(&install, packages);
+    if is_interrupted(together) || together.is_some_and(|s| s.success()) || packages.len() == 1 {
+        return;
+    }
+    for package in packages {
+        if is_interrupted(apt_get(&install, &[package])) {
+            return;
         }
     }
+}
+
+/// Runs `apt-get` and prints its errors. `None` if it does not start.
+fn apt_get(step: &[&str], packages: &[&str]) -> Option<ExitStatus> {
+    let output = Command::new("apt-get")
+        .args(["-o", "Dpkg::Use-Pty=0", "-o", "DPkg::Lock::Timeout=300"])
+        .args(step)
+        .args(packages)
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .env("PATH", search_path())
+        .output();
+    let output = output
+        .inspect_err(|error| println!("apt-get: {error}"))
+        .ok()?;
+    if output.status.code().is_some_and(|code| code != 0) {
+        let words = String::from_utf8_lossy(&output.stderr);
+        println!("apt-get {} ended with {}:\n{words}", step[0], output.status);
+    }
+    Some(output.status)
 }
 
 /// Runs `work` while packages are told not to start services, unless the machine has a policy of

@@ -64,12 +64,12 @@ fn main() -> ExitCode {
         ["tidy"] => tidy::run(),
         ["bpf"] => bpf::run(),
         ["traffic", rest @ ..] => lab::generator::main(rest),
-        ["test", "--vm", plan @ ..] => kernels::run_kernels(plan),
-        ["test", only @ ..] => suite::run(only),
-        ["help" | "--help" | "-h"] => {
+        ["help" | "--help" | "-h"] | ["test" | "check", "--help" | "-h"] => {
             print!("{USAGE}");
             ExitCode::SUCCESS
         }
+        ["test", "--vm", plan @ ..] => kernels::run_kernels(plan),
+        ["test", only @ ..] => suite::run(only),
         _ => {
             match words.first().and_then(|word| bench::new_name(word)) {
                 Some(name) => eprintln!(

@@ -32,8 +32,8 @@ const RERUNS: [(&str, &[(&str, &str)]); 2] = [
 #[derive(Debug, PartialEq, Eq)]
 struct Selection {
     is_quick: bool,
-    /// A filterset of nextest; `None` selects everything.
-    filter: Option<String>,
+    /// None selects everything.
+    words: Vec<String>,
 }
 
 /// Runs the tests that the arguments select.
@@ -43,25 +43,34 @@ pub(crate) fn run(arguments: &[&str]) -> ExitCode {
 }
 
 impl Selection {
-    /// A word selects the tests whose name contains it, and all tests of the crate of that name.
     fn read(arguments: &[&str]) -> Outcome<Self> {
-        let mut filters = Vec::new();
-        for word in arguments.iter().filter(|word| **word != "--quick") {
-            let is_name = |c: char| c.is_ascii_alphanumeric() || "_:".contains(c);
-            if word.is_empty() || !word.chars().all(is_name) {
+        let words = arguments.iter().filter(|word| **word != "--quick");
+        let words: Vec<String> = words.map(|word| (*word).to_owned()).collect();
+        let is_name = |c: char| c.is_ascii_alphanumeric() || "_:".contains(c);
+        if let Some(word) = words
+            .iter()
+            .find(|word| word.is_empty() || !word.chars().all(is_name))
+        {
+            return Err(format!(
+                "`{word}` is neither --quick, nor a crate, nor a part of a test's name"
+            ));
+        }
+        let is_quick = arguments.contains(&"--quick");
+        Ok(Self { is_quick, words })
+    }
+
+    /// A mistyped word must not go unnoticed beside one that selects tests.
+    fn check_words(&self, nextest: &Path) -> Outcome<()> {
+        for word in &self.words {
+            let mut list = nextest_on_workspace(nextest, "list");
+            list.args(["--ignore-default-filter", "--filterset", &filterset(word)]);
+            if names(list)?.is_empty() {
                 return Err(format!(
-                    "`{word}` is neither --quick, nor a crate, nor a part of a test's name"
+                    "`{word}` is no crate and in no test's name; `cargo nextest list` names the tests"
                 ));
             }
-            filters.push(format!("test(~{word})"));
-            if workspace_root().join("crates").join(word).is_dir() {
-                filters.push(format!("package(={word})"));
-            }
         }
-        Ok(Self {
-            is_quick: arguments.contains(&"--quick"),
-            filter: (!filters.is_empty()).then(|| filters.join(" | ")),
-        })
+        Ok(())
     }
 
     fn run(&self) -> Outcome<bool> {
@@ -77,28 +86,27 @@ impl Selection {
             return Err("the tests do not build".to_owned());
         }
         report.took("building", &watch);
+        self.check_words(&nextest)?;
 
         let profile = if self.is_quick { "quick" } else { "default" };
         run_profile(profile, self.nextest(&nextest, "run", profile), &mut report);
         if !self.is_quick {
             self.rerun_with_newer_engine(&nextest, &mut report);
         }
-        if self.filter.is_none() {
+        if self.words.is_empty() {
             run_examples(&mut report);
         } else if report.is_empty() {
-            return Err("no test matches; `cargo nextest list` names them all".to_owned());
+            return Err("--quick leaves out all of these tests".to_owned());
         }
         println!("\n== summary\n{report}");
         Ok(report.is_success())
     }
 
     fn nextest(&self, program: &Path, verb: &str, profile: &str) -> Command {
-        let mut command = tools::nextest(program);
-        command.args([verb, "--workspace", "--tests", "--cargo-quiet"]);
-        // `#[ignore]` is not one of the reasons for a skip.
-        command.args(["--profile", profile, "--run-ignored", "all"]);
-        if let Some(filter) = &self.filter {
-            command.args(["--filterset", filter]);
+        let mut command = nextest_on_workspace(program, verb);
+        command.args(["--profile", profile]);
+        for word in &self.words {
+            command.args(["--filterset", &filterset(word)]);
         }
         if self.is_quick {
             command.env(QUICK, "1");
@@ -110,9 +118,11 @@ impl Selection {
 
     fn rerun_with_newer_engine(&self, nextest: &Path, report: &mut Report) {
         for (profile, variables) in RERUNS {
-            let mut list = self.nextest(nextest, "list", profile);
-            let listed = match output(list.args(["--message-format", "oneline"])) {
-                Ok(listed) if listed.trim().is_empty() => continue,
+            let listed = match names(self.nextest(nextest, "list", profile)) {
+                Ok(listed) if listed.is_empty() && self.words.is_empty() => {
+                    return report.add(profile, "its filter matches no test", Verdict::Failed);
+                }
+                Ok(listed) if listed.is_empty() => continue,
                 Ok(listed) => listed,
                 Err(error) => return report.add(profile, &error, Verdict::Failed),
             };
@@ -124,7 +134,7 @@ impl Selection {
                 }
                 Ok(None) => {
                     let reason = require::not_given(engine::WANTED);
-                    for name in listed.lines() {
+                    for name in &listed {
                         report.add(profile, name, Verdict::Skipped(reason.clone()));
                     }
                 }
@@ -135,6 +145,29 @@ impl Selection {
             }
         }
     }
+}
+
+/// A word selects the tests whose name contains it, and all tests of the crate of that name.
+fn filterset(word: &str) -> String {
+    if workspace_root().join("crates").join(word).is_dir() {
+        format!("test(~{word}) | package(={word})")
+    } else {
+        format!("test(~{word})")
+    }
+}
+
+fn nextest_on_workspace(program: &Path, verb: &str) -> Command {
+    let mut command = tools::nextest(program);
+    command.args([verb, "--workspace", "--tests", "--cargo-quiet"]);
+    // `#[ignore]` is not one of the reasons for a skip.
+    command.args(["--run-ignored", "all"]);
+    command
+}
+
+/// The tests that a `nextest list` selects.
+fn names(mut list: Command) -> Outcome<Vec<String>> {
+    let listed = output(list.args(["--message-format", "oneline"]))?;
+    Ok(listed.lines().map(str::to_owned).collect())
 }
 
 /// `None` on a system that has no source for that engine.
@@ -203,10 +236,13 @@ mod tests {
     fn a_word_selects_tests_by_name_and_by_crate() {
         let selection = Selection::read(&["netns_mesh", "--quick", "ipam"]).unwrap();
         assert!(selection.is_quick);
-        let filter = "test(~netns_mesh) | test(~ipam) | package(=ipam)";
-        assert_eq!(selection.filter.as_deref(), Some(filter));
+        let filters: Vec<_> = selection.words.iter().map(|word| filterset(word)).collect();
+        assert_eq!(
+            filters,
+            ["test(~netns_mesh)", "test(~ipam) | package(=ipam)"]
+        );
         let everything = Selection::read(&[]).unwrap();
-        assert_eq!((everything.is_quick, everything.filter), (false, None));
+        assert!(!everything.is_quick && everything.words.is_empty());
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(crate) enum Shape {
 }
 
 impl Shape {
-    /// Whether a host runs Weave Net, whoever the variant is.
+    /// Whether a host runs Weave Net, whatever the variant runs on the others.
     pub(super) const fn has_weave_at(self, host: usize) -> bool {
         matches!((self, host), (Self::Mixed, 3))
     }

@@ -479,7 +479,12 @@ impl Variant {
         if matches!(self, Self::WeftByWireguard | Self::WeftByWireguardBridged) {
             return Some("wireguard");
         }
-        let by_sleeve = [Self::WeftEncrypted, Self::WeftSecretbox, Self::WeftBySleeve];
+        let by_sleeve = [
+            Self::WeftEncrypted,
+            Self::BeforeEncrypted,
+            Self::WeftSecretbox,
+            Self::WeftBySleeve,
+        ];
         by_sleeve.contains(&self).then_some("sleeve")
     }
 
@@ -537,17 +542,17 @@ pub(super) const COMPARISONS: [Comparison; 18] = [
         Variant::WeaveEncrypted,
     ),
     compare(
-        "Weft to the Weft before, plain",
+        "Weft to the --before binary, plain",
         Variant::WeftPlain,
         Variant::BeforePlain,
     ),
     compare(
-        "Weft to the Weft before, encrypted",
+        "Weft to the --before binary, encrypted sleeve",
         Variant::WeftEncrypted,
         Variant::BeforeEncrypted,
     ),
     compare(
-        "Weft to the Weft before, default path",
+        "Weft to the --before binary, default path",
         Variant::WeftByDefault,
         Variant::BeforeByDefault,
     ),

@@ -106,7 +106,7 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<()> {
         .hosts()
         .filter(|host| network.shape.has_weave_at(*host))
     {
-        let weaver = weaver::path().ok_or("this part needs Weave Net")?;
+        let weaver = crate::frame::weaver().ok_or("this part needs Weave Net")?;
         start_weaver(network, &weaver, host)?;
     }
     for host in network.own_hosts() {

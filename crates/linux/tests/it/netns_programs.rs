@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
+use lab::program::{command, output};
 use linux::fastdp::{Fastdp, Rest, Setup, Way};
 use linux::tap::{Layer, Tap};
 use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
@@ -191,18 +192,19 @@ fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
         tables.floods.clear();
         // The kernel's worker, which makes room, now runs only while we sleep.
         let us = rustix::thread::gettid().as_raw_nonzero();
-        let hog = format!(
-            "taskset -pc {} {us} && chrt -fp 1 {us}",
-            rustix::thread::sched_getcpu()
-        );
-        let done = Command::new("sh").args(["-c", &hog]).output().unwrap();
-        lab::require::programs(&["taskset", "chrt"]);
-        if !lab::require::kernel("real-time scheduling", done.status.success()) {
+        let (us, core) = (us.to_string(), rustix::thread::sched_getcpu().to_string());
+        output(Command::new("taskset").args(["-pc", &core, &us])).unwrap();
+        let hog = output(command("chrt").args(["-fp", "1", &us]).env("LC_ALL", "C"));
+        let is_refused = hog
+            .as_ref()
+            .is_err_and(|error| error.contains("not permitted"));
+        if !lab::require::kernel("real-time runtime for this control group", !is_refused) {
             return;
         }
+        hog.unwrap();
         let taken = rig.fastdp.program(tables);
         Command::new("chrt")
-            .args(["-op", "0", &us.to_string()])
+            .args(["-op", "0", &us])
             .status()
             .unwrap();
         taken.unwrap();
@@ -300,16 +302,11 @@ fn outward_programs() -> Option<Vec<String>> {
         .collect()
 }
 
-/// If not, the test is skipped.
-fn has_tcx() -> bool {
-    lab::require::kernel("TCX (Linux 6.6)", outward_programs().is_some())
-}
-
 #[test]
 #[expect(unsafe_code, reason = "no library detaches the program of another")]
 fn a_detached_program_is_put_back_in_front_of_another_products() {
     with_rig(|rig| {
-        if !has_tcx() {
+        if !lab::require::tcx() {
             return;
         }
         let mut theirs =

@@ -45,18 +45,25 @@ pub(super) fn newer() -> Outcome<Option<String>> {
     Ok(Some(parts.join(":")))
 }
 
-/// The address from which this system gets Debian's packages, whether or not it has fetched their lists yet.
+/// The address from which this system gets Debian's packages.
 fn debian_source() -> Option<String> {
-    let mut apt = Command::new("apt-get");
-    let listed = run(apt.args([
-        "indextargets",
-        "--no-release-info",
-        "--format",
-        "$(REPO_URI)",
-    ]))
-    .ok()?;
-    let is_debian = |address: &&str| address.trim_end_matches('/').ends_with("/debian");
-    listed.lines().find(is_debian).map(str::to_owned)
+    let apt = |words: &[&str]| run(Command::new("apt-get").args(words));
+    let find = || {
+        let listed = apt(&[
+            "indextargets",
+            "--format",
+            "$(LABEL) $(REPO_URI)",
+            "Label: Debian",
+        ])
+        .ok()?;
+        let address = listed.lines().find_map(|line| line.strip_prefix("Debian "));
+        address.map(str::to_owned)
+    };
+    find().or_else(|| {
+        // The labels are in the lists, which may be missing. One source that fails does not spoil the others.
+        let _ = apt(&["-qq", "update"]);
+        find()
+    })
 }
 
 /// Downloads the packages and unpacks them into `root` of a directory.

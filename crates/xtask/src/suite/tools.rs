@@ -1,6 +1,6 @@
 //! Installs the programs that the tests need.
 //!
-//! Most are installed as packages. Nextest, and programs whose packages would add a user or a service, go to
+//! Most are installed as packages. Nextest, and programs whose packages would add a server or manage the network, go to
 //! `target/tools`.
 
 use std::fs;

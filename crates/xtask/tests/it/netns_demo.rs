@@ -26,7 +26,7 @@ fn signals_leave_nothing_behind_also_while_docker_containers_run() {
     for (signal, moments) in [
         ("TERM", &["Three hosts"][..]),
         ("HUP", &["on a weft launch"]),
-        ("INT", &["ping -c 2 kitchen", "Left out"]),
+        ("INT", &["ping -c 2 kitchen"]),
     ] {
         let mut demo = Demo::start(&name, &["--keep"]);
         demo.read_until(moments);
@@ -98,6 +98,12 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     };
     hurry();
     assert_eq!(demo.finish(), Some(0), "{}", demo.said.join("\n"));
+    // The demo goes on without Docker if the engine does not start; this test must not.
+    assert!(
+        !demo.said.join("\n").contains("Left out"),
+        "{:#?}",
+        demo.said
+    );
     for line in &demo.said {
         assert!(line.chars().count() <= 100, "{line}");
         assert!(!line.contains('\x1b'), "{line}");
@@ -159,6 +165,7 @@ impl Demo {
     fn read_until(&mut self, any: &[&str]) {
         for line in self.lines.by_ref().map_while(Result::ok) {
             let is_there = any.iter().any(|words| line.contains(words));
+            assert!(!line.contains("Left out"), "{line}");
             self.said.push(line);
             if is_there {
                 return;
@@ -199,7 +206,9 @@ fn name_for(letter: &str) -> Option<String> {
     if !lab::require::root() {
         return None;
     }
-    lab::require::programs(&["ip", "ping", "tcpdump", "script"]);
+    lab::require::programs(&[
+        "ip", "ping", "tcpdump", "script", "dockerd", "docker", "busybox",
+    ]);
     assert!(weft().exists(), "weft is not built; use `cargo xtask test`");
     Some(format!("{letter}{}", std::process::id()))
 }

@@ -7,7 +7,7 @@ use lab::patience::wait_until;
 use wire::PeerName;
 
 use super::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};
-use super::{has_tcx, with_rig};
+use super::with_rig;
 use crate::support::Space;
 
 const TRIES: usize = 200;
@@ -80,7 +80,7 @@ fn next_out(rig: &Rig) -> ([u8; 4], u8) {
 
 fn with_container(test: impl FnOnce(&mut Rig, Container) + Send) {
     with_rig(|rig| {
-        if has_tcx() {
+        if lab::require::tcx() {
             let container = Container::busy(rig);
             test(rig, container);
         }

@@ -9,16 +9,6 @@ use lab::host::{Container, Host};
 use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, ping, transfer, wait_ping};
 
-/// Whether the kernel has TCX; says so if not.
-fn has_shortcuts() -> bool {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("a kernel");
-    let is_new = release
-        .split('.')
-        .map_while(|part| part.parse::<u32>().ok())
-        .ge([6, 6]);
-    lab::require::kernel("TCX (Linux 6.6)", is_new)
-}
-
 /// Keeps the first container busy until its frames go past the bridge both ways, or neither.
 fn wait_shortcuts(host: &Host, [a, b]: &[Container; 2], are_taken: bool, when: &str) {
     let counts = || ["kernel_shortcuts_out", "kernel_shortcuts_in"].map(|name| counter(host, name));
@@ -34,7 +24,7 @@ fn wait_shortcuts(host: &Host, [a, b]: &[Container; 2], are_taken: bool, when: &
 
 /// Two hosts, of which the first gives its container a shortcut.
 fn busy_pair() -> Option<(Lab, [Rc<Host>; 2], [Container; 2])> {
-    let lab = Lab::plain().filter(|_| has_shortcuts())?;
+    let lab = Lab::plain().filter(|_| lab::require::tcx())?;
     let (hosts, containers) = pair(&lab);
     wait_ping(&containers[0].namespace, "10.32.0.2");
     wait_shortcuts(&hosts[0], &containers, true, "at first");
@@ -45,7 +35,7 @@ fn busy_pair() -> Option<(Lab, [Rc<Host>; 2], [Container; 2])> {
 #[test]
 fn frames_that_the_daemon_seals_go_past_the_bridge_too_until_somebody_filters() {
     for path in ["wireguard", "sleeve"] {
-        let Some(lab) = Lab::encrypted().filter(|_| has_shortcuts()) else {
+        let Some(lab) = Lab::encrypted().filter(|_| lab::require::tcx()) else {
             return;
         };
         let (hosts, containers) = sealed_pair(&lab, path);
