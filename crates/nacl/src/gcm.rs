@@ -1,12 +1,11 @@
 //! AES-256-GCM for datagrams between two Wefts whose processors have instructions for it
 //! (docs/sleeve-cipher.md). NIST SP 800-38D; keys by HKDF-SHA256 (RFC 5869).
 
-use std::hint::black_box;
-
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
+use zeroize::Zeroize;
 
-use crate::{KEY_BYTES, OpenError, SessionKey, TAG_BYTES};
+use crate::{OpenError, SessionKey, TAG_BYTES};
 
 /// Separates these keys from all others made of session keys.
 const SALT: &[u8] = b"weft sleeve aes-256-gcm";
@@ -15,7 +14,10 @@ const SALT: &[u8] = b"weft sleeve aes-256-gcm";
 ///
 /// Each direction has a key of its own, so the nonce is the counter alone: four zero bytes, then the
 /// counter, big-endian. Whoever uses it sees to it that it seals no more than [`Self::MESSAGES_MAX`].
-pub struct GcmKey(LessSafeKey);
+pub struct GcmKey(
+    /// Exactly one. `ring` cannot wipe a key, but all the memory of a vector can be wiped once it is empty.
+    Vec<LessSafeKey>,
+);
 
 impl GcmKey {
     /// With datagrams of 2^7 blocks that is 2^43 blocks, which leave a chance of 2^-43 to tell the mode from an ideal cipher.
@@ -32,7 +34,12 @@ impl GcmKey {
         let key = secret
             .expand(&info, &AES_256_GCM)
             .expect("one key is less than HKDF can give");
-        Self(LessSafeKey::new(UnboundKey::from(key)))
+        Self(vec![LessSafeKey::new(UnboundKey::from(key))])
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &LessSafeKey {
+        &self.0[0]
     }
 
     /// Seals `buf`, which holds [`TAG_BYTES`] of room and then the plaintext. No counter may be
@@ -45,7 +52,7 @@ impl GcmKey {
             .split_first_chunk_mut::<TAG_BYTES>()
             .expect("the caller leaves room for the tag");
         let tag = self
-            .0
+            .key()
             .seal_in_place_separate_tag(nonce(counter), Aad::empty(), plaintext)
             .expect("a datagram is shorter than the mode allows");
         room.copy_from_slice(tag.as_ref());
@@ -61,32 +68,17 @@ impl GcmKey {
     ) -> Result<&'b mut [u8], OpenError> {
         let (tag, ciphertext) = buf.split_first_chunk_mut::<TAG_BYTES>().ok_or(OpenError)?;
         let tag = Tag::from(*tag);
-        self.0
+        self.key()
             .open_in_place_separate_tag(nonce(counter), Aad::empty(), tag, ciphertext, 0..)
             .map_err(|_| OpenError)
     }
 }
 
 impl Drop for GcmKey {
-    /// The library does not wipe keys. Another one in the same place does it, with what the stack held in
-    /// the gaps between its fields: so that is overwritten first.
     fn drop(&mut self) {
-        clear_stack();
-        replace_by_zeros(&mut self.0);
+        self.0.clear();
+        self.0.spare_capacity_mut().zeroize();
     }
-}
-
-/// Overwrites what calls from here left on the stack.
-#[inline(never)]
-fn clear_stack() {
-    black_box([0_u8; 8 * size_of::<LessSafeKey>()]);
-}
-
-#[inline(never)]
-fn replace_by_zeros(key: &mut LessSafeKey) {
-    let zeros = UnboundKey::new(&AES_256_GCM, &[0; KEY_BYTES]);
-    *key = LessSafeKey::new(zeros.expect("a key of the right size"));
-    black_box(key);
 }
 
 fn nonce(counter: u64) -> Nonce {

@@ -19,28 +19,35 @@ fn words(bytes: &[u8]) -> Words {
     bytes.as_chunks().0.iter().copied().collect()
 }
 
-/// What is in the place of a value before it is dropped, and afterwards, when the place is still
-/// allocated. The kernel reads it, to whom all memory is bytes.
-fn before_and_after<T>(value: T) -> [Words; 2] {
+/// What is in the place of a value's key before the value is dropped, and afterwards. The kernel reads it, to whom all
+/// memory is bytes.
+fn before_and_after<T, K>(value: T, key_of: impl Fn(&T) -> &K) -> [Words; 2] {
     let mut place = vec![value];
-    let address = place.as_ptr().expose_provenance() as u64;
+    let address = std::ptr::from_ref(key_of(&place[0])).expose_provenance() as u64;
     let memory = File::open("/proc/self/mem").unwrap();
-    let look = || {
-        let mut bytes = vec![0; size_of::<T>()];
-        memory.read_exact_at(&mut bytes, address).unwrap();
-        words(&bytes)
-    };
-    let before = look();
+    // Allocated now, or they could take the place of a key on the heap and overwrite it.
+    let [mut before, mut after] = [(); 2].map(|()| vec![0; size_of::<K>()]);
+    memory.read_exact_at(&mut before, address).unwrap();
     place.clear();
-    let after = look();
+    memory.read_exact_at(&mut after, address).unwrap();
     black_box(&mut place);
-    [before, after]
+    [words(&before), words(&after)]
 }
 
 /// Asserts that of what a secret brought into a value nothing is left but what is public.
 fn assert_wiped<T>(name: &str, make: impl Fn([u8; KEY_BYTES]) -> T, public: &[u8]) {
-    let [before, after] = before_and_after(make(SECRET));
-    let [other, _] = before_and_after(make(ANOTHER));
+    assert_wiped_at(name, make, public, |value| value);
+}
+
+/// The same for a value that keeps its key elsewhere.
+fn assert_wiped_at<T, K>(
+    name: &str,
+    make: impl Fn([u8; KEY_BYTES]) -> T,
+    public: &[u8],
+    key_of: fn(&T) -> &K,
+) {
+    let [before, after] = before_and_after(make(SECRET), key_of);
+    let [other, _] = before_and_after(make(ANOTHER), key_of);
     let secret = &(&before - &other) - &words(public);
     assert!(!secret.is_empty(), "{name} is where it is looked for");
     assert_eq!(&secret & &after, Words::new(), "{name} is left");
@@ -54,7 +61,7 @@ fn keys_are_wiped_when_dropped() {
     let direction = |secret| DirectionKey::new(&session(secret), [0; NONCE_PREFIX_BYTES]);
     assert_wiped("the key of a direction", direction, &[]);
     let gcm = |secret| GcmKey::new(&session(secret), true);
-    assert_wiped("a key of AES-256-GCM", gcm, &[]);
+    assert_wiped_at("a key of AES-256-GCM", gcm, &[], GcmKey::key);
     assert_wiped(
         "a stretched passphrase",
         |secret| Stretched::simulated(&secret),
