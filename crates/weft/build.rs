@@ -1,6 +1,6 @@
-//! Gives the binary the commit that it is built from, as `WEFT_COMMIT`, for `weft version --json`.
+//! Gives the binary the commit that it is built from, as `BUILT_FROM_COMMIT`, for `weft version --json`.
 //!
-//! Sources without their git history have no commit, unless the variable is set for the build.
+//! Sources without their git history have no commit, unless `WEFT_COMMIT` is set for the build.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     let given = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
     let commit = given.or_else(checked_out).unwrap_or_default();
-    println!("cargo::rustc-env={VARIABLE}={commit}");
+    println!("cargo::rustc-env=BUILT_FROM_COMMIT={commit}");
 }
 
 fn checked_out() -> Option<String> {

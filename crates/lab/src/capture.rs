@@ -94,17 +94,7 @@ impl Drop for Capture {
     }
 }
 
-/// How often `needle` appears in `bytes`.
+/// How often `needle` appears in `bytes`, without overlaps.
 pub fn count(bytes: &[u8], needle: &[u8]) -> usize {
-    let first = needle[0];
-    let mut found = 0;
-    let mut rest = bytes;
-    while let Some(at) = rest.iter().position(|byte| *byte == first) {
-        rest = &rest[at..];
-        if rest.starts_with(needle) {
-            found += 1;
-        }
-        rest = &rest[1..];
-    }
-    found
+    memchr::memmem::find_iter(bytes, needle).count()
 }

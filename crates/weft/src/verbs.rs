@@ -199,7 +199,7 @@ pub(crate) fn version(client: &Client) -> Outcome {
     }
     let running = running.ok().flatten();
     if client.json {
-        let commit = Some(env!("WEFT_COMMIT")).filter(|commit| !commit.is_empty());
+        let commit = Some(env!("BUILT_FROM_COMMIT")).filter(|commit| !commit.is_empty());
         let value = json!({ "program": own, "daemon": running, "commit": commit });
         return print_json(&value);
     }

@@ -299,7 +299,7 @@ fn version_as_json_gives_the_commit_of_the_sources() {
     assert_eq!(version["program"], env!("CARGO_PKG_VERSION"));
     let commit = version["commit"].as_str();
     let root = lab::cargo::workspace_root();
-    assert_eq!(commit.unwrap_or_default(), env!("WEFT_COMMIT"));
+    assert_eq!(commit.unwrap_or_default(), env!("BUILT_FROM_COMMIT"));
     if root.join(".git").exists() {
         // Not compared with HEAD, which may move while the tests run.
         let mut git = Command::new("git");

@@ -134,14 +134,16 @@ impl Host {
 
     /// The lines of a stream, with what differs from run to run taken out.
     fn stream(&self, name: &str, bytes: &[u8]) -> String {
-        let commit = match env!("WEFT_COMMIT") {
+        let commit = match env!("BUILT_FROM_COMMIT") {
             "" => r#""commit": null"#.to_owned(),
             commit => format!(r#""commit": "{commit}""#),
         };
         let text = String::from_utf8_lossy(bytes)
             .replace(&commit, r#""commit": $COMMIT"#)
             .replace(&*self.directory.to_string_lossy(), "$DIR")
-            .replace(env!("CARGO_PKG_VERSION"), "$VERSION");
+            // With what precedes it, because the digits of a version also occur in addresses.
+            .replace(concat!(" ", env!("CARGO_PKG_VERSION")), " $VERSION")
+            .replace(concat!("\"", env!("CARGO_PKG_VERSION")), "\"$VERSION");
         let mut told = String::new();
         for line in text.lines() {
             let _ = writeln!(told, "{}", format!("{name}| {line}").trim_end());

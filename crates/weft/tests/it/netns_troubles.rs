@@ -16,7 +16,7 @@ use lab::troubles::{wait_over, wait_trouble};
 use report::troubles::Kind;
 use rustix::process::Signal;
 
-const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it");
 
 fn sources(directory: &Path) -> String {
     let read = |entry: std::fs::DirEntry| match entry.path() {
