@@ -37,7 +37,7 @@ const COMPARISONS: [Comparison; 2] = [
         other: IP,
     },
     Comparison {
-        words: "Weft to the Weft before",
+        words: "Weft to the --before binary",
         weft: "weft",
         other: BEFORE,
     },

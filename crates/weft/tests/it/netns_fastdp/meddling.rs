@@ -1,6 +1,7 @@
 //! What others do to the devices and programs of the fast datapath.
 
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use super::{pair, under_load, wait_by};
 use aya::maps::{Map, MapData, MapError, MapInfo, PerCpuHashMap, PerCpuValues};
@@ -9,6 +10,9 @@ use lab::host::Host;
 use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
+
+/// The documented time for which frames may still bypass a new filter (docs/fastdp.md, "Shortcuts").
+const SHORTCUT_LEASE: Duration = Duration::from_secs(2);
 
 pub(crate) fn shell(host: &Host, line: &str) -> String {
     host.namespace.run("sh", &["-c", line])
@@ -101,6 +105,8 @@ fn the_filter_of_another_product_has_its_say_and_outlives_a_daemon() {
         &hosts[0],
         &format!("tc filter add {place} bpf da bytecode '1,6 0 0 2'"),
     );
+    // One frame in 256 earns its port a shortcut, so the ping above may have. A filter takes effect when that expires.
+    std::thread::sleep(SHORTCUT_LEASE);
     assert_no_pings(&a.namespace, "10.32.0.2");
     hosts[0].kill_everything();
     hosts[0].launch(&[]);
