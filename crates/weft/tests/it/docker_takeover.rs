@@ -11,7 +11,7 @@ use std::time::Duration;
 use lab::contained::{self, DATABASE, EXPOSED, RANGE, Router};
 use lab::docker::Engine;
 use lab::host::{Answer, Host};
-use lab::patience::wait_until;
+use lab::patience::{wait_for, wait_until};
 use lab::{Lab, PASSWORD, names};
 use wire::ipam::stored::{Database, Owned};
 
@@ -108,11 +108,12 @@ impl Place {
 
     fn assert_is_weft(&self) {
         assert_eq!(self.router(), "false no");
-        let attached = self.host.weft(&["ps"]).ok();
-        assert!(
-            attached.contains(EXPOSED) && attached.contains(WEB),
-            "{attached}"
-        );
+        // A daemon is ready before it has asked Docker which containers run.
+        wait_for("the container to be listed", || {
+            let attached = self.host.weft(&["ps"]).ok();
+            assert!(attached.contains(EXPOSED), "{attached}");
+            attached.contains(WEB).then_some(()).ok_or(attached)
+        });
         assert!(
             self.host
                 .status("peers")
