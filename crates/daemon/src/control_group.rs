@@ -27,7 +27,7 @@ impl ControlGroup {
     /// Looks a group up in the `group` file of a directory.
     pub fn find(name: &str, directory: &Path) -> Result<Self, GroupError> {
         let path = directory.join("group");
-        let groups = match std::fs::read_to_string(&path) {
+        let groups = match read_database(&path) {
             Ok(groups) => groups,
             Err(error) => return Err(GroupError::File(path, error)),
         };
@@ -48,12 +48,19 @@ impl ControlGroup {
 
     /// Whether a user is a member now.
     pub(crate) fn has(&self, user: u32) -> bool {
-        let read = |name| std::fs::read_to_string(self.directory.join(name));
+        let read = |name| read_database(&self.directory.join(name));
         let (Ok(users), Ok(groups)) = (read("passwd"), read("group")) else {
             return false;
         };
         is_member(&users, &groups, &self.name, user)
     }
+}
+
+/// Reads `/etc/passwd` or `/etc/group`. Their comment fields need not be UTF-8.
+fn read_database(path: &Path) -> io::Result<String> {
+    const BYTES_MAX: usize = 16 << 20;
+    let bytes = linux::file::read(path, BYTES_MAX)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Whether a user is in a group, by the texts of `/etc/passwd` and `/etc/group`.

@@ -17,6 +17,7 @@ pub mod datagrams;
 pub mod endpoint;
 pub mod expose;
 pub mod fastdp;
+pub mod file;
 pub mod inherited;
 pub mod inside;
 pub mod ipsec;

@@ -12,6 +12,9 @@ use sha2::{Digest, Sha256};
 
 use wire::ethernet::MacAddr;
 
+/// Size limit of the files that identify a machine.
+const MACHINE_ID_BYTES_MAX: usize = 4 << 10;
+
 /// Everything a peer name can come from, in the order of preference.
 #[derive(Clone, Debug)]
 pub struct PeerNameSources {
@@ -107,7 +110,7 @@ impl MachineIdentity {
     pub fn read_from(host_root: &Path, sys: &Path) -> Result<Self, PeerNameError> {
         let first = |paths: [PathBuf; 2]| -> Result<Option<Vec<u8>>, PeerNameError> {
             for path in paths {
-                match std::fs::read(&path) {
+                match crate::file::read(&path, MACHINE_ID_BYTES_MAX) {
                     Ok(bytes) => return Ok(Some(bytes)),
                     Err(error) if is_absence(&error) => {}
                     Err(source) => return Err(PeerNameError::Unreadable { path, source }),

@@ -2,17 +2,14 @@
 
 pub(crate) mod addresses;
 pub(crate) mod names;
+pub(crate) mod passphrase;
 pub(crate) mod plugin;
 pub(crate) mod proxy;
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::net::IpAddr;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
 use daemon::config::{
     Config, ControlGroup, EncryptedPath, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES,
     MeshOptions, PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
@@ -31,8 +28,6 @@ use crate::variables::{run_dir, state_dir};
 
 /// Smallest MTU of a bridge; IPv4 hosts must take packets this large (RFC 791).
 const MTU_BYTES_MIN: u32 = 576;
-/// More than any passphrase has.
-const PASSWORD_BYTES: usize = 4096;
 /// More threads than any host has use for.
 const QUEUES_MAX: usize = 64;
 
@@ -65,9 +60,9 @@ impl<'a> Options<'a> {
             ..
         } = &self.args.encryption;
         match (password, password_file) {
-            (Some(text), _) if self.is_password_given() => Ok(Password::new(text.clone())),
-            (_, Some(path)) => read_password(path),
-            (Some(text), None) => Ok(Password::new(text.clone())),
+            (Some(text), _) if self.is_password_given() => Ok(passphrase::from_text(text.clone())?),
+            (_, Some(path)) => passphrase::read_file(path),
+            (Some(text), None) => Ok(passphrase::from_text(text.clone())?),
             (None, None) => Ok(None),
         }
     }
@@ -231,38 +226,6 @@ fn mtu(flags: &HostFlags) -> Result<u32, Failure> {
     }
 }
 
-/// Reads a passphrase from standard input to the memory it stays in: no buffer between has a copy, and none is
-/// left behind by growing.
-pub(crate) fn read_input() -> io::Result<String> {
-    let input = io::stdin().as_fd().try_clone_to_owned()?;
-    read_whole(File::from(input))
-}
-
-fn read_whole(mut file: File) -> io::Result<String> {
-    let mut text = String::with_capacity(PASSWORD_BYTES);
-    file.read_to_string(&mut text)?;
-    Ok(text)
-}
-
-pub(crate) fn read_password(path: &str) -> Result<Option<Password>, Failure> {
-    let mut text = if path == "-" {
-        read_input().context("reading the passphrase")?
-    } else {
-        File::open(path)
-            .and_then(read_whole)
-            .with_context(|| format!("reading the passphrase from {path}"))?
-    };
-    for end in ['\n', '\r'] {
-        if text.ends_with(end) {
-            text.pop();
-        }
-    }
-    match Password::new(text) {
-        Some(password) => Ok(Some(password)),
-        None => Err(anyhow!("passphrase file {path} is empty").into()),
-    }
-}
-
 /// An empty address switches off what listens there or is asked there.
 fn unless_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
@@ -399,8 +362,6 @@ fn trusted_subnets(text: &str) -> Result<Vec<Cidr>, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsRawFd;
-
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
@@ -500,17 +461,6 @@ mod tests {
             given.without(&["password"], &args.peers),
             ["--port=7000", "--", "peer"]
         );
-    }
-
-    #[test]
-    fn a_daemon_reads_the_passphrase_that_it_is_handed_whatever_that_ends_in() {
-        for text in ["x", "x\n", "x\r", "x\r\n", "x\n\r"] {
-            let password = Password::new(text).expect("not empty");
-            let pipe = daemon::supervise::hand_over(&password).expect("it is short");
-            let path = format!("/proc/self/fd/{}", pipe.as_raw_fd());
-            let read = read_password(&path).ok().flatten().expect("there is one");
-            assert_eq!(read.expose(), text);
-        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod attach;
 mod called;
 mod client;
 mod config;
+mod encoding;
 mod encryption;
 mod ending;
 mod failure;

@@ -14,14 +14,15 @@ use crate::args::{DaemonArgs, Verb};
 use crate::called::CalledAs;
 use crate::client::Client;
 use crate::config::Options;
+use crate::encoding::take_text;
 use crate::failure::{Failure, Outcome};
 use crate::launch::refuse_wrong_words;
 use crate::variables::{self, settings_file};
 
 pub(crate) use keys::{Key, all as all_keys};
 
-/// Longer than any file that somebody wrote, bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Size limit of the settings file.
+pub(crate) const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// What a file says of one key.
 struct Setting {
@@ -123,15 +124,8 @@ fn read(path: &Path) -> anyhow::Result<Vec<Setting>> {
 }
 
 fn text_of(path: &Path) -> anyhow::Result<String> {
-    let read = std::fs::File::open(path)
-        .and_then(|file| std::io::read_to_string(std::io::Read::take(file, FILE_BYTES_MAX)));
-    let text = read.with_context(|| format!("reading the settings from {}", path.display()))?;
-    anyhow::ensure!(
-        (text.len() as u64) < FILE_BYTES_MAX,
-        "{} is too long for settings",
-        path.display()
-    );
-    Ok(text)
+    let read = || anyhow::Ok(take_text(&mut linux::file::read(path, FILE_BYTES_MAX)?)?);
+    read().with_context(|| format!("reading the settings from {}", path.display()))
 }
 
 /// In the order of the file. No error shows what it says: a passphrase may have found its way there.

@@ -1,7 +1,7 @@
 //! Where names are answered, and who is asked for the rest: looked after as both change.
 
 use std::fs::{File, Metadata};
-use std::io::{self, Read};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long an address is served that was left for another: whoever asked there before hears the answer.
 const LINGER: Duration = Duration::from_secs(10);
-/// Most of that list that is read, bytes.
-const LIST_BYTES_MAX: u64 = 64 << 10;
+/// Size limit of `resolv.conf`.
+const LIST_BYTES_MAX: usize = 64 << 10;
 
 /// An address that is listened at.
 struct Open {
@@ -233,7 +233,7 @@ impl Lookout {
                 return Ok(None);
             }
             let mut text = Vec::new();
-            file.take(LIST_BYTES_MAX).read_to_end(&mut text)?;
+            linux::file::read_into(&file, LIST_BYTES_MAX, &mut text)?;
             Ok(Some((state, String::from_utf8_lossy(&text).into_owned())))
         };
         let trouble = match read() {

@@ -13,6 +13,9 @@ use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
 use crate::config::TlsOptions;
 
+/// Size limit of a key or a file of certificates. A bundle of all public authorities has about 220 KiB.
+const FILE_BYTES_MAX: usize = 4 << 20;
+
 /// The cryptography we have already.
 #[expect(
     deprecated,
@@ -42,7 +45,7 @@ pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
     };
     let pair = || -> anyhow::Result<ServerConfig> {
         let chain = certificates(&options.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&options.key);
+        let key = PrivateKeyDer::from_pem_slice(&read(&options.key)?);
         let key = key.map_err(|error| anyhow!("{}: {error}", options.key.display()))?;
         Ok(config.with_single_cert(chain, key)?)
     };
@@ -53,11 +56,14 @@ pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
 
 fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let failed = |error| anyhow!("{}: {error}", path.display());
-    let found = CertificateDer::pem_file_iter(path).map_err(failed)?;
-    let found: Result<Vec<_>, _> = found.collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let found = found.map_err(failed)?;
     if found.is_empty() {
         return Err(anyhow!("{}: there is no certificate in it", path.display()));
     }
     Ok(found)
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    linux::file::read(path, FILE_BYTES_MAX).with_context(|| path.display().to_string())
 }

@@ -14,6 +14,8 @@ use super::router::Router;
 use crate::variables::state_dir;
 
 const JOURNAL_NAME: &str = "weft.takeover.json";
+/// Size limit of the journal.
+const JOURNAL_BYTES_MAX: usize = 16 << 20;
 /// Far more than the original's database ever has, bytes.
 const DATABASE_BYTES_MAX: u64 = 256 << 20;
 
@@ -70,7 +72,7 @@ pub(super) struct Layout {
 impl Journal {
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
         let path = state_dir().join(JOURNAL_NAME);
-        let read = match std::fs::read(&path) {
+        let read = match linux::file::read(&path, JOURNAL_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
         };

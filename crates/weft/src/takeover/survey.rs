@@ -136,7 +136,7 @@ fn password(
     flag: &[String],
 ) -> Result<Option<Password>, Failure> {
     if let Some(path) = &args.password_file {
-        return config::read_password(path);
+        return config::passphrase::read_file(path);
     }
     if let Some(router) = router {
         let told = flag
@@ -188,9 +188,13 @@ fn refuse_files(
 }
 
 fn refuse_to_overwrite(path: &Path, text: &str) -> anyhow::Result<()> {
-    let there = std::fs::read_to_string(path).map(Zeroizing::new);
+    let is_same = |there: &[u8]| there.trim_ascii_end() == text.as_bytes().trim_ascii_end();
+    let may_be_written = match linux::file::read(path, settings::FILE_BYTES_MAX) {
+        Ok(there) => is_same(&Zeroizing::new(there)),
+        Err(error) => error.kind() != std::io::ErrorKind::FileTooLarge,
+    };
     ensure!(
-        there.is_err() || there.is_ok_and(|there| there.trim_end() == text.trim_end()),
+        may_be_written,
         "{} is there already, and says something else: move it away",
         path.display()
     );

@@ -39,6 +39,7 @@ mod netns_fastdp;
 mod netns_handover;
 mod netns_host;
 mod netns_http;
+mod netns_inputs;
 mod netns_ipam;
 mod netns_ipam_daemon;
 mod netns_ipam_faults;
