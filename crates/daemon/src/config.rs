@@ -62,6 +62,8 @@ pub struct MeshOptions {
     pub nickname: String,
     /// Passphrase.
     pub password: Option<Password>,
+    /// Whether the operator asked to run without one, even if this host had one before.
+    pub no_encryption: bool,
     /// What may seal datagrams between Wefts.
     pub sleeve_cipher: SleeveCipher,
     /// The path that is asked for between Wefts; else it goes by cost.

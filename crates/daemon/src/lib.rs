@@ -23,6 +23,7 @@ pub mod log;
 mod name_routes;
 mod notify;
 pub mod original;
+pub mod passphrase;
 pub mod peer_name;
 pub mod plugin;
 pub mod process;

@@ -4,6 +4,7 @@
 //! nothing behind: state, peers, sockets; then name, bridge, data plane, links. One that takes the place of a daemon that runs
 //! comes by the same parts in another way (`succession`).
 
+mod encryption;
 mod succession;
 
 use std::collections::BTreeSet;
@@ -210,6 +211,7 @@ async fn begin_alone(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun
         of_docker.0.as_ref(),
     );
     let store = Store::open(&host.state_dir)?;
+    encryption::refuse_downgrade(mesh, &store)?;
     let peers = initial_peers(mesh, host, &store).await?;
     let docker = engine(host, tasks)?;
     let sockets = take_ports(mesh, host, http).await?;
@@ -218,6 +220,8 @@ async fn begin_alone(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun
     let given = (ipam.as_ref(), dns.is_some());
     let clients = Clients::bind(sockets.http, docker.as_ref(), of_docker, given).await?;
     let (own, store) = peer_name::take(mesh, host, store)?;
+    // That may have opened the state of another peer.
+    encryption::refuse_downgrade(mesh, &store)?;
     let store = Arc::new(store);
     let side = bring_up(own, config, &store, tasks)?;
     leftovers.disarm();
@@ -476,6 +480,7 @@ fn bring_up(
     plane.plane.reconcile();
     store.put(BRIDGE, &host.bridge)?;
     own.remember(store)?;
+    encryption::remember(mesh, store)?;
     undo.disarm();
     Ok(HostSide {
         node,

@@ -190,6 +190,7 @@ impl Host {
         }
         for name in [
             "WEAVE_PASSWORD",
+            "WEFT_PASSWORD",
             "DOCKER_HOST",
             "WEAVE_HTTP_ADDR",
             "WEAVE_PORT",

@@ -23,6 +23,8 @@ pub enum Kind {
     BridgeNotOurs,
     /// The firewall is not as we made it.
     FirewallNotOurs,
+    /// The passphrase has characters that an editor or a shell probably added.
+    PassphraseSuspect,
     /// A link works, and datagrams beside it do not.
     UdpBlocked,
     /// A peer was given by a name that has no address.
@@ -39,13 +41,14 @@ pub enum Kind {
 
 impl Kind {
     /// All of them, in order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::StateNotWritable,
         Self::NameClash,
         Self::AddressesContested,
         Self::RangesDiffer,
         Self::BridgeNotOurs,
         Self::FirewallNotOurs,
+        Self::PassphraseSuspect,
         Self::UdpBlocked,
         Self::PeersUnresolved,
         Self::ClockSkew,
@@ -90,6 +93,10 @@ impl Kind {
                 "firewall-not-ours",
                 "see that nft and iptables work, and that nobody else changes our rules",
             ),
+            Self::PassphraseSuspect => (
+                "passphrase-suspect",
+                "if peers do not connect, remove the extra characters and restart; all hosts need the same bytes",
+            ),
             Self::UdpBlocked => (
                 "udp-blocked",
                 "let UDP pass between the two hosts, on the port of their link and the next",
@@ -121,6 +128,7 @@ impl Kind {
             Self::AddressesContested | Self::RangesDiffer => Some("in dispute"),
             Self::BridgeNotOurs
             | Self::FirewallNotOurs
+            | Self::PassphraseSuspect
             | Self::UdpBlocked
             | Self::PeersUnresolved
             | Self::ClockSkew

@@ -5,6 +5,7 @@ pub(crate) mod names;
 pub(crate) mod passphrase;
 pub(crate) mod plugin;
 pub(crate) mod proxy;
+pub(crate) mod warnings;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -80,6 +81,11 @@ impl<'a> Options<'a> {
                 "--min-protocol-version 3 needs a passphrase: without one links are of version 2";
             return Err(Failure::exit(1, wrong));
         }
+        if config.mesh.no_encryption && password.is_some() {
+            let wrong = "--no-encryption and a passphrase exclude each other: remove one of them from the flags, \
+                         the variables or the settings";
+            return Err(Failure::exit(1, wrong));
+        }
         config.mesh.password = password.cloned();
         Ok(config)
     }
@@ -146,6 +152,7 @@ impl<'a> Options<'a> {
             name,
             nickname: nickname(flags),
             password: None,
+            no_encryption: self.args.encryption.no_encryption,
             sleeve_cipher: sleeve_cipher()?,
             encrypted_path: EncryptedPath::named(&flags.encrypted_path),
             tunnel_range: tunnel_range(flags.tunnel_range.as_deref())?,

@@ -15,6 +15,13 @@ pub(crate) fn line(hint: &str) -> String {
     format!("hint: {hint}")
 }
 
+/// Prints warnings to standard error.
+pub(crate) fn warn(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        eprintln!("WARNING: {warning}");
+    }
+}
+
 /// For a word that looks like another.
 pub(crate) fn did_you_mean(word: &str) -> String {
     format!("did you mean {word}?")

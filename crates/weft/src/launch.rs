@@ -26,11 +26,10 @@ use crate::args::{DaemonArgs, LaunchArgs};
 use crate::called::CalledAs;
 use crate::client::Client;
 use crate::config::passphrase::read_input;
-use crate::config::{Options, addresses, names, proxy};
+use crate::config::{Options, addresses, names, proxy, warnings};
 use crate::failure::{Failure, Outcome};
-use crate::passphrase;
 use crate::privilege::need_root;
-use crate::variables::{RUN_DIR, STATE_DIR, run_dir, state_dir};
+use crate::variables::{PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir};
 use crate::{absence, hints, systemd};
 
 /// Exit status when a daemon runs already.
@@ -65,6 +64,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
         return Ok(());
     }
     need_root(program)?;
+    hints::warn(warnings::conflicting_variables());
     if args.launch.foreground {
         move_password("launch", &args.daemon, given)?;
     }
@@ -174,7 +174,8 @@ fn start_supervisor(
         .args(given.without(NOT_PASSED_ON, &args.daemon.peers))
         .env(STATE_DIR.name, state_dir())
         .env(RUN_DIR.name, run_dir)
-        .env_remove("WEAVE_PASSWORD")
+        .env_remove(PASSWORD)
+        .env_remove(PASSWORD_ALIAS.name)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(log);
@@ -320,13 +321,8 @@ fn take_password(program: CalledAs, options: &Options<'_>) -> Result<Option<Pass
     {
         eprintln!("WARNING: the passphrase is visible in the process list: {error}");
     }
-    if let Some(password) = &password
-        && passphrase::bits(password.expose()) < passphrase::BITS_ENOUGH
-    {
-        eprintln!(
-            "WARNING: the passphrase could be guessed; '{program} passphrase' makes one that cannot"
-        );
-    }
+    let environment = |name: &_| std::env::var_os(name);
+    hints::warn(options.passphrase_warnings(program, password.as_ref(), &environment));
     Ok(password)
 }
 
@@ -344,7 +340,8 @@ fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
         .arg0(std::env::args_os().next().unwrap_or_default())
         .args([verb, "--password-file=-"])
         .args(given.without(PASSWORD_FLAGS, &args.peers))
-        .env_remove("WEAVE_PASSWORD")
+        .env_remove(PASSWORD)
+        .env_remove(PASSWORD_ALIAS.name)
         .stdin(input)
         .exec();
     Err(anyhow::Error::from(error)
@@ -360,6 +357,7 @@ pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outco
         return Ok(());
     }
     need_root(program)?;
+    hints::warn(warnings::conflicting_variables());
     move_password("daemon", args, given)?;
     warn(args);
     let password = take_password(program, &options)?;

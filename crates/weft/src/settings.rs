@@ -16,8 +16,9 @@ use crate::client::Client;
 use crate::config::Options;
 use crate::encoding::take_text;
 use crate::failure::{Failure, Outcome};
+use crate::hints;
 use crate::launch::refuse_wrong_words;
-use crate::variables::{self, settings_file};
+use crate::variables::{self, USUAL_SETTINGS_FILE, settings_file};
 
 pub(crate) use keys::{Key, all as all_keys};
 
@@ -40,8 +41,10 @@ pub(crate) fn add_file(program: CalledAs, typed: Invocation) -> Result<Invocatio
     let path = match args.config.as_deref() {
         Some("") => return Ok(typed),
         Some(path) => std::path::absolute(path).context("finding the settings")?,
-        None if settings_file().exists() => settings_file(),
-        None => return Ok(typed),
+        None => match default_file() {
+            path if path.exists() => path,
+            _ => return Ok(typed),
+        },
     };
     let mut settings = read(&path)?;
     let is_said = |setting: &Setting| match (setting.key.flag.as_str(), &setting.key.arg) {
@@ -60,17 +63,42 @@ pub(crate) fn add_file(program: CalledAs, typed: Invocation) -> Result<Invocatio
     })
 }
 
+/// The file that counts if none is named. Warns if it is not the one that the operator probably expects.
+fn default_file() -> PathBuf {
+    let path = settings_file();
+    if path != Path::new(USUAL_SETTINGS_FILE) && Path::new(USUAL_SETTINGS_FILE).exists() {
+        hints::warn([format!(
+            "{USUAL_SETTINGS_FILE} is not read, because WEFT_STATE_DIR or WEFT_RUN_DIR is changed; use \
+             --config {USUAL_SETTINGS_FILE} to read it in place of {}",
+            path.display()
+        )]);
+    }
+    path
+}
+
 /// `config check`.
 pub(crate) fn check(client: &Client, file: Option<String>) -> Outcome {
     let file = file.or_else(|| variables::read("WEFT_CONFIG"));
-    let path = file.map_or_else(settings_file, PathBuf::from);
-    let count = check_text(client.program, &path, &text_of(&path)?, Passphrase::Read)?;
-    let said = format!(
-        "{}: {count} {}, nothing wrong\n",
-        path.display(),
-        if count == 1 { "setting" } else { "settings" }
-    );
-    client.say(&json!({ "file": path, "settings": count }), &said)
+    let path = file.map_or_else(default_file, PathBuf::from);
+    let Checked { count, warnings } =
+        check_text(client.program, &path, &text_of(&path)?, Passphrase::Read)?;
+    let verdict = match warnings.len() {
+        0 => "nothing wrong".to_owned(),
+        1 => "1 warning".to_owned(),
+        several => format!("{several} warnings"),
+    };
+    let noun = if count == 1 { "setting" } else { "settings" };
+    let said = format!("{}: {count} {noun}, {verdict}\n", path.display());
+    let value = json!({ "file": path, "settings": count, "warnings": warnings });
+    hints::warn(warnings);
+    client.say(&value, &said)
+}
+
+/// The result of checking a file that a daemon would accept.
+pub(crate) struct Checked {
+    /// Number of settings.
+    count: usize,
+    warnings: Vec<String>,
 }
 
 /// Whether the file with the passphrase is looked at.
@@ -80,27 +108,29 @@ pub(crate) enum Passphrase {
     NotThereYet,
 }
 
-/// How many settings a text for this file has, all of which a daemon would take.
+/// Fails unless a daemon would accept this text as the contents of that file.
 pub(crate) fn check_text(
     program: CalledAs,
     path: &Path,
     text: &str,
     passphrase: Passphrase,
-) -> Result<usize, Failure> {
+) -> Result<Checked, Failure> {
     let settings = take_apart(path, text)?;
-    let whole = merge(program, ("daemon", &["--".to_owned()]), &settings, &|_| {
-        None
-    })?;
+    let words = [format!("--config={}", path.display()), "--".to_owned()];
+    let whole = merge(program, ("daemon", &words), &settings, &|_| None)?;
+    let mut warnings = Vec::new();
     if let Some(args) = daemon_args(&whole.verb).filter(|_| passphrase == Passphrase::Read) {
         let options = Options::new(args, &whole.given);
-        let config = options
+        let password = options
             .password()
-            .and_then(|password| options.config(password.as_ref()));
+            .and_then(|password| options.config(password.as_ref()).map(|_| password));
         let about = |flag| settings.iter().find(|setting| setting.key.flag == flag);
         let setting = about("password-file").or_else(|| about("min-protocol-version"));
-        config.map_err(|failure| blamed(program, setting, failure))?;
+        let password = password.map_err(|failure| blamed(program, setting, failure))?;
+        warnings = options.passphrase_warnings(program, password.as_ref(), &|_| None);
     }
-    Ok(settings.len())
+    let count = settings.len();
+    Ok(Checked { count, warnings })
 }
 
 /// `config schema`.

@@ -18,6 +18,18 @@ pub(crate) const HTTP_ADDR: &str = "WEAVE_HTTP_ADDR";
 /// The daemon's own name for "off": here, unlike elsewhere, an empty value is one.
 pub(crate) const STATUS_ADDR: &str = "WEAVE_STATUS_ADDR";
 
+/// The variable of `--password`.
+pub(crate) const PASSWORD: &str = "WEAVE_PASSWORD";
+/// Counts in its place if that is absent or empty.
+pub(crate) const PASSWORD_ALIAS: Variable = Variable {
+    name: "WEFT_PASSWORD",
+    help: "as WEAVE_PASSWORD",
+};
+/// Both, in the order in which they count. No process that stays may inherit them.
+pub(crate) const PASSWORDS: [&str; 2] = [PASSWORD, PASSWORD_ALIAS.name];
+/// The settings file of a daemon with the usual directories.
+pub(crate) const USUAL_SETTINGS_FILE: &str = "/etc/weft/weft.toml";
+
 /// Where durable state is.
 pub(crate) const STATE_DIR: Variable = Variable {
     name: "WEFT_STATE_DIR",
@@ -130,6 +142,7 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 const VARIABLES: &[Variable] = &[
+    PASSWORD_ALIAS,
     STATE_DIR,
     RUN_DIR,
     DEBUG,
@@ -166,12 +179,11 @@ pub(crate) fn has_usual_directories() -> bool {
 
 /// Where settings are, unless a file is named.
 pub(crate) fn settings_file() -> PathBuf {
-    let directory = if has_usual_directories() {
-        "/etc/weft".into()
+    if has_usual_directories() {
+        USUAL_SETTINGS_FILE.into()
     } else {
-        state_dir()
-    };
-    directory.join("weft.toml")
+        state_dir().join("weft.toml")
+    }
 }
 
 fn directory(variable: &Variable, default: &str) -> PathBuf {

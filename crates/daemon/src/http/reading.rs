@@ -27,6 +27,7 @@ use crate::dns::Dns;
 use crate::docker::Offer;
 use crate::driver::{Handle, Stopped};
 use crate::host::HostHandle;
+use crate::passphrase::stray_characters;
 use crate::snapshot::{self, Facts, LearnedMac};
 use crate::troubles::{self, Found, Known};
 use crate::{clock, process, task};
@@ -60,6 +61,8 @@ pub struct Station {
     state_dir: PathBuf,
     /// Largest packet of containers, bytes.
     mtu_bytes: u32,
+    /// What is suspicious about the passphrase.
+    stray_characters: Vec<String>,
 }
 
 impl Station {
@@ -69,6 +72,7 @@ impl Station {
             port: mesh.port,
             state_dir: host.state_dir.clone(),
             mtu_bytes: mtu_bytes.try_into().unwrap_or(host.mtu_bytes),
+            stray_characters: mesh.password.iter().flat_map(stray_characters).collect(),
         }
     }
 }
@@ -244,6 +248,8 @@ impl Reading {
         let hindrances = self.plane.troubles().into_iter();
         found.extend(hindrances.map(|what| (Kind::FastdpHindered, what)));
         found.extend(self.services.dns.iter().flat_map(Dns::troubles));
+        let stray = self.station.stray_characters.iter();
+        found.extend(stray.map(|what| (Kind::PassphraseSuspect, format!("the passphrase {what}"))));
         found.extend(troubles::of_state(&self.station.state_dir));
         found
     }

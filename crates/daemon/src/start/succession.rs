@@ -22,8 +22,8 @@ use wg::engine::without_traces;
 use wire::LinkId;
 
 use super::{
-    Begun, Clients, HostSide, Origin, Sockets, add_services, engine, host_config, node_config,
-    ports_of,
+    Begun, Clients, HostSide, Origin, Sockets, add_services, encryption, engine, host_config,
+    node_config, ports_of,
 };
 use crate::config::{Config, MeshOptions};
 use crate::driver::{DIRECT_PEERS, HostPlane};
@@ -84,6 +84,7 @@ pub(super) async fn begin(
 
     let mut second = ask(&channel)?;
     let store = Arc::new(Store::open(&host.state_dir)?);
+    encryption::remember(mesh, &store)?;
     add_services(&mut node_config, config, &store)?;
     let mut host_side = Host::new(host_config(config, name), store.clone())?;
     let seed = random::bytes()?;

@@ -13,6 +13,7 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
         name: None,
         nickname: "a".to_owned(),
         password: None,
+        no_encryption: false,
         sleeve_cipher: SleeveCipher::Auto,
         encrypted_path: None,
         tunnel_range: config::TunnelRange::USUAL,
@@ -87,6 +88,20 @@ async fn a_launch_uses_the_peers_it_is_given_and_a_restart_those_that_are_rememb
     forget_launch(&host.run_dir);
     let launched = find(mesh(&["192.0.2.2"], false)).await.expect("resolved");
     assert_eq!(launched, ["192.0.2.2"]);
+}
+
+#[test]
+fn the_state_of_an_encrypted_host_of_release_0_1_0_is_recognised() {
+    let directory = Scratch::new("downgrade");
+    let store = Store::open(directory.path()).expect("state");
+    let plain = mesh(&[], false);
+    assert!(encryption::refuse_downgrade(&plain, &store).is_ok());
+    store
+        .put("costs", &("processor", [1, 2, 3]))
+        .expect("written");
+    assert!(encryption::refuse_downgrade(&plain, &store).is_err());
+    encryption::remember(&plain, &store).expect("written");
+    assert!(encryption::refuse_downgrade(&plain, &store).is_ok());
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub(crate) struct DaemonArgs {
     /// Host names or addresses, with a port if it is not 6783.
     #[arg(value_name = "PEER")]
     pub(crate) peers: Vec<String>,
-    /// Settings under the names of these flags, which win over them; empty for none [default: /etc/weft/weft.toml].
+    /// Settings under the names of these flags, which win over them; empty for none [default: /etc/weft/weft.toml, or weft.toml in the state directory if WEFT_STATE_DIR or WEFT_RUN_DIR is changed].
     #[arg(long, value_name = "FILE", env = "WEFT_CONFIG")]
     pub(crate) config: Option<String>,
     #[command(flatten, next_help_heading = "Mesh")]
@@ -103,11 +103,14 @@ pub(crate) struct MeshFlags {
 #[derive(Args)]
 pub(crate) struct EncryptionFlags {
     /// Encrypt; all peers need the same passphrase. Better in a file or in the environment.
-    #[arg(long, value_name = "PASSPHRASE", env = "WEAVE_PASSWORD")]
+    #[arg(long, value_name = "PASSPHRASE", env = variables::PASSWORD)]
     pub(crate) password: Option<String>,
     /// Read the passphrase from a file, - for input.
     #[arg(long, value_name = "PATH")]
     pub(crate) password_file: Option<String>,
+    /// Run without a passphrase, even if this host had one before.
+    #[arg(long)]
+    pub(crate) no_encryption: bool,
     /// Do not encrypt between addresses in these subnets.
     #[arg(
         long,

@@ -186,16 +186,25 @@ pub(crate) fn parse(
 /// The value of the variable that stands for a flag. An empty one counts as absent, but for the one
 /// that the original switches a listener off by.
 pub(crate) fn variable(arg: &Arg, environment: Environment<'_>) -> Option<OsString> {
+    named_variable(arg, environment).map(|(_, value)| value)
+}
+
+/// The same with the name of the variable that has the value.
+fn named_variable<'a>(arg: &'a Arg, environment: Environment<'_>) -> Option<(&'a OsStr, OsString)> {
     let name = arg.get_env()?;
-    environment(name).filter(|value| !value.is_empty() || name == variables::STATUS_ADDR)
+    let alias = (name == variables::PASSWORD).then(|| variables::PASSWORD_ALIAS.name.as_ref());
+    let counts = |value: &OsString| !value.is_empty() || name == variables::STATUS_ADDR;
+    let mut names = [name].into_iter().chain(alias);
+    names.find_map(|name| Some((name, environment(name).filter(counts)?)))
 }
 
 /// A variable of this verb that is no text.
 fn unreadable(verb: &Command, environment: Environment<'_>) -> Option<OsString> {
-    let is_text =
-        |arg: &&Arg| variable(arg, environment).is_none_or(|value| value.to_str().is_some());
-    let arg = verb.get_arguments().find(|arg| !is_text(arg))?;
-    arg.get_env().map(OsStr::to_owned)
+    let mut found = verb
+        .get_arguments()
+        .filter_map(|arg| named_variable(arg, environment));
+    let (name, _) = found.find(|(_, value)| value.to_str().is_none())?;
+    Some(name.to_owned())
 }
 
 /// A flag as the original takes it, with the value of its variable. A switch may be given a value; its

@@ -11,6 +11,7 @@ fn checked(text: &str) -> Result<usize, String> {
         text,
         Passphrase::Read,
     );
+    let checked = checked.map(|checked| checked.count);
     checked.map_err(|failure| words(&failure).trim_start_matches("weft: ").to_owned())
 }
 

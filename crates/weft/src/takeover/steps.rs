@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::plan::{Journal, Plan, remove, replace};
 use super::router;
-use crate::variables::state_dir;
+use crate::variables::{self, state_dir};
 use crate::{config, settings, stop, systemd};
 
 /// What the original's wait program is called while ours has its place.
@@ -269,7 +269,7 @@ fn start(plan: &Plan) -> anyhow::Result<()> {
     for variable in keys
         .iter()
         .filter_map(|key| key.arg.get_env())
-        .chain(["WEAVE_PASSWORD".as_ref()])
+        .chain(variables::PASSWORDS.map(AsRef::as_ref))
     {
         launch.env_remove(variable);
     }

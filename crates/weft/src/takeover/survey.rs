@@ -145,7 +145,10 @@ fn password(
             .or_else(|| router.variable("WEAVE_PASSWORD"));
         return Ok(told.and_then(|told| Password::new(told.to_owned())));
     }
-    let password = variables::read("WEAVE_PASSWORD").and_then(Password::new);
+    let password = variables::PASSWORDS
+        .into_iter()
+        .find_map(variables::read)
+        .and_then(Password::new);
     if password.is_none() && args.yes && !args.no_password {
         return Err(anyhow!("no router tells whether the network has a passphrase: give --password-file, or --no-password").into());
     }

@@ -149,6 +149,7 @@ fn what_is_in_the_environment_is_never_shown() {
         let mut command = command(Path::new(env!("CARGO_BIN_EXE_weft")));
         for name in [
             "WEAVE_PASSWORD",
+            "WEFT_PASSWORD",
             "WEAVE_MTU",
             "WEAVE_NO_FASTDP",
             "WEAVE_STATUS_ADDR",

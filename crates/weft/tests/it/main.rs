@@ -49,6 +49,7 @@ mod netns_mesh;
 mod netns_messages;
 mod netns_mtu;
 mod netns_newcomer;
+mod netns_passphrase;
 mod netns_peer_name;
 mod netns_ping;
 mod netns_ports;

@@ -31,7 +31,7 @@ fn both_ends_say_that_their_passphrases_differ() {
 
     b.weft(&["stop"]).ok();
     b.set_password(None);
-    b.join(&[&a]);
+    b.launch(&["--no-encryption", &a.address(0)]);
     b.wait_status("connections", |status| {
         status.contains("no password specified, but peer requested an encrypted connection")
     });

@@ -197,8 +197,8 @@ fi
 for host in a b; do
 	weft $host stop >"$HERE/said" 2>&1 || fail "stop: $(cat "$HERE/said")"
 done
-weft a launch --nickname a --name 00:00:00:00:00:0a >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"
-weft b launch --nickname b --name 00:00:00:00:00:0b $CABLE.1 >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"
+weft a launch --no-encryption --nickname a --name 00:00:00:00:00:0a >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"
+weft b launch --no-encryption --nickname b --name 00:00:00:00:00:0b $CABLE.1 >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"
 is_fast() { weft "$1" status connections | grep -q ' established fastdp '; }
 try "the kernel takes the programs of the fast datapath" is_fast a
 try "the kernel takes the programs of the fast datapath" is_fast b
