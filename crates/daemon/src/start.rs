@@ -116,6 +116,20 @@ enum Origin {
     Handover(Succession),
 }
 
+impl Origin {
+    /// Returns the peers to connect to, and the client that waits for a handover to finish.
+    async fn finish(
+        self,
+        mesh: &MeshOptions,
+        store: &Store,
+    ) -> anyhow::Result<(Vec<DirectPeer>, Option<handover::Client>)> {
+        match self {
+            Self::Start(peers) => Ok((peers, None)),
+            Self::Handover(succession) => succession.finish(mesh, store).await,
+        }
+    }
+}
+
 async fn serve(mut config: Config) -> anyhow::Result<()> {
     let signals = Signals::watch()?;
     let tasks = Tasks::default();
@@ -130,6 +144,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         side,
         mut origin,
     } = begin(&mut config, &terms, &tasks).await?;
+    let _close = CloseState(Arc::clone(&store));
     let (mesh, host, http, dns) = (config.mesh, config.host, config.http, config.dns);
     let plane = Arc::clone(&side.plane.plane);
     let _end = EndOfFastdp(Arc::clone(&plane));
@@ -146,10 +161,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
     let _driver = tasks.apart().keep("driver", driver.run());
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners, link_events, peers_now, &tasks);
-    let (peers, client) = match origin {
-        Origin::Start(peers) => (peers, None),
-        Origin::Handover(succession) => succession.finish(&mesh, &store).await?,
-    };
+    let (peers, client) = origin.finish(&mesh, &store).await?;
     let _names = resolve::connect(peers, &handle, &tasks).await?;
 
     let node = handle.clone();
@@ -285,6 +297,15 @@ struct EndOfFastdp(Arc<Plane>);
 impl Drop for EndOfFastdp {
     fn drop(&mut self) {
         self.0.end_fastdp();
+    }
+}
+
+/// Closes the database when the daemon ends. Dropping the store would not, because threads that never end share it.
+struct CloseState(Arc<Store>);
+
+impl Drop for CloseState {
+    fn drop(&mut self) {
+        self.0.close();
     }
 }
 

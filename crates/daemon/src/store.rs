@@ -499,8 +499,8 @@ impl Store {
         }
     }
 
-    /// Writes all records of a batch, in one transaction and with one wait for the disk; they are
-    /// durable when this returns. On an error none is, and the file takes no more.
+    /// Writes all records of a batch, in one transaction; they are durable when this returns. On an error none is,
+    /// and the file takes no more.
     pub fn commit(&self, batch: &Batch) -> Result<(), StoreError> {
         if batch.records.is_empty() {
             return Ok(());
@@ -518,7 +518,10 @@ impl Store {
         work: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), StoreError> {
         let run = |database: &Database| -> Result<(), redb::Error> {
-            let transaction = database.begin_write()?;
+            let mut transaction = database.begin_write()?;
+            // After a one-phase commit, redb takes a damaged page for an interrupted commit and silently opens the
+            // previous state. That would forget addresses that are in use.
+            transaction.set_two_phase_commit(true);
             work(&transaction)?;
             transaction.commit()?;
             Ok(())
@@ -595,8 +598,13 @@ fn write(transaction: &WriteTransaction, batch: &Batch) -> Result<(), redb::Erro
 
 /// Opens or creates the file, and reads all of it: later reads find nothing damaged.
 fn create(path: &Path) -> Result<Database, StoreError> {
-    let is_old = std::fs::metadata(path).is_ok_and(|found| found.len() > 0);
+    let size = std::fs::metadata(path).map(|found| found.len()).ok();
+    let is_old = size.is_some();
     let open = || -> Result<Database, redb::DatabaseError> {
+        // A new file gets its name only when it is complete, so this one has lost its contents.
+        if size == Some(0) {
+            return Err(redb::StorageError::Corrupted("the file is empty".to_owned()).into());
+        }
         if !is_old {
             // One that is killed in the making could never be opened.
             let fresh = path.with_added_extension("new");

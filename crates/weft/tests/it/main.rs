@@ -55,6 +55,7 @@ mod netns_ping;
 mod netns_ports;
 mod netns_security;
 mod netns_stale_links;
+mod netns_state;
 mod netns_supervision;
 mod netns_switch;
 mod netns_targets;
