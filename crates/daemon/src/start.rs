@@ -5,6 +5,7 @@
 //! comes by the same parts in another way (`succession`).
 
 mod encryption;
+mod peers;
 mod succession;
 
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use ipam::{Ipam, IpamConfig};
 use linux::inherited;
 use linux::kernel::Ports;
@@ -39,7 +40,7 @@ use crate::config::{
 use crate::directories;
 use crate::dns::{self, Dns};
 use crate::docker::{Docker, DockerError};
-use crate::driver::{DIRECT_PEERS, Driver, HostPlane};
+use crate::driver::{Driver, HostPlane};
 use crate::handover::{self, Estate, Terms};
 use crate::host::{self as host_side, Host, HostConfig, HostHandle};
 use crate::http::{self, App, Services, Station, listen};
@@ -54,6 +55,7 @@ use crate::restart::{Originals, forget_launch, is_restart, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
 use crate::{clock, config, data_plane, encrypted_paths, random, resolve};
+use peers::initial_peers;
 use succession::Succession;
 
 /// How long a daemon that ends by itself stays to answer those who wait.
@@ -640,45 +642,6 @@ fn port_of(address: &str) -> u16 {
         .rsplit_once(':')
         .and_then(|(_, port)| port.parse().ok())
         .unwrap_or(0)
-}
-
-/// The peers to start with: given ones at a launch, remembered ones at a restart.
-async fn initial_peers(
-    mesh: &MeshOptions,
-    host: &HostOptions,
-    store: &Store,
-) -> anyhow::Result<Vec<DirectPeer>> {
-    if mesh.resume && !mesh.peers.is_empty() {
-        bail!("You must not specify an initial peer list in conjunction with --resume");
-    }
-    let resumes = mesh.resume || is_restart(&host.run_dir);
-    let texts = if resumes {
-        let remembered: Vec<String> = store.get(DIRECT_PEERS)?.unwrap_or_default();
-        let list = remembered.join(" ");
-        tracing::info!("Restart/resume detected - using persisted peer list: [{list}]");
-        remembered
-    } else {
-        let list = mesh.peers.join(" ");
-        tracing::info!("Launch detected - using supplied peer list: [{list}]");
-        mesh.peers.clone()
-    };
-    let (mut peers, errors) = resolve::resolve_all(&texts).await;
-    // A name that does not exist is a typing error if there is nobody else to ask. No resolver must keep a daemon down.
-    let is_alone = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_passing);
-    let is_fatal = |error: &&resolve::PeerError| is_alone || error.later().is_none();
-    let fatal: Vec<String> = errors
-        .iter()
-        .filter(is_fatal)
-        .map(ToString::to_string)
-        .collect();
-    if !resumes && !fatal.is_empty() {
-        bail!("{}", fatal.join("\n"));
-    }
-    for error in errors {
-        tracing::warn!(%error, "peer without an address, trying again");
-        peers.extend(error.later());
-    }
-    Ok(peers)
 }
 
 /// Removes a bridge we made if start-up fails behind it.

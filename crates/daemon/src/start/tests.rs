@@ -1,7 +1,10 @@
 //! What a start decides without a host.
 
+use anyhow::bail;
+
 use super::*;
 use crate::config::SleeveCipher;
+use crate::driver::DIRECT_PEERS;
 use crate::scratch::Scratch;
 
 fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
