@@ -306,8 +306,8 @@ impl App {
     }
 
     /// At start: containers that are attached already have their own names again (spec/dns.md 4), and those
-    /// that somebody gave them. Names of nobody in particular last until this peer is stopped.
-    pub(crate) async fn register_present(&self, store: &Store, is_restart: bool) {
+    /// that somebody gave them. Names of nobody in particular last until the user stops this peer.
+    pub(crate) async fn register_present(&self, store: &Store, is_continuation: bool) {
         if self.dns.is_none() {
             return;
         }
@@ -342,7 +342,7 @@ impl App {
                 tracing::warn!(ident = done.ident, "{warning}");
             }
         }
-        match given_names::restore(store, &there, is_restart) {
+        match given_names::restore(store, &there, is_continuation) {
             Ok(names) => {
                 for name in names {
                     // It was accepted before; in another domain it is none.

@@ -1,18 +1,43 @@
-//! What a daemon leaves in the run directory for the one that is started when it has crashed. Nothing of it outlasts a boot.
+//! Files that tell a daemon how the previous one ended.
+//!
+//! Those in the run directory are for a start after a crash, and do not outlast a reboot. The one in the state directory says
+//! that the user ran `weft stop`.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use overlay::table::ForwardingTable;
 
+/// In the state directory, from `weft stop` until the next start. It is not a record, because the command line must not open
+/// the database: that may be damaged, or belong to another release.
+const STOPPED: &str = "weft.stopped";
 /// Exists while a launch has not been stopped.
 const LAUNCHED: &str = "launched";
 /// The addresses of [`Originals`], one in each line.
 const ORIGINALS: &str = "originals";
 /// These tell of the others.
 const ORIGINALS_MAX: usize = 64;
+
+/// Makes the next start discard the effect of `connect`, `forget` and `dns-add`.
+pub fn mark_user_stop(state_dir: &Path) -> io::Result<()> {
+    File::create(state_dir.join(STOPPED))?;
+    File::open(state_dir)?.sync_all()
+}
+
+pub(crate) fn is_stopped_by_user(state_dir: &Path) -> bool {
+    state_dir.join(STOPPED).exists()
+}
+
+pub(crate) fn forget_user_stop(state_dir: &Path) -> io::Result<()> {
+    if !is_stopped_by_user(state_dir) {
+        return Ok(());
+    }
+    std::fs::remove_file(state_dir.join(STOPPED))?;
+    File::open(state_dir)?.sync_all()
+}
 
 /// Has the next start count as a restart.
 pub(crate) fn mark_launch(run_dir: &Path) -> io::Result<()> {

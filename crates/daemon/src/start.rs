@@ -51,7 +51,7 @@ use crate::peer_name::{self, OwnName};
 use crate::plugin;
 use crate::proxy;
 use crate::reset::BRIDGE;
-use crate::restart::{Originals, forget_launch, is_restart, mark_launch};
+use crate::restart::{Originals, forget_launch, forget_user_stop, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
 use crate::{clock, config, data_plane, encrypted_paths, random, resolve};
@@ -179,8 +179,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         clients.services(dns),
         (side.station, mesh.password.clone()),
     ));
-    app.register_present(&store, is_restart(&host.run_dir))
-        .await;
+    restore_names_and_record_start(&app, (&mesh, &host), &store).await?;
     let _servers = clients.serve(&app, (&host, &store), http.control_group.as_ref(), &tasks)?;
     host_side::watch(side.host, Arc::clone(&plane), &tasks)?;
     let (offer, password) = (side.offer, mesh.password);
@@ -195,6 +194,18 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         driver: handle,
     };
     stay(&app, &host.run_dir, (estate, client), signals, &tasks).await
+}
+
+/// The order matters: once the start is recorded, it looks like a continuation.
+async fn restore_names_and_record_start(
+    app: &App,
+    (mesh, host): (&MeshOptions, &HostOptions),
+    store: &Store,
+) -> anyhow::Result<()> {
+    let is_continuation = handover::is_successor() || peers::is_continuation(host, store)?;
+    app.register_present(store, is_continuation).await;
+    peers::remember_configured(mesh, store)?;
+    forget_user_stop(&host.state_dir).context("recording the start in the state directory")
 }
 
 async fn begin(config: &mut Config, terms: &Terms, tasks: &Tasks) -> anyhow::Result<Begun> {

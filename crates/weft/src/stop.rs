@@ -22,6 +22,15 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub(crate) fn stop(client: &Client) -> Outcome {
     need_root(client.program)?;
     leave_docker(client);
+    // First, because a service manager may start the daemon again at once.
+    if daemon::reset::has_state(&state_dir())
+        && let Err(error) = daemon::restart::mark_user_stop(&state_dir())
+    {
+        hints::warn([format!(
+            "the stop cannot be recorded in {}: {error}; the next start keeps the peers and names that were added by command",
+            state_dir().display()
+        )]);
+    }
     let stopped = end_daemon()?;
     if !stopped {
         refuse_beside_another(client)?;

@@ -1,4 +1,7 @@
 //! Decides which peers a daemon connects to when it starts.
+//!
+//! After `weft stop` these are the configured peers. After any other end (a signal, a crash, a reboot, a handover) they are
+//! the remembered ones, which include the effect of `connect` and `forget`, with the changes to the configuration since.
 
 use anyhow::bail;
 use mesh::DirectPeer;
@@ -6,10 +9,46 @@ use mesh::DirectPeer;
 use crate::config::{HostOptions, MeshOptions};
 use crate::driver::DIRECT_PEERS;
 use crate::resolve;
-use crate::restart::is_restart;
-use crate::store::Store;
+use crate::restart::{is_restart, is_stopped_by_user};
+use crate::store::{Store, StoreError};
 
-/// The peers to start with: given ones at a launch, remembered ones at a restart.
+/// Name of the record with the peers that the last daemon was configured with.
+const CONFIGURED_PEERS: &str = "configured_peers";
+
+/// Whether a daemon ran on this state before and the user has not stopped it.
+pub(super) fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
+    // Release 0.1.0 has no such record, and leaves a file in the run directory when it crashes.
+    let has_run = configured(store)?.is_some() || is_restart(&host.run_dir);
+    Ok(has_run && !is_stopped_by_user(&host.state_dir))
+}
+
+/// The remembered peers, without those removed from the configuration since it was `former`, and with those added.
+pub(super) fn updated(
+    former: &[String],
+    mesh: &MeshOptions,
+    store: &Store,
+) -> Result<Vec<String>, StoreError> {
+    let mut peers: Vec<String> = store.get(DIRECT_PEERS)?.unwrap_or_default();
+    if !mesh.resume {
+        peers.retain(|peer| !former.contains(peer) || mesh.peers.contains(peer));
+        let is_new = |peer: &&String| !former.contains(peer) && !peers.contains(peer);
+        peers.append(&mut mesh.peers.iter().filter(is_new).cloned().collect());
+    }
+    Ok(peers)
+}
+
+/// Records the configured peers for the next start. Call it after the peers that follow from them are stored.
+pub(super) fn remember_configured(mesh: &MeshOptions, store: &Store) -> Result<(), StoreError> {
+    // With `--resume` no peers can be configured, and none count as removed.
+    let kept = configured(store)?.filter(|_| mesh.resume);
+    store.put(CONFIGURED_PEERS, kept.as_ref().unwrap_or(&mesh.peers))
+}
+
+fn configured(store: &Store) -> Result<Option<Vec<String>>, StoreError> {
+    store.get(CONFIGURED_PEERS)
+}
+
+/// The peers of a daemon that does not take over from a running one.
 pub(super) async fn initial_peers(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -18,9 +57,10 @@ pub(super) async fn initial_peers(
     if mesh.resume && !mesh.peers.is_empty() {
         bail!("You must not specify an initial peer list in conjunction with --resume");
     }
-    let resumes = mesh.resume || is_restart(&host.run_dir);
+    let resumes = mesh.resume || is_continuation(host, store)?;
     let texts = if resumes {
-        let remembered: Vec<String> = store.get(DIRECT_PEERS)?.unwrap_or_default();
+        let former = configured(store)?.unwrap_or_else(|| mesh.peers.clone());
+        let remembered = updated(&former, mesh, store)?;
         let list = remembered.join(" ");
         tracing::info!("Restart/resume detected - using persisted peer list: [{list}]");
         remembered

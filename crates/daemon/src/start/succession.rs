@@ -26,7 +26,7 @@ use super::{
     node_config, ports_of,
 };
 use crate::config::{Config, MeshOptions};
-use crate::driver::{DIRECT_PEERS, HostPlane};
+use crate::driver::HostPlane;
 use crate::handover::{Client, Opening, Terms, UNREADABLE};
 use crate::host::{Host, HostHandle};
 use crate::http::Station;
@@ -131,10 +131,7 @@ impl Succession {
         mesh: &MeshOptions,
         store: &Store,
     ) -> anyhow::Result<(Vec<DirectPeer>, Option<Client>)> {
-        let mut texts: Vec<String> = store.get(DIRECT_PEERS)?.unwrap_or_default();
-        texts.retain(|peer| !self.former_peers.contains(peer) || mesh.peers.contains(peer));
-        let is_new = |peer: &&String| !self.former_peers.contains(peer) && !texts.contains(peer);
-        texts.append(&mut mesh.peers.iter().filter(is_new).cloned().collect());
+        let texts = super::peers::updated(&self.former_peers, mesh, store)?;
         let (mut peers, errors) = resolve::resolve_all(&texts).await;
         for error in errors {
             tracing::warn!(%error, "peer without an address, trying again");

@@ -2,6 +2,9 @@
 
 use lab::Lab;
 use lab::host::Host;
+use lab::namespace::signal;
+use lab::patience::wait_until;
+use rustix::process::Signal;
 
 /// Sends a request to the control API and returns the body of the response.
 fn request(host: &Host, method: &str, path: &str) -> String {
@@ -53,4 +56,54 @@ fn damage_to_the_last_commit_is_refused_after_a_stop_and_after_a_crash() {
         assert_eq!(request(&host, "GET", &format!("/ip/{holder}")), address);
         host.weft(&["stop"]).ok();
     }
+}
+
+/// The last numbers of the addresses of the peers that a host connects to, and whether it has the name `db`.
+fn peers_and_name(host: &Host) -> (Vec<u8>, bool) {
+    let targets = host.weft(&["status", "targets"]).ok();
+    let last = |line: &str| line.strip_prefix("192.168.77.")?.parse().ok();
+    let mut peers: Vec<u8> = targets.lines().filter_map(last).collect();
+    peers.sort_unstable();
+    (
+        peers,
+        host.weft(&["status", "dns"]).ok().contains("10.32.7.7"),
+    )
+}
+
+#[test]
+fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    let configured = ["192.168.77.2", "192.168.77.3", "192.168.77.4"];
+    host.launch(&configured);
+    host.weft(&["forget", "192.168.77.2"]).ok();
+    host.weft(&["connect", "192.168.77.9"]).ok();
+    host.weft(&["dns-add", "10.32.7.7", "-h", "db.weave.local"])
+        .ok();
+
+    let first = host.daemon_pid().expect("it runs");
+    signal(first, Signal::TERM);
+    wait_until("the supervisor has started another daemon", || {
+        host.daemon_pid().is_some_and(|pid| pid != first) && host.weft(&["status"]).code == 0
+    });
+    assert_eq!(peers_and_name(&host), (vec![3, 4, 9], true));
+
+    // A reboot ends all processes and empties the run directory. Meanwhile peer 4 is replaced by peer 5.
+    signal(host.supervisor_pid().expect("it runs"), Signal::TERM);
+    wait_until("all processes have ended", || host.processes().is_empty());
+    std::fs::remove_dir_all(host.path("run")).expect("removed");
+    host.launch(&["192.168.77.2", "192.168.77.3", "192.168.77.5"]);
+    assert_eq!(peers_and_name(&host), (vec![3, 5, 9], true));
+
+    // A stop also counts when the daemon has already died.
+    host.kill_everything();
+    host.weft(&["stop"]).ok();
+    host.launch(&configured);
+    assert_eq!(peers_and_name(&host), (vec![2, 3, 4], false));
+
+    // That stop does not count a second time.
+    host.weft(&["connect", "192.168.77.8"]).ok();
+    host.kill_everything();
+    host.launch(&configured);
+    assert_eq!(peers_and_name(&host), (vec![2, 3, 4, 8], false));
 }
