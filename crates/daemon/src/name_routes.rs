@@ -16,6 +16,7 @@ use host::Ident;
 use names::{Add, Entry, Hostname, Remove};
 use node::Register;
 use serde::Serialize;
+use tokio::task::JoinSet;
 use wire::Cidr;
 
 use crate::attach::{Done, Found, Resident};
@@ -344,10 +345,14 @@ impl App {
         }
         match given_names::restore(store, &there, is_continuation) {
             Ok(names) => {
+                // All at once, so that the driver takes many in each turn.
+                let mut requests = JoinSet::new();
                 for name in names {
-                    // It was accepted before; in another domain it is none.
-                    let _ = self.driver.ask(name).await;
+                    let driver = self.driver.clone();
+                    // A name is refused only if the domain has changed.
+                    requests.spawn(async move { drop(driver.ask(name).await) });
                 }
+                requests.join_all().await;
             }
             Err(error) => tracing::warn!(%error, "names that were given are not known"),
         }

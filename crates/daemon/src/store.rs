@@ -500,9 +500,14 @@ impl Store {
     }
 
     /// Writes all records of a batch, in one transaction; they are durable when this returns. On an error none is,
-    /// and the file takes no more.
+    /// and the file takes no more. A batch that changes nothing is not written.
     pub fn commit(&self, batch: &Batch) -> Result<(), StoreError> {
-        if batch.records.is_empty() {
+        // If the file cannot be read, the write reports why.
+        if batch.records.is_empty()
+            || self
+                .with(|database| is_stored(database, batch))
+                .unwrap_or(false)
+        {
             return Ok(());
         }
         self.transact(|transaction| write(transaction, batch))
@@ -583,6 +588,18 @@ fn free(path: PathBuf) -> PathBuf {
     let numbered = (2..).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
     let mut paths = std::iter::once(path.clone()).chain(numbered);
     paths.find(|path| !path.exists()).unwrap_or(path)
+}
+
+/// Whether the database already has everything that a batch would write.
+fn is_stored(database: &Database, batch: &Batch) -> Result<bool, redb::Error> {
+    let table = database.begin_read()?.open_table(RECORDS)?;
+    for (name, value) in &batch.records {
+        let stored = table.get(name.as_str())?;
+        if stored.as_ref().map(redb::AccessGuard::value) != value.as_deref() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn write(transaction: &WriteTransaction, batch: &Batch) -> Result<(), redb::Error> {

@@ -249,6 +249,28 @@ fn a_batch_is_one_transaction_whatever_is_in_it() {
 }
 
 #[test]
+fn a_batch_that_changes_nothing_is_not_written() {
+    let directory = Scratch::new("unchanged");
+    let store = Store::open(directory.path()).expect("open");
+    let commits_for = |changes: &[(&str, Option<&str>)]| {
+        let (before, mut batch) = (store.commits(), store.batch());
+        batch.apply(
+            changes
+                .iter()
+                .map(|(name, value)| change(name, *value))
+                .collect(),
+        );
+        store.commit(&batch).expect("commit");
+        store.commits() - before
+    };
+    assert_eq!(commits_for(&[("a", Some("1"))]), 1);
+    assert_eq!(commits_for(&[("a", Some("1")), ("absent", None)]), 0);
+    assert_eq!(commits_for(&[("a", Some("1")), ("b", Some("1"))]), 1);
+    assert_eq!(commits_for(&[("a", Some("2"))]), 1);
+    assert_eq!(commits_for(&[("a", None)]), 1);
+}
+
+#[test]
 fn rows_are_those_of_the_prefix_and_removable() {
     let directory = Scratch::new("rows");
     let store = Store::open(directory.path()).expect("open");

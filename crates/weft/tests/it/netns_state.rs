@@ -107,3 +107,30 @@ fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
     host.launch(&configured);
     assert_eq!(peers_and_name(&host), (vec![2, 3, 4, 8], false));
 }
+
+#[test]
+fn an_upgrade_and_a_start_after_a_crash_restore_names_without_writing() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    host.launch(&[]);
+    request(
+        &host,
+        "PUT",
+        "/name/weave:extern/10.33.[0-1].[1-150]?fqdn=pool.weave.local",
+    );
+    let names_and_commits = || {
+        let metrics = request(&host, "GET", "/metrics");
+        let commits = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("weft_state_commits_total "));
+        (
+            host.status("dns").lines().count(),
+            commits.expect("a metric").to_owned(),
+        )
+    };
+    host.weft(&["upgrade"]).ok();
+    assert_eq!(names_and_commits(), (300, "0".to_owned()));
+    host.kill_everything();
+    host.launch(&[]);
+    assert_eq!(names_and_commits(), (300, "0".to_owned()));
+}
