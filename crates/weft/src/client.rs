@@ -9,17 +9,20 @@ use std::time::Duration;
 use anyhow::Context;
 use api::client::{Endpoint, RequestError, Response};
 use api::v1::Pulse;
+use daemon::store::Lock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::called::{CalledAs, Codes};
 use crate::failure::{Failure, Outcome};
 use crate::output::{print, print_json};
-use crate::variables::{self, HTTP_ADDR, run_dir};
+use crate::variables::{self, HTTP_ADDR, run_dir, state_dir};
 use crate::{absence, hints, patience};
 
 /// What the allocator is waited for: the daemon says why.
 pub(crate) const ADDRESSES: &str = "addresses";
+/// How many handovers in a row may interrupt one request.
+const REPEATS_MAX: usize = 10;
 /// Content type of forms.
 const FORM: &str = "application/x-www-form-urlencoded";
 
@@ -49,6 +52,24 @@ fn send(
         Err(error) if refusal(&error).is_some() => by_tcp(),
         answer => answer,
     }
+}
+
+/// Like [`send`], but repeats a request that an upgrade or a reload interrupted. The old daemon may have carried out all
+/// or part of it, so every request of the command line must be safe to repeat.
+fn send_across_handovers(
+    request: impl Fn(Endpoint) -> Result<Response, RequestError>,
+) -> Result<Response, RequestError> {
+    // The lock passes from a daemon to its successor without a gap. After a crash nobody holds it.
+    let daemon = || Lock::holder(&state_dir());
+    for _ in 0..REPEATS_MAX {
+        let asked = daemon();
+        let answer = send(&request);
+        let is_interrupted = answer.as_ref().is_err_and(|error| refusal(error).is_none());
+        if !is_interrupted || asked.is_none() || [None, asked].contains(&daemon()) {
+            return answer;
+        }
+    }
+    send(&request)
 }
 
 /// Whether a daemon has, or had, its socket in our run directory.
@@ -167,7 +188,7 @@ impl Client {
             let body = body
                 .as_ref()
                 .map(|(kind, text)| (kind.as_str(), text.as_str()));
-            send(|daemon| daemon.request(&method, &path, accept.as_deref(), body))
+            send_across_handovers(|daemon| daemon.request(&method, &path, accept.as_deref(), body))
         };
         self.say_who_is_asked();
         let mut told = String::new();

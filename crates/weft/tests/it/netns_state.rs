@@ -1,7 +1,9 @@
 //! What a host has stored outlasts restarts, and is never lost in silence.
 
+use std::process::Stdio;
+
 use lab::Lab;
-use lab::host::Host;
+use lab::host::{Answer, Host};
 use lab::namespace::signal;
 use lab::patience::wait_until;
 use rustix::process::Signal;
@@ -133,4 +135,31 @@ fn an_upgrade_and_a_start_after_a_crash_restore_names_without_writing() {
     host.kill_everything();
     host.launch(&[]);
     assert_eq!(names_and_commits(), (300, "0".to_owned()));
+}
+
+#[test]
+fn a_command_that_is_under_way_during_an_upgrade_finishes() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    // Without its peer, the first host cannot give out an address.
+    a.join(&[&b]);
+    let container = lab.container(&a, "c");
+    let mut attach = a.command();
+    attach.args(["attach", "--wait", "--netns", container.namespace.name()]);
+    let attach = attach
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    wait_until("the request waits", || {
+        a.weft(&["status"]).ok().contains("awaiting consensus")
+    });
+    a.weft(&["upgrade"]).ok();
+    b.join(&[&a]);
+    let address = Answer::new(&attach.wait_with_output().expect("it ends")).ok();
+    let listed = a.weft(&["ps"]).ok();
+    assert!(
+        listed.contains(&format!(" {}/", address.trim())),
+        "{address}: {listed}"
+    );
 }
