@@ -102,6 +102,8 @@ struct Shown {
     upstream: Vec<(SocketAddr, Condition)>,
     /// Why it does not listen.
     trouble: Option<String>,
+    /// Why there is no upstream resolver.
+    no_upstream: Option<String>,
 }
 
 type Shared = Arc<Mutex<Shown>>;
@@ -257,7 +259,9 @@ impl Dns {
         let loops = loops.map(|what| (Kind::ResolverLoop, what));
         let deaf = shown.trouble.iter().cloned();
         let deaf = deaf.map(|what| (Kind::NamesNotAnswered, what));
-        deaf.chain(loops).collect()
+        let no_upstream = shown.no_upstream.iter().cloned();
+        let no_upstream = no_upstream.map(|what| (Kind::NoUpstreamResolver, what));
+        deaf.chain(loops).chain(no_upstream).collect()
     }
 
     fn shown(&self) -> Shown {

@@ -131,7 +131,7 @@ pub struct FilterError(String);
 
 fn parse_filter(text: &str) -> Result<Targets, FilterError> {
     let bad = || FilterError(text.to_owned());
-    let level = |word: &str| match word {
+    let level = |word: &str| match word.to_ascii_lowercase().as_str() {
         "trace" => Some(LevelFilter::TRACE),
         "debug" => Some(LevelFilter::DEBUG),
         "info" => Some(LevelFilter::INFO),

@@ -32,6 +32,17 @@ pub enum PeerError {
     /// Not of the form.
     #[error("invalid peer name {0:?}, should be host[:port]")]
     Form(String),
+    /// Several peers in one word.
+    #[error("invalid peer name {0:?}: it contains a comma; give each peer separately")]
+    List(String),
+    /// An address with a prefix length.
+    #[error("invalid peer name {text:?}: a peer has no prefix length; drop /{length}")]
+    Prefix {
+        /// What was typed.
+        text: String,
+        /// What follows the slash.
+        length: u8,
+    },
     /// The port is neither a number nor a name we know.
     #[error("lookup tcp/{0}: unknown port")]
     Port(String),
@@ -59,7 +70,7 @@ impl PeerError {
     /// The peer without an address, if the name may have one later.
     pub fn later(&self) -> Option<DirectPeer> {
         match self {
-            Self::Form(_) | Self::Port(_) => None,
+            Self::Form(_) | Self::List(_) | Self::Prefix { .. } | Self::Port(_) => None,
             Self::Unknown { text, .. } | Self::Unanswered { text, .. } => Some(DirectPeer {
                 text: text.clone(),
                 addresses: Vec::new(),
@@ -248,6 +259,16 @@ fn is_name(text: &str) -> bool {
 
 /// The host and the port of a peer as typed; resolves nothing.
 pub fn split(text: &str) -> Result<(String, Option<u16>), PeerError> {
+    if text.contains(',') {
+        return Err(PeerError::List(text.to_owned()));
+    }
+    if let Some(length) = text
+        .split_once('/')
+        .and_then(|(_, length)| length.parse().ok())
+    {
+        let text = text.to_owned();
+        return Err(PeerError::Prefix { text, length });
+    }
     let form = || PeerError::Form(text.to_owned());
     let (host, port) = if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or_else(form)?;

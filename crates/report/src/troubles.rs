@@ -35,13 +35,15 @@ pub enum Kind {
     NamesNotAnswered,
     /// A resolver that we would ask asks us.
     ResolverLoop,
+    /// There is no resolver for names outside the network.
+    NoUpstreamResolver,
     /// The kernel forwards less than it should.
     FastdpHindered,
 }
 
 impl Kind {
     /// All of them, in order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::StateNotWritable,
         Self::NameClash,
         Self::AddressesContested,
@@ -54,6 +56,7 @@ impl Kind {
         Self::ClockSkew,
         Self::NamesNotAnswered,
         Self::ResolverLoop,
+        Self::NoUpstreamResolver,
         Self::FastdpHindered,
     ];
 
@@ -114,6 +117,10 @@ impl Kind {
                 "resolver-loop",
                 "name a resolver there that does not ask us in its turn",
             ),
+            Self::NoUpstreamResolver => (
+                "no-upstream-resolver",
+                "add a nameserver line to that file, or name another file with --resolv-conf",
+            ),
             Self::FastdpHindered => (
                 "fastdp-hindered",
                 "remove the cause, or launch with WEFT_FASTDP=off to have all go by sleeve",
@@ -134,6 +141,7 @@ impl Kind {
             | Self::ClockSkew
             | Self::NamesNotAnswered
             | Self::ResolverLoop
+            | Self::NoUpstreamResolver
             | Self::FastdpHindered => None,
         }
     }

@@ -22,6 +22,7 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
         return Err(Failure::exit(1, message));
     }
     let (target, addresses) = target_and_addresses(&args.target, args.words)?;
+    warn_of_reserved(&addresses);
     let request = AttachRequest {
         target,
         addresses,
@@ -59,6 +60,7 @@ pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
     if addresses.is_empty() {
         return Err(Mistake::Missing("address".to_owned()).into());
     }
+    warn_of_reserved(&addresses);
     let request = ClaimRequest {
         target,
         addresses,
@@ -68,8 +70,9 @@ pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
 }
 
 pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
+    warn_of_reserved(&args.addresses);
     let request = ExposeRequest {
-        hostname: args.hostname,
+        hostname: client.qualified(args.hostname)?,
         addresses: args.addresses,
         masquerade: !args.without_masquerade,
         wait: args.wait.wait,
@@ -184,6 +187,29 @@ fn absolute(text: &str) -> String {
         Ok(path) => path.to_string_lossy().into_owned(),
         Err(_) => text.to_owned(),
     }
+}
+
+/// Warns of the first and the last address of a subnet. They are accepted, as in Weave Net, but rarely meant.
+fn warn_of_reserved(addresses: &[String]) {
+    hints::warn(addresses.iter().filter_map(|text| {
+        let cidr: Cidr = text.trim_start_matches("ip:").parse().ok()?;
+        let IpAddr::V4(address) = cidr.address() else {
+            return None;
+        };
+        // A /31 or /32 has no reserved addresses.
+        let host_bits = u32::MAX
+            .checked_shr(cidr.prefix_len().into())
+            .filter(|bits| *bits > 1)?;
+        match address.to_bits() & host_bits {
+            0 => Some(format!(
+                "{cidr} is the network address of its subnet; did you mean net:{cidr}?"
+            )),
+            last if last == host_bits => Some(format!(
+                "{cidr} is the broadcast address of its subnet, so other containers cannot reach it"
+            )),
+            _ => None,
+        }
+    }));
 }
 
 /// Refuses an address without a prefix length, with the one to add: that of the default subnet if it is in there.

@@ -270,6 +270,18 @@ impl Client {
         }
     }
 
+    /// Appends the daemon's domain to a host name without a dot. Weave Net does not, so neither does `weave`.
+    pub(crate) fn qualified(&self, hostname: Option<String>) -> Result<Option<String>, Failure> {
+        let is_bare = |name: &&String| !name.is_empty() && !name.contains('.');
+        match hostname.as_ref().filter(is_bare) {
+            Some(name) if self.program == CalledAs::Weft => {
+                let domain = self.get_if_there("/domain")?;
+                Ok(domain.map(|domain| format!("{name}.{domain}")).or(hostname))
+            }
+            Some(_) | None => Ok(hostname),
+        }
+    }
+
     /// `GET`s a text.
     pub(crate) fn get(&self, path: &str) -> Result<String, Failure> {
         self.call("GET", path, None, None)

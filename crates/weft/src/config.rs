@@ -1,6 +1,7 @@
 //! Flags and environment of the daemon, to its configuration (spec/cli-api.md 3).
 
 pub(crate) mod addresses;
+mod duration;
 pub(crate) mod names;
 pub(crate) mod passphrase;
 pub(crate) mod plugin;
@@ -247,19 +248,10 @@ fn nickname(flags: &MeshFlags) -> String {
     }
 }
 
-/// `90s`, `10m`, `12h`, `7d`.
+/// Parses a duration that has a lower limit.
 fn duration_of(text: &str, least: Duration) -> Result<Duration, String> {
     let usage = || format!("{text:?}: give a duration such as 10m, 12h or 7d");
-    let unit = text.chars().last().ok_or_else(usage)?;
-    let secs = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return Err(usage()),
-    };
-    let count: u32 = text[..text.len() - 1].parse().map_err(|_| usage())?;
-    let duration = Duration::from_secs(u64::from(count) * secs);
+    let duration = duration::parse(text).ok_or_else(usage)?;
     if duration < least {
         return Err(format!("{text:?}: shorter than {}s", least.as_secs()));
     }

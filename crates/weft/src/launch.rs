@@ -29,7 +29,7 @@ use crate::config::passphrase::read_input;
 use crate::config::{Options, addresses, names, proxy, warnings};
 use crate::failure::{Failure, Outcome};
 use crate::privilege::need_root;
-use crate::variables::{PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir};
+use crate::variables::{self, PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir};
 use crate::{absence, hints, systemd};
 
 /// Exit status when a daemon runs already.
@@ -133,6 +133,15 @@ fn warn(args: &DaemonArgs) {
             "WARNING: --http-addr {}: other hosts can only look; control is for root of this host",
             args.api.http_addr
         );
+    }
+    let no_fastdp = variables::read("WEAVE_NO_FASTDP").filter(|_| args.host.no_fastdp);
+    let looks_false =
+        |value: &String| ["0", "f", "false", "no", "off"].contains(&&*value.to_lowercase());
+    if let Some(value) = no_fastdp.filter(looks_false) {
+        hints::warn([format!(
+            "WEAVE_NO_FASTDP={value} turns the fast datapath off, because any value does, as in Weave Net; unset it to keep \
+             the fast datapath"
+        )]);
     }
     if let Some(warning) = names::warning(&args.names) {
         eprintln!("{warning}");

@@ -31,7 +31,9 @@ pub(crate) fn remove(client: &Client, args: NamesArgs) -> Outcome {
 }
 
 fn change(client: &Client, path: &str, args: NamesArgs) -> Outcome {
-    let answer: Names = client.waiting("Docker").post_json(path, &request(args)?)?;
+    let mut request = request(args)?;
+    request.hostname = client.qualified(request.hostname)?;
+    let answer: Names = client.waiting("Docker").post_json(path, &request)?;
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");
     }

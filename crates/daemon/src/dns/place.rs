@@ -240,7 +240,7 @@ impl Lookout {
             Ok(None) => None,
             Ok(Some((state, text))) => {
                 self.list = Some(state);
-                self.take_servers(&nameservers(&text));
+                self.take_servers(&nameservers(text.trim_start_matches('\u{feff}')));
                 None
             }
             Err(error) => Some(format!(
@@ -254,6 +254,13 @@ impl Lookout {
             }
             self.list_trouble = trouble;
         }
+        let no_upstream = self.servers.is_empty().then(|| {
+            let path = self.options.resolv_conf.display();
+            let cause = self.list_trouble.clone();
+            let cause = cause.unwrap_or_else(|| format!("{path} lists no other name server"));
+            format!("containers cannot resolve outside names: {cause}")
+        });
+        change_shown(&self.shown, |shown| shown.no_upstream = no_upstream);
     }
 
     fn take_servers(&mut self, list: &[Nameserver]) {

@@ -33,6 +33,13 @@ pub(crate) fn options(flags: &AddressFlags) -> Result<Option<IpamOptions>, Failu
         return Ok(None);
     }
     let subnet = |text: &str| {
+        if text.parse::<std::net::Ipv4Addr>().is_ok() {
+            // Weave Net's message comes first.
+            let message = format!(
+                "invalid CIDR address: {text} has no prefix length; add one, as in {text}/16"
+            );
+            return Err(fatal(message));
+        }
         text.parse::<Subnet>()
             .map_err(|error| fatal(error.to_string()))
     };

@@ -68,25 +68,9 @@ fn address(text: &str) -> Result<SocketAddr, Failure> {
     })
 }
 
-/// `5s`, `500ms`, `1m30s`; zero is none.
+/// Zero is no timeout that makes sense.
 fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut sum = Duration::ZERO;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit())?;
-        let count: u32 = rest[..end].parse().ok()?;
-        let units = [
-            ("ms", Duration::from_millis(1)),
-            ("s", Duration::from_secs(1)),
-            ("m", Duration::from_secs(60)),
-        ];
-        let (unit, time) = units
-            .iter()
-            .find(|(unit, _)| rest[end..].starts_with(unit))?;
-        sum = sum.checked_add(time.checked_mul(count)?)?;
-        rest = &rest[end + unit.len()..];
-    }
-    (!sum.is_zero()).then_some(sum)
+    super::duration::parse(text).filter(|timeout| !timeout.is_zero())
 }
 
 #[cfg(test)]

@@ -121,6 +121,9 @@ impl Key {
         directory: &Path,
     ) -> Result<Vec<String>, String> {
         let list = || {
+            if let Some(only) = value.as_str() {
+                return Some(vec![only.to_owned()]);
+            }
             value
                 .as_array()?
                 .iter()
@@ -193,7 +196,9 @@ impl Key {
             Kind::Switch => json!({ "type": "boolean" }),
             Kind::Number => json!({ "type": "integer", "minimum": 0 }),
             Kind::Text | Kind::Path => json!({ "type": "string" }),
-            Kind::List | Kind::Joined => json!({ "type": "array", "items": { "type": "string" } }),
+            Kind::List | Kind::Joined => {
+                json!({ "type": ["array", "string"], "items": { "type": "string" } })
+            }
         };
         let choices = self.arg.get_possible_values();
         if self.kind == Kind::Text && !choices.is_empty() {

@@ -28,7 +28,19 @@ fn what_is_wrong_is_named_by_file_line_and_key() {
         ("[mesh]\nport = 1", "1: mesh: no such setting"),
         ("port = 1\nport = 2", "2: port: duplicate key"),
         ("nickname = \"open", "1: nickname: invalid basic string"),
-        ("peers = \"a\"", "1: peers: expected a list"),
+        ("peers = 1", "1: peers: expected a list"),
+        (
+            "peers = ['a,b']",
+            "1: peers: invalid peer name \"a,b\": it contains a comma",
+        ),
+        (
+            "peers = ['192.0.2.4/24']",
+            "1: peers: invalid peer name \"192.0.2.4/24\": a peer has no prefix length; drop /24",
+        ),
+        (
+            "ipalloc-range = '10.32.0.0'",
+            "1: ipalloc-range: invalid CIDR address: 10.32.0.0 has no prefix length",
+        ),
         ("peers = [\"a b\"]", "1: peers: invalid peer name"),
         ("resume = true\npeers = [\"a\"]", "2: peers: You must not"),
         (
@@ -48,6 +60,19 @@ fn what_is_wrong_is_named_by_file_line_and_key() {
             refusal.starts_with(&format!("/etc/a.toml:{said}")),
             "{refusal}"
         );
+    }
+}
+
+#[test]
+fn values_are_accepted_as_people_write_them() {
+    for text in [
+        "peers = 'a'",
+        "trusted-subnets = '10.0.0.0/8'",
+        "log-level = 'INFO'",
+        "reclaim-after = '1h30m'",
+        "\u{feff}mtu = 1376\r\n",
+    ] {
+        assert_eq!(checked(text), Ok(1), "{text}");
     }
 }
 

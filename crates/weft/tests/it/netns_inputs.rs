@@ -1,6 +1,8 @@
 //! Files and values as people save and type them: each gives the clean result, or a message that names the cause.
 
 use lab::Lab;
+use lab::patience::wait_until;
+use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
 fn a_file_that_is_too_large_is_refused_with_its_name_and_the_limit() {
@@ -52,4 +54,62 @@ fn a_file_in_another_encoding_is_refused_with_the_encoding_or_the_line() {
         let is_named = answer.err.contains(&format!("{file}: {expected}"));
         assert!(answer.code == 1 && is_named, "{answer:?}");
     }
+}
+
+#[test]
+fn a_missing_upstream_resolver_is_reported_until_the_file_has_one() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    let file = host.path("resolv.conf").display().to_string();
+    std::fs::write(&file, "search example.com\n").expect("written");
+    host.launch(&["--resolv-conf", &file]);
+    let line = wait_trouble(&host, "no-upstream-resolver");
+    assert!(line.contains(&file), "{line}");
+    std::fs::write(&file, "\u{feff}nameserver 192.168.77.53\r\n").expect("written");
+    wait_over(&host, "no-upstream-resolver");
+    wait_until("the resolver is listed", || {
+        host.weft(&["status"]).ok().contains("192.168.77.53")
+    });
+}
+
+#[test]
+fn values_that_are_probably_not_meant_are_accepted_with_a_warning() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    host.set_environment("WEAVE_NO_FASTDP", "false");
+    let launched = host.try_launch(&[]);
+    assert!(
+        launched
+            .err
+            .contains("WEAVE_NO_FASTDP=false turns the fast datapath off"),
+        "{launched:?}"
+    );
+    let container = lab.container(&host, "c");
+    for (address, warning) in [
+        ("10.9.6.0/24", Some("did you mean net:10.9.6.0/24?")),
+        ("ip:10.9.7.255/24", Some("is the broadcast address")),
+        ("10.9.8.255/16", None),
+        ("10.8.0.0/31", None),
+        ("net:10.32.6.0/24", None),
+    ] {
+        let answer = container.weft("attach", &[address]);
+        let is_expected = warning.map_or(answer.err.is_empty(), |text| answer.err.contains(text));
+        assert!(answer.code == 0 && is_expected, "{address}: {answer:?}");
+    }
+}
+
+#[test]
+fn a_host_name_without_a_domain_gets_the_daemons_unless_the_program_is_called_weave() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    host.launch(&["--dns-domain", "lab.test"]);
+    let lookup = |name| host.weft(&["dns-lookup", name]).ok();
+    host.weft(&["dns-add", "10.32.7.7", "-h", "db"]).ok();
+    host.weft(&["expose", "10.32.7.8/24", "-h", "gateway"]).ok();
+    assert_eq!(lookup("db.lab.test"), "10.32.7.7\n");
+    assert_eq!(lookup("gateway.lab.test"), "10.32.7.8\n");
+    host.weft(&["dns-remove", "10.32.7.7", "-h", "db"]).ok();
+    host.shell("bash -c 'exec -a weave weft dns-add 10.32.7.9 -h db'")
+        .ok();
+    assert_eq!(lookup("db.lab.test"), "");
 }
