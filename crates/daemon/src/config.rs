@@ -150,8 +150,8 @@ pub struct DnsOptions {
 pub struct ProxyOptions {
     /// Where to listen: absolute paths and `host:port`.
     pub listen: Vec<String>,
-    /// What clients by TCP are talked to with, unless it is plain text.
-    pub tls: Option<TlsOptions>,
+    /// Whether its TCP ports use TLS.
+    pub tls: ProxyTls,
     /// How containers are called; `None` if they are to do without names.
     pub names: Option<Naming>,
     /// Whether a container that asks for no address gets one.
@@ -177,6 +177,17 @@ pub struct PluginOptions {
     pub is_managed: bool,
     /// Whether all networks have multicast then.
     pub multicast: bool,
+}
+
+/// Whether the proxy's TCP ports use TLS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProxyTls {
+    /// As the Docker Engine does.
+    LikeEngine,
+    /// Never.
+    Off,
+    /// With these files.
+    On(TlsOptions),
 }
 
 /// Files with what TLS needs.

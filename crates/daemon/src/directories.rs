@@ -149,7 +149,7 @@ mod tests {
                 "127.0.0.1:1".to_owned(),
                 directory.join("a.sock").display().to_string(),
             ],
-            tls: None,
+            tls: crate::config::ProxyTls::Off,
             names: None,
             gives_unasked: false,
             multicast_route: false,

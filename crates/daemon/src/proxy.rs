@@ -8,7 +8,9 @@
 //!   engine's events ─► joins ─► attach ─► names      each start of a container once, whoever tells of it
 //! ```
 
+mod access;
 mod changes;
+mod engine_tls;
 mod exchange;
 mod hosts_file;
 mod joins;
@@ -37,6 +39,8 @@ use crate::task::{Task, Tasks};
 use changes::Changes;
 use joins::Joins;
 use listen::Sockets;
+
+pub use access::TcpPorts;
 
 /// Directories with the program that containers wait by, below that of our state.
 const DIRECTORIES: [&str; 3] = ["w", "w-nomcast", "w-noop"];
@@ -79,7 +83,7 @@ impl Bound {
             return Ok(None);
         };
         Ok(Some(Self {
-            sockets: Sockets::bind(&options).await?,
+            sockets: Sockets::bind(&options, docker.socket()).await?,
             options: Arc::new(options),
             docker: docker.clone(),
         }))
@@ -88,6 +92,11 @@ impl Bound {
     /// Where clients find it, as they write it; TCP first.
     pub fn addresses(&self) -> Vec<String> {
         self.sockets.addresses().to_vec()
+    }
+
+    /// Its TCP ports, if it has any.
+    pub fn tcp_ports(&self) -> Option<TcpPorts> {
+        self.sockets.tcp_ports()
     }
 
     /// Starts serving; it lasts as long as the tasks returned.
@@ -119,7 +128,10 @@ impl Bound {
             tasks.clone(),
         );
         let Sockets {
-            listeners, files, ..
+            listeners,
+            files,
+            access,
+            ..
         } = sockets;
         dress(&files, &docker);
         let watch = follow_engine(docker.clone(), joins.clone(), files, Arc::clone(&foreign));
@@ -128,8 +140,9 @@ impl Bound {
             kept.push(tasks.spawn("wait programs", foreign.keep()));
         }
         let changes = Arc::new(Changes::new(app, docker, options, joins, state_dir));
-        for (listener, tls) in listeners {
-            let serving = listen::serve(Arc::clone(&changes), listener, tls);
+        kept.extend(access.map(|access| tasks.keep("docker TLS", access.run())));
+        for (listener, access) in listeners {
+            let serving = listen::serve(Arc::clone(&changes), listener, access);
             kept.push(tasks.keep("docker proxy", serving));
         }
         Ok(kept)

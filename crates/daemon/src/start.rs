@@ -384,6 +384,7 @@ impl Clients {
         Services {
             dns,
             proxy: self.proxy.as_ref().map(proxy::Bound::addresses),
+            proxy_ports: self.proxy.as_ref().and_then(proxy::Bound::tcp_ports),
             plugin: self.plugin.as_ref().map(plugin::Bound::offer),
         }
     }

@@ -23,6 +23,10 @@ pub enum Kind {
     BridgeNotOurs,
     /// The firewall is not as we made it.
     FirewallNotOurs,
+    /// The Docker proxy has a TCP port that does not verify clients.
+    ProxyUnauthenticated,
+    /// The Docker proxy serves nothing on its TCP port, because it does not know whether it must verify clients.
+    ProxyPortClosed,
     /// The passphrase has characters that an editor or a shell probably added.
     PassphraseSuspect,
     /// A link works, and datagrams beside it do not.
@@ -43,13 +47,15 @@ pub enum Kind {
 
 impl Kind {
     /// All of them, in order.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::StateNotWritable,
         Self::NameClash,
         Self::AddressesContested,
         Self::RangesDiffer,
         Self::BridgeNotOurs,
         Self::FirewallNotOurs,
+        Self::ProxyUnauthenticated,
+        Self::ProxyPortClosed,
         Self::PassphraseSuspect,
         Self::UdpBlocked,
         Self::PeersUnresolved,
@@ -96,6 +102,14 @@ impl Kind {
                 "firewall-not-ours",
                 "see that nft and iptables work, and that nobody else changes our rules",
             ),
+            Self::ProxyUnauthenticated => (
+                "proxy-unauthenticated",
+                "launch with --tlsverify, or without -H tcp://",
+            ),
+            Self::ProxyPortClosed => (
+                "proxy-port-closed",
+                "start Docker, or decide with --tlsverify, --tls or --no-detect-tls",
+            ),
             Self::PassphraseSuspect => (
                 "passphrase-suspect",
                 "if peers do not connect, remove the extra characters and restart; all hosts need the same bytes",
@@ -135,6 +149,8 @@ impl Kind {
             Self::AddressesContested | Self::RangesDiffer => Some("in dispute"),
             Self::BridgeNotOurs
             | Self::FirewallNotOurs
+            | Self::ProxyUnauthenticated
+            | Self::ProxyPortClosed
             | Self::PassphraseSuspect
             | Self::UdpBlocked
             | Self::PeersUnresolved

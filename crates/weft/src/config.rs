@@ -186,7 +186,7 @@ impl<'a> Options<'a> {
         if is_off || self.args.host.docker_api.is_empty() {
             return Ok(None);
         }
-        proxy::options(flags, &run_dir()).map(Some)
+        proxy::options(flags, self.given, &run_dir()).map(Some)
     }
 
     /// So are the drivers.

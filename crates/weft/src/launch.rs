@@ -54,11 +54,8 @@ const PASSWORD_FLAGS: &[&str] = &["password", "password-file"];
 /// Log files larger than this are put aside at launch, bytes.
 const LOG_BYTES_KEPT: u64 = 1 << 20;
 
-pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) -> Outcome {
+pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outcome {
     let program = client.program;
-    // Found once, at launch: a daemon that is started again must not be without TLS because no engine runs.
-    let found = proxy::detect_tls(&mut args.daemon.proxy);
-    let args = &*args;
     let options = Options::new(&args.daemon, given);
     if answers_at_once(client, &args.daemon, &options)? {
         return Ok(());
@@ -73,7 +70,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
     refuse_wrong_words(&args.daemon, &options)?;
     if let Some(orphan) = orphan().filter(|_| !args.launch.foreground) {
         let is_watched = take_password(program, &options)
-            .and_then(|password| watch_again(program, args, (given, &found), password));
+            .and_then(|password| watch_again(program, args, given, password));
         let is_watched = is_watched.map_err(|error| error.to_string());
         let found = hints::orphaned(program, &orphan, is_watched);
         return Err(Failure::exit(EXIT_RUNNING, found));
@@ -97,7 +94,7 @@ pub(crate) fn launch(client: &Client, mut args: Box<LaunchArgs>, given: &Given) 
     if let Some(notice) = daemon::start::notice() {
         eprintln!("WARNING: {notice}");
     }
-    start_supervisor(program, args, (given, &found), password.as_ref(), &run_dir)?;
+    start_supervisor(program, args, given, password.as_ref(), &run_dir)?;
     started::say(client, &run_dir)
 }
 
@@ -152,7 +149,7 @@ fn warn(args: &DaemonArgs) {
 fn start_supervisor(
     program: CalledAs,
     args: &LaunchArgs,
-    (given, found): (&Given, &[String]),
+    given: &Given,
     password: Option<&Password>,
     run_dir: &Path,
 ) -> Outcome {
@@ -179,7 +176,6 @@ fn start_supervisor(
         command.arg("--no-restart");
     }
     command
-        .args(found)
         .args(given.without(NOT_PASSED_ON, &args.daemon.peers))
         .env(STATE_DIR.name, state_dir())
         .env(RUN_DIR.name, run_dir)
@@ -274,7 +270,7 @@ fn orphan() -> Option<Orphan> {
 fn watch_again(
     program: CalledAs,
     args: &LaunchArgs,
-    given: (&Given, &[String]),
+    given: &Given,
     password: Option<Password>,
 ) -> Outcome {
     if !is_passphrase_of_daemon(password.as_ref())? {

@@ -94,7 +94,7 @@ fn main() -> ExitCode {
 /// Does what is asked.
 fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
     match verb {
-        Verb::Launch(args) => launch::launch(&client, args, given),
+        Verb::Launch(args) => launch::launch(&client, &args, given),
         Verb::Daemon(args) => launch::daemon(&client, &args, given),
         Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),

@@ -28,6 +28,7 @@ use crate::docker::Offer;
 use crate::driver::{Handle, Stopped};
 use crate::host::HostHandle;
 use crate::passphrase::stray_characters;
+use crate::proxy::TcpPorts;
 use crate::snapshot::{self, Facts, LearnedMac};
 use crate::troubles::{self, Found, Known};
 use crate::{clock, process, task};
@@ -50,6 +51,8 @@ pub struct Services {
     pub dns: Option<Dns>,
     /// Where Docker clients find the proxy.
     pub proxy: Option<Vec<String>>,
+    /// Those of them that are TCP ports.
+    pub proxy_ports: Option<TcpPorts>,
     /// What engines are offered.
     pub plugin: Option<Arc<Offer>>,
 }
@@ -248,6 +251,12 @@ impl Reading {
         let hindrances = self.plane.troubles().into_iter();
         found.extend(hindrances.map(|what| (Kind::FastdpHindered, what)));
         found.extend(self.services.dns.iter().flat_map(Dns::troubles));
+        found.extend(
+            self.services
+                .proxy_ports
+                .iter()
+                .filter_map(TcpPorts::trouble),
+        );
         let stray = self.station.stray_characters.iter();
         found.extend(stray.map(|what| (Kind::PassphraseSuspect, format!("the passphrase {what}"))));
         found.extend(troubles::of_state(&self.station.state_dir));
@@ -281,7 +290,9 @@ impl Reading {
     }
 
     fn facts(&self) -> Facts {
-        let Services { dns, proxy, plugin } = &self.services;
+        let Services {
+            dns, proxy, plugin, ..
+        } = &self.services;
         let macs = self.plane.macs(clock::now()).into_iter();
         let traffic = self.plane.traffic(clock::now());
         let silences = traffic.iter().filter_map(|of| Some((of.link, of.silence?)));

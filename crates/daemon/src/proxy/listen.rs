@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rustix::net::sockopt::set_socket_keepalive;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use super::access::{Access, Follower, RETRY_PAUSE, TcpPorts};
 use super::changes::Changes;
 use super::exchange::Connection;
-use super::tls;
 use crate::config::ProxyOptions;
 use crate::docker::Halves;
 use crate::http::listen::{self, Listener};
@@ -31,46 +32,70 @@ const OWN_MODE: u32 = 0o600;
 
 /// All that clients may come by, bound and not served yet.
 pub(super) struct Sockets {
-    pub(super) listeners: Vec<(Listener, Option<TlsAcceptor>)>,
+    /// Each TCP listener has its access.
+    pub(super) listeners: Vec<(Listener, Option<watch::Receiver<Access>>)>,
     addresses: Vec<String>,
     pub(super) files: Vec<PathBuf>,
+    /// `None` without a TCP listener.
+    pub(super) access: Option<Follower>,
 }
 
 impl Sockets {
-    /// Binds what is asked for.
-    pub(super) async fn bind(options: &ProxyOptions) -> anyhow::Result<Self> {
-        let tls = options.tls.as_ref().map(tls::acceptor).transpose();
-        let tls = tls.context("Could not start proxy")?;
+    /// Binds what is asked for. `engine` is the engine's socket, unless Weft reaches it by TCP.
+    pub(super) async fn bind(
+        options: &ProxyOptions,
+        engine: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let mut sockets = Self {
             listeners: Vec::new(),
             addresses: Vec::new(),
             files: Vec::new(),
+            access: None,
         };
+        if options
+            .listen
+            .iter()
+            .any(|address| !address.starts_with('/'))
+        {
+            let access = Follower::new(&options.tls, engine.map(Path::to_owned)).await;
+            sockets.access = Some(access.context("Could not start proxy")?);
+        }
         for address in &options.listen {
             let listener = bind(address)
                 .await
                 .with_context(|| format!("Could not start proxy: unable to listen on {address}"))?;
-            let (shown, tls) = match &listener {
-                Listener::Unix(..) => (format!("unix://{address}"), None),
+            let (shown, access) = match &listener {
+                Listener::Unix(..) => {
+                    sockets.files.push(address.into());
+                    (format!("unix://{address}"), None)
+                }
                 Listener::Tcp(listener) => {
                     let address = listener.local_addr().context("a bound socket")?;
-                    (format!("tcp://{address}"), tls.clone())
+                    let access = sockets
+                        .access
+                        .as_ref()
+                        .context("a TCP port without access rules")?;
+                    (format!("tcp://{address}"), Some(access.subscribe()))
                 }
             };
             tracing::info!("proxy listening on {shown}");
-            match &listener {
-                Listener::Unix(..) => sockets.files.push(address.into()),
-                Listener::Tcp(_) if tls.is_none() => tracing::warn!(
-                    "{shown} has no TLS: whoever reaches it has all rights on this host"
-                ),
-                Listener::Tcp(_) => {}
-            }
             sockets.addresses.push(shown);
-            sockets.listeners.push((listener, tls));
+            sockets.listeners.push((listener, access));
         }
         // Clients take the first.
         sockets.addresses.sort();
         Ok(sockets)
+    }
+
+    pub(super) fn tcp_ports(&self) -> Option<TcpPorts> {
+        let addresses = self
+            .addresses
+            .iter()
+            .filter(|address| address.starts_with("tcp://"));
+        Some(TcpPorts {
+            addresses: addresses.cloned().collect(),
+            access: self.access.as_ref()?.subscribe(),
+        })
     }
 
     /// As clients write them, TCP first.
@@ -111,19 +136,14 @@ pub(super) fn dress(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
 pub(super) async fn serve(
     changes: Arc<Changes>,
     listener: Listener,
-    tls: Option<TlsAcceptor>,
+    access: Option<watch::Receiver<Access>>,
 ) -> Result<(), Infallible> {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = accept(&listener), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok(halves) => {
-                    let (changes, tls) = (Arc::clone(&changes), tls.clone());
-                    connections.spawn(async move {
-                        if let Some(halves) = secured(halves, tls).await {
-                            Connection::new(changes, halves).run().await;
-                        }
-                    });
+                    connections.spawn(serve_client(Arc::clone(&changes), halves, access.clone()));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "connection of a Docker client not accepted");
@@ -134,6 +154,33 @@ pub(super) async fn serve(
                 pass_panic_on(ended);
             }
         }
+    }
+}
+
+async fn serve_client(
+    changes: Arc<Changes>,
+    halves: Halves,
+    access: Option<watch::Receiver<Access>>,
+) {
+    let Some(mut access) = access else {
+        return Connection::new(changes, halves).run().await;
+    };
+    // The engine may have started since the last look at it.
+    let opened = tokio::time::timeout(2 * RETRY_PAUSE, access.wait_for(Access::is_open)).await;
+    let tls = match opened.ok().and_then(Result::ok).as_deref() {
+        None | Some(Access::Closed(_)) => return,
+        Some(Access::Plain) => None,
+        Some(Access::Tls { acceptor, .. }) => Some(acceptor.clone()),
+    };
+    let serving = async {
+        if let Some(halves) = secured(halves, tls).await {
+            Connection::new(changes, halves).run().await;
+        }
+    };
+    // The next engine may demand more of its clients, so no connection outlasts this one.
+    tokio::select! {
+        () = serving => {}
+        _ = access.changed() => {}
     }
 }
 

@@ -1,12 +1,12 @@
 //! Flags of the Docker API proxy, to its configuration (spec/docker.md A2).
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use daemon::config::{DEFAULT_RUN_DIR, ProxyOptions, TlsOptions};
+use daemon::config::{DEFAULT_RUN_DIR, ProxyOptions, ProxyTls, TlsOptions};
 use docker::naming::Naming;
 
 use crate::args::daemon::{ProxyFlags, TlsFlags};
+use crate::args::parse::Given;
 use crate::failure::{Failure, Outcome};
 use crate::variables;
 use crate::variables::run_dir;
@@ -17,11 +17,13 @@ const TLS_VERIFY: &str = "DOCKER_TLS_VERIFY";
 const SOCKET: &str = "/var/run/weave/weave.sock";
 /// Name of the socket of a daemon that does not use the usual directories.
 const SOCKET_NAME: &str = "weave.sock";
-/// Docker's engine, as processes are called.
-const ENGINE: &str = "dockerd";
 
 /// The configuration of the proxy.
-pub(crate) fn options(flags: &ProxyFlags, run_dir: &Path) -> Result<ProxyOptions, Failure> {
+pub(crate) fn options(
+    flags: &ProxyFlags,
+    given: &Given,
+    run_dir: &Path,
+) -> Result<ProxyOptions, Failure> {
     let listen: Result<Vec<String>, Failure> = flags.docker_hosts.iter().map(address).collect();
     let mut listen = listen?;
     if listen.is_empty() {
@@ -35,7 +37,7 @@ pub(crate) fn options(flags: &ProxyFlags, run_dir: &Path) -> Result<ProxyOptions
     let naming = naming.map_err(|error| Failure::exit(1, error.to_string()))?;
     Ok(ProxyOptions {
         listen,
-        tls: tls(&flags.tls),
+        tls: tls(&flags.tls, given),
         names: (!flags.without_dns).then_some(naming),
         gives_unasked: !flags.no_default_ipalloc,
         multicast_route: !flags.no_multicast_route,
@@ -81,9 +83,13 @@ fn address(text: &String) -> Result<String, Failure> {
     }
 }
 
-fn tls(flags: &TlsFlags) -> Option<TlsOptions> {
+fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
     if !flags.tls && !flags.tlsverify {
-        return None;
+        return if flags.no_detect_tls {
+            ProxyTls::Off
+        } else {
+            ProxyTls::LikeEngine
+        };
     }
     let directory = variables::read("DOCKER_CERT_PATH").map_or_else(
         || PathBuf::from(variables::read("HOME").unwrap_or_default()).join(".docker"),
@@ -93,49 +99,13 @@ fn tls(flags: &TlsFlags) -> Option<TlsOptions> {
         Some(path) => std::path::absolute(path).unwrap_or_else(|_| path.into()),
         None => directory.join(name),
     };
-    Some(TlsOptions {
+    // An authority has no other use. Release 0.1.0 copied `--tls --tlscacert` from an engine, to which they mean this.
+    let verifies = flags.tlsverify || flags.tlscacert.is_some() && !given.has("tlsverify");
+    ProxyTls::On(TlsOptions {
         certificate: file(&flags.tlscert, "cert.pem"),
         key: file(&flags.tlskey, "key.pem"),
-        authority: flags.tlsverify.then(|| file(&flags.tlscacert, "ca.pem")),
+        authority: verifies.then(|| file(&flags.tlscacert, "ca.pem")),
     })
-}
-
-/// Takes the flags about TLS from a Docker engine that runs here, if clients are to come by TCP and nothing is said
-/// about it. Returns them as words.
-pub(crate) fn detect_tls(flags: &mut ProxyFlags) -> Vec<String> {
-    let by_tcp = |address: &String| !address.contains('/') || address.starts_with("tcp://");
-    let TlsFlags {
-        tls: false,
-        tlsverify: false,
-        tlscacert: None,
-        tlscert: None,
-        tlskey: None,
-        no_detect_tls: false,
-    } = flags.tls
-    else {
-        return Vec::new();
-    };
-    if !flags.docker_hosts.iter().any(by_tcp) {
-        return Vec::new();
-    }
-    let Some(line) = engine_line() else {
-        return Vec::new();
-    };
-    let found = engine_flags(&line);
-    for (name, value) in &found {
-        let value = value.clone();
-        match name.as_str() {
-            "tls" => flags.tls.tls = value != "false",
-            "tlsverify" => flags.tls.tlsverify = value != "false",
-            "tlscacert" => flags.tls.tlscacert = Some(value),
-            "tlscert" => flags.tls.tlscert = Some(value),
-            _ => flags.tls.tlskey = Some(value),
-        }
-    }
-    let words = found
-        .iter()
-        .map(|(name, value)| format!("--{name}={value}"));
-    words.collect()
 }
 
 /// Refuses an engine that clients reach by TLS: the daemon speaks none to it.
@@ -153,43 +123,6 @@ pub(crate) fn refuse_tls_engine(address: &str) -> Outcome {
     ))
 }
 
-/// The command line of an engine that runs here.
-fn engine_line() -> Option<Vec<String>> {
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let lines = processes.filter_map(|process| {
-        let line = std::fs::read(process.path().join("cmdline")).ok()?;
-        let words = line.split(|byte| *byte == 0);
-        let words = words.map(|word| String::from_utf8_lossy(word).into_owned());
-        Some(words.collect::<Vec<String>>())
-    });
-    lines.into_iter().find(|line: &Vec<String>| {
-        let program = line.first().map(|program| Path::new(program).file_name());
-        program.flatten() == Some(OsStr::new(ENGINE))
-    })
-}
-
-/// The flags about TLS in a command line, with their values.
-fn engine_flags(line: &[String]) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    let mut words = line.iter().skip(1);
-    while let Some(word) = words.next() {
-        let Some(flag) = word.strip_prefix("--") else {
-            continue;
-        };
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (flag, None),
-        };
-        let value = match name {
-            "tls" | "tlsverify" => value.or_else(|| Some("true".to_owned())),
-            "tlscacert" | "tlscert" | "tlskey" => value.or_else(|| words.next().cloned()),
-            _ => None,
-        };
-        found.extend(value.map(|value| (name.to_owned(), value)));
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,8 +136,9 @@ mod tests {
         match parse(CalledAs::Weave, &words, &|_| None) {
             Ok(Invocation {
                 verb: Verb::Daemon(args),
+                given,
                 ..
-            }) => options(&args.proxy, Path::new("/run/weft")),
+            }) => options(&args.proxy, &given, Path::new("/run/weft")),
             Ok(_) => panic!("another verb"),
             Err(wrong) => panic!("{:?}", wrong.mistake),
         }
@@ -214,9 +148,28 @@ mod tests {
     fn without_a_word_there_is_the_originals_socket_and_no_port() {
         let options = read(&[]).expect("valid");
         assert_eq!(options.listen, [SOCKET]);
-        assert_eq!((options.tls, options.wait_secs), (None, None));
+        assert_eq!(
+            (options.tls, options.wait_secs),
+            (ProxyTls::LikeEngine, None)
+        );
         assert!(options.names.is_some() && options.gives_unasked && options.rewrite_hosts);
         assert!(options.multicast_route && !options.rewrite_inspect);
+    }
+
+    #[test]
+    fn clients_are_verified_with_tlsverify_or_with_an_authority() {
+        let verifies = |words: &[&str]| match read(words).expect("valid").tls {
+            ProxyTls::On(options) => options.authority.is_some(),
+            ProxyTls::LikeEngine | ProxyTls::Off => panic!("{words:?} turn TLS on"),
+        };
+        assert!(verifies(&["--tlsverify"]) && verifies(&["--tls", "--tlscacert=/a"]));
+        assert!(
+            !verifies(&["--tls"]) && !verifies(&["--tls", "--tlscacert=/a", "--tlsverify=false"])
+        );
+        assert_eq!(
+            read(&["--no-detect-tls"]).expect("valid").tls,
+            ProxyTls::Off
+        );
     }
 
     #[test]
@@ -237,18 +190,5 @@ mod tests {
         }
         let both = read(&["-H", "/a", "peer", "-H=tcp://a:1"]).expect("valid");
         assert_eq!(both.listen, ["/a", "a:1"]);
-    }
-
-    #[test]
-    fn the_flags_of_a_running_engine_are_understood() {
-        let line = "dockerd -H tcp://0.0.0.0:2376 --tlsverify --tlscacert /a --tlscert=/b --bip x";
-        let line: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let found = engine_flags(&line);
-        let expected = [
-            ("tlsverify", "true"),
-            ("tlscacert", "/a"),
-            ("tlscert", "/b"),
-        ];
-        assert_eq!(found, expected.map(|(n, v)| (n.to_owned(), v.to_owned())));
     }
 }

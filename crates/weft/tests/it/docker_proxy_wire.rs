@@ -2,10 +2,14 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::Stdio;
 
-use lab::docker::{IMAGE, Place};
+use lab::Lab;
+use lab::docker::{Engine, IMAGE, Place};
 use lab::namespace::{run, text};
+use lab::patience::wait_until;
+use lab::troubles::{wait_over, wait_trouble};
 
 /// T655, and streams in both directions with an end in one of them.
 #[test]
@@ -67,6 +71,7 @@ fn who_may_use_the_proxy_is_who_may_use_the_engine() {
     place.host.weft(&["stop"]).ok();
     place.host.launch(&["-H", "tcp://127.0.0.1:12375"]);
     assert!(listening().contains("127.0.0.1:12375"));
+    wait_until("the log warns of it", || log().contains("has no TLS"));
     assert_eq!(log().matches("has no TLS").count(), 1);
 }
 
@@ -156,13 +161,8 @@ fn clients_are_told_the_way_and_find_nobody_where_nobody_is() {
     assert!(wrong.err.contains("Invalid protocol format: \"npipe://x\"") || wrong.code == 3);
 }
 
-/// T670.
-#[test]
-fn clients_by_tcp_need_a_certificate_if_that_is_asked_for() {
-    let Some(place) = Place::new(42, &["--proxy=false"]) else {
-        return;
-    };
-    let directory = place.directory();
+/// Writes `ca.pem`, and `cert.pem` and `key.pem` for both server and client.
+fn make_certificates(directory: &Path) {
     let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let openssl = |words: &str| {
         let words: Vec<String> = words
@@ -180,6 +180,17 @@ fn clients_by_tcp_need_a_certificate_if_that_is_asked_for() {
     openssl(
         "x509 -req -in @both.csr -CA @ca.pem -CAkey @ca.key -CAcreateserial -extfile @names -out @cert.pem -days 2",
     );
+}
+
+/// T670.
+#[test]
+fn clients_by_tcp_need_a_certificate_if_that_is_asked_for() {
+    let Some(place) = Place::new(42, &["--proxy=false"]) else {
+        return;
+    };
+    let directory = place.directory();
+    make_certificates(directory);
+    let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
     place.host.weft(&["stop"]).ok();
     let flags = ["ca", "cert", "key"].map(|name| {
         let flag = if name == "ca" { "cacert" } else { name };
@@ -197,4 +208,58 @@ fn clients_by_tcp_need_a_certificate_if_that_is_asked_for() {
     assert_eq!(answer.code, 0, "{answer:?}");
     assert!(at(&["--tlsverify", ca, "--tlscert=", "--tlskey="]).code != 0);
     assert!(at(&[]).code != 0);
+}
+
+#[test]
+fn a_tcp_port_verifies_clients_while_the_engine_does_and_is_closed_while_that_is_unknown() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    make_certificates(lab.directory());
+    let path = |name: &str| lab.directory().join(name).display().to_string();
+    let [ca, cert, key, config] = ["ca.pem", "cert.pem", "key.pem", "daemon.json"].map(path);
+    let get = |scheme: &str, flags: &str| {
+        let url = format!("{scheme}://127.0.0.1:12375/version");
+        host.shell(&format!(
+            "curl -sS -m 60 -o /dev/null -w '%{{http_code}}' --cacert {ca} {flags} {url}"
+        ))
+        .out
+    };
+    let identity = format!("--cert {cert} --key {key}");
+    let statuses = || [get("http", ""), get("https", ""), get("https", &identity)];
+    let no_response = "000";
+
+    host.launch(&[
+        "--docker-api",
+        &Engine::url_on(&host),
+        "--plugin=false",
+        "-H",
+        "tcp://127.0.0.1:12375",
+    ]);
+    wait_trouble(&host, "proxy-port-closed");
+    assert_eq!(get("http", ""), no_response);
+
+    // To Docker, `tls` alone means that it verifies clients.
+    let settings =
+        serde_json::json!({ "tls": true, "tlscacert": ca, "tlscert": cert, "tlskey": key });
+    std::fs::write(&config, settings.to_string()).expect("written");
+    let mut engine = Engine::start_with(
+        &host,
+        &["--bip", "172.21.43.1/24", "--config-file", &config],
+    );
+    wait_over(&host, "proxy-port-closed");
+    assert_eq!(statuses(), [no_response, no_response, "200"]);
+    assert!(
+        !host
+            .weft(&["status"])
+            .ok()
+            .contains("proxy-unauthenticated")
+    );
+
+    // An edit counts when the engine restarts.
+    std::fs::write(&config, "{}").expect("written");
+    assert_eq!(get("http", ""), no_response);
+    engine.stop();
+    engine.start_again();
+    wait_trouble(&host, "proxy-unauthenticated");
+    assert_eq!(statuses(), ["200", no_response, no_response]);
 }
