@@ -163,12 +163,7 @@ pub fn render(counts: &Counts) -> String {
         counts.peers,
     );
     let name = "weft_state_commits_total";
-    head(
-        &mut text,
-        name,
-        "counter",
-        "Transactions made durable, each with one wait for the disk.",
-    );
+    head(&mut text, name, "counter", "Transactions made durable.");
     let _ = writeln!(text, "{name} {}", counts.state_commits);
     let name = "weft_wrong_passphrases_total";
     let help = "Handshakes that ended because the other end has another passphrase.";

@@ -2,6 +2,8 @@
 //!
 //! It has what the report has, by one way of naming: fields in snake case with their unit, one fact each, `null` for
 //! what is not there and never for an empty list. (The report keeps the original's names.)
+//!
+//! The fields called `deprecated` add the report's own fields beside those, because earlier releases had only them.
 
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +88,9 @@ pub struct Connection {
     pub retry_in_secs: Option<u64>,
     /// The neighbour that frames for this peer go to instead.
     pub relay: Option<ping::Peer>,
+    /// The fields of the report, such as `Address`. Daemons of release 0.1.0 lack them.
+    #[serde(flatten)]
+    pub deprecated: Option<report::Connection>,
 }
 
 /// What carries the frames of a connection.
@@ -116,7 +121,7 @@ pub struct Tunnel {
 }
 
 /// One peer as the topology describes it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Peer {
     /// Its name.
     pub name: String,
@@ -124,6 +129,9 @@ pub struct Peer {
     pub nickname: String,
     /// Its connections as it sees them.
     pub connections: Vec<PeerConnection>,
+    /// The fields of the report, such as `NickName`. Daemons of release 0.1.0 lack them.
+    #[serde(flatten)]
+    pub deprecated: Option<report::Peer>,
 }
 
 /// One connection of a peer.
@@ -142,7 +150,7 @@ pub struct PeerConnection {
 }
 
 /// Address allocation. What is in dispute is among the troubles.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ipam {
     /// How far it is, in the words of `status`.
     pub status: String,
@@ -164,6 +172,9 @@ pub struct Ipam {
     pub displaced: Vec<String>,
     /// Peers that got half of the range within a minute.
     pub hoarders: Vec<String>,
+    /// The fields of the report, such as `Range`. Daemons of release 0.1.0 lack them.
+    #[serde(flatten)]
+    pub deprecated: Option<report::Ipam>,
 }
 
 /// Addresses in a row that one peer owns.
@@ -241,6 +252,7 @@ impl From<report::Peer> for Peer {
             established: connection.established,
         };
         Self {
+            deprecated: Some(peer.clone()),
             name: peer.name,
             nickname: peer.nick_name,
             connections: peer.connections.into_iter().map(connection).collect(),
@@ -259,6 +271,7 @@ impl From<report::Ipam> for Ipam {
             },
             reachable: entry.is_known_peer,
         };
+        let deprecated = Some(ipam.clone());
         let claims = ipam.pending_claims.map_or(0, |claims| claims.len());
         let allocations = ipam.pending_allocates.map_or(0, |waiting| waiting.len());
         Self {
@@ -272,6 +285,7 @@ impl From<report::Ipam> for Ipam {
             unconfirmed: ipam.unconfirmed,
             displaced: ipam.displaced.into_iter().map(|of| of.address).collect(),
             hoarders: ipam.hoarders,
+            deprecated,
         }
     }
 }

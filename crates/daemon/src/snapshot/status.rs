@@ -54,6 +54,7 @@ fn connections(mesh: &MeshStatus, shown: Vec<original::Connection>) -> Vec<Conne
         let (name, nickname) = shown.peer.as_deref().and_then(name_and_nickname).unzip();
         let relay = shown.relay.as_deref().and_then(name_and_nickname);
         Connection {
+            deprecated: Some(shown.clone()),
             address: Some(shown.address).filter(|address| address != "-"),
             outbound: shown.outbound,
             state: shown.state,

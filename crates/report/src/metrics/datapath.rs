@@ -16,6 +16,8 @@ enum Members {
     DroppedFrames,
     /// Drops of datagrams, by `cause`.
     DroppedDatagrams,
+    /// All counters, by `event`.
+    All,
 }
 
 /// Name, members and help.
@@ -99,6 +101,13 @@ const OF_HOST: [Family; 15] = [
     ),
 ];
 
+/// Earlier releases had only this family, which mixes units.
+const DEPRECATED: Family = (
+    "weft_datapath_events_total",
+    Members::All,
+    "Deprecated: frames, packets and datagrams by what became of them.",
+);
+
 const OF_PEER: [Family; 5] = [
     (
         "weft_peer_packets_total",
@@ -150,6 +159,7 @@ pub(super) fn render(text: &mut String, host: &Counters, peers: &BTreeMap<String
         let peers = peers.iter().map(|(peer, counters)| (Some(peer), counters));
         family(text, of_peer, peers);
     }
+    family(text, DEPRECATED, [(None, host)].into_iter());
 }
 
 fn family<'a>(
@@ -188,6 +198,7 @@ impl Members {
             Self::Ways(_, name) => (counter == name).then(|| label("direction", "out")),
             Self::DroppedFrames => dropped(false),
             Self::DroppedDatagrams => dropped(true),
+            Self::All => Some(label("event", counter)),
         }
     }
 }
@@ -198,7 +209,7 @@ pub(super) fn sample() -> Counters {
     let members = OF_HOST.into_iter().chain(OF_PEER);
     let names = members.map(|(_, members, _)| match members {
         Members::One(name) | Members::Ways(name, _) => name,
-        Members::DroppedFrames => "dropped_no_route",
+        Members::DroppedFrames | Members::All => "dropped_no_route",
         Members::DroppedDatagrams => "dropped_replayed",
     });
     names.map(|name| (name.to_owned(), 1)).collect()
