@@ -8,10 +8,10 @@ use overlay::offer::{Costs, Offer, whose};
 use plane::{Plane, WireguardConfig};
 
 use crate::config::{DEFAULT_RUN_DIR, HostOptions, MeshOptions};
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 
 /// Name of the record with the costs, and with what they were measured.
-const COSTS: &str = "costs";
+pub(crate) const COSTS: &str = "costs";
 /// What `wg` can look at, in a run directory that is not the usual one. There may be other daemons then.
 const SOCKET_NAME: &str = "weft.wg.sock";
 
@@ -56,11 +56,6 @@ pub(crate) fn make(config: &mut node::Config, offer: Offer) {
     // Also without WireGuard: both ends have to count the same list, and the offer says what there is.
     config.tunnels.insert(0, Kind::Wireguard);
     config.offer = Some(offer);
-}
-
-/// Whether the state has the costs of the ciphers, which only a daemon with a passphrase measures.
-pub(crate) fn were_measured(store: &Store) -> Result<bool, StoreError> {
-    Ok(store.get::<serde::de::IgnoredAny>(COSTS)?.is_some())
 }
 
 /// As they were measured before with this processor and this build, so that a restart changes no choice; else as they are now.

@@ -29,6 +29,12 @@ const SCHEMA_KEY: &str = "schema";
 /// Name of the record with the release that opened it last.
 const RELEASE_KEY: &str = "release";
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
+/// Records that describe the last start, and that release 0.1.0 does not update. They are outdated once it has run.
+const UNKNOWN_TO_0_1_0: [&str; 2] = [CONFIGURED_PEERS, ENCRYPTED];
+/// Name of the record with the peers that the last daemon was configured with.
+pub(crate) const CONFIGURED_PEERS: &str = "configured_peers";
+/// Name of the record that says whether the last daemon had a passphrase.
+pub(crate) const ENCRYPTED: &str = "encrypted";
 /// Name of the state file.
 pub const FILE_NAME: &str = "weft.redb";
 /// Name of the lock file.
@@ -354,6 +360,9 @@ impl Store {
         let mut batch = self.batch();
         batch.put(SCHEMA_KEY, &schema);
         batch.put(RELEASE_KEY, &ours);
+        if release == "0.1.0" {
+            UNKNOWN_TO_0_1_0.iter().for_each(|name| batch.remove(name));
+        }
         self.transact(|transaction| {
             for upgrade in upgrades.iter().skip(found.saturating_sub(1) as usize) {
                 if found > 0 {

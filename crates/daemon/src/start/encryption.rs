@@ -1,13 +1,11 @@
 //! Keeps a host that ran with a passphrase from starting without one by accident.
 
 use anyhow::ensure;
+use serde::de::IgnoredAny;
 
 use crate::config::MeshOptions;
-use crate::encrypted_paths;
-use crate::store::{Store, StoreError};
-
-/// Name of the record that says whether the last daemon had a passphrase.
-const ENCRYPTED: &str = "encrypted";
+use crate::encrypted_paths::COSTS;
+use crate::store::{ENCRYPTED, Store, StoreError};
 
 /// Fails if this start would turn encryption off and the operator has not asked for that.
 pub(super) fn refuse_downgrade(mesh: &MeshOptions, store: &Store) -> anyhow::Result<()> {
@@ -16,8 +14,8 @@ pub(super) fn refuse_downgrade(mesh: &MeshOptions, store: &Store) -> anyhow::Res
     }
     let was_encrypted = match store.get(ENCRYPTED)? {
         Some(was_encrypted) => was_encrypted,
-        // Release 0.1.0 has no such record.
-        None => encrypted_paths::were_measured(store)?,
+        // Release 0.1.0 has no such record, but it measures the costs of ciphers only if it has a passphrase.
+        None => store.get::<IgnoredAny>(COSTS)?.is_some(),
     };
     ensure!(
         !was_encrypted,
@@ -29,5 +27,10 @@ pub(super) fn refuse_downgrade(mesh: &MeshOptions, store: &Store) -> anyhow::Res
 
 /// Records whether this daemon has a passphrase. Call it before the first connection.
 pub(super) fn remember(mesh: &MeshOptions, store: &Store) -> Result<(), StoreError> {
-    store.put(ENCRYPTED, &mesh.password.is_some())
+    let mut batch = store.batch();
+    batch.put(ENCRYPTED, &mesh.password.is_some());
+    if mesh.password.is_none() {
+        batch.remove(COSTS);
+    }
+    store.commit(&batch)
 }

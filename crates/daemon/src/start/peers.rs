@@ -10,10 +10,7 @@ use crate::config::{HostOptions, MeshOptions};
 use crate::driver::DIRECT_PEERS;
 use crate::resolve;
 use crate::restart::{is_restart, is_stopped_by_user};
-use crate::store::{Store, StoreError};
-
-/// Name of the record with the peers that the last daemon was configured with.
-const CONFIGURED_PEERS: &str = "configured_peers";
+use crate::store::{CONFIGURED_PEERS, Store, StoreError};
 
 /// Whether a daemon ran on this state before and the user has not stopped it.
 pub(super) fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {

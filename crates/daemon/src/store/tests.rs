@@ -203,6 +203,23 @@ fn one_step_back_works_two_are_refused_by_name_and_no_backup_comes_back_by_itsel
 }
 
 #[test]
+fn records_that_release_0_1_0_does_not_update_are_dropped_after_it_has_run() {
+    for (between, is_kept) in [("0.1.0", false), ("0.3.0", true)] {
+        let directory = Scratch::new("step-back");
+        Store::open(directory.path())
+            .expect("open")
+            .put(ENCRYPTED, &false)
+            .expect("put");
+        drop(Store::open_with(directory.path(), &[], 1, between).expect("open"));
+        let store = Store::open(directory.path()).expect("open again");
+        assert_eq!(
+            store.get::<bool>(ENCRYPTED).expect("get").is_some(),
+            is_kept
+        );
+    }
+}
+
+#[test]
 fn a_second_daemon_is_told_who_has_the_state() {
     let directory = Scratch::new("lock");
     let lock = Lock::take(directory.path()).expect("free");
