@@ -54,7 +54,7 @@ use crate::reset::BRIDGE;
 use crate::restart::{Originals, forget_launch, forget_user_stop, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
-use crate::{clock, config, data_plane, encrypted_paths, random, resolve};
+use crate::{clock, config, data_plane, encrypted_paths, random};
 use peers::initial_peers;
 use succession::Succession;
 
@@ -164,7 +164,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners, link_events, peers_now, &tasks);
     let (peers, client) = origin.finish(&mesh, &store).await?;
-    let _names = resolve::connect(peers, &handle, &tasks).await?;
+    let _names = peers::connect(peers, &handle, &store, &tasks).await?;
 
     let node = handle.clone();
     host_side::follow(side.host.clone(), node, docker.clone(), known_peers, &tasks);

@@ -22,7 +22,12 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub(crate) fn stop(client: &Client) -> Outcome {
     need_root(client.program)?;
     leave_docker(client);
-    // First, because a service manager may start the daemon again at once.
+    let stopped = end_daemon()?;
+    if !stopped {
+        refuse_beside_another(client)?;
+        eprintln!("{}", hints::nothing_to_stop(client.program));
+    }
+    // Only now, because a daemon that is still starting would remove the mark.
     if daemon::reset::has_state(&state_dir())
         && let Err(error) = daemon::restart::mark_user_stop(&state_dir())
     {
@@ -30,11 +35,6 @@ pub(crate) fn stop(client: &Client) -> Outcome {
             "the stop cannot be recorded in {}: {error}; the next start keeps the peers and names that were added by command",
             state_dir().display()
         )]);
-    }
-    let stopped = end_daemon()?;
-    if !stopped {
-        refuse_beside_another(client)?;
-        eprintln!("{}", hints::nothing_to_stop(client.program));
     }
     // A daemon that was killed could not.
     daemon::start::end_forwarding()?;

@@ -7,10 +7,11 @@ use anyhow::bail;
 use mesh::DirectPeer;
 
 use crate::config::{HostOptions, MeshOptions};
-use crate::driver::DIRECT_PEERS;
+use crate::driver::{DIRECT_PEERS, Handle};
 use crate::resolve;
 use crate::restart::{is_restart, is_stopped_by_user};
 use crate::store::{CONFIGURED_PEERS, Store, StoreError};
+use crate::task::{Task, Tasks};
 
 /// Whether a daemon ran on this state before and the user has not stopped it.
 pub(super) fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
@@ -34,7 +35,21 @@ pub(super) fn updated(
     Ok(peers)
 }
 
-/// Records the configured peers for the next start. Call it after the peers that follow from them are stored.
+/// Has the node connect to the first peers, which also stores them.
+pub(super) async fn connect(
+    peers: Vec<DirectPeer>,
+    handle: &Handle,
+    store: &Store,
+    tasks: &Tasks,
+) -> anyhow::Result<Task> {
+    // A new node stores its list only when that changes, and it begins with an empty one.
+    if peers.is_empty() {
+        store.put(DIRECT_PEERS, &[""; 0])?;
+    }
+    Ok(resolve::connect(peers, handle, tasks).await?)
+}
+
+/// Records the configured peers for the next start. Call it after [`connect`].
 pub(super) fn remember_configured(mesh: &MeshOptions, store: &Store) -> Result<(), StoreError> {
     // With `--resume` no peers can be configured, and none count as removed.
     let kept = configured(store)?.filter(|_| mesh.resume);

@@ -108,6 +108,13 @@ fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
     host.kill_everything();
     host.launch(&configured);
     assert_eq!(peers_and_name(&host), (vec![2, 3, 4, 8], false));
+
+    // An empty list replaces the stored one like any other.
+    host.weft(&["stop"]).ok();
+    host.launch(&[]);
+    host.kill_everything();
+    host.launch(&[]);
+    assert_eq!(peers_and_name(&host), (vec![], false));
 }
 
 #[test]
