@@ -152,7 +152,10 @@ impl Stream for TcpStream {}
 fn read_response(mut reader: impl BufRead) -> Result<Response, RequestError> {
     let mut head = (&mut reader).take(HEAD_BYTES_MAX);
     let mut line = String::new();
-    head.read_line(&mut line)?;
+    if head.read_line(&mut line)? == 0 {
+        let closed = "the connection was closed without a response";
+        return Err(std::io::Error::new(std::io::ErrorKind::UnexpectedEof, closed).into());
+    }
     let status = line
         .strip_prefix("HTTP/1.")
         .and_then(|rest| rest.split(' ').nth(1))

@@ -26,9 +26,11 @@ use linux::parcel::Parcel;
 use mesh::Password;
 use overlay::offer::Offer;
 use plane::Plane;
+use tokio::sync::RwLockWriteGuard;
 use wire::PeerName;
 
 use crate::driver::{Frozen, Handle};
+use crate::http::Commands;
 use crate::http::listen::{self, Listener};
 use crate::notify;
 use crate::store::{Lock, Store};
@@ -63,6 +65,7 @@ pub(crate) struct Estate<'d> {
     pub(crate) store: &'d Store,
     pub(crate) plane: &'d Plane,
     pub(crate) driver: Handle,
+    pub(crate) commands: &'d Commands,
 }
 
 /// Where it is asked for.
@@ -110,24 +113,26 @@ impl Door {
                 continue;
             };
             let (client, mut frozen) = (Client(client), None);
-            let Err(error) = estate.make_way(&client, &mut frozen).await;
+            let mut paused = None;
+            let Err(error) = estate.make_way(&client, &mut frozen, &mut paused).await;
             // The successor is gone by now.
             if let Some(Err(error)) = frozen.as_ref().map(|_| estate.store.reopen()) {
                 return error.into();
             }
-            drop(frozen);
+            drop((frozen, paused));
             tracing::warn!("no handover, going on as before: {error:#}");
             client.answer(Err(error));
         }
     }
 }
 
-impl Estate<'_> {
-    /// Leaves `frozen` to the caller if it fails after the state was closed.
+impl<'d> Estate<'d> {
+    /// Leaves `frozen` and `paused` to the caller if it fails after the state was closed.
     async fn make_way(
         &self,
         client: &Client,
         frozen: &mut Option<Frozen>,
+        paused: &mut Option<RwLockWriteGuard<'d, ()>>,
     ) -> anyhow::Result<Infallible> {
         let program = client.program().await?;
         ensure!(
@@ -148,6 +153,7 @@ impl Estate<'_> {
         self.plane.hand_over(&mut first);
         successor.exchange(&first, PREPARING_MAX).await?;
 
+        *paused = Some(self.commands.pause().await);
         let frozen = frozen.insert(self.freeze().await?);
         self.store.close();
         let mut second = Parcel::default();

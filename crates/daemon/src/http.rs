@@ -4,6 +4,7 @@
 //! do what, and nothing is served that a web page of another origin made; over the Unix socket the file's permissions
 //! decide.
 
+mod commands;
 mod control;
 mod impatient;
 mod ipam;
@@ -42,6 +43,7 @@ use crate::dns::Dns;
 use crate::driver::Handle;
 use crate::host::HostHandle;
 use crate::resolve;
+pub(crate) use commands::Commands;
 use reading::{NotRendered, Reading};
 pub use reading::{Services, Station};
 pub(crate) use v1::{Answer, Body, Refusal};
@@ -61,6 +63,8 @@ pub struct App {
     pub attachments: Attachments,
     /// Names, unless they are off.
     pub dns: Option<Dns>,
+    /// Requests that change something.
+    pub(crate) commands: Commands,
     /// The passphrase of the mesh, to compare others with.
     password: Option<Password>,
     reading: Arc<Reading>,
@@ -85,6 +89,7 @@ impl App {
             driver,
             host,
             dns,
+            commands: Commands::default(),
             password,
         }
     }
@@ -130,7 +135,11 @@ pub fn control(app: Arc<App>, more: Router<Arc<App>>) -> Router {
         .route("/proxyaddrs", get(proxy_addresses))
         .merge(ipam::routes())
         .merge(more)
-        .nest("/v1", v1::routes());
+        .nest("/v1", v1::routes())
+        .route_layer(axum::middleware::from_fn_with_state(
+            Arc::clone(&app),
+            commands::track,
+        ));
     finish(routes, app)
 }
 

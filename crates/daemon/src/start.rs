@@ -192,6 +192,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         store: &store,
         plane: &plane,
         driver: handle,
+        commands: &app.commands,
     };
     stay(&app, &host.run_dir, (estate, client), signals, &tasks).await
 }

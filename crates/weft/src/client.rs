@@ -1,6 +1,8 @@
 //! Talking to the daemon.
 
-use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
+use std::io::ErrorKind::{
+    BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, PermissionDenied, UnexpectedEof,
+};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Once;
@@ -9,14 +11,13 @@ use std::time::Duration;
 use anyhow::Context;
 use api::client::{Endpoint, RequestError, Response};
 use api::v1::Pulse;
-use daemon::store::Lock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::called::{CalledAs, Codes};
 use crate::failure::{Failure, Outcome};
 use crate::output::{print, print_json};
-use crate::variables::{self, HTTP_ADDR, run_dir, state_dir};
+use crate::variables::{self, HTTP_ADDR, run_dir};
 use crate::{absence, hints, patience};
 
 /// What the allocator is waited for: the daemon says why.
@@ -54,19 +55,16 @@ fn send(
     }
 }
 
-/// Like [`send`], but repeats a request that an upgrade or a reload interrupted. The old daemon may have carried out all
-/// or part of it, so every request of the command line must be safe to repeat.
+/// Like [`send`], but repeats a request whose connection ends without a response, as at an upgrade or a reload. The
+/// successor has the same listening socket. After a crash the repeat is refused, and the caller says that the daemon died.
 fn send_across_handovers(
     request: impl Fn(Endpoint) -> Result<Response, RequestError>,
 ) -> Result<Response, RequestError> {
-    // The lock passes from a daemon to its successor without a gap. After a crash nobody holds it.
-    let daemon = || Lock::holder(&state_dir());
     for _ in 0..REPEATS_MAX {
-        let asked = daemon();
-        let answer = send(&request);
-        let is_interrupted = answer.as_ref().is_err_and(|error| refusal(error).is_none());
-        if !is_interrupted || asked.is_none() || [None, asked].contains(&daemon()) {
-            return answer;
+        match send(&request) {
+            Err(RequestError::Io(error))
+                if [UnexpectedEof, ConnectionReset, BrokenPipe].contains(&error.kind()) => {}
+            answer => return answer,
         }
     }
     send(&request)
