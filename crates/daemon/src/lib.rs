@@ -28,6 +28,7 @@ pub mod peer_name;
 pub mod plugin;
 pub mod process;
 pub mod proxy;
+pub mod proxy_access;
 mod random;
 pub mod reset;
 pub mod resolve;

@@ -8,16 +8,13 @@
 //!   engine's events ─► joins ─► attach ─► names      each start of a container once, whoever tells of it
 //! ```
 
-mod access;
 mod changes;
-mod engine_tls;
 mod exchange;
 mod hosts_file;
 mod joins;
 mod listen;
 mod refusal;
 mod streams;
-mod tls;
 
 use std::convert::Infallible;
 use std::ffi::OsStr;
@@ -34,13 +31,12 @@ use wait::Variant;
 use crate::config::ProxyOptions;
 use crate::docker::{Docker, Follower, Heard};
 use crate::http::App;
+use crate::proxy_access::TcpPorts;
 use crate::store::Store;
 use crate::task::{Task, Tasks};
 use changes::Changes;
 use joins::Joins;
 use listen::Sockets;
-
-pub use access::TcpPorts;
 
 /// Directories with the program that containers wait by, below that of our state.
 const DIRECTORIES: [&str; 3] = ["w", "w-nomcast", "w-noop"];

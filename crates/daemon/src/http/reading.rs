@@ -28,7 +28,7 @@ use crate::docker::Offer;
 use crate::driver::{Handle, Stopped};
 use crate::host::HostHandle;
 use crate::passphrase::stray_characters;
-use crate::proxy::TcpPorts;
+use crate::proxy_access::TcpPorts;
 use crate::snapshot::{self, Facts, LearnedMac};
 use crate::troubles::{self, Found, Known};
 use crate::{clock, process, task};

@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use super::access::{Access, Follower, RETRY_PAUSE, TcpPorts};
 use super::changes::Changes;
 use super::exchange::Connection;
 use crate::config::ProxyOptions;
 use crate::docker::Halves;
 use crate::http::listen::{self, Listener};
+use crate::proxy_access::{Access, Follower, RETRY_PAUSE, TcpPorts};
 use crate::task::pass_panic_on;
 
 /// Most connections of one listener. Streams of logs and events may last for days.

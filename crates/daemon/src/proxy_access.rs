@@ -3,6 +3,9 @@
 //! Unless flags decide, the ports use TLS as the Docker Engine does. They are closed while that is unknown, because
 //! whoever reaches the engine through them is root on this host.
 
+mod engine_tls;
+mod tls;
+
 use std::convert::Infallible;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -14,20 +17,19 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::{engine_tls, tls};
 use crate::config::{ProxyTls, TlsOptions};
 use crate::task;
 use crate::troubles::Found;
 
 /// Pause between attempts to inspect the engine.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How soon the end of the engine is noticed. That is far less than the next one needs to start.
 const EXIT_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// What a client of a TCP port meets.
 #[derive(Clone)]
-pub(super) enum Access {
+pub(crate) enum Access {
     /// Nothing is served, for this reason.
     Closed(String),
     Plain,
@@ -38,7 +40,7 @@ pub(super) enum Access {
 }
 
 /// Keeps the access equal to that of the engine.
-pub(super) struct Follower {
+pub(crate) struct Follower {
     current: watch::Sender<Access>,
     /// `None` if the engine is reached by TCP.
     socket: Option<PathBuf>,
@@ -51,8 +53,8 @@ pub(super) struct Follower {
 /// The proxy's TCP ports and who may use them, for `status`.
 #[derive(Clone)]
 pub struct TcpPorts {
-    pub(super) addresses: Vec<String>,
-    pub(super) access: watch::Receiver<Access>,
+    pub(crate) addresses: Vec<String>,
+    pub(crate) access: watch::Receiver<Access>,
 }
 
 impl Access {
@@ -66,14 +68,14 @@ impl Access {
         })
     }
 
-    pub(super) const fn is_open(&self) -> bool {
+    pub(crate) const fn is_open(&self) -> bool {
         !matches!(self, Self::Closed(_))
     }
 }
 
 impl Follower {
     /// Fails only if files that the user named cannot be used.
-    pub(super) async fn new(tls: &ProxyTls, socket: Option<PathBuf>) -> anyhow::Result<Self> {
+    pub(crate) async fn new(tls: &ProxyTls, socket: Option<PathBuf>) -> anyhow::Result<Self> {
         let (access, engine) = match tls {
             ProxyTls::Off => (Access::Plain, None),
             ProxyTls::On(options) => (Access::of(Some(options))?, None),
@@ -88,12 +90,12 @@ impl Follower {
         })
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Access> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Access> {
         self.current.subscribe()
     }
 
     /// Runs as long as the proxy. An engine changes its use of TLS only when it restarts.
-    pub(super) async fn run(mut self) -> Result<(), Infallible> {
+    pub(crate) async fn run(mut self) -> Result<(), Infallible> {
         if self.is_fixed {
             return std::future::pending().await;
         }
