@@ -64,7 +64,7 @@ pub struct App {
     /// Names, unless they are off.
     pub dns: Option<Dns>,
     /// Requests that change something.
-    pub(crate) commands: Commands,
+    pub(crate) commands: Arc<Commands>,
     /// The passphrase of the mesh, to compare others with.
     password: Option<Password>,
     reading: Arc<Reading>,
@@ -89,7 +89,7 @@ impl App {
             driver,
             host,
             dns,
-            commands: Commands::default(),
+            commands: Arc::default(),
             password,
         }
     }
@@ -137,7 +137,7 @@ pub fn control(app: Arc<App>, more: Router<Arc<App>>) -> Router {
         .merge(more)
         .nest("/v1", v1::routes())
         .route_layer(axum::middleware::from_fn_with_state(
-            Arc::clone(&app),
+            Arc::clone(&app.commands),
             commands::track,
         ));
     finish(routes, app)

@@ -3,14 +3,13 @@
 //! The client repeats a request that a handover interrupts. That is safe for one that has not begun or only waits for an
 //! address, but a second `detach` would fail.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use tokio::sync::{RwLock, RwLockWriteGuard};
-
-use super::Shared;
 
 /// How long a handover waits for them. Some wait without limit, such as `attach --wait`.
 const FINISHING_MAX: Duration = Duration::from_secs(2);
@@ -39,12 +38,16 @@ impl Commands {
 }
 
 /// Middleware for the control API.
-pub(super) async fn track(State(app): Shared, request: Request, next: Next) -> Response {
+pub(super) async fn track(
+    State(commands): State<Arc<Commands>>,
+    request: Request,
+    next: Next,
+) -> Response {
     if request.method().is_safe() {
         return next.run(request).await;
     }
-    let entered = app.commands.entrance.read().await;
-    let _running = app.commands.running.read().await;
+    let entered = commands.entrance.read().await;
+    let _running = commands.running.read().await;
     drop(entered);
     next.run(request).await
 }
