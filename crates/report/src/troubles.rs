@@ -108,7 +108,7 @@ impl Kind {
             ),
             Self::ProxyPortClosed => (
                 "proxy-port-closed",
-                "start Docker, or decide with --tlsverify, --tls or --no-detect-tls",
+                "start or restart Docker, or decide with --tlsverify, --tls or --no-detect-tls",
             ),
             Self::PassphraseSuspect => (
                 "passphrase-suspect",

@@ -85,10 +85,14 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 15] = [
+const FOLLOWED: [(&str, &str); 16] = [
     (
         "DOCKER_CERT_PATH",
         "certificates of the proxy with --tls (~/.docker)",
+    ),
+    (
+        "DOCKER_CONFIG",
+        "of Docker Engine: where its certificates are (~/.docker)",
     ),
     (
         "DOCKER_TLS_VERIFY",

@@ -4,21 +4,26 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use linux::netns::Netns;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 use tokio::net::UnixStream;
 
 use crate::config::TlsOptions;
-use crate::task;
+use crate::{clock, task};
 
 const PROGRAM: &str = "dockerd";
 const USUAL_CONFIG_FILE: &str = "/etc/docker/daemon.json";
 /// Size limit of `daemon.json`.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
+
+/// The start time of a process is rounded down to a clock tick.
+const START_TIME_ERROR: Duration = Duration::from_millis(50);
 
 /// A running Docker Engine.
 pub(super) struct Engine {
@@ -129,21 +134,31 @@ fn of_process(pid: u32) -> anyhow::Result<Engine> {
     };
     let path = named.clone().unwrap_or_else(usual);
     let config = match read_as(pid, &path) {
-        Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(Value::Null),
+        Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => {
+            Ok((Value::Null, Duration::ZERO))
+        }
         Err(error) => Err(error.into()),
-        Ok(bytes) => parse_config(&bytes),
+        Ok((bytes, changed_at)) => parse_config(&bytes).map(|config| (config, changed_at)),
     };
-    let config = config.with_context(|| format!("reading {}", path.display()))?;
+    let (config, changed_at) = config.with_context(|| format!("reading {}", path.display()))?;
     let directory = variable(pid, "DOCKER_CERT_PATH").or_else(|| variable(pid, "DOCKER_CONFIG"));
     let directory = directory.map_or_else(|| home.join(".docker"), PathBuf::from);
     let tls = tls_of(&words, &config, |path, usual| {
         our_path(&path.map_or_else(|| directory.join(usual), PathBuf::from))
     });
+    let verifies = tls.as_ref().is_some_and(|tls| tls.authority.is_some());
+    if !verifies && changed_at > started_at(pid).context("the engine has ended")? + START_TIME_ERROR
+    {
+        bail!(
+            "{} has changed since Docker started, and Docker may still verify clients",
+            path.display()
+        );
+    }
     Ok(Engine { process, tls })
 }
 
-/// Reads `daemon.json` as a process sees it, also through absolute symbolic links.
-fn read_as(pid: u32, path: &Path) -> std::io::Result<Vec<u8>> {
+/// Reads `daemon.json` as a process sees it, also through absolute symbolic links. Also returns the Unix time of its last change.
+fn read_as(pid: u32, path: &Path) -> std::io::Result<(Vec<u8>, Duration)> {
     let root = File::open(format!("/proc/{pid}/root")).map_err(std::io::Error::other)?;
     let directory =
         std::fs::read_link(format!("/proc/{pid}/cwd")).map_err(std::io::Error::other)?;
@@ -155,9 +170,20 @@ fn read_as(pid: u32, path: &Path) -> std::io::Result<Vec<u8>> {
         Mode::empty(),
         ResolveFlags::IN_ROOT,
     )?;
-    let mut bytes = Vec::new();
-    linux::file::read_into(&file.into(), CONFIG_BYTES_MAX, &mut bytes)?;
-    Ok(bytes)
+    let (file, mut bytes) = (File::from(file), Vec::new());
+    linux::file::read_into(&file, CONFIG_BYTES_MAX, &mut bytes)?;
+    let changed_at = file.metadata()?.modified()?.duration_since(UNIX_EPOCH);
+    Ok((bytes, changed_at.unwrap_or_default()))
+}
+
+/// The Unix time at which a process started.
+fn started_at(pid: u32) -> Option<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // Field 22 of proc_pid_stat(5), in clock ticks since the boot. The name before it may contain anything.
+    let ticks: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+    let after_boot = Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
+    let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).ok()?;
+    Some(clock::unix_time().saturating_sub(uptime) + after_boot)
 }
 
 fn parse_config(bytes: &[u8]) -> anyhow::Result<Value> {

@@ -258,6 +258,13 @@ fn a_tcp_port_verifies_clients_while_the_engine_does_and_is_closed_while_that_is
     // An edit counts when the engine restarts.
     std::fs::write(&config, "{}").expect("written");
     assert_eq!(get("http", ""), no_response);
+    host.weft(&["reload"]).ok();
+    let closed = wait_trouble(&host, "proxy-port-closed");
+    assert!(
+        closed.contains("has changed since Docker started"),
+        "{closed}"
+    );
+    assert_eq!(get("http", ""), no_response);
     engine.stop();
     engine.start_again();
     wait_trouble(&host, "proxy-unauthenticated");
