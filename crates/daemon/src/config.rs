@@ -179,6 +179,13 @@ pub struct PluginOptions {
     pub multicast: bool,
 }
 
+impl ProxyOptions {
+    /// Whether it listens on TCP.
+    pub fn has_tcp_port(&self) -> bool {
+        self.listen.iter().any(|address| !address.starts_with('/'))
+    }
+}
+
 /// Whether the proxy's TCP ports use TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyTls {

@@ -8,18 +8,22 @@ use overlay::offer::{EncryptedPath, Offer};
 use socket2::Socket;
 use wire::PeerName;
 
-use crate::config::Config;
+use crate::config::{Config, ProxyOptions, ProxyTls};
 use crate::store::Lock;
 
 /// The format of parcels that we write, and those that we read. A release reads a new one before the next release writes it.
 const FORMAT: u32 = 1;
-const FORMATS_READ: [u32; 1] = [1];
+/// The same layout, from a daemon whose proxy follows Docker's use of TLS on a TCP port. Release 0.1.0 does not read it, and
+/// must not: with the same arguments it would serve that port to anybody.
+const FORMAT_WITH_ENGINE_TLS: u32 = 2;
+const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_WITH_ENGINE_TLS];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// What is said of a parcel that is not what its format says.
 pub(crate) const UNREADABLE: &str = "what the daemon that runs has handed over cannot be read";
 
 /// Of one configuration. Never printed: the passphrase could be guessed by it.
 pub(crate) struct Terms {
+    format: u32,
     /// The settings that only a restart changes, by their flags.
     fixed: Vec<(String, String)>,
     name: Option<PeerName>,
@@ -80,6 +84,7 @@ impl Terms {
             ),
         ];
         Self {
+            format: format_for(config.proxy.as_ref()),
             fixed: fixed.map(|(flag, value)| (flag.to_owned(), value)).into(),
             name: mesh.name,
             peers: mesh.peers.clone(),
@@ -95,7 +100,7 @@ impl Terms {
     ) {
         parcel
             .record
-            .put(&(FORMAT, RELEASE.to_owned()))
+            .put(&(self.format, RELEASE.to_owned()))
             .put(&self.fixed)
             .put(&(name, Vec::from_iter(offer.as_ref().map(Offer::word))))
             .put(&self.peers);
@@ -134,6 +139,14 @@ impl Terms {
     }
 }
 
+fn format_for(proxy: Option<&ProxyOptions>) -> u32 {
+    if proxy.is_some_and(|proxy| proxy.tls == ProxyTls::LikeEngine && proxy.has_tcp_port()) {
+        FORMAT_WITH_ENGINE_TLS
+    } else {
+        FORMAT
+    }
+}
+
 fn read(contents: &mut Contents<'_>) -> Option<(Vec<(String, String)>, Opening)> {
     let fixed = contents.record.take()?;
     let (name, words): (_, Vec<String>) = contents.record.take()?;
@@ -146,4 +159,29 @@ fn read(contents: &mut Contents<'_>) -> Option<(Vec<(String, String)>, Opening)>
     };
     inherited::borrow(contents).filter(|()| offer.is_some() || words.is_empty())?;
     Some((fixed, opening))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_0_1_0_can_take_over_unless_it_would_open_the_proxy() {
+        let format = |address: &str, tls| {
+            format_for(Some(&ProxyOptions {
+                listen: vec![address.to_owned()],
+                tls,
+                names: None,
+                gives_unasked: true,
+                multicast_route: true,
+                rewrite_hosts: true,
+                rewrite_inspect: false,
+                wait_secs: None,
+            }))
+        };
+        assert_eq!(format_for(None), 1);
+        assert_eq!(format("/run/weave.sock", ProxyTls::LikeEngine), 1);
+        assert_eq!(format("0.0.0.0:12375", ProxyTls::Off), 1);
+        assert_eq!(format("0.0.0.0:12375", ProxyTls::LikeEngine), 2);
+    }
 }

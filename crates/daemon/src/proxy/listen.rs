@@ -52,11 +52,7 @@ impl Sockets {
             files: Vec::new(),
             access: None,
         };
-        if options
-            .listen
-            .iter()
-            .any(|address| !address.starts_with('/'))
-        {
+        if options.has_tcp_port() {
             let access = Follower::new(&options.tls, engine.map(Path::to_owned)).await;
             sockets.access = Some(access.context("Could not start proxy")?);
         }
