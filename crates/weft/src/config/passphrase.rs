@@ -32,6 +32,11 @@ pub(crate) fn read_input() -> anyhow::Result<String> {
 
 /// Reads a file, or standard input for `-`, and removes one line end.
 pub(crate) fn read_file(path: &str) -> Result<Option<Password>, Failure> {
+    if path.is_empty() {
+        return Err(
+            anyhow!("--password-file is empty: give the path of the passphrase file").into(),
+        );
+    }
     let read = || {
         let mut text = match path {
             "-" => read_input()?,
