@@ -1,6 +1,8 @@
-//! Graceful restart, as routers have it (RFC 4724): what the kernel forwards by goes on for a while when it is withdrawn. A
-//! neighbour whose connection ends may be back in a second, as its daemon was killed or replaced, and its kernel forwards all
-//! the time. So does ours when we were.
+//! Graceful restart, as routers have it (RFC 4724): the kernel keeps using a withdrawn route for a while.
+//!
+//! A peer whose connections end may be back in a second, because only its daemon was killed and its kernel still forwards. The
+//! same holds for this host after a kill. While the topology converges, a peer that is gone seems reachable through one
+//! neighbour after another. Those routes can form loops, so they neither replace a stale route nor become stale themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,199 +11,235 @@ use std::time::{Duration, Instant};
 use linux::fastdp::{Rest, Tables, Way};
 use wire::{Cidr, PeerName};
 
-/// For how long.
+/// How long stale routes, neighbours and short ids are kept.
 const LASTS: Duration = Duration::from_secs(10);
-/// How long a neighbour that is back is served as before, if its new connection has not tried the way yet.
+/// How long the topology may take to converge. A route through a relay is trusted once it is this old.
+const CONVERGENCE: Duration = Duration::from_secs(2);
+/// How long a neighbour that is back is served as before, while its new connection tests the path.
 const TRIAL: Duration = Duration::from_secs(1);
 
-/// What was said last, and what of it is kept though it is not said any more.
+/// The control plane's latest tables, and the stale entries that are added to them.
 #[derive(Debug, Default)]
 pub(crate) struct GracefulRestart {
-    /// By the control plane.
-    said: Tables,
-    /// To the kernel.
-    told: Tables,
-    /// Peers with connections that the kernel has no part in, and where they are: nothing to them goes on in clear.
+    current: Tables,
+    /// Peers whose connection the kernel must not carry in clear, with their addresses.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
-    /// The tunnel addresses of the kernel's WireGuard: what goes there is not in clear.
+    /// The tunnel addresses of the kernel's WireGuard. Traffic to them is encrypted.
     pub(crate) tunnels: Option<Cidr>,
-    /// Neighbours that have said farewell.
+    /// Neighbours that announced their stop.
     parting: BTreeSet<PeerName>,
-    /// Neighbours that are gone, and until when they are served.
-    gone: BTreeMap<IpAddr, Instant>,
-    /// Those of them at tunnel addresses, also if they are reached in another way, and until when they keep their keys.
+    /// Neighbours whose connection has ended, and until when their packets are accepted.
+    gone: BTreeMap<IpAddr, (PeerName, Instant)>,
+    /// Those of them at tunnel addresses, and until when they keep their keys.
     keyed: BTreeMap<IpAddr, (PeerName, Instant)>,
-    /// Those that are back and reached by the daemon first, and until when frames for them go as before.
-    back: BTreeMap<IpAddr, Instant>,
-    /// Those that are back, and until when they get the frames for peers that they have not met again yet.
-    relaying: BTreeMap<IpAddr, Instant>,
-    /// Short ids that are nobody's any more, and until when they mean who had them.
+    /// By destination.
+    routes: BTreeMap<PeerName, StaleRoute>,
+    /// When the current route to a peer appeared, if that was within [`CONVERGENCE`].
+    changed: BTreeMap<PeerName, Instant>,
+    /// Short ids that nobody has any more, and until when they stand for their last owner.
     ids: BTreeMap<u16, (PeerName, Instant)>,
 }
 
+/// A withdrawn route. It is used while there is no current one, or during the hold-down of that.
+#[derive(Debug)]
+struct StaleRoute {
+    way: Way,
+    next_hop: (IpAddr, PeerName),
+    until: Instant,
+    /// Whether it leads directly to a neighbour whose connection has ended. Only such a route holds a current one down.
+    is_to_gone: bool,
+    hold_down: Option<HoldDown>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct HoldDown {
+    /// Whether the neighbour had connected again when it began.
+    is_back: bool,
+    /// `None` once it is over.
+    until: Option<Instant>,
+}
+
 impl GracefulRestart {
-    /// After a daemon that had these tables and was killed.
+    /// Continues with the tables that a killed daemon left.
     pub(crate) fn after(left: &Tables) -> Self {
         Self {
-            said: left.clone(),
-            told: left.clone(),
+            current: left.clone(),
             ..Self::default()
         }
     }
 
-    /// What to tell the kernel, now that the control plane says this, and has connections to `refused` that are not for
-    /// the kernel.
+    /// Takes new tables from the control plane, which also has connections to `refused`. Returns the tables for the kernel.
     pub(crate) fn follow(
         &mut self,
-        said: Tables,
+        tables: Tables,
         refused: BTreeMap<PeerName, Option<IpAddr>>,
         now: Instant,
     ) -> Tables {
-        let neighbours = self.said.neighbours.iter();
-        for (ip, peer) in neighbours.filter(|(ip, _)| !said.neighbours.contains_key(ip)) {
-            self.gone.entry(*ip).or_insert(now + LASTS);
-            if self.tunnels.is_some_and(|tunnels| tunnels.contains(*ip)) {
-                self.keyed.insert(*ip, (*peer, now + LASTS));
+        let before = std::mem::replace(&mut self.current, tables);
+        self.refused = refused;
+        for (ip, peer) in &before.neighbours {
+            if !self.current.neighbours.contains_key(ip) {
+                self.gone.insert(*ip, (*peer, now + LASTS));
+                if self.is_tunnel(*ip) {
+                    self.keyed.insert(*ip, (*peer, now + LASTS));
+                }
             }
         }
-        for (id, peer) in &self.said.short_ids {
-            if !said.short_ids.contains_key(id) {
-                self.ids.entry(*id).or_insert((*peer, now + LASTS));
+        for (id, peer) in &before.short_ids {
+            if !self.current.short_ids.contains_key(id) {
+                self.ids.insert(*id, (*peer, now + LASTS));
             }
         }
-        (self.said, self.refused) = (said, refused);
+        self.keep_withdrawn_routes(&before, now);
         self.renew(now)
     }
 
-    /// Nothing is to be kept for this neighbour, whether its connection has ended or is about to.
+    fn keep_withdrawn_routes(&mut self, before: &Tables, now: Instant) {
+        self.changed.retain(|_, since| now < *since + CONVERGENCE);
+        for (destination, way) in &before.ways {
+            let next_hop = way.vxlan_address();
+            let next_hop =
+                next_hop.filter(|ip| next_hop_of(&self.current, destination) != Some(*ip));
+            let Some((ip, peer)) = next_hop.and_then(|ip| Some((ip, *before.neighbours.get(&ip)?)))
+            else {
+                continue;
+            };
+            let (is_direct, is_gone) = (peer == *destination, self.gone.contains_key(&ip));
+            let route = StaleRoute {
+                way: *way,
+                next_hop: (ip, peer),
+                until: now + LASTS,
+                is_to_gone: is_direct && is_gone,
+                hold_down: None,
+            };
+            if is_direct || !self.changed.contains_key(destination) {
+                self.routes.insert(*destination, route);
+            } else if is_gone {
+                self.routes.entry(*destination).or_insert(route);
+            }
+        }
+        for (destination, way) in &self.current.ways {
+            if way.vxlan_address() != next_hop_of(before, destination) {
+                self.changed.insert(*destination, now);
+            }
+        }
+    }
+
+    /// Keeps nothing for this neighbour, whether its connection has ended or is about to.
     pub(crate) fn part_from(&mut self, peer: PeerName) {
         self.parting.insert(peer);
     }
 
-    /// What to tell the kernel once some time has passed.
+    /// Returns the tables for the kernel as of now.
     pub(crate) fn renew(&mut self, now: Instant) -> Tables {
-        self.forget(now);
-        let mut tables = self.said.clone();
-        for (id, (peer, _)) in &self.ids {
-            tables.short_ids.insert(*id, *peer);
-        }
+        self.expire(now);
+        let mut tables = self.current.clone();
+        let ids = self.ids.iter().map(|(id, (peer, _))| (*id, *peer));
+        tables.short_ids.extend(ids);
+        let gone = self.gone.iter().map(|(ip, (peer, _))| (*ip, *peer));
+        tables.neighbours.extend(gone);
         let mut copies = Vec::new();
-        for (ip, peer) in &self.told.neighbours {
-            let way = self.told.ways.get(peer);
-            let Some(way) = way.filter(|way| way.vxlan_address() == Some(*ip)) else {
-                continue;
-            };
-            if self.back.contains_key(ip) {
-                tables.ways.insert(*peer, *way);
-            } else if self.gone.contains_key(ip) {
-                tables.neighbours.insert(*ip, *peer);
-                copies.push(*way);
-                self.keep_behind(*ip, &mut tables);
+        for (destination, route) in &mut self.routes {
+            let is_back = self.current.neighbours.contains_key(&route.next_hop.0);
+            let current = self.current.ways.get(destination);
+            let current = current.filter(|way| !way.is_closed());
+            if route.is_preferred_to(current, is_back, now) {
+                tables.ways.insert(*destination, route.way);
+            }
+            if route.is_to_gone && !is_back && current.is_none() {
+                copies.push(route.way);
             }
         }
-        for ip in self.relaying.keys() {
-            self.keep_behind(*ip, &mut tables);
-        }
-        // Of what others flood the neighbours that are gone get nothing: somebody else may tell them.
+        // A neighbour that is gone gets only our own floods. It may get those of others from another peer.
         if !copies.is_empty() {
             let nobody = || (Vec::new(), Rest::Nothing);
             let flood = tables.floods.entry(tables.us).or_insert_with(nobody);
             flood.0.extend(copies);
         }
-        self.told = tables.clone();
         tables
     }
 
-    /// Where neighbours are, or were until just now, whose keys are still needed.
+    /// The addresses of present and recent neighbours whose keys are still needed.
     pub(crate) fn keyed(&self) -> impl Iterator<Item = IpAddr> {
-        let there = self.told.neighbours.keys();
-        there.chain(self.keyed.keys()).copied()
+        let recent = self.keyed.keys();
+        self.current.neighbours.keys().chain(recent).copied()
     }
 
-    /// When [`Self::renew`] has news.
+    /// When [`Self::renew`] must be called next.
     pub(crate) fn next(&self) -> Option<Instant> {
-        let ids = self.ids.values().chain(self.keyed.values());
-        let ids = ids.map(|(_, until)| *until);
-        let neighbours = self.gone.values().chain(self.back.values());
-        let neighbours = neighbours.chain(self.relaying.values());
-        neighbours.copied().chain(ids).min()
+        let entries = self.ids.values().chain(self.keyed.values());
+        let entries = entries.chain(self.gone.values()).map(|(_, until)| *until);
+        let routes = self.routes.values();
+        let hold_downs = routes.clone().filter_map(|route| route.hold_down?.until);
+        let routes = routes.map(|route| route.until);
+        entries.chain(routes).chain(hold_downs).min()
     }
 
-    /// Drops what is over, and what is said otherwise by now.
-    fn forget(&mut self, now: Instant) {
-        let Self {
-            said,
-            told,
-            refused,
-            tunnels,
-            parting,
-            gone,
-            keyed,
-            back,
-            relaying,
-            ids,
-        } = self;
-        let way_to = |ip: &IpAddr| {
-            let peer = told.neighbours.get(ip)?;
-            said.ways.get(peer).filter(|way| !way.is_closed())
-        };
-        // Or somebody else is there by now.
-        let is_refused = |ip: &IpAddr| {
-            let peer = told.neighbours.get(ip);
-            let is_other = said.neighbours.get(ip).is_some_and(|new| Some(new) != peer);
-            let is_there = refused.values().any(|other| other.as_ref() == Some(ip));
-            let is_clear = !tunnels.is_some_and(|tunnels| tunnels.contains(*ip));
-            let is_over = |peer| parting.contains(peer) || is_clear && refused.contains_key(peer);
-            is_other || is_there || peer.is_none_or(is_over)
-        };
-        let is_same = |ip: &IpAddr, way: &Way| {
-            let old = told.neighbours.get(ip).and_then(|peer| told.ways.get(peer));
-            old.is_some_and(|old| old.short_id() == way.short_id())
-        };
-        gone.retain(|ip, until| {
-            let way = way_to(ip);
-            let is_by_daemon =
-                way.is_some_and(|way| way.vxlan_address().is_none() && is_same(ip, way));
-            // Its new connection has the kernel's tunnel too, which was not heard to work yet.
-            if is_by_daemon && said.neighbours.contains_key(ip) && !is_refused(ip) {
-                back.insert(*ip, now + TRIAL);
-            }
-            if way.is_some() {
-                relaying.insert(*ip, *until);
-            }
-            way.is_none() && *until > now && !is_refused(ip)
+    /// Drops the stale entries that have expired, are current again, or must not be used.
+    fn expire(&mut self, now: Instant) {
+        let (mut gone, mut routes) = (
+            std::mem::take(&mut self.gone),
+            std::mem::take(&mut self.routes),
+        );
+        let current = &self.current;
+        gone.retain(|ip, (peer, until)| {
+            *until > now && !current.neighbours.contains_key(ip) && !self.is_refused(*ip, *peer)
         });
-        relaying.retain(|ip, until| {
-            let is_missed = |(peer, way): (&PeerName, &Way)| {
-                way.vxlan_address() == Some(*ip) && said.ways.get(peer).is_none_or(Way::is_closed)
-            };
-            let is_there = said.neighbours.contains_key(ip) && !is_refused(ip);
-            is_there && *until > now && told.ways.iter().any(is_missed)
+        routes.retain(|destination, route| {
+            let (ip, peer) = route.next_hop;
+            let neighbour = current
+                .neighbours
+                .get(&ip)
+                .or(gone.get(&ip).map(|(peer, _)| peer));
+            let is_usable = neighbour == Some(&peer) && !self.is_refused(ip, peer);
+            let is_allowed = self.is_tunnel(ip) || !self.refused.contains_key(destination);
+            let is_current = next_hop_of(current, destination) == Some(ip);
+            route.until > now && is_usable && is_allowed && !is_current
         });
-        back.retain(|ip, until| {
-            let way = way_to(ip);
-            let is_by_daemon =
-                way.is_some_and(|way| way.vxlan_address().is_none() && is_same(ip, way));
-            is_by_daemon && *until > now && !is_refused(ip)
+        (self.gone, self.routes) = (gone, routes);
+        self.keyed.retain(|ip, (peer, until)| {
+            *until > now && !self.parting.contains(peer) && !current.neighbours.contains_key(ip)
         });
-        keyed.retain(|ip, (peer, until)| {
-            *until > now && !parting.contains(peer) && !said.neighbours.contains_key(ip)
-        });
-        parting.retain(|peer| said.neighbours.values().any(|other| other == peer));
-        ids.retain(|id, (_, until)| !said.short_ids.contains_key(id) && *until > now);
+        self.parting
+            .retain(|peer| current.neighbours.values().any(|other| other == peer));
+        self.ids
+            .retain(|id, (_, until)| !current.short_ids.contains_key(id) && *until > now);
     }
 
-    /// Who was reached by a neighbour that is or was gone, itself included, and is not reached at all now, goes on to be.
-    fn keep_behind(&self, ip: IpAddr, tables: &mut Tables) {
-        let is_by_it = |way: &Way| way.vxlan_address() == Some(ip);
-        for (peer, way) in self.told.ways.iter().filter(|(_, way)| is_by_it(way)) {
-            let is_closed = tables.ways.get(peer).is_none_or(Way::is_closed);
-            let is_sealed = self.tunnels.is_some_and(|tunnels| tunnels.contains(ip));
-            if is_closed && (is_sealed || !self.refused.contains_key(peer)) {
-                tables.ways.insert(*peer, *way);
-            }
+    /// Whether nothing stale may go to this peer at this address.
+    fn is_refused(&self, ip: IpAddr, peer: PeerName) -> bool {
+        self.parting.contains(&peer)
+            || self.refused.values().any(|other| *other == Some(ip))
+            || !self.is_tunnel(ip) && self.refused.contains_key(&peer)
+    }
+
+    fn is_tunnel(&self, ip: IpAddr) -> bool {
+        self.tunnels.is_some_and(|tunnels| tunnels.contains(ip))
+    }
+}
+
+impl StaleRoute {
+    /// Starts or ends the hold-down of the current route, and returns whether the stale one is used instead.
+    fn is_preferred_to(&mut self, current: Option<&Way>, is_back: bool, now: Instant) -> bool {
+        let before = self.hold_down.take();
+        let Some(current) = current else {
+            return true;
+        };
+        if !self.is_to_gone || current.short_id() != self.way.short_id() {
+            return false;
         }
+        let until = match before.filter(|before| before.is_back == is_back) {
+            Some(before) => before.until.filter(|until| *until > now),
+            None => Some(now + if is_back { TRIAL } else { CONVERGENCE }),
+        };
+        self.hold_down = Some(HoldDown { is_back, until });
+        until.is_some()
     }
+}
+
+/// Where the kernel sends frames for a peer, if it does that itself.
+fn next_hop_of(tables: &Tables, destination: &PeerName) -> Option<IpAddr> {
+    tables.ways.get(destination)?.vxlan_address()
 }
 
 #[cfg(test)]
@@ -265,18 +303,66 @@ mod tests {
         assert_eq!(graceful_restart.next(), None);
     }
 
+    /// `OTHER` is no neighbour, and seems to be reachable through `BEHIND`.
+    fn relayed() -> Tables {
+        let relay = IpAddr::from([192, 0, 2, 3]);
+        let mut tables = both(10);
+        tables.neighbours = [(relay, BEHIND)].into();
+        tables.floods.clear();
+        for (peer, id) in [(OTHER, 20), (BEHIND, 30)] {
+            tables
+                .ways
+                .insert(peer, Way::by_vxlan(id, relay, None, true));
+        }
+        tables
+    }
+
+    fn without_other(mut tables: Tables) -> Tables {
+        tables.ways.remove(&OTHER);
+        tables
+    }
+
     #[test]
-    fn who_is_reached_in_another_way_gets_nothing_by_the_old_one() {
+    fn a_relay_replaces_the_direct_route_only_after_the_topology_has_converged() {
         let now = base();
-        let mut graceful_restart = GracefulRestart::default();
-        graceful_restart.follow(both(10), NOBODY, now);
-        let mut by_sleeve = alone(10);
-        by_sleeve.ways.insert(OTHER, Way::by_daemon(Some(20)));
-        by_sleeve.short_ids.insert(20, OTHER);
-        let told = graceful_restart.follow(by_sleeve.clone(), NOBODY, now);
-        assert_eq!(told.neighbours, [].into());
-        assert_eq!(told.floods, [].into());
-        assert_eq!(told.ways, by_sleeve.ways);
+        let mut graceful_restart = GracefulRestart::after(&both(10));
+        let told = graceful_restart.follow(relayed(), NOBODY, now);
+        assert_eq!(told.ways[&OTHER], by_vxlan(20));
+        assert_eq!(graceful_restart.next(), Some(now + CONVERGENCE));
+        let told = graceful_restart.renew(now + CONVERGENCE);
+        assert_eq!(told.ways, relayed().ways);
+        assert_eq!(told.neighbours[&ip()], OTHER, "it may still send directly");
+        assert_eq!(graceful_restart.next(), Some(now + LASTS));
+        assert_eq!(graceful_restart.renew(now + LASTS), relayed());
+    }
+
+    #[test]
+    fn a_relay_that_appears_during_convergence_never_becomes_the_stale_route() {
+        for has_stopped in [false, true] {
+            let now = base();
+            let mut graceful_restart = GracefulRestart::after(&both(10));
+            if has_stopped {
+                graceful_restart.part_from(OTHER);
+            }
+            graceful_restart.follow(relayed(), NOBODY, now);
+            let told = graceful_restart.follow(without_other(relayed()), NOBODY, now);
+            assert_eq!(
+                told.ways.get(&OTHER).copied(),
+                (!has_stopped).then(|| by_vxlan(20))
+            );
+        }
+    }
+
+    #[test]
+    fn a_peer_that_vanishes_behind_a_relay_is_served_for_ten_seconds() {
+        let now = base();
+        let mut graceful_restart = GracefulRestart::after(&relayed());
+        let told = graceful_restart.follow(without_other(relayed()), NOBODY, now);
+        assert_eq!(told, relayed());
+        assert_eq!(
+            graceful_restart.renew(now + LASTS),
+            without_other(relayed())
+        );
     }
 
     #[test]

@@ -391,7 +391,10 @@ impl State {
                 .fastdp()
                 .is_some_and(|lane| !lane.has_checksums)
         };
-        let ending = before.neighbours.values();
+        let ending = before
+            .neighbours
+            .values()
+            .chain(self.table.neighbours.values());
         let ending = ending.filter(|neighbour| needs_seal(neighbour) || is_original(neighbour));
         let address = |neighbour: &Neighbour| {
             let mut lanes = neighbour.lanes.iter();

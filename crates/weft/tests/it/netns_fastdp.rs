@@ -321,6 +321,51 @@ fn frames_go_on_while_a_daemon_is_killed_and_comes_back() {
     transfer(&a.namespace, &b.namespace, "10.32.0.2", MEGABYTE);
 }
 
+/// Kills everything of Weft on a host while a container pings another, and launches it again after `CONVERGED`.
+fn assert_no_loss_during_kill(killed: &Host, from: &Container, to: &str) {
+    /// Later than a route through a relay would be trusted.
+    const CONVERGED: Duration = Duration::from_secs(3);
+    wait_ping(&from.namespace, to);
+    let pings = std::thread::scope(|scope| {
+        let namespace = &from.namespace;
+        let pings = scope.spawn(move || ping(namespace, to, 400, &["-i", "0.02"]));
+        std::thread::sleep(Duration::from_secs(1));
+        killed.kill_everything();
+        std::thread::sleep(CONVERGED);
+        killed.launch(&[]);
+        pings.join().expect("it ends")
+    });
+    assert_eq!(pings.received, 400, "{}", pings.text);
+}
+
+#[test]
+fn frames_go_on_among_four_hosts_while_one_has_no_daemon() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b", "c", "d"]);
+    hosts[0].launch(&[]);
+    hosts[1..].iter().for_each(|host| host.join(&[&hosts[0]]));
+    hosts.iter().for_each(|host| wait_by(host, "fastdp", 3));
+    let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+    let _b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
+    assert_no_loss_during_kill(&hosts[1], &a, "10.32.0.2");
+}
+
+#[test]
+fn relayed_frames_go_on_while_the_host_at_the_end_has_no_daemon() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.line(["a", "b", "c"]);
+    hosts[1].launch(&[]);
+    hosts[0].launch(&[&hosts[1].address(0)]);
+    hosts[2].launch(&[&hosts[1].address(1)]);
+    wait_by(&hosts[1], "fastdp", 2);
+    let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
+    let _c = lab.attached(&hosts[2], "c", &["10.32.0.3/24"]);
+    // Only a route that has lasted for two seconds is kept.
+    wait_ping(&a.namespace, "10.32.0.3");
+    std::thread::sleep(Duration::from_secs(2));
+    assert_no_loss_during_kill(&hosts[2], &a, "10.32.0.3");
+}
+
 #[test]
 fn what_is_said_to_all_reaches_other_hosts_while_there_is_no_daemon() {
     let Some(lab) = Lab::plain() else { return };
