@@ -311,7 +311,7 @@ impl Ipam {
     /// Everybody the mesh can reach, with nicknames; we are among them. To be told at start and at
     /// each change.
     pub fn handle_peers(&mut self, known: BTreeMap<PeerName, String>, now: Instant) {
-        self.peers_changed(known);
+        self.peers_changed(known, now);
         self.note_absences(now);
         self.finish(now);
     }
@@ -355,7 +355,7 @@ impl Ipam {
 
     /// An `IpamOutput::Unicast` could not be sent, and why.
     pub fn handle_unicast_failed(&mut self, to: PeerName, error: &str, now: Instant) {
-        self.unicast_failed(to, error);
+        self.unicast_failed(to, error, now);
         self.finish(now);
     }
 
@@ -365,6 +365,7 @@ impl Ipam {
             self.event.next_tick = None;
             self.tick(now);
         }
+        self.event.should_retry |= self.donors.forget_old(now);
         if self.donors.expire(now) {
             self.repeat_urgent_claims();
             self.event.should_retry = true;
@@ -460,7 +461,6 @@ impl Ipam {
     /// Every 5 s while something waits or somebody is dead.
     fn tick(&mut self, now: Instant) {
         self.bury_dead(now);
-        self.donors.forgive();
         self.recover_displaced(now);
         for claim in &mut self.queues.claims {
             claim.what.asked = None;

@@ -176,6 +176,11 @@ impl Ring {
         around(&self.entries, address).map(|entry| entry.peer)
     }
 
+    /// Whether the entry with this address reports no free address.
+    pub(crate) fn is_reported_full(&self, address: u32) -> bool {
+        around(&self.entries, address).is_some_and(|entry| entry.free == 0)
+    }
+
     /// The first version of the generation of the range with this address.
     pub(crate) fn generation(&self, address: u32) -> u32 {
         let entry = around(&self.entries, address);

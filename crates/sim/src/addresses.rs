@@ -18,6 +18,7 @@ pub mod original;
 pub mod peer;
 pub mod plan;
 pub mod rules;
+pub mod sequential;
 pub mod world;
 
 use std::collections::BTreeMap;

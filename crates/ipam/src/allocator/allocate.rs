@@ -91,28 +91,29 @@ impl Ipam {
         }
         let mut donors = self.ring.choose_donors(wanted, &mut self.rng);
         donors.retain(|donor| self.mesh.known.contains(donor) && *donor != self.config.name);
-        let fresh = |donor: &&PeerName| !self.donors.avoids(**donor);
+        donors.retain(|donor| !self.donors.has_denied(*donor, range));
+        let fresh = |donor: &&PeerName| !self.donors.was_silent(**donor);
         // Who told its ring can be asked at once.
         let known = |donor: &&PeerName| fresh(donor) && !self.disputes.may_surprise(**donor);
         let fresh = donors
             .iter()
             .find(known)
             .or_else(|| donors.iter().find(fresh));
-        let again = || donors.iter().find(|donor| self.donors.was_silent(**donor));
-        let Some(&donor) = fresh.or_else(again) else {
+        let Some(&donor) = fresh.or(donors.first()) else {
             return;
         };
         if self.asks_for_ring(donor, range, now) {
             return;
         }
-        self.donors.ask(donor, range, now);
         if has_held {
             let payload = Said::Holds(range).encode();
             self.effect(IpamOutput::WeftUnicast { to: donor, payload });
         }
         let is_unheard = has_held && self.donors.was_any_silent();
         let part = is_unheard.then(|| self.part_owned_by(donor, wanted));
-        let payload = Unicast::SpaceRequest(part.flatten().unwrap_or(range));
+        let sent = part.flatten().unwrap_or(range);
+        self.donors.ask(donor, range, sent, now);
+        let payload = Unicast::SpaceRequest(sent);
         self.effect(IpamOutput::Unicast {
             to: donor,
             payload: payload.encode(),

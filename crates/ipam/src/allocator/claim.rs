@@ -116,7 +116,7 @@ impl Ipam {
         if self.asks_for_ring(owner, wanted, now) {
             return None;
         }
-        self.donors.ask(owner, wanted, now);
+        self.donors.ask(owner, wanted, wanted, now);
         if claim.is_recovery {
             let payload = Said::Uses(wanted).encode();
             self.effect(IpamOutput::WeftUnicast { to: owner, payload });
@@ -160,9 +160,9 @@ impl Ipam {
     }
 
     /// A request for space, or our ring, could not be sent.
-    pub(super) fn unicast_failed(&mut self, to: PeerName, error: &str) {
+    pub(super) fn unicast_failed(&mut self, to: PeerName, error: &str, now: Instant) {
         self.owe_ring(to);
-        if self.donors.turned_down(to) {
+        if self.donors.unreachable(to, now) {
             self.event.should_retry = true;
         }
         for mut claim in std::mem::take(&mut self.queues.claims) {
@@ -180,7 +180,7 @@ impl Ipam {
 
     /// A peer has nothing to give inside a range: claims of its addresses there fail.
     pub(super) fn denied(&mut self, from: PeerName, range: Range, now: Instant) {
-        if self.donors.turned_down(from) {
+        if self.donors.denied(from, range, now) {
             self.event.should_retry = true;
         }
         for claim in std::mem::take(&mut self.queues.claims) {

@@ -1,6 +1,6 @@
 //! Whom we asked for space lately (spec/ipam.md 2.3).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use wire::{PeerName, Range};
@@ -9,6 +9,11 @@ use wire::{PeerName, Range};
 const ANSWER: Duration = Duration::from_secs(1);
 /// How long space from a peer counts as an answer to our request.
 const MEMORY: Duration = Duration::from_secs(30);
+/// How long a peer is not asked again for a range that it denied. A request that arrives right after the denial must have time
+/// to ask again within [`crate::PATIENCE`].
+const DENIAL: Duration = Duration::from_secs(3);
+/// How long other peers are preferred to one that did not answer.
+const SILENCE: Duration = Duration::from_secs(5);
 /// Most requests remembered.
 const ASKS_MAX: usize = 4096;
 
@@ -16,6 +21,8 @@ const ASKS_MAX: usize = 4096;
 struct Ask {
     to: PeerName,
     range: Range,
+    /// The part of `range` that the message named.
+    sent: Range,
     at: Instant,
     /// Whether the answer is still awaited.
     is_open: bool,
@@ -27,33 +34,34 @@ struct Ask {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Donors {
     asks: Vec<Ask>,
-    /// They denied or could not be reached since the last tick.
-    avoid: BTreeSet<PeerName>,
-    /// They did not answer in time since the last tick.
-    silent: BTreeSet<PeerName>,
+    /// Until when a peer is not asked for a range. `None` stands for every range, because the peer could not be reached.
+    denials: BTreeMap<(PeerName, Option<Range>), Instant>,
+    /// Until when a peer counts as silent.
+    silent: BTreeMap<PeerName, Instant>,
 }
 
 impl Donors {
-    /// Notes a request just sent.
-    pub(super) fn ask(&mut self, to: PeerName, range: Range, now: Instant) {
-        self.note(to, range, false, now);
+    /// Notes that a peer was just asked for `sent`, because space is needed in `range`.
+    pub(super) fn ask(&mut self, to: PeerName, range: Range, sent: Range, now: Instant) {
+        self.note(to, range, Some(sent), now);
     }
 
     /// Notes that a peer was asked for its ring, before it is asked for space.
     pub(super) fn question(&mut self, to: PeerName, range: Range, now: Instant) {
-        self.note(to, range, true, now);
+        self.note(to, range, None, now);
     }
 
-    fn note(&mut self, to: PeerName, range: Range, is_question: bool, now: Instant) {
+    fn note(&mut self, to: PeerName, range: Range, sent: Option<Range>, now: Instant) {
         if self.asks.len() >= ASKS_MAX {
             self.asks.remove(0);
         }
         self.asks.push(Ask {
             to,
             range,
+            sent: sent.unwrap_or(range),
             at: now,
             is_open: true,
-            is_question,
+            is_question: sent.is_none(),
         });
     }
 
@@ -82,9 +90,23 @@ impl Donors {
         }
     }
 
-    /// A peer denied, could not be reached or is gone; returns whether its answer was awaited.
-    pub(super) fn turned_down(&mut self, by: PeerName) -> bool {
-        self.avoid.insert(by);
+    /// A peer has nothing to give in a range. Returns whether that answers an open request.
+    pub(super) fn denied(&mut self, by: PeerName, range: Range, now: Instant) -> bool {
+        let mut awaited = false;
+        let asked = self
+            .asks
+            .iter_mut()
+            .filter(|ask| ask.to == by && !ask.is_question);
+        for ask in asked.filter(|ask| range.encloses(ask.sent)) {
+            awaited |= std::mem::take(&mut ask.is_open);
+            self.denials.insert((by, Some(ask.range)), now + DENIAL);
+        }
+        awaited
+    }
+
+    /// A peer could not be reached or is gone. Returns whether its answer was awaited.
+    pub(super) fn unreachable(&mut self, by: PeerName, now: Instant) -> bool {
+        self.denials.insert((by, None), now + DENIAL);
         let mut awaited = false;
         for ask in self.asks.iter_mut().filter(|ask| ask.to == by) {
             awaited |= ask.is_open;
@@ -93,14 +115,14 @@ impl Donors {
         awaited
     }
 
-    /// Whether a peer is not to be asked for now.
-    pub(super) fn avoids(&self, peer: PeerName) -> bool {
-        self.avoid.contains(&peer) || self.silent.contains(&peer)
+    /// Whether a peer is not to be asked for a range at the moment.
+    pub(super) fn has_denied(&self, peer: PeerName, range: Range) -> bool {
+        self.denials.contains_key(&(peer, None)) || self.denials.contains_key(&(peer, Some(range)))
     }
 
-    /// Whether a peer may be asked once more if there is nobody else: it only did not answer.
+    /// Whether a peer did not answer lately. It is asked only if there is nobody else.
     pub(super) fn was_silent(&self, peer: PeerName) -> bool {
-        self.silent.contains(&peer) && !self.avoid.contains(&peer)
+        self.silent.contains_key(&peer)
     }
 
     /// Whether somebody neither gave nor denied lately.
@@ -110,14 +132,23 @@ impl Donors {
 
     /// Everybody may be asked again.
     pub(super) fn forgive(&mut self) {
-        self.avoid.clear();
+        self.denials.clear();
         self.silent.clear();
     }
 
-    /// When a silence has lasted too long.
+    /// When an answer is overdue, or a denial or a silence expires.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let open = self.asks.iter().filter(|ask| ask.is_open);
-        open.map(|ask| ask.at + ANSWER).min()
+        let expiries = self.denials.values().chain(self.silent.values()).copied();
+        open.map(|ask| ask.at + ANSWER).chain(expiries).min()
+    }
+
+    /// Forgets old denials and silences. Returns whether some peer may be asked again.
+    pub(super) fn forget_old(&mut self, now: Instant) -> bool {
+        let before = self.denials.len();
+        self.denials.retain(|_, until| now < *until);
+        self.silent.retain(|_, until| now < *until);
+        self.denials.len() < before
     }
 
     /// Stops waiting for peers silent too long; returns whether there were any.
@@ -126,7 +157,7 @@ impl Donors {
         for ask in &mut self.asks {
             if ask.is_open && now >= ask.at + ANSWER {
                 ask.is_open = false;
-                self.silent.insert(ask.to);
+                self.silent.insert(ask.to, now + SILENCE);
                 any = true;
             }
         }

@@ -516,14 +516,14 @@ impl Ipam {
     }
 
     /// The mesh reaches others than before.
-    pub(super) fn peers_changed(&mut self, known: BTreeMap<PeerName, String>) {
+    pub(super) fn peers_changed(&mut self, known: BTreeMap<PeerName, String>, now: Instant) {
         let us = self.config.name;
         let mut names: BTreeSet<PeerName> = known.keys().copied().collect();
         names.insert(us);
         let new: Vec<PeerName> = names.difference(&self.mesh.known).copied().collect();
         let gone = self.mesh.known.iter().filter(|name| !names.contains(name));
         for gone in gone.copied().collect::<Vec<_>>() {
-            self.event.should_retry |= self.donors.turned_down(gone);
+            self.event.should_retry |= self.donors.unreachable(gone, now);
         }
         self.mesh.known = Arc::new(names);
         self.learn_nicknames(known);

@@ -9,7 +9,9 @@ use super::Ipam;
 use super::holdings::keeper;
 use super::waiting::{Allocation, Claim, Prime, WAITING_MAX, Waiting};
 use crate::address::Subnet;
-use crate::{Answer, Delete, Free, Holding, Lookup, Outcome, Patience, Refusal, Request, Ticket};
+use crate::{
+    Answer, Delete, Free, Holding, IpamOutput, Lookup, Outcome, Patience, Refusal, Request, Ticket,
+};
 
 /// How often what waits is tried again within one event. Trying may create the ring, which is
 /// reason to try everything once more.
@@ -186,6 +188,12 @@ impl Ipam {
         if self.config.universe.contains(address) {
             let was_used = self.space.free(address);
             assert!(was_used, "what is held is in use");
+            // No peer asks for space that it believes to be full, and the next periodic gossip may be 30 s away.
+            if self.ring.is_reported_full(address)
+                && self.event.effects.last() != Some(&IpamOutput::Broadcast)
+            {
+                self.effect(IpamOutput::Broadcast);
+            }
             self.event.is_space_dirty = true;
             self.event.should_retry = true;
         }

@@ -447,7 +447,7 @@ impl World<'_> {
     }
 
     /// Whether a peer can give any of these addresses.
-    fn has_free(&self, peer: &Peer, hosts: Range) -> bool {
+    pub(super) fn has_free(&self, peer: &Peer, hosts: Range) -> bool {
         let owned = peer.owned.iter();
         let mut wanted = owned.filter_map(|range| range.intersection(hosts));
         wanted.any(|range| {

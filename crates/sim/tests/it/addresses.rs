@@ -102,6 +102,21 @@ fn histories_of_thirty_peers_are_right() {
 }
 
 #[test]
+fn one_short_request_at_a_time_gets_an_address_if_any_peer_has_one() {
+    let outcomes = seeds::sample(0..1000).map(|seed| (seed, addresses::sequential::run(seed)));
+    let (mut allocated, mut failures) = (0, Vec::new());
+    for (seed, outcome) in outcomes {
+        match outcome {
+            Ok(count) => allocated += count,
+            Err(violation) => failures.push(format!("seed {seed}: {violation}")),
+        }
+    }
+    let shown = failures[..failures.len().min(10)].join("\n");
+    assert!(failures.is_empty(), "{} failed:\n{shown}", failures.len());
+    assert!(allocated > 1000, "{allocated}");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_history_of_addresses() {
     for seed in 40..60 {
         let setting = Setting {
