@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use super::lock::LOCK_NAME;
 use super::*;
 use crate::scratch::Scratch;
 
