@@ -32,6 +32,7 @@ pub(crate) fn refusal(refusal: &Refusal) -> String {
         Refusal::NoRing(_)
         | Refusal::Cancelled
         | Refusal::Disabled
+        | Refusal::NotSaved(_)
         | Refusal::OutOfRange { .. }
         | Refusal::InUse { .. }
         | Refusal::OwnedHere { .. }

@@ -5,7 +5,7 @@
 //!
 //! A turn takes everything that waits, then makes what the node wants kept durable in one
 //! transaction, then does the rest of what it says, in order. So many clients that ask for addresses
-//! at once share one wait for the disk. Those who only want to look are shown a view of the node
+//! at once share one wait for the disk. A failed write ends nothing: see [`Node::end_turn`]. Those who only want to look are shown a view of the node
 //! (`published`), made at the end of the turn under way, so they wait for that turn and its disk at
 //! most, and no request waits for them.
 
@@ -27,12 +27,12 @@ use std::time::Instant;
 
 use mesh::LinkSeed;
 use names::Change;
-use node::{Input, Node, NodeCounts, NodeSnapshot, Output, Record, Reply, RequestId, Turn};
+use node::{Input, Node, NodeCounts, NodeSnapshot, Output, Record, Reply, RequestId};
 use overlay::kind::TunnelEvent;
 use overlay::table::PlaneEvent;
 use plane::Ended;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use wire::{LinkId, canonical};
 
 use crate::clock::{self, Course, sleep_until};
@@ -40,7 +40,7 @@ use crate::given_names;
 use crate::links::{LinkEvent, Links};
 use crate::log::{self, Cause};
 use crate::random;
-use crate::store::{Store, StoreError};
+use crate::store::{RETRY_PAUSE, Store, StoreError};
 use handle::{Freeze, Request, Shared};
 use published::{Publisher, published};
 
@@ -75,19 +75,13 @@ pub struct Driver {
     snapshots: Publisher<NodeSnapshot>,
     counts: Publisher<NodeCounts>,
     store: Arc<Store>,
+    store_failure: watch::Receiver<Option<String>>,
+    /// Whether the store has records of the node that it could not write.
+    has_unsaved: bool,
+    /// Names that were stored for a request which may still be refused.
+    written_ahead: BTreeMap<RequestId, names::Add>,
     /// To be done at the end of this turn.
     freeze: Option<Freeze>,
-}
-
-/// Why a driver cannot go on.
-#[derive(Debug, thiserror::Error)]
-pub enum DriverError {
-    /// State cannot be written.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The data plane is gone.
-    #[error(transparent)]
-    Plane(#[from] Ended),
 }
 
 /// What woke the loop.
@@ -128,15 +122,18 @@ impl Driver {
             replies: BTreeMap::new(),
             snapshots,
             counts,
+            store_failure: store.failure(),
             store,
+            has_unsaved: false,
+            written_ahead: BTreeMap::new(),
             freeze: None,
         };
         (driver, handle)
     }
 
-    /// Runs until state cannot be written, the data plane ends or a channel is closed. Dropping it
+    /// Runs until the data plane ends or a channel is closed. Dropping it
     /// closes all links. Whoever still waits for a reply is told why there is none.
-    pub async fn run(mut self) -> Result<(), DriverError> {
+    pub async fn run(mut self) -> Result<(), Ended> {
         let result = self.turn_for_ever().await;
         if let Err(error) = &result {
             self.shared.stop(&error.to_string());
@@ -144,16 +141,17 @@ impl Driver {
         result
     }
 
-    async fn turn_for_ever(&mut self) -> Result<(), DriverError> {
-        self.carry_out()?;
+    async fn turn_for_ever(&mut self) -> Result<(), Ended> {
+        self.carry_out();
         while self.turn().await?.is_continue() {}
         Ok(())
     }
 
     /// Waits for something to happen, and does what comes of it and of all that waits with it.
-    async fn turn(&mut self) -> Result<ControlFlow<()>, DriverError> {
+    async fn turn(&mut self) -> Result<ControlFlow<()>, Ended> {
         let wake = self.wait().await;
         self.stir();
+        self.recover_store();
         match wake {
             Wake::Link(event) => self.handle_link(event),
             Wake::Plane(event) => self.handle_plane(event?),
@@ -163,23 +161,23 @@ impl Driver {
         }
         self.take_what_waits();
         self.do_what_is_due();
-        self.carry_out()?;
+        self.carry_out();
         self.publish();
         if let Some(freeze) = self.freeze.take() {
-            self.stand_still(freeze).await?;
+            self.stand_still(freeze).await;
         }
         Ok(ControlFlow::Continue(()))
     }
 
     /// Feeds the node all that was read from links, shows what it is then, and waits until that is of no more interest.
-    async fn stand_still(&mut self, Freeze { insists, reply }: Freeze) -> Result<(), StoreError> {
+    async fn stand_still(&mut self, Freeze { insists, reply }: Freeze) {
         let _pause = self.links.pause();
         while let Ok(event) = self.link_events.try_recv() {
             self.handle_link(event);
         }
-        self.carry_out()?;
+        self.carry_out();
         if !insists && !self.node.is_at_rest() {
-            return Ok(());
+            return;
         }
         let (record, links) = self.node.hand_over(clock::now());
         let with_socket = |link| {
@@ -196,18 +194,32 @@ impl Driver {
             _thaw,
         }));
         let _ = thawed.await;
-        Ok(())
     }
 
     async fn wait(&mut self) -> Wake {
         let timeout = self.node.poll_timeout().map(|(at, _)| at);
+        let is_failing = self.store_failure.borrow_and_update().is_some();
+        let retry = (is_failing || self.has_unsaved).then(|| clock::now() + RETRY_PAUSE);
+        let timeout = timeout.into_iter().chain(retry).min();
         tokio::select! {
+            _ = self.store_failure.changed() => Wake::Timeout,
             event = self.link_events.recv() => event.map_or(Wake::Closed, Wake::Link),
             event = poll_fn(|context| self.plane.poll_event(context)) => Wake::Plane(event),
             request = self.requests.recv() => request.map_or(Wake::Closed, Wake::Request),
             () = self.shared.cancelled() => Wake::Cancelled,
             () = self.shared.view_wanted() => Wake::ViewWanted,
             () = sleep_until(timeout) => Wake::Timeout,
+        }
+    }
+
+    /// Repeats a failed write, and tells the node when its records are durable again.
+    fn recover_store(&mut self) {
+        if self.store_failure.borrow().is_some() {
+            self.store.recover();
+        }
+        if self.has_unsaved && self.store_failure.borrow().is_none() {
+            self.has_unsaved = false;
+            self.feed(Input::Saved);
         }
     }
 
@@ -274,6 +286,11 @@ impl Driver {
                 ) {
                     self.links.forget_silence();
                 }
+                if let Err(error) = self.write_ahead(id, &command) {
+                    let refusal = names::Refusal::NotSaved(error.to_string());
+                    // Who asked may have gone away.
+                    return drop(reply.send(Reply::Names(Err(refusal))));
+                }
                 self.replies.insert(id, reply);
                 self.feed(Input::Command { id, command });
             }
@@ -289,6 +306,17 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Stores the name of a command before the node announces it.
+    fn write_ahead(&mut self, id: RequestId, command: &node::Command) -> Result<(), StoreError> {
+        if let node::Command::AddName(name) | node::Command::Register(name) = command
+            && name.is_given
+            && given_names::write_ahead(&self.store, name)?
+        {
+            self.written_ahead.insert(id, name.clone());
+        }
+        Ok(())
     }
 
     fn handle_plane(&mut self, event: PlaneEvent) {
@@ -380,7 +408,11 @@ impl Driver {
             | Input::LinkClosed { link, .. }
             | Input::LinkStale { link, .. }
             | Input::Tunnel(TunnelEvent { link, .. }) => *link,
-            Input::Learned(_) | Input::Command { .. } | Input::Clock(_) | Input::Cancelled(_) => {
+            Input::Learned(_)
+            | Input::Command { .. }
+            | Input::Clock(_)
+            | Input::Saved
+            | Input::Cancelled(_) => {
                 return None;
             }
         };
@@ -391,17 +423,19 @@ impl Driver {
 
     /// Does what the node said in this turn. Links whose queue is full end here, which may make the
     /// node say more.
-    fn carry_out(&mut self) -> Result<(), StoreError> {
+    fn carry_out(&mut self) {
         while !self.node.turn().is_empty() {
-            let turn = self.node.take_turn();
-            self.carry_out_turn(turn)?;
+            let outputs = self.node.end_turn(|records| {
+                let kept = keep(&self.store, records);
+                self.shared.note_commits(self.store.commits());
+                self.has_unsaved |= kept.is_err();
+                kept.map_err(|error| error.to_string())
+            });
+            self.carry_out_all(outputs);
         }
-        Ok(())
     }
 
-    /// First what must be durable, all of it in one transaction, then the rest in order.
-    fn carry_out_turn(&mut self, turn: Turn) -> Result<(), StoreError> {
-        let outputs = turn.durable(|records| self.keep(records))?;
+    fn carry_out_all(&mut self, outputs: impl IntoIterator<Item = Output>) {
         let mut broken = BTreeSet::new();
         for output in outputs {
             broken.extend(self.carry_out_one(output));
@@ -413,7 +447,6 @@ impl Driver {
                 self.feed(Input::LinkClosed { link, error });
             }
         }
-        Ok(())
     }
 
     /// Shows readers the node as it is, if they want to know.
@@ -421,23 +454,6 @@ impl Driver {
         let changes = self.shared.changes();
         self.snapshots.refresh(changes, || self.node.snapshot());
         self.counts.refresh(changes, || self.node.counts());
-    }
-
-    /// Makes records durable, all or none.
-    fn keep(&mut self, records: Vec<Record>) -> Result<(), StoreError> {
-        let mut batch = self.store.batch();
-        for record in records {
-            match record {
-                Record::DirectPeers(peers) => batch.put(DIRECT_PEERS, &peers),
-                Record::Rows(writes) => batch.apply(writes),
-                Record::Name { name, is_live } => given_names::keep(&mut batch, &name, is_live),
-            }
-        }
-        // On this worker: handing its other tasks to another costs a reply two wake-ups, and there
-        // are workers beside it.
-        self.store.commit(&batch)?;
-        self.shared.note_commits(self.store.commits());
-        Ok(())
     }
 
     /// Does one output; a link that cannot take it is returned.
@@ -453,6 +469,17 @@ impl Driver {
             Output::Probe(probe) => self.plane.probe(probe),
             Output::Names(changes) => (self.names)(changes),
             Output::Reply { id, reply } => {
+                let name = self.written_ahead.remove(&id);
+                if let Some(name) = name.filter(|_| !matches!(reply, Reply::Names(Ok(1..)))) {
+                    // The store has logged a failure.
+                    let _ = keep(
+                        &self.store,
+                        vec![Record::Name {
+                            name,
+                            is_live: false,
+                        }],
+                    );
+                }
                 if let Some(sender) = self.replies.remove(&id) {
                     // Who asked may have gone away.
                     let _ = sender.send(reply);
@@ -470,6 +497,20 @@ impl Drop for Driver {
             self.shared.stop("the driver panicked");
         }
     }
+}
+
+/// Makes records durable, all or none. After an error the store writes them when it can.
+fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
+    let mut batch = store.batch();
+    for record in records {
+        match record {
+            Record::DirectPeers(peers) => batch.put(DIRECT_PEERS, &peers),
+            Record::Rows(writes) => batch.apply(writes),
+            Record::Name { name, is_live } => given_names::keep(&mut batch, &name, is_live),
+        }
+    }
+    // This blocks the worker: handing its other tasks to another would cost each reply two wake-ups.
+    store.commit_eventually(&batch)
 }
 
 /// What the node is told of a dial that succeeded: both addresses, ours first, and fresh bytes.

@@ -73,9 +73,7 @@ fn costs(store: &Store) -> Costs {
     }
     let costs = plane::measure_costs();
     let numbers = [costs.wireguard_ns, costs.aes_gcm_ns, costs.secretbox_ns];
-    if let Err(error) = store.put(COSTS, &(conditions, numbers)) {
-        tracing::warn!(%error, "costs are measured again at the next start");
-    }
+    store.put_eventually(COSTS, &(conditions, numbers));
     costs
 }
 

@@ -30,6 +30,14 @@ pub(crate) fn keep(batch: &mut Batch, name: &Add, is_live: bool) {
     }
 }
 
+/// Stores a name before it is registered, because that announces it to peers. Returns whether it was not stored before.
+pub(crate) fn write_ahead(store: &Store, name: &Add) -> Result<bool, StoreError> {
+    let mut batch = store.batch();
+    keep(&mut batch, name, true);
+    let is_new = !store.has(&batch);
+    store.commit(&batch).map(|()| is_new)
+}
+
 /// Those whose holder still has its address, and those without a holder if they are kept. The others are
 /// forgotten.
 pub(crate) fn restore(
@@ -58,7 +66,8 @@ pub(crate) fn restore(
             None => batch.remove(&row),
         }
     }
-    store.commit(&batch)?;
+    // The store has logged a failure.
+    let _ = store.commit_eventually(&batch);
     Ok(names)
 }
 

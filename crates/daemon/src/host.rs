@@ -64,6 +64,14 @@ struct ExposedRecord {
     masquerade: bool,
 }
 
+fn exposed_records(exposed: &BTreeMap<Cidr, bool>) -> Vec<ExposedRecord> {
+    let record = |(cidr, &masquerade): (&Cidr, &bool)| ExposedRecord {
+        address: cidr.to_string(),
+        masquerade,
+    };
+    exposed.iter().map(record).collect()
+}
+
 /// Why the host's side refuses.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
@@ -373,13 +381,18 @@ impl Host {
 
     /// Gives the host an address in a subnet of the network.
     pub fn expose(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
-        linux::expose::expose(&self.wanted.bridge.name, cidr)?;
         // The address may be there already, with another prefix length.
         let mut known = self.wanted.exposed.keys();
         let known = known.find(|known| known.address() == cidr.address());
         let key = *known.unwrap_or(&cidr);
-        self.wanted.exposed.insert(key, masquerade);
-        self.save_exposed()?;
+        let mut exposed = self.wanted.exposed.clone();
+        exposed.insert(key, masquerade);
+        self.store.put(EXPOSED, &exposed_records(&exposed))?;
+        if let Err(error) = linux::expose::expose(&self.wanted.bridge.name, cidr) {
+            self.save_exposed();
+            return Err(error.into());
+        }
+        self.wanted.exposed = exposed;
         self.update_firewall();
         Ok(())
     }
@@ -393,7 +406,7 @@ impl Host {
         }
         let exposed = &mut self.wanted.exposed;
         exposed.retain(|known, _| known.address() != cidr.address());
-        self.save_exposed()?;
+        self.save_exposed();
         self.update_firewall();
         Ok(())
     }
@@ -426,14 +439,9 @@ impl Host {
         self.wanted.exposed.keys().copied().collect()
     }
 
-    fn save_exposed(&self) -> Result<(), HostError> {
-        let records = self.wanted.exposed.iter();
-        let records = records.map(|(cidr, &masquerade)| ExposedRecord {
-            address: cidr.to_string(),
-            masquerade,
-        });
-        let records: Vec<ExposedRecord> = records.collect();
-        Ok(self.store.put(EXPOSED, &records)?)
+    fn save_exposed(&self) {
+        self.store
+            .put_eventually(EXPOSED, &exposed_records(&self.wanted.exposed));
     }
 
     /// Hardware address of the bridge.

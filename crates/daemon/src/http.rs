@@ -13,6 +13,7 @@ mod origin;
 mod ping;
 mod reading;
 mod rotation;
+mod saved;
 mod unsent;
 mod v1;
 mod verification;
@@ -43,6 +44,7 @@ use crate::dns::Dns;
 use crate::driver::Handle;
 use crate::host::HostHandle;
 use crate::resolve;
+use crate::store::Store;
 pub(crate) use commands::Commands;
 use reading::{NotRendered, Reading};
 pub use reading::{Services, Station};
@@ -67,6 +69,7 @@ pub struct App {
     pub(crate) commands: Arc<Commands>,
     /// The passphrase of the mesh, to compare others with.
     password: Option<Password>,
+    store: Arc<Store>,
     reading: Arc<Reading>,
 }
 
@@ -81,10 +84,19 @@ impl App {
         attachments: Attachments,
         services: Services,
         (station, password): (Station, Option<Password>),
+        store: Arc<Store>,
     ) -> Self {
         let dns = services.dns.clone();
         Self {
-            reading: Reading::new(driver.clone(), host.clone(), plane, services, station),
+            reading: Reading::new(
+                driver.clone(),
+                host.clone(),
+                plane,
+                services,
+                station,
+                store.failure(),
+            ),
+            store,
             attachments,
             driver,
             host,
@@ -136,6 +148,10 @@ pub fn control(app: Arc<App>, more: Router<Arc<App>>) -> Router {
         .merge(ipam::routes())
         .merge(more)
         .nest("/v1", v1::routes())
+        .route_layer(axum::middleware::from_fn_with_state(
+            Arc::clone(&app),
+            saved::require,
+        ))
         .route_layer(axum::middleware::from_fn_with_state(
             Arc::clone(&app.commands),
             commands::track,

@@ -161,6 +161,7 @@ async fn add(
     };
     match app.driver.ask(add).await {
         Ok(Ok(()) | Err(names::Refusal::OutsideDomain { .. })) => {}
+        Ok(Err(names::Refusal::NotSaved(reason))) => return failure(503, &reason),
         Ok(Err(refusal)) => return failure(400, &refusal),
         Err(error) => return failure(503, &error),
     }
@@ -443,6 +444,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
                     .push(format!("{refusal}, so it was not registered"));
                 break;
             }
+            Ok(Err(names::Refusal::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
             Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),
             Err(error) => return Err(Refusal::stopping(&error)),
         }
@@ -466,6 +468,7 @@ async fn remove_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Nam
         };
         match app.driver.ask(remove).await {
             Ok(Ok(removed)) => count += removed,
+            Ok(Err(names::Refusal::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
             Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),
             Err(error) => return Err(Refusal::stopping(&error)),
         }

@@ -178,6 +178,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         attachments,
         clients.services(dns),
         (side.station, mesh.password.clone()),
+        Arc::clone(&store),
     ));
     restore_names_and_record_start(&app, (&mesh, &host), &store).await?;
     let _servers = clients.serve(&app, (&host, &store), http.control_group.as_ref(), &tasks)?;
@@ -206,7 +207,10 @@ async fn restore_names_and_record_start(
     let is_continuation = handover::is_successor() || peers::is_continuation(host, store)?;
     app.register_present(store, is_continuation).await;
     peers::remember_configured(mesh, store)?;
-    forget_user_stop(&host.state_dir).context("recording the start in the state directory")
+    if let Err(error) = forget_user_stop(&host.state_dir) {
+        tracing::warn!(%error, "the next start will discard the effect of connect, forget and dns-add, as after 'weft stop'");
+    }
+    Ok(())
 }
 
 async fn begin(config: &mut Config, terms: &Terms, tasks: &Tasks) -> anyhow::Result<Begun> {

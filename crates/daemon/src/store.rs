@@ -1,31 +1,36 @@
-//! Durable state: one redb file in the state directory (design D7).
+//! Durable state: one redb file in the state directory, with all its records in memory.
 //!
 //! Each record is JSON under a name. The file carries a schema version and the release that opened it last. A release reads
 //! a new schema before the next one writes it, so one step back always works (docs/handover.md); newer state is refused by
 //! name. Before another release or schema touches the file a copy is put aside, and never put back by us: an old ring gives
 //! addresses out twice. A lock file keeps a second daemon away.
+//!
+//! While writes fail, [`Store::commit`] refuses a change and [`Store::commit_eventually`] keeps it in memory. The first write
+//! that succeeds brings the file up to date.
 
+mod cache;
+mod file;
 mod lock;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use ipam::rows::RowWrite;
-use redb::{Database, ReadableDatabase, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use wire::PeerName;
 
+use cache::Cache;
+pub(crate) use cache::RETRY_PAUSE;
+pub use file::obstacle;
+use file::{Changes, Records};
 pub use lock::Lock;
-use lock::{ENDING_TRIES, LOCK_PAUSE};
 
-/// All records, by name.
-const RECORDS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("records");
 /// Name of the record that holds the schema version.
 const SCHEMA_KEY: &str = "schema";
 /// Name of the record with the release that opened it last.
@@ -39,8 +44,8 @@ pub(crate) const CONFIGURED_PEERS: &str = "configured_peers";
 pub(crate) const ENCRYPTED: &str = "encrypted";
 /// Name of the state file.
 pub const FILE_NAME: &str = "weft.redb";
-/// Turns state of one schema version into the next, within the transaction that does it all.
-type Upgrade = fn(&WriteTransaction) -> Result<(), redb::Error>;
+/// Turns state of one schema version into the next.
+type Upgrade = fn(&mut Records);
 
 /// Step n upgrades from schema version n + 1. The schema version this program writes is one more
 /// than their number.
@@ -53,10 +58,10 @@ const _: () = assert!(matches!(SCHEMA_READ as usize - UPGRADES.len(), 1 | 2));
 #[derive(Debug)]
 pub struct Store {
     path: PathBuf,
-    /// `None` while it is [closed](Self::close).
-    database: RwLock<Option<Database>>,
+    cache: Mutex<Cache>,
     schema: AtomicU32,
-    commits: AtomicU64,
+    /// Why the last write failed, until one succeeds.
+    failure: watch::Sender<Option<String>>,
 }
 
 /// Records that become durable together or not at all. A later one of a name replaces an earlier
@@ -64,7 +69,7 @@ pub struct Store {
 #[derive(Debug)]
 pub struct Batch {
     schema: u32,
-    records: BTreeMap<String, Option<Vec<u8>>>,
+    records: Changes,
 }
 
 /// Why state cannot be used.
@@ -118,7 +123,8 @@ pub enum StoreError {
     },
     /// The file is not what we wrote.
     #[error(
-        "state {path} cannot be opened: {cause}; if it is damaged, 'weft reset --force' removes it, \
+        "state {path} cannot be opened: {cause}; if it is damaged, move it away and launch with the same --name, \
+         passphrase and a peer, which restores this host's addresses; or 'weft reset --force' removes it, \
          and the next launch starts afresh",
         path = path.display()
     )]
@@ -128,29 +134,13 @@ pub enum StoreError {
         /// Why.
         cause: redb::Error,
     },
-    /// The database cannot be read.
-    #[error(
-        "state {path} cannot be read: {cause}; if it is damaged, 'weft reset --force' removes it, \
-         and the next launch starts afresh",
-        path = path.display()
-    )]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        cause: redb::Error,
-    },
     /// The database cannot be written: the disk is full or read-only, say.
-    #[error(
-        "state {path} cannot be written: {cause}; make room for it and make it writable, then \
-         launch again",
-        path = path.display()
-    )]
+    #[error("state {path} cannot be written: {cause}; make room on its file system, or mount it writable", path = path.display())]
     Write {
         /// The file.
         path: PathBuf,
         /// Why.
-        cause: redb::Error,
+        cause: String,
     },
 }
 
@@ -187,12 +177,12 @@ impl Store {
     /// A store on another kind of disk, which is empty.
     #[cfg(test)]
     pub(crate) fn on(disk: impl redb::StorageBackend) -> Result<Self, redb::DatabaseError> {
-        Ok(Self {
-            path: PathBuf::from("memory"),
-            database: Some(Database::builder().create_with_backend(disk)?).into(),
-            schema: 1.into(),
-            commits: AtomicU64::new(0),
-        })
+        let database = redb::Database::builder().create_with_backend(disk)?;
+        Ok(Self::new(
+            Path::new("/dev/null/memory"),
+            Cache::of(database, Records::new()),
+            1,
+        ))
     }
 
     fn open_with(
@@ -227,75 +217,128 @@ impl Store {
             return Ok(());
         }
         if found > 0 {
-            self.close();
             let named = release.replace(|letter: char| !letter.is_ascii_alphanumeric(), ".");
-            let backup = path.with_file_name(format!("{FILE_NAME}.{named}-schema-{found}"));
-            let copied =
-                std::fs::copy(&path, &backup).and_then(|_| File::open(&backup)?.sync_all());
-            tracing::info!(backup = %backup.display(), "state of another release");
-            self.open_file()?;
-            copied.map_err(|cause| StoreError::File {
-                path: backup,
-                cause,
-            })?;
+            self.back_up(&path.with_file_name(format!("{FILE_NAME}.{named}-schema-{found}")))?;
         }
-        let mut batch = self.batch();
+        let before = self.with(|cache| cache.records.clone());
+        let (mut upgraded, mut batch) = (before.clone(), self.batch());
+        if found > 0 {
+            upgrades
+                .iter()
+                .skip(found as usize - 1)
+                .for_each(|upgrade| upgrade(&mut upgraded));
+        }
+        batch.records = file::difference(&before, &upgraded);
         batch.put(SCHEMA_KEY, &schema);
         batch.put(RELEASE_KEY, &ours);
         if release == "0.1.0" {
             UNKNOWN_TO_0_1_0.iter().for_each(|name| batch.remove(name));
         }
-        self.transact(|transaction| {
-            for upgrade in upgrades.iter().skip(found.saturating_sub(1) as usize) {
-                if found > 0 {
-                    upgrade(transaction)?;
-                }
-            }
-            write(transaction, &batch)
-        })
+        self.commit(&batch)
+    }
+
+    fn back_up(&self, backup: &Path) -> Result<(), StoreError> {
+        self.close();
+        let fresh = backup.with_added_extension("new");
+        let copied = std::fs::copy(&self.path, &fresh)
+            .and_then(|_| File::open(&fresh)?.sync_all())
+            .and_then(|()| std::fs::rename(&fresh, backup));
+        if copied.is_err() {
+            // A partial copy would only take room.
+            let _ = std::fs::remove_file(&fresh);
+        }
+        tracing::info!(backup = %backup.display(), "state of another release");
+        self.reload()?;
+        let path = backup.to_owned();
+        copied.map_err(|cause| StoreError::File { path, cause })
     }
 
     fn of(path: &Path, schema: u32) -> Result<Self, StoreError> {
-        Ok(Self {
-            path: path.to_owned(),
-            database: Some(create(path)?).into(),
-            schema: schema.into(),
-            commits: AtomicU64::new(0),
-        })
+        Ok(Self::new(path, read(path)?, schema))
     }
 
-    /// Lets another process open the file. Until it is [opened again](Self::reopen) nothing can be read or written.
+    fn new(path: &Path, cache: Cache, schema: u32) -> Self {
+        let store = Self {
+            path: path.to_owned(),
+            cache: cache.into(),
+            schema: schema.into(),
+            failure: watch::Sender::new(None),
+        };
+        store.with(|_| ());
+        store
+    }
+
+    /// Lets another process open the file. Nothing can be written until it is [opened again](Self::reopen).
     pub fn close(&self) {
-        *self
-            .database
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = None;
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.recover(&self.path);
+        cache.close();
     }
 
     /// After that, also if the other one was of another release.
     pub fn reopen(&self) -> Result<(), StoreError> {
-        self.open_file()?;
+        if self.with(Cache::resume_unsaved) {
+            return Ok(());
+        }
+        self.reload()?;
         match self.make_ours(UPGRADES, SCHEMA_READ, RELEASE) {
-            // The other one has just made a copy; no room for a second is no reason to end.
-            Err(StoreError::File { path, .. }) if path != self.path => Ok(()),
+            // The other one has just made a copy. A disk without room for more is no reason to end.
+            Err(StoreError::File { .. } | StoreError::Write { .. }) => Ok(()),
             outcome => outcome,
         }
     }
 
-    fn open_file(&self) -> Result<(), StoreError> {
-        *self
-            .database
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(create(&self.path)?);
+    fn reload(&self) -> Result<(), StoreError> {
+        let mut fresh = read(&self.path)?;
+        self.with(|cache| {
+            fresh.commits = cache.commits;
+            *cache = fresh;
+        });
         Ok(())
     }
 
-    fn with<T>(
-        &self,
-        work: impl FnOnce(&Database) -> Result<T, redb::Error>,
-    ) -> Result<T, redb::Error> {
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        work(database.as_ref().ok_or(redb::Error::DatabaseClosed)?)
+    /// Works on the cache, and reports if writes have begun or ceased to fail.
+    fn with<T>(&self, work: impl FnOnce(&mut Cache) -> T) -> T {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = work(&mut cache);
+        let failure = cache
+            .failure()
+            .map(|cause| format!("state {} cannot be written: {cause}", self.path.display()));
+        self.failure.send_if_modified(|known| {
+            match (&known, &failure) {
+                (None, Some(failure)) => {
+                    tracing::error!("{failure}; requests that need a write are refused")
+                }
+                (Some(_), None) => tracing::info!("the state can be written again"),
+                (None, None) | (Some(_), Some(_)) => {}
+            }
+            std::mem::replace(known, failure) != *known
+        });
+        result
+    }
+
+    /// Why the last write failed, until one succeeds.
+    pub fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.failure.subscribe()
+    }
+
+    /// Writes what an earlier write could not, if that is possible now.
+    pub fn recover(&self) {
+        self.with(|cache| cache.recover(&self.path));
+    }
+
+    /// Fails if some change is not durable.
+    pub fn ensure_saved(&self) -> Result<(), StoreError> {
+        self.recover();
+        let failure = self.with(|cache| cache.failure().map(str::to_owned));
+        failure.map_or(Ok(()), |cause| Err(self.not_written(cause)))
+    }
+
+    /// Fails also if the next write will probably fail.
+    pub fn ensure_writable(&self) -> Result<(), StoreError> {
+        self.ensure_saved()?;
+        let obstacle = self.path.parent().and_then(obstacle);
+        obstacle.map_or(Ok(()), |cause| Err(self.not_written(cause)))
     }
 
     /// Lays this state beside as that of peer `was`, and opens what was laid beside for peer `now`, or
@@ -335,39 +378,19 @@ impl Store {
 
     /// Reads a record.
     pub fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StoreError> {
-        let read = |database: &Database| -> Result<Option<Vec<u8>>, redb::Error> {
-            let transaction = database.begin_read()?;
-            let table = match transaction.open_table(RECORDS) {
-                Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
-                other => other?,
-            };
-            Ok(table.get(name)?.map(|value| value.value().to_vec()))
-        };
-        let Some(bytes) = self.with(read).map_err(|cause| self.unreadable(cause))? else {
-            return Ok(None);
-        };
-        self.value(name, &bytes).map(Some)
+        let bytes = self.with(|cache| cache.records.get(name).cloned());
+        bytes.map(|bytes| self.value(name, &bytes)).transpose()
     }
 
     /// The records whose names begin with `prefix`, as JSON, ascending by name.
     pub fn rows(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-        let read = |database: &Database| -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
-            let transaction = database.begin_read()?;
-            let table = match transaction.open_table(RECORDS) {
-                Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
-                other => other?,
-            };
-            let mut found = Vec::new();
-            for record in table.range(prefix..)? {
-                let (name, value) = record?;
-                if !name.value().starts_with(prefix) {
-                    break;
-                }
-                found.push((name.value().to_owned(), value.value().to_vec()));
-            }
-            Ok(found)
-        };
-        let found = self.with(read).map_err(|cause| self.unreadable(cause))?;
+        let found: Vec<_> = self.with(|cache| {
+            let from = cache.records.range(prefix.to_owned()..);
+            let found = from.take_while(|(name, _)| name.starts_with(prefix));
+            found
+                .map(|(name, bytes)| (name.clone(), bytes.clone()))
+                .collect()
+        });
         let parsed = found.into_iter().map(|(name, bytes)| {
             let value: serde_json::Value = self.value(&name, &bytes)?;
             Ok((name, value.to_string().into_bytes()))
@@ -382,52 +405,46 @@ impl Store {
         self.commit(&batch)
     }
 
+    /// Writes a record as [`Self::commit_eventually`] does.
+    pub fn put_eventually<T: Serialize>(&self, name: &str, value: &T) {
+        let mut batch = self.batch();
+        batch.put(name, value);
+        // The store has logged it.
+        let _ = self.commit_eventually(&batch);
+    }
+
     /// Nothing to be written yet.
     pub fn batch(&self) -> Batch {
         Batch {
             schema: self.schema.load(Ordering::Relaxed),
-            records: BTreeMap::new(),
+            records: Changes::new(),
         }
     }
 
-    /// Writes all records of a batch, in one transaction; they are durable when this returns. On an error none is,
-    /// and the file takes no more. A batch that changes nothing is not written.
+    /// Writes all records of a batch in one transaction. They are durable when this returns, and after an error nothing has
+    /// changed. A batch that changes nothing is not written.
     pub fn commit(&self, batch: &Batch) -> Result<(), StoreError> {
-        // If the file cannot be read, the write reports why.
-        if batch.records.is_empty()
-            || self
-                .with(|database| is_stored(database, batch))
-                .unwrap_or(false)
-        {
-            return Ok(());
-        }
-        self.transact(|transaction| write(transaction, batch))
+        let written = self.with(|cache| cache.write(&self.path, &batch.records));
+        written.map_err(|cause| self.not_written(cause))
+    }
+
+    /// As [`Self::commit`], but after an error the changes hold in memory, and are written as soon as that is possible.
+    pub fn commit_eventually(&self, batch: &Batch) -> Result<(), StoreError> {
+        let written = self.with(|cache| {
+            let written = cache.write(&self.path, &batch.records);
+            written.inspect_err(|_| cache.defer(&batch.records))
+        });
+        written.map_err(|cause| self.not_written(cause))
+    }
+
+    /// Whether everything in a batch is durable already.
+    pub fn has(&self, batch: &Batch) -> bool {
+        self.with(|cache| cache.has(&batch.records))
     }
 
     /// Transactions that became durable since the file was opened.
     pub fn commits(&self) -> u64 {
-        self.commits.load(Ordering::Relaxed)
-    }
-
-    fn transact(
-        &self,
-        work: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
-    ) -> Result<(), StoreError> {
-        let run = |database: &Database| -> Result<(), redb::Error> {
-            let mut transaction = database.begin_write()?;
-            // After a one-phase commit, redb takes a damaged page for an interrupted commit and silently opens the
-            // previous state. That would forget addresses that are in use.
-            transaction.set_two_phase_commit(true);
-            work(&transaction)?;
-            transaction.commit()?;
-            Ok(())
-        };
-        self.with(run).map_err(|cause| StoreError::Write {
-            path: self.path.clone(),
-            cause,
-        })?;
-        self.commits.fetch_add(1, Ordering::Relaxed);
-        Ok(())
+        self.with(|cache| cache.commits)
     }
 
     fn value<T: DeserializeOwned>(&self, name: &str, bytes: &[u8]) -> Result<T, StoreError> {
@@ -440,11 +457,9 @@ impl Store {
             })
     }
 
-    fn unreadable(&self, cause: redb::Error) -> StoreError {
-        StoreError::Read {
-            path: self.path.clone(),
-            cause,
-        }
+    fn not_written(&self, cause: String) -> StoreError {
+        let path = self.path.clone();
+        StoreError::Write { path, cause }
     }
 }
 
@@ -481,79 +496,16 @@ fn free(path: PathBuf) -> PathBuf {
     paths.find(|path| !path.exists()).unwrap_or(path)
 }
 
-/// Whether the database already has everything that a batch would write.
-fn is_stored(database: &Database, batch: &Batch) -> Result<bool, redb::Error> {
-    let table = database.begin_read()?.open_table(RECORDS)?;
-    for (name, value) in &batch.records {
-        let stored = table.get(name.as_str())?;
-        if stored.as_ref().map(redb::AccessGuard::value) != value.as_deref() {
-            return Ok(false);
+fn read(path: &Path) -> Result<Cache, StoreError> {
+    Cache::open(path).map_err(|cause| {
+        let path = path.to_owned();
+        if file::is_write_refused(&cause) {
+            let cause = cause.to_string();
+            StoreError::Write { path, cause }
+        } else {
+            StoreError::Open { path, cause }
         }
-    }
-    Ok(true)
-}
-
-fn write(transaction: &WriteTransaction, batch: &Batch) -> Result<(), redb::Error> {
-    let mut table = transaction.open_table(RECORDS)?;
-    for (name, value) in &batch.records {
-        match value {
-            Some(bytes) => table.insert(name.as_str(), bytes.as_slice())?,
-            None => table.remove(name.as_str())?,
-        };
-    }
-    Ok(())
-}
-
-/// Opens or creates the file, and reads all of it: later reads find nothing damaged.
-fn create(path: &Path) -> Result<Database, StoreError> {
-    let size = std::fs::metadata(path).map(|found| found.len()).ok();
-    let is_old = size.is_some();
-    let open = || -> Result<Database, redb::DatabaseError> {
-        // A new file gets its name only when it is complete, so this one has lost its contents.
-        if size == Some(0) {
-            return Err(redb::StorageError::Corrupted("the file is empty".to_owned()).into());
-        }
-        if !is_old {
-            // One that is killed in the making could never be opened.
-            let fresh = path.with_added_extension("new");
-            File::create(&fresh)?;
-            drop(Database::create(&fresh)?);
-            std::fs::rename(fresh, path)?;
-            File::open(path.with_file_name("."))?.sync_all()?;
-        }
-        let mut database = Database::create(path);
-        // A daemon that ends gives the directory back a moment before the file.
-        for _ in 0..ENDING_TRIES {
-            if !matches!(database, Err(redb::DatabaseError::DatabaseAlreadyOpen)) {
-                break;
-            }
-            std::thread::sleep(LOCK_PAUSE);
-            database = Database::create(path);
-        }
-        let mut database = database?;
-        if is_old {
-            database.check_integrity()?;
-        }
-        Ok(database)
-    };
-    let opened = without_panic(open).unwrap_or_else(|| {
-        let text = "a page is damaged".to_owned();
-        Err(redb::StorageError::Corrupted(text).into())
-    });
-    opened.map_err(|error| StoreError::Open {
-        path: path.to_owned(),
-        cause: error.into(),
     })
-}
-
-/// Does work whose library panics about damaged files; `None` if it did. Runs while the process
-/// starts, when nobody else has a panic to report.
-fn without_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
-    let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| ()));
-    let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-    std::panic::set_hook(hook);
-    done.ok()
 }
 
 #[cfg(test)]

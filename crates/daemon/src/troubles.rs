@@ -13,13 +13,9 @@ use names::Skew;
 use node::NodeStatus;
 use overlay::switch::Reason;
 use report::troubles::{Kind, line, listed};
-use rustix::fs::{StatVfsMountFlags, statvfs};
 use wire::quote::printable;
 
 use crate::clock::Calendar;
-
-/// Free blocks that a full file system may still tell of: ext4 keeps so many even from root.
-const BLOCKS_KEPT_MAX: u64 = 4096;
 
 /// A trouble as it is found: its kind, and what exactly is so.
 pub type Found = (Kind, String);
@@ -144,18 +140,7 @@ pub(crate) fn of_host(host::Trouble { thing, why, error }: host::Trouble) -> Fou
 
 /// Why the directory of state cannot be written, if its file system says so.
 pub fn of_state(directory: &Path) -> Option<Found> {
-    let system = statvfs(directory).ok()?;
-    let why = if system.f_flag.contains(StatVfsMountFlags::RDONLY) {
-        "read-only"
-    } else if system.f_blocks > 0 && system.f_bavail == 0 && system.f_bfree <= BLOCKS_KEPT_MAX {
-        "full"
-    } else if system.f_files > 0 && system.f_ffree == 0 {
-        "out of inodes"
-    } else {
-        return None;
-    };
-    let what = format!("the file system of {} is {why}", directory.display());
-    Some((Kind::StateNotWritable, what))
+    Some((Kind::StateNotWritable, crate::store::obstacle(directory)?))
 }
 
 /// Writes a trouble to the log, as `status` has it.

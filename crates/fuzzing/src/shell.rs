@@ -1,7 +1,6 @@
 //! A shell around a node that does nothing but hold the node to its contract.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -252,9 +251,7 @@ impl Shell {
     }
 
     fn drain(&mut self) {
-        let turn = self.node.take_turn();
-        let outputs = turn.durable(|_| Ok::<(), Infallible>(()));
-        let outputs = outputs.expect("nothing fails");
+        let outputs = self.node.end_turn(|_| Ok(()));
         let count = outputs.len();
         assert!(
             count <= OUTPUTS_MAX,

@@ -26,6 +26,7 @@ mod requests;
 mod store;
 mod strangers;
 mod takeback;
+mod unsaved;
 mod unsettled;
 mod waiting;
 
@@ -59,6 +60,7 @@ use holdings::Holdings;
 use objections::Objections;
 use reclaim::Victims;
 use store::{Foreign, Occupants, Saved, Store, damaged};
+use unsaved::Unpolled;
 use waiting::Queues;
 
 /// How often pending requests are tried again and dead containers looked at.
@@ -69,7 +71,7 @@ const TICK: Duration = Duration::from_secs(5);
 /// Neither advances time nor touches the network on its own. Call any `handle_*`, then take
 /// everything from `poll_output` **in order** and carry it out, then wait until `poll_timeout` at
 /// most and call `handle_timeout`. An `IpamOutput::Persist` must be durable before what comes
-/// behind it is done.
+/// behind it is done; if it cannot be, see [`Self::handle_write_failure`].
 #[derive(Debug)]
 pub struct Ipam {
     config: IpamConfig,
@@ -128,6 +130,9 @@ struct Event {
     is_leaving: bool,
     /// Another machine that claims our name, while there is one.
     namesake: Option<Namesake>,
+    /// Why rows cannot be written, while that is so.
+    write_failure: Option<String>,
+    unpolled: Unpolled,
 }
 
 impl Ipam {
@@ -389,7 +394,11 @@ impl Ipam {
 
     /// The next thing to do.
     pub fn poll_output(&mut self) -> Option<IpamOutput> {
-        self.event.outputs.pop_front()
+        let output = self.event.outputs.pop_front();
+        if self.event.outputs.is_empty() {
+            self.event.unpolled = Unpolled::default();
+        }
+        output
     }
 
     /// What an identifier holds.
@@ -461,6 +470,10 @@ impl Ipam {
     /// Every 5 s while something waits or somebody is dead.
     fn tick(&mut self, now: Instant) {
         self.bury_dead(now);
+        // The rest counts rounds in which peers were asked, and no question can be sent.
+        if self.is_unsaved() {
+            return;
+        }
         self.recover_displaced(now);
         for claim in &mut self.queues.claims {
             claim.what.asked = None;
@@ -496,7 +509,10 @@ impl Ipam {
         if !changes.is_empty() {
             self.event.outputs.push_back(IpamOutput::Persist(changes));
         }
-        let effects = std::mem::take(&mut self.event.effects);
+        let mut effects = std::mem::take(&mut self.event.effects);
+        if self.is_unsaved() {
+            effects.retain(unsaved::is_local);
+        }
         self.event.outputs.extend(effects);
         if !self.needs_tick() {
             self.event.next_tick = None;

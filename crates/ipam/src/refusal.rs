@@ -26,6 +26,9 @@ pub enum Refusal {
     /// Another live machine has our name.
     #[error("{0}")]
     NameTaken(Namesake),
+    /// The request needs a write, and the state cannot be written for this reason.
+    #[error("{0}")]
+    NotSaved(String),
     /// The subnet has nothing in common with what is managed.
     #[error("range {subnet} out of bounds: {universe}")]
     OutOfRange {
@@ -259,6 +262,7 @@ impl Refusal {
             Self::Cancelled => "cancelled",
             Self::Disabled => "disabled",
             Self::NameTaken(_) | Self::NoRing(NoRing::NameTaken(_)) => "name-taken",
+            Self::NotSaved(_) => "state-not-writable",
             Self::OutOfRange { .. } => "out-of-range",
             Self::InUse { .. } => "in-use",
             Self::OwnedHere { .. } => "owned-here",
@@ -297,6 +301,7 @@ impl Refusal {
             Self::Cancelled
             | Self::Disabled
             | Self::NameTaken(_)
+            | Self::NotSaved(_)
             | Self::OutOfRange { .. }
             | Self::InUse { .. }
             | Self::OwnedHere { .. }

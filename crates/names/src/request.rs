@@ -35,6 +35,9 @@ pub enum Refusal {
     /// There is no registry.
     #[error("names are disabled (--no-dns)")]
     Disabled,
+    /// The name must be stored, and the state cannot be written for this reason.
+    #[error("{0}")]
+    NotSaved(String),
     /// It is in no domain of ours. Users are not troubled with that.
     #[error("{hostname} is not in the domain {domain}")]
     OutsideDomain {

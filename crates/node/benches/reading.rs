@@ -6,7 +6,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a bench that cannot go on may panic")]
 
-use std::convert::Infallible;
 use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -112,8 +111,7 @@ impl Bench {
     /// Forgets what the node says, but for whom it dials.
     fn drain(&mut self) -> Vec<LinkId> {
         let mut dialled = Vec::new();
-        let turn = self.node.take_turn();
-        for output in turn.durable(|_| Ok::<_, Infallible>(())).unwrap() {
+        for output in self.node.end_turn(|_| Ok(())) {
             if let Output::Dial { link, .. } = output {
                 dialled.push(link);
             }

@@ -30,6 +30,10 @@ pub(crate) struct Allocation {
     targets_stale: bool,
     /// What it was told about another machine with our name.
     namesake: Option<Namesake>,
+    /// Whether it has rows in the turn. Its other outputs and its state wait for the result of that write.
+    awaits_write: bool,
+    /// The channels whose state the mesh waits for.
+    states_wanted: Vec<AllocationChannel>,
 }
 
 impl Allocation {
@@ -45,6 +49,8 @@ impl Allocation {
             peers_stale: true,
             targets_stale: true,
             namesake: None,
+            awaits_write: false,
+            states_wanted: Vec::new(),
         }
     }
 
@@ -167,11 +173,15 @@ impl Allocation {
             self.peers_stale = true;
             self.tell(mesh, now);
         }
-        // Of the ring our own, merged state goes on; of the rest what came.
+        // A ring is relayed as our merged state, if that is durable. Anything else is relayed as it came.
         let content = match channel {
             AllocationChannel::Ring => {
                 self.ipam.handle_gossip(delivery, payload, now);
-                GossipContent::State
+                if self.ipam.is_unsaved() {
+                    GossipContent::Payload(payload.to_vec())
+                } else {
+                    GossipContent::State
+                }
             }
             AllocationChannel::Weft => {
                 self.ipam.handle_weft(from, payload, now);
@@ -183,18 +193,56 @@ impl Allocation {
         }
     }
 
-    /// All there is to say on one of our channels.
-    pub(crate) fn state(&self, channel: AllocationChannel) -> Option<Vec<u8>> {
-        match channel {
-            AllocationChannel::Ring => self.ipam.gossip_state(),
-            AllocationChannel::Weft => Some(self.ipam.weft_state()),
+    /// The mesh wants the state of one of our channels. It gets it once that is durable.
+    pub(crate) fn want_state(&mut self, channel: AllocationChannel) {
+        if !self.states_wanted.contains(&channel) {
+            self.states_wanted.push(channel);
         }
+    }
+
+    /// Returns whether the mesh waited for a state.
+    fn provide_state(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
+        let Some(channel) = self.states_wanted.pop() else {
+            return false;
+        };
+        let state = match channel {
+            AllocationChannel::Ring => self.ipam.gossip_state(),
+            AllocationChannel::Weft => (!self.ipam.is_unsaved()).then(|| self.ipam.weft_state()),
+        };
+        mesh.provide_channel_state(channel.name(), state, now);
+        true
+    }
+
+    pub(crate) const fn awaits_write(&self) -> bool {
+        self.awaits_write
+    }
+
+    /// The rows that came after those in the turn.
+    pub(crate) fn take_rows(&mut self) -> Option<Record> {
+        let rows = self.ipam.take_rows();
+        (!rows.is_empty()).then_some(Record::Rows(rows))
+    }
+
+    /// The shell has tried to write all rows.
+    pub(crate) fn handle_written(&mut self, result: Result<(), String>, now: Instant) {
+        self.awaits_write = false;
+        if let Err(reason) = result {
+            self.ipam.handle_write_failure(&reason, now);
+        }
+    }
+
+    /// The shell has written the rows that it could not write before.
+    pub(crate) fn handle_saved(&mut self, now: Instant) {
+        self.ipam.handle_rows_saved(now);
     }
 
     /// Passes one thing on that the allocator says; whether there was any.
     pub(crate) fn follow(&mut self, mesh: &mut Mesh, turn: &mut Turn, now: Instant) -> bool {
-        let Some(output) = self.ipam.poll_output() else {
+        if self.awaits_write {
             return false;
+        }
+        let Some(output) = self.ipam.poll_output() else {
+            return self.provide_state(mesh, now);
         };
         let us = mesh.name();
         let (ring, weft) = (
@@ -202,7 +250,10 @@ impl Allocation {
             AllocationChannel::Weft.name(),
         );
         match output {
-            IpamOutput::Persist(writes) => turn.keep(Record::Rows(writes)),
+            IpamOutput::Persist(writes) => {
+                turn.keep(Record::Rows(writes));
+                self.awaits_write = true;
+            }
             IpamOutput::Unicast { to, payload } => {
                 if let Err(error) = mesh.gossip_unicast(ring, to, payload, now) {
                     debug!(%to, %error, "message about addresses not sent");

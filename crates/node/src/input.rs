@@ -80,6 +80,8 @@ pub enum Input {
     },
     /// The time of day since 1970: it was set, or it left the course it had at the start of the node.
     Clock(Duration),
+    /// All records that could not be written are durable now.
+    Saved,
     /// Whoever gave the command of this number is gone: what still waits is replied to at once.
     Cancelled(RequestId),
 }

@@ -5,6 +5,7 @@
 
 mod handover;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -87,8 +88,8 @@ impl Config {
 /// # Contract
 ///
 /// Call [`Self::handle_input`] for each thing that happened and [`Self::handle_timeout`] when
-/// [`Self::poll_timeout`] is due. After each call, or after several, take the [`Turn`], make its
-/// records durable, and do the outputs it gives out for that **in order**, each one finished before the
+/// [`Self::poll_timeout`] is due. After each call, or after several, call [`Self::end_turn`], which has the
+/// records made durable, and do the outputs that it returns **in order**, each one finished before the
 /// next is begun where that can be seen from outside:
 ///
 /// - a `Program` is what the data plane forwards by before a `Probe` or `Send` behind it is done; at most one
@@ -205,6 +206,11 @@ impl Node {
                     names.handle_clock(unix_time, now);
                 }
             }
+            Input::Saved => {
+                if let Some(allocation) = &mut self.allocation {
+                    allocation.handle_saved(now);
+                }
+            }
             Input::Cancelled(id) => {
                 if let Some(allocation) = &mut self.allocation {
                     allocation.cancel(id, now);
@@ -246,12 +252,32 @@ impl Node {
         timeouts.into_iter().flatten().min()
     }
 
-    /// What is to be done by now.
-    pub fn take_turn(&mut self) -> Turn {
-        std::mem::take(&mut self.turn)
+    /// Has `write` make the records durable, all or none, and returns what is to be done then.
+    ///
+    /// If `write` returns why it cannot, the shell keeps those records and all later ones, and gives [`Input::Saved`] once it has
+    /// written them. Until then address allocation refuses requests with that reason and sends nothing. Everything else goes on.
+    #[must_use = "what is not done is lost"]
+    pub fn end_turn(
+        &mut self,
+        mut write: impl FnMut(Vec<Record>) -> Result<(), String>,
+    ) -> VecDeque<Output> {
+        // What the allocator held back for its rows may lead to more rows, but only if a message cannot be sent or a write fails.
+        while !self.turn.records.is_empty() {
+            let mut records = std::mem::take(&mut self.turn.records);
+            let allocation = self.allocation.as_mut().filter(|it| it.awaits_write());
+            let Some(allocation) = allocation else {
+                // No output depends on these. The shell tells whoever asked.
+                let _ = write(records);
+                continue;
+            };
+            records.extend(allocation.take_rows());
+            allocation.handle_written(write(records), self.now);
+            self.settle();
+        }
+        std::mem::take(&mut self.turn.outputs)
     }
 
-    /// The same, to be looked at.
+    /// What has come together for the end of this turn.
     pub fn turn(&self) -> &Turn {
         &self.turn
     }
@@ -500,17 +526,17 @@ impl Node {
     /// So does the question for its state.
     fn provide_state(&mut self, channel: &str) {
         let (mesh, now) = (&mut self.mesh, self.now);
-        let state = match (Owner::of(channel), &mut self.names) {
-            (Some(Owner::Names(channel)), Some(names)) => {
-                return names.provide_state(mesh, channel, now);
+        match (Owner::of(channel), &mut self.names, &mut self.allocation) {
+            (Some(Owner::Names(channel)), Some(names), _) => {
+                names.provide_state(mesh, channel, now)
             }
-            (Some(Owner::Allocation(channel)), _) => {
-                let allocation = self.allocation.as_ref();
-                allocation.and_then(|allocation| allocation.state(channel))
+            (Some(Owner::Allocation(channel)), _, Some(allocation)) => {
+                allocation.want_state(channel)
             }
-            (Some(Owner::Names(_)) | None, _) => None,
-        };
-        mesh.provide_channel_state(channel, state, now);
+            (Some(Owner::Names(_) | Owner::Allocation(_)) | None, ..) => {
+                mesh.provide_channel_state(channel, None, now)
+            }
+        }
     }
 }
 

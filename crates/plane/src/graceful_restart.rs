@@ -190,7 +190,7 @@ impl GracefulRestart {
             let neighbour = current
                 .neighbours
                 .get(&ip)
-                .or(gone.get(&ip).map(|(peer, _)| peer));
+                .or_else(|| gone.get(&ip).map(|(peer, _)| peer));
             let is_usable = neighbour == Some(&peer) && !self.is_refused(ip, peer);
             let is_allowed = self.is_tunnel(ip) || !self.refused.contains_key(destination);
             let is_current = next_hop_of(current, destination) == Some(ip);

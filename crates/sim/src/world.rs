@@ -492,11 +492,16 @@ impl World {
         let mut done = 0;
         // What is done may make the node say more.
         while let Some(node) = self.hosts[site].node.as_mut() {
-            let turn = node.take_turn();
-            if turn.is_empty() {
+            if node.turn().is_empty() {
                 return Ok(());
             }
-            for output in turn.durable(|records| self.keep(site, records))? {
+            let mut records = Vec::new();
+            let outputs = node.end_turn(|more| {
+                records.extend(more);
+                Ok(())
+            });
+            self.keep(site, records);
+            for output in outputs {
                 done += 1;
                 if done > limit {
                     return Err(format!(
@@ -510,7 +515,7 @@ impl World {
     }
 
     /// Makes durable what a node wants kept.
-    fn keep(&mut self, site: usize, records: Vec<Record>) -> Result<(), Violation> {
+    fn keep(&mut self, site: usize, records: Vec<Record>) {
         let host = &mut self.hosts[site];
         for record in records {
             match record {
@@ -520,7 +525,6 @@ impl World {
                 Record::Name { .. } => {}
             }
         }
-        Ok(())
     }
 
     fn output(&mut self, site: usize, output: Output) -> Result<(), Violation> {

@@ -15,7 +15,7 @@ use super::addresses::{AddressError, Allocator};
 use super::plug::{self, Ports};
 use crate::docker::Docker;
 use crate::host::{HostError, HostHandle};
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 use crate::task::{self, Task, Tasks};
 use crate::{advice, clock};
 
@@ -73,7 +73,7 @@ impl Present {
         let found = task::aside(move || ports.attachments()).await?;
         let found = self.label(found, &old).await;
         if !old.is_empty() {
-            forget_old(store).map_err(HostError::from)?;
+            store.put_eventually(OLD_LABELS, &BTreeMap::<String, OldLabel>::new());
         }
         let held = self.held().await?;
         let idents = found.iter().map(|(_, label)| label.ident().to_owned());
@@ -263,10 +263,6 @@ fn in_use_by(label: &Label, cidrs: Vec<Ipv4Cidr>) -> impl Iterator<Item = InUse>
         cidr,
         is_container: true,
     })
-}
-
-fn forget_old(store: &Store) -> Result<(), StoreError> {
-    store.put(OLD_LABELS, &BTreeMap::<String, OldLabel>::new())
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use mesh::status::{TargetState, TargetStatus};
 use names::{Add, Hostname};
 use node::{Addresses, Connect, Forget};
 use overlay::sleeve::lane::{SleeveEvent, SpecialKind};
-use overlay::table::ForwardingTable;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -121,10 +120,6 @@ async fn targets(handle: &Handle) -> Vec<TargetStatus> {
     snapshot.status(clock::now()).mesh.targets
 }
 
-fn record(text: &str) -> Record {
-    Record::DirectPeers(vec![text.to_owned()])
-}
-
 fn send(link: LinkId) -> Output {
     Output::Send {
         link,
@@ -140,45 +135,52 @@ fn heartbeat() -> PlaneEvent {
     PlaneEvent::Tunnel(heartbeat.on(LinkId::outbound(1)))
 }
 
+fn given_name(hostname: &str) -> Add {
+    Add {
+        hostname: Hostname::parse(hostname).expect("a name"),
+        container: given_names::EXTERN.to_owned(),
+        address: [10, 32, 0, 9].into(),
+        is_given: true,
+    }
+}
+
 #[tokio::test]
-async fn record_is_durable_before_what_was_said_with_it_is_done() {
-    let (mut stage, link, _far) = Stage::with_link(1).await;
-    let table = Arc::new(ForwardingTable::default());
-    let outputs = vec![Output::Program(table), send(link)];
-    let turn = Turn::new(vec![record("peer")], outputs);
-    stage.driver.carry_out_turn(turn).expect("a good disk");
-    let deeds = stage.journal.take();
-    assert_eq!(deeds.first(), Some(&Deed::Durable), "{deeds:?}");
-    assert_eq!(deeds.last(), Some(&Deed::Program(Vec::new())), "{deeds:?}");
-    assert!(
-        !stage.driver.links.written(link, 0),
-        "the message is queued"
-    );
+async fn a_name_that_is_refused_does_not_stay_stored() {
+    let mut stage = Stage::new(1, &Air::default());
+    for (hostname, is_accepted) in [("a.weave.local", true), ("a.example.org", false)] {
+        let added = drive(&mut stage.driver, stage.handle.ask(given_name(hostname))).await;
+        assert_eq!(added.expect("an answer").is_ok(), is_accepted);
+        assert_eq!(stage.driver.store.rows("name/").expect("rows").len(), 1);
+    }
 }
 
 /// So who is refused learns by whom.
 #[tokio::test]
 async fn what_is_sent_before_a_link_is_closed_arrives() {
     let (mut stage, link, mut far) = Stage::with_link(1).await;
-    let turn = Turn::new(Vec::new(), vec![send(link), Output::Close { link }]);
-    stage.driver.carry_out_turn(turn).expect("a good disk");
+    stage
+        .driver
+        .carry_out_all(vec![send(link), Output::Close { link }]);
     let mut heard = Vec::new();
     far.read_to_end(&mut heard).await.expect("an end");
     assert_eq!(heard, b"promise");
 }
 
 #[tokio::test]
-async fn nothing_is_done_when_a_record_does_not_become_durable() {
-    let (mut stage, link, _far) = Stage::with_link(1).await;
+async fn a_name_that_cannot_be_stored_is_not_registered() {
+    let mut stage = Stage::new(1, &Air::default());
     stage.disk_is_full.store(true, Ordering::Relaxed);
-    let table = Arc::new(ForwardingTable::default());
-    let outputs = vec![send(link), Output::Program(table)];
-    let turn = Turn::new(vec![record("peer")], outputs);
-    let error = stage.driver.carry_out_turn(turn);
-    let error = error.expect_err("a full disk");
-    assert!(error.to_string().contains("cannot be written"), "{error}");
-    assert!(stage.driver.links.written(link, 0), "a message is queued");
-    assert_eq!(stage.journal.take(), []);
+    let added = drive(
+        &mut stage.driver,
+        stage.handle.ask(given_name("a.weave.local")),
+    )
+    .await;
+    let refusal = added.expect("an answer").expect_err("a full disk");
+    assert!(
+        refusal.to_string().contains("cannot be written"),
+        "{refusal}"
+    );
+    assert!(stage.names.try_recv().is_err());
 }
 
 #[tokio::test]
@@ -260,9 +262,8 @@ async fn link_whose_queue_is_full_ends_and_the_node_hears_why() {
     let _far = drive(&mut stage.driver, greeted).await;
     let link = LinkId::outbound(0);
     assert!(stage.driver.links.contains(link));
-    let turn = Turn::new(Vec::new(), (0..2000).map(|_| send(link)).collect());
-    stage.driver.carry_out_turn(turn).expect("a good disk");
-    stage.driver.carry_out().expect("a good disk");
+    stage.driver.carry_out_all((0..2000).map(|_| send(link)));
+    stage.driver.carry_out();
     assert!(!stage.driver.links.contains(link));
     let targets = drive(&mut stage.driver, targets(&handle)).await;
     let [target] = &targets[..] else {

@@ -96,6 +96,7 @@ impl App {
 /// find the allocator's word for it in a header, as the text is the original's.
 fn refusal(error: &AddressError, action: &str) -> Response {
     let response = match error {
+        AddressError::Refused(ipam::Refusal::NotSaved(_)) => failure(503, error),
         AddressError::Refused(refusal) if !refusal.is_passing() => {
             failure(400, &format!("{action}{error}"))
         }
@@ -313,6 +314,9 @@ async fn delete_all(State(app): Shared, Path(ident): Path<String>) -> Response {
 async fn leave(State(app): Shared) -> Response {
     match app.attachments.ask(Leave).await {
         Ok(()) | Err(AddressError::NotEnabled) => {}
+        Err(error @ AddressError::Refused(ipam::Refusal::NotSaved(_))) => {
+            return refusal(&error, "");
+        }
         Err(error) => tracing::warn!(%error, "addresses not handed over"),
     }
     StatusCode::NO_CONTENT.into_response()

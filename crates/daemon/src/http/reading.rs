@@ -93,6 +93,8 @@ pub(super) struct Reading {
     /// Version of this program.
     version: String,
     station: Station,
+    /// Why the last write to the state failed.
+    store_failure: tokio::sync::watch::Receiver<Option<String>>,
     started: Instant,
     /// What was wrong at the last look.
     troubles: Known,
@@ -133,6 +135,7 @@ impl Reading {
         plane: Arc<Plane>,
         services: Services,
         station: Station,
+        store_failure: tokio::sync::watch::Receiver<Option<String>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             driver,
@@ -142,6 +145,7 @@ impl Reading {
             ready: AtomicBool::new(false),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             station,
+            store_failure,
             started: clock::now(),
             troubles: Known::default(),
             turns: Arc::new(Semaphore::new(READERS_MAX)),
@@ -259,7 +263,9 @@ impl Reading {
         );
         let stray = self.station.stray_characters.iter();
         found.extend(stray.map(|what| (Kind::PassphraseSuspect, format!("the passphrase {what}"))));
-        found.extend(troubles::of_state(&self.station.state_dir));
+        let failure = self.store_failure.borrow().clone();
+        let failure = failure.map(|what| (Kind::StateNotWritable, what));
+        found.extend(troubles::of_state(&self.station.state_dir).or(failure));
         found
     }
 

@@ -54,6 +54,13 @@ impl Refusal {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
+    /// The state cannot be written.
+    pub(crate) fn not_saved(reason: String) -> Self {
+        let mut refusal = Self::new(StatusCode::SERVICE_UNAVAILABLE, reason);
+        refusal.1.code = Some(report::troubles::Kind::StateNotWritable.id().to_owned());
+        refusal
+    }
+
     /// There is no name service.
     pub(crate) fn no_names() -> Self {
         Self::new(StatusCode::NOT_FOUND, "names are disabled (--no-dns)")
@@ -93,6 +100,9 @@ impl From<AddressError> for Refusal {
         let code = error.code();
         let mut refusal = match error {
             AddressError::Host(error) => error.into(),
+            AddressError::Refused(ipam::Refusal::NotSaved(_)) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
+            }
             AddressError::Refused(refusal) if !refusal.is_passing() => {
                 Self::new(StatusCode::BAD_REQUEST, text)
             }

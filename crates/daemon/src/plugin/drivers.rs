@@ -131,9 +131,7 @@ impl Plugin {
     fn change_networks(&self, change: impl FnOnce(&mut BTreeMap<String, bool>) -> Option<bool>) {
         let mut networks = self.networks();
         change(&mut networks);
-        if let Err(error) = self.store.put(NETWORKS, &*networks) {
-            tracing::warn!(%error, "after a restart the engine is asked about its networks");
-        }
+        self.store.put_eventually(NETWORKS, &*networks);
     }
 
     /// Whether multicast leaves by a network; the engine remembers it for those of earlier days.

@@ -44,7 +44,7 @@ pub(super) async fn connect(
 ) -> anyhow::Result<Task> {
     // A new node stores its list only when that changes, and it begins with an empty one.
     if peers.is_empty() {
-        store.put(DIRECT_PEERS, &[""; 0])?;
+        store.put_eventually(DIRECT_PEERS, &[""; 0]);
     }
     Ok(resolve::connect(peers, handle, tasks).await?)
 }
@@ -53,7 +53,8 @@ pub(super) async fn connect(
 pub(super) fn remember_configured(mesh: &MeshOptions, store: &Store) -> Result<(), StoreError> {
     // With `--resume` no peers can be configured, and none count as removed.
     let kept = configured(store)?.filter(|_| mesh.resume);
-    store.put(CONFIGURED_PEERS, kept.as_ref().unwrap_or(&mesh.peers))
+    store.put_eventually(CONFIGURED_PEERS, kept.as_ref().unwrap_or(&mesh.peers));
+    Ok(())
 }
 
 fn configured(store: &Store) -> Result<Option<Vec<String>>, StoreError> {

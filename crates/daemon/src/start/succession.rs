@@ -93,7 +93,7 @@ pub(super) async fn begin(
 
     let (plane, client) = take_place(&channel, successor, &table)?;
     succession.client = client;
-    lock.sign().context("signing the lock")?;
+    lock.sign();
     host_side.keep_ports(ports_of(&plane))?;
     let plane = host_plane(plane, events, config);
     let side = HostSide {

@@ -1,9 +1,9 @@
 //! The lock file that keeps a second process out of a directory, and names the process that holds it.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,14 +40,15 @@ impl Lock {
             path: path.clone(),
             cause,
         };
-        let mut file = OpenOptions::new()
+        let opened = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
             .mode(0o600)
-            .open(&path)
-            .map_err(failed)?;
+            .open(&path);
+        // On a read-only file system the file of an earlier start can still be locked.
+        let mut file = opened.or_else(|error| File::open(&path).map_err(|_| failed(error)))?;
         if !try_lock(&file) {
             let mut pid = String::new();
             let _ = file.read_to_string(&mut pid);
@@ -58,16 +59,22 @@ impl Lock {
             });
         }
         let lock = Self { file };
-        lock.sign().map_err(failed)?;
+        lock.sign();
         Ok(lock)
     }
 
-    /// Has it name this process as its holder.
-    pub fn sign(&self) -> io::Result<()> {
+    /// Writes the number of this process into the file, if that is possible.
+    pub fn sign(&self) {
         // Whoever reads meanwhile finds one whole number or the other.
-        let line = format!("{:<10}\n", std::process::id());
-        self.file.write_all_at(line.as_bytes(), 0)?;
-        self.file.set_len(line.len() as u64)
+        let line = format!(
+            "{:<10}
+",
+            std::process::id()
+        );
+        let written = self.file.write_all_at(line.as_bytes(), 0);
+        if let Err(error) = written.and_then(|()| self.file.set_len(line.len() as u64)) {
+            tracing::debug!(%error, "the lock file does not name its holder");
+        }
     }
 
     /// The process that holds a directory, if any does. Waits for one that is ending: the kernel gives
@@ -102,7 +109,7 @@ impl From<OwnedFd> for Lock {
     }
 }
 
-/// The process that a held lock names.
+/// The process that holds a lock. The file names it, unless that process could not write.
 fn lock_holder(path: &Path) -> Option<u32> {
     let mut file = File::open(path).ok()?;
     if flock(&file, FlockOperation::NonBlockingLockShared).is_ok() {
@@ -110,7 +117,38 @@ fn lock_holder(path: &Path) -> Option<u32> {
     }
     let mut pid = String::new();
     file.read_to_string(&mut pid).ok()?;
-    pid.trim().parse().ok()
+    let (named, lock) = (pid.trim().parse().ok(), file.metadata().ok()?);
+    // A process that hides its descriptors is believed.
+    if named.is_some_and(|pid| {
+        holds(pid, &lock).unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    }) {
+        return named;
+    }
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let mut others = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    others
+        .find(|pid| *pid != std::process::id() && holds(*pid, &lock).unwrap_or(false))
+        .or(named)
+}
+
+/// Whether a process has a descriptor with an exclusive lock on this file.
+fn holds(pid: u32, lock: &Metadata) -> io::Result<bool> {
+    // Unlike following a link in `fd`, reading `fdinfo` cannot hang on a network file system.
+    let inode = format!(":{} ", lock.ino());
+    let is_lock =
+        |line: &str| line.starts_with("lock:") && line.contains(" WRITE ") && line.contains(&inode);
+    for entry in std::fs::read_dir(format!("/proc/{pid}/fdinfo"))?.flatten() {
+        let text = match std::fs::read_to_string(entry.path()) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
+            other => other.unwrap_or_default(),
+        };
+        let file =
+            || std::fs::metadata(Path::new(&format!("/proc/{pid}/fd")).join(entry.file_name()));
+        if text.lines().any(is_lock) && file()?.dev() == lock.dev() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a process is gone, or has given its memory back already.

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use super::lock::LOCK_NAME;
+use super::lock::{LOCK_NAME, LOCK_PAUSE};
 use super::*;
 use crate::scratch::Scratch;
 
@@ -141,13 +141,10 @@ fn damage_anywhere_in_the_file_is_an_error_or_harms_no_record() {
 
 #[test]
 fn older_state_is_upgraded_and_a_copy_kept() {
-    fn rename(transaction: &WriteTransaction) -> Result<(), redb::Error> {
-        let mut table = transaction.open_table(RECORDS)?;
-        let old = table.remove("old")?.map(|value| value.value().to_vec());
-        if let Some(bytes) = old {
-            table.insert("new", bytes.as_slice())?;
+    fn rename(records: &mut Records) {
+        if let Some(bytes) = records.remove("old") {
+            records.insert("new".to_owned(), bytes);
         }
-        Ok(())
     }
     let directory = Scratch::new("older");
     let store = Store::open(directory.path()).expect("open");
@@ -172,7 +169,7 @@ fn older_state_is_upgraded_and_a_copy_kept() {
 fn one_step_back_works_two_are_refused_by_name_and_no_backup_comes_back_by_itself() {
     let directory = Scratch::new("releases");
     let open = |release: u32| {
-        let upgrades: &[Upgrade] = if release == 3 { &[|_| Ok(())] } else { &[] };
+        let upgrades: &[Upgrade] = if release == 3 { &[|_| ()] } else { &[] };
         Store::open_with(
             directory.path(),
             upgrades,

@@ -12,11 +12,16 @@ use super::holdings::keeper;
 use super::ranges::Said;
 use super::waiting::Allocation;
 use crate::address::overlaps_any;
-use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal};
+use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal, Ticket};
 
 impl Ipam {
     /// Gives out an address, or asks for space and returns nothing.
-    pub(super) fn try_allocate(&mut self, what: &Allocation, now: Instant) -> Option<Outcome> {
+    pub(super) fn try_allocate(
+        &mut self,
+        what: &Allocation,
+        ticket: Option<Ticket>,
+        now: Instant,
+    ) -> Option<Outcome> {
         if self.event.is_leaving {
             return Some(Err(Refusal::Cancelled));
         }
@@ -32,6 +37,9 @@ impl Ipam {
             let subnet = what.subnet;
             return Some(Err(Refusal::OutOfRange { subnet, universe }));
         }
+        if let Some(refusal) = self.write_refusal() {
+            return Some(Err(refusal));
+        }
         self.establish();
         if self.ring.is_empty() {
             return None;
@@ -42,8 +50,7 @@ impl Ipam {
             if !self.disputes.unknown.is_empty() {
                 debug!(%cidr, "using new space while the old is held");
             }
-            let ident = keeper(&what.ident, cidr.address());
-            self.record(&ident, cidr, what.is_container);
+            self.assign(ticket, &what.ident, cidr, what.is_container);
             return Some(Ok(Answer::Address(cidr)));
         }
         // Where our ring is frozen it may say that more is free than is.
@@ -69,6 +76,20 @@ impl Ipam {
         // A container keeps the address it uses while its new owner is asked for it; one that is
         // known to clash is given another.
         self.displaced.settle(&what.ident, range)
+    }
+
+    /// Records an address that a request has just got.
+    pub(super) fn assign(
+        &mut self,
+        ticket: Option<Ticket>,
+        ident: &str,
+        cidr: Ipv4Cidr,
+        is_container: bool,
+    ) {
+        let ident = keeper(ident, cidr.address());
+        self.record(&ident, cidr, is_container);
+        let assigned = ticket.map(|ticket| (ticket, ident, cidr.address()));
+        self.event.unpolled.assigned.extend(assigned);
     }
 
     /// Notes that an address, taken from the space if it is in the universe, has a holder.
@@ -99,7 +120,7 @@ impl Ipam {
             .iter()
             .find(known)
             .or_else(|| donors.iter().find(fresh));
-        let Some(&donor) = fresh.or(donors.first()) else {
+        let Some(&donor) = fresh.or_else(|| donors.first()) else {
             return;
         };
         if self.asks_for_ring(donor, range, now) {

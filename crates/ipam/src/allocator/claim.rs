@@ -6,11 +6,10 @@ use wire::ipam::Unicast;
 use wire::{Ipv4Cidr, PeerName, Range};
 
 use super::Ipam;
-use super::holdings::keeper;
 use super::ranges::Said;
 use super::waiting::Claim;
 use crate::refusal::Stance;
-use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal};
+use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal, Ticket};
 
 /// How often the owner of an address may be out of reach before a claim fails. It is asked once
 /// per tick.
@@ -18,7 +17,12 @@ const FAILURES_MAX: u32 = 5;
 
 impl Ipam {
     /// Takes the address, or asks its owner for it and returns nothing.
-    pub(super) fn try_claim(&mut self, claim: &mut Claim, now: Instant) -> Option<Outcome> {
+    pub(super) fn try_claim(
+        &mut self,
+        claim: &mut Claim,
+        ticket: Option<Ticket>,
+        now: Instant,
+    ) -> Option<Outcome> {
         if self.event.is_leaving {
             return Some(Err(Refusal::Cancelled));
         }
@@ -32,10 +36,12 @@ impl Ipam {
             let refusal = Refusal::NameTaken(namesake.clone());
             return (!claim.is_recovery).then_some(Err(refusal));
         }
+        if let Some(refusal) = self.write_refusal() {
+            return (!claim.is_recovery).then_some(Err(refusal));
+        }
         if !is_inside {
-            let ident = keeper(&claim.ident, cidr.address());
-            self.record(&ident, cidr, claim.is_container);
-            tracing::debug!(%cidr, %ident, "address claimed that is not in our range");
+            self.assign(ticket, &claim.ident, cidr, claim.is_container);
+            tracing::debug!(%cidr, ident = %claim.ident, "address claimed that is not in our range");
             return Some(Ok(Answer::Done));
         }
         if let Some(user) = self.displaced.user(cidr.address())
@@ -55,8 +61,7 @@ impl Ipam {
             // Ours, not in use and yet not to be had: it is disputed, which ends.
             return None;
         }
-        let ident = keeper(&claim.ident, cidr.address());
-        self.record(&ident, cidr, claim.is_container);
+        self.assign(ticket, &claim.ident, cidr, claim.is_container);
         Some(Ok(Answer::Done))
     }
 

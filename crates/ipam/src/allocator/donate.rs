@@ -45,6 +45,9 @@ impl Ipam {
         if self.event.namesake.is_some() {
             return debug!(%to, "nothing is given away under a contested name");
         }
+        if self.is_unsaved() {
+            return debug!(%to, "nothing is donated while the state cannot be written");
+        }
         if self.disputes.refused().contains_key(&to) {
             debug!(%to, "its ring is another: it would not hear of what we gave it");
             return ranges.iter().for_each(|range| self.deny(to, *range));

@@ -27,9 +27,9 @@ const YIELDS_MAX: usize = 8;
 
 impl Ipam {
     /// What we say periodically and in broadcasts on [`crate::CHANNEL`]. Take all outputs first:
-    /// it tells only what is durable by then.
+    /// it tells only what is durable by then, and nothing while rows cannot be written.
     pub fn gossip_state(&self) -> Option<Vec<u8>> {
-        Some(encode_state(&self.state()))
+        (!self.is_unsaved()).then(|| encode_state(&self.state()))
     }
 
     fn state(&self) -> GossipState {

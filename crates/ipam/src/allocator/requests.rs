@@ -19,6 +19,21 @@ const ROUNDS_MAX: usize = 4;
 
 impl Ipam {
     pub(super) fn serve(&mut self, ticket: Ticket, request: Request, now: Instant) {
+        match request {
+            Request::Keep(_)
+            | Request::Lookup(_)
+            | Request::List
+            | Request::Free(_)
+            | Request::Delete(_) => {
+                self.event.unpolled.independent.insert(ticket);
+            }
+            Request::Leave | Request::TakeOver(_) => {
+                if let Some(refusal) = self.write_refusal() {
+                    return self.answer(Some(ticket), Err(refusal));
+                }
+            }
+            Request::Prime(_) | Request::Allocate(_) | Request::Claim(_) => {}
+        }
         let outcome = match request {
             Request::Prime(patience) => return self.prime(ticket, patience, now),
             Request::Allocate(wanted) => {
@@ -107,7 +122,7 @@ impl Ipam {
     }
 
     fn begin_allocation(&mut self, waiting: Waiting<Allocation>, now: Instant) {
-        if let Some(outcome) = self.try_allocate(&waiting.what, now) {
+        if let Some(outcome) = self.try_allocate(&waiting.what, waiting.ticket, now) {
             return self.answer(waiting.ticket, outcome);
         }
         if waiting.ticket.is_some_and(|ticket| self.has_room(ticket)) {
@@ -125,7 +140,7 @@ impl Ipam {
                 waiting.what.cidr, waiting.what.ident
             ));
         }
-        if let Some(outcome) = self.try_claim(&mut waiting.what, now) {
+        if let Some(outcome) = self.try_claim(&mut waiting.what, waiting.ticket, now) {
             return self.answer(waiting.ticket, outcome);
         }
         if !waiting.ticket.is_some_and(|ticket| self.has_room(ticket)) {
@@ -183,7 +198,7 @@ impl Ipam {
     }
 
     /// An address has no holder any more.
-    fn space_free(&mut self, address: Ipv4Addr) {
+    pub(super) fn space_free(&mut self, address: Ipv4Addr) {
         let address = address.to_bits();
         if self.config.universe.contains(address) {
             let was_used = self.space.free(address);
@@ -235,13 +250,13 @@ impl Ipam {
             }
         }
         for mut claim in std::mem::take(&mut self.queues.claims) {
-            match self.try_claim(&mut claim.what, now) {
+            match self.try_claim(&mut claim.what, claim.ticket, now) {
                 Some(outcome) => self.claim_ended(&claim, outcome),
                 None => self.queues.claims.push(claim),
             }
         }
         for allocation in std::mem::take(&mut self.queues.allocations) {
-            match self.try_allocate(&allocation.what, now) {
+            match self.try_allocate(&allocation.what, allocation.ticket, now) {
                 Some(outcome) => self.answer(allocation.ticket, outcome),
                 None => self.queues.allocations.push(allocation),
             }

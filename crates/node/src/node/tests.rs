@@ -6,7 +6,6 @@ mod handover;
 mod names;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,11 +45,11 @@ fn node(n: u8, password: &str, now: Instant) -> Node {
 /// What is to be kept, and what is to be done then.
 fn take(node: &mut Node) -> (Vec<Record>, Vec<Output>) {
     let mut kept = Vec::new();
-    let outputs = node.take_turn().durable(|records| {
-        kept = records;
-        Ok::<(), Infallible>(())
+    let outputs = node.end_turn(|records| {
+        kept.extend(records);
+        Ok(())
     });
-    (kept, outputs.unwrap().into())
+    (kept, outputs.into())
 }
 
 fn drain(node: &mut Node) -> Vec<Output> {

@@ -2,7 +2,6 @@
 //! never were, bytes that mean nothing. Nothing of it is a panic, and what comes out is bounded.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -160,8 +159,7 @@ impl Draw {
 }
 
 fn drain(node: &mut Node, outputs_max: usize) -> Vec<Output> {
-    let kept = node.take_turn().durable(|_| Ok::<(), Infallible>(()));
-    let outputs: Vec<Output> = kept.expect("nothing fails").into();
+    let outputs: Vec<Output> = node.end_turn(|_| Ok(())).into();
     assert!(outputs.len() <= outputs_max, "{} outputs", outputs.len());
     assert_eq!(node.excess(), None);
     outputs

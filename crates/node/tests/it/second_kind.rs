@@ -125,9 +125,7 @@ impl Pair {
 
     fn settle(&mut self) {
         while let Some(n) = (0..2).find(|n| !self.nodes[*n].turn().is_empty()) {
-            let turn = self.nodes[n].take_turn();
-            let outputs = turn.durable(|_| Ok::<(), ()>(()));
-            for output in outputs.expect("memory keeps everything") {
+            for output in self.nodes[n].end_turn(|_| Ok(())) {
                 self.follow(n, output);
             }
         }

@@ -46,6 +46,10 @@ pub trait Allocator {
     fn status(&self) -> IpamStatus;
     /// Panics if its books contradict each other.
     fn assert_invariants(&self);
+    /// Weft's allocator, if it is that. Weave Net's does not survive a failed write.
+    fn as_weft(&mut self) -> Option<&mut Ipam> {
+        None
+    }
 }
 
 /// An allocator that runs. The checker reads its status many times for each change, so that is kept until the next one.
@@ -85,6 +89,10 @@ impl DerefMut for Running {
 }
 
 impl Allocator for Ipam {
+    fn as_weft(&mut self) -> Option<&mut Ipam> {
+        Some(self)
+    }
+
     fn handle_request(&mut self, ticket: Ticket, request: Request, now: Instant) {
         Self::handle_request(self, ticket, request, now)
     }

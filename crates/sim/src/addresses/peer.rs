@@ -92,6 +92,10 @@ pub struct Peer {
     pub run: u32,
     /// What is durable.
     pub rows: BTreeMap<String, Vec<u8>>,
+    /// Whether writes fail.
+    pub is_disk_full: bool,
+    /// Rows that it could not write. They are lost when it ends.
+    pub unsaved: Vec<RowWrite>,
     /// What became of it.
     pub fate: Fate,
     /// Whether it perished and will be back.
@@ -168,6 +172,8 @@ impl Peer {
             ipam: None,
             run: 0,
             rows: BTreeMap::new(),
+            is_disk_full: false,
+            unsaved: Vec::new(),
             fate: Fate::Here,
             comes_back: false,
             side: 0,
@@ -250,6 +256,7 @@ impl Peer {
         self.armed = None;
         self.doomed = None;
         self.known.clear();
+        self.unsaved.clear();
         self.waiting.clear();
         self.left = std::mem::take(&mut self.owned);
     }

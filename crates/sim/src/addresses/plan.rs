@@ -145,6 +145,8 @@ pub enum Event {
     Perish(usize, Option<Duration>),
     /// Another machine with the name of this peer is there, or is gone again.
     Namesake(usize, bool),
+    /// The disk of a peer becomes full, or has room again.
+    DiskFull(usize, bool),
     /// A peer meets a machine of another cluster for some seconds.
     Stranger(usize),
     /// A peer says once that something of another one is its own.
@@ -228,6 +230,7 @@ impl Plan {
         draw.rumours(StdRng::seed_from_u64(setting.seed ^ 0x0011_ea55));
         draw.deafness(StdRng::seed_from_u64(setting.seed ^ 0x0000_deaf));
         draw.three_takers(StdRng::seed_from_u64(setting.seed ^ 0x0003_7a4e));
+        draw.full_disks(StdRng::seed_from_u64(setting.seed ^ 0xf011_d15c));
         draw.worst_loss();
         draw.finish();
         for position in &setting.without {
@@ -479,6 +482,21 @@ impl Draw<'_> {
             self.add(removed, take_over);
         }
         self.add(removed + millis(4_000..8_000), Event::Heal);
+    }
+
+    /// In a few histories disks are full for a while.
+    fn full_disks(&mut self, mut rng: StdRng) {
+        if self.plan.has_originals() || !rng.random_bool(0.05) {
+            return;
+        }
+        let span = u64::try_from(self.span.as_millis()).expect("minutes");
+        for _ in 0..rng.random_range(1..=3) {
+            let site = rng.random_range(0..self.plan.sites.len());
+            let at = Duration::from_millis(rng.random_range(0..=span));
+            let later = at + Duration::from_millis(rng.random_range(200..60_000));
+            self.add(at, Event::DiskFull(site, true));
+            self.add(later, Event::DiskFull(site, false));
+        }
     }
 
     /// In a few histories a disk is lost at the worst moment: cut off from all but one, a peer gives that one space. Then

@@ -2,6 +2,7 @@
 
 mod asking;
 mod beyond;
+mod disk;
 mod living;
 mod network;
 mod rumour;
@@ -185,6 +186,7 @@ impl<'a> World<'a> {
         }
         for n in 0..self.peers.len() {
             self.namesake(n, false)?;
+            self.set_disk_full(n, false)?;
         }
         for n in 0..self.peers.len() {
             if self.peers[n].fate == Fate::Here && !self.peers[n].is_running() {
@@ -261,6 +263,7 @@ impl<'a> World<'a> {
                 let until = &mut self.peers[site].deaf_until;
                 *until = (self.now + long).max(*until);
             }
+            Event::DiskFull(site, is_full) => return self.set_disk_full(site, is_full),
             Event::Stranger(site) => return self.stranger(site),
             Event::Rumour { from, about } => return self.rumour(from, about),
             Event::TakeOver {
@@ -471,6 +474,7 @@ impl<'a> World<'a> {
     fn drain(&mut self, n: usize) -> Result<(), Violation> {
         let (mut count, most) = (0, OUTPUTS_MAX + self.peers[n].waiting.len());
         loop {
+            self.fail_writes(n);
             let Some(ipam) = &mut self.peers[n].ipam else {
                 return Ok(());
             };

@@ -42,6 +42,7 @@ fn histories_0_to_1249_are_right_and_full_of_events() {
     for (what, least) in [
         ("crash", 500),
         ("leave", 100),
+        ("failed write", 20),
         ("blank", 20),
         ("blank, with a gift that nobody who runs knows", 1),
         ("takeover", 100),

@@ -1,12 +1,9 @@
-//! Kernel tests of what address allocation survives: daemons killed at any moment, a full disk, a
-//! read-only one, and a damaged database.
+//! Kernel tests of what address allocation survives: daemons killed at any moment, and a damaged database.
 //!
 //! The invariant is always the same: an address that was acknowledged belongs to whom it was given to,
 //! and to nobody else, until it is given back.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::Output;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +14,6 @@ use lab::host::Host;
 use lab::namespace::{Namespace, run, signal, text};
 use lab::patience::wait_for;
 use lab::ring::{Member, Ring};
-use lab::troubles::wait_trouble;
 use rustix::process::Signal;
 
 const RANGE: &str = "10.40.0.0/16";
@@ -139,176 +135,6 @@ fn daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_tw
     ring.wait_connected();
     ring.wait_agreed();
     ring.assert_healthy();
-}
-
-/// A host whose state directory is a small file system that only its daemon sees.
-struct Cramped {
-    host: Rc<Host>,
-    state: PathBuf,
-    // Dropped last: it ends what runs on its hosts.
-    _lab: Lab,
-}
-
-impl Cramped {
-    fn launched() -> Option<Self> {
-        let lab = Lab::plain()?;
-        let host = lab.host("a");
-        let state = host.path("state");
-        let script = format!(
-            "mount -t tmpfs -o size=4m,mode=0700 tmpfs {} && exec {} launch --name ::1 \
-             --ipalloc-range {RANGE} --ipalloc-init consensus=1",
-            state.display(),
-            env!("CARGO_BIN_EXE_weft")
-        );
-        let mut command = host.command();
-        let mut inside = host.namespace.command("unshare");
-        inside.args(["--mount", "sh", "-c", &script]);
-        for (name, value) in command.get_envs() {
-            match value {
-                Some(value) => inside.env(name, value),
-                None => inside.env_remove(name),
-            };
-        }
-        drop(std::mem::replace(&mut command, inside));
-        let launched = run(&mut command);
-        assert!(launched.status.success(), "{launched:?}{}", host.story());
-        Some(Self {
-            host,
-            state,
-            _lab: lab,
-        })
-    }
-
-    fn ask(&self, method: &str, path: &str) -> Result<Said, String> {
-        self.host.namespace.within(|| request(method, path))
-    }
-
-    fn insist(&self, ident: &str) -> String {
-        self.host.namespace.within(|| insist(ident))
-    }
-
-    /// Runs a program that sees the daemon's files.
-    fn beside(&self, program: &str, arguments: &[&str]) -> Output {
-        let pid = self.host.supervisor_pid().expect("it runs").to_string();
-        let mut command = std::process::Command::new("nsenter");
-        command
-            .args(["--mount", "--target", &pid, program])
-            .args(arguments);
-        run(&mut command)
-    }
-
-    /// Everything the daemon said.
-    fn log(&self) -> String {
-        self.host.story()
-    }
-
-    /// Asks until a request is refused; what was given before, and the refusal.
-    fn until_refused(&self) -> (BTreeMap<String, String>, String) {
-        let mut given = BTreeMap::new();
-        for number in 0..100_000 {
-            let ident = format!("c{number}");
-            match self.ask("POST", &format!("/ip/{ident}")) {
-                Ok(said) if said.status == 200 => {
-                    given.insert(ident, said.body);
-                }
-                Ok(said) => return (given, format!("{said:?}")),
-                Err(error) => return (given, error),
-            }
-        }
-        panic!("nothing was refused");
-    }
-
-    /// What was given out before is held still, and a new one is none of them.
-    fn assert_recovered(&self, given: &BTreeMap<String, String>) {
-        for (ident, address) in given {
-            assert_eq!(self.insist(ident), *address, "{ident}");
-        }
-        let new = self.insist("new");
-        assert!(!given.values().any(|old| *old == new), "{new} twice");
-    }
-}
-
-#[test]
-fn a_full_disk_refuses_requests_and_loses_nothing() {
-    let Some(cramped) = Cramped::launched() else {
-        return;
-    };
-    cramped.insist("first");
-    let fill = cramped.state.join("fill");
-    let fill = fill.to_str().expect("UTF-8");
-    // Ends when there is no room left.
-    cramped.beside("dd", &["if=/dev/zero", &format!("of={fill}"), "bs=4096"]);
-    wait_trouble(&cramped.host, "state-not-writable");
-    let (given, refusal) = cramped.until_refused();
-    assert!(!refusal.contains("panic"), "{refusal}");
-    let log = wait_for("the reason in the log", || {
-        let log = cramped.log();
-        if log.contains("No space left") {
-            Ok(log)
-        } else {
-            Err(log)
-        }
-    });
-    assert!(log.contains("weft.redb"), "{log}");
-    assert!(!log.contains("panicked"), "{log}");
-    assert!(cramped.beside("rm", &[fill]).status.success());
-    cramped.assert_recovered(&given);
-}
-
-#[test]
-fn a_disk_that_became_read_only_refuses_requests_and_loses_nothing() {
-    let Some(cramped) = Cramped::launched() else {
-        return;
-    };
-    let given = BTreeMap::from([("c0".to_owned(), cramped.insist("c0"))]);
-    let state = cramped.state.to_str().expect("UTF-8").to_owned();
-    // Files open for writing keep a file system writable; the mount itself can be read-only.
-    let remount = |how: &str| {
-        let output = cramped.beside("mount", &["-o", how, &state]);
-        assert!(output.status.success(), "{}", text(&output.stderr));
-    };
-    // Its parent is kept from starting another until nobody has a file open.
-    let supervisor = cramped.host.supervisor_pid().expect("it runs");
-    signal(supervisor, Signal::STOP);
-    cramped.host.kill_daemon();
-    wait_for("the mount to be idle", || {
-        let output = cramped.beside("mount", &["-o", "remount,bind,ro", &state]);
-        if output.status.success() {
-            Ok(())
-        } else {
-            Err(text(&output.stderr))
-        }
-    });
-    signal(supervisor, Signal::CONT);
-    let log = wait_for("the reason in the log", || {
-        let log = cramped.log();
-        if log.contains("Read-only file system") {
-            Ok(log)
-        } else {
-            Err(log)
-        }
-    });
-    assert!(!log.contains("panicked"), "{log}");
-    assert!(log.contains("Trouble: [state-not-writable]"), "{log}");
-    let status = cramped.host.weft(&["status"]);
-    let is_told = status.err.contains("has died") && status.err.contains("Read-only file system");
-    assert!(status.code == 7 && is_told, "{status:?}");
-    let weft = env!("CARGO_BIN_EXE_weft");
-    let directory = format!("WEFT_STATE_DIR={state}");
-    let json = cramped.beside(
-        "env",
-        &[
-            &directory,
-            "WEAVE_HTTP_ADDR=127.0.0.1:1",
-            weft,
-            "status",
-            "--json",
-        ],
-    );
-    let json = text(&json.stdout);
-    assert!(json.contains("\"state-not-writable\""), "{json}");
-    remount("remount,bind,rw");
-    cramped.assert_recovered(&given);
 }
 
 #[test]

@@ -102,33 +102,40 @@ fn rows_come_before_everything_else_and_the_reply_after_them() {
 }
 
 #[test]
-fn the_record_of_a_request_is_durable_before_its_reply_can_be_had() {
+fn a_request_whose_record_cannot_be_written_is_refused_and_leaves_no_address_behind() {
     let now = base();
     let mut node = Node::new(allocating(1, Init::Seed(vec![peer(1)])), [1; 32], now);
     drain(&mut node);
-    let mut asked = |id: u64, ident: &str| {
-        let (id, command) = (RequestId(id), allocate(ident, Patience::Short));
-        node.handle_input(Input::Command { id, command }, now);
-        node.take_turn()
+    let ask = |node: &mut Node, id: u64, written: Result<(), &str>| {
+        let command = allocate(&format!("c{id}"), Patience::Forever);
+        node.handle_input(
+            Input::Command {
+                id: RequestId(id),
+                command,
+            },
+            now,
+        );
+        let outputs = node.end_turn(|_| written.map_err(str::to_owned));
+        let [
+            Output::Reply {
+                reply: Reply::Ipam(outcome),
+                ..
+            },
+        ] = &Vec::from(outputs)[..]
+        else {
+            panic!("one reply");
+        };
+        outcome.clone()
     };
-    let mut stored = Vec::new();
-    let outputs = asked(1, "a").durable(|records| {
-        stored = records;
-        Ok::<(), &str>(())
-    });
-    let names = stored.iter().flat_map(|record| match record {
-        Record::Rows(writes) => writes.iter().map(|write| write.name.as_str()).collect(),
-        Record::DirectPeers(_) | Record::Name { .. } => Vec::new(),
-    });
-    assert!(
-        names
-            .into_iter()
-            .any(|name| name == "ipam/owned/10.32.0.1/24")
-    );
-    let is_reply = |output: &Output| matches!(output, Output::Reply { .. });
-    assert!(outputs.unwrap().iter().any(is_reply));
-    let lost = asked(2, "b").durable(|_| Err("disk full"));
-    assert_eq!(lost.err(), Some("disk full"), "and nobody is replied to");
+    let address = |text: &str| Ok(Answer::Address(text.parse().unwrap()));
+    let refused = Err(ipam::Refusal::NotSaved("disk full".to_owned()));
+    assert_eq!(ask(&mut node, 1, Ok(())), address("10.32.0.1/24"));
+    assert_eq!(ask(&mut node, 2, Err("disk full")), refused);
+    assert_eq!(ask(&mut node, 3, Err("disk full")), refused);
+    assert_eq!(ask(&mut node, 1, Err("disk full")), address("10.32.0.1/24"));
+    assert_eq!(node.ipam().unwrap().gossip_state(), None);
+    node.handle_input(Input::Saved, now);
+    assert_eq!(ask(&mut node, 4, Ok(())), address("10.32.0.2/24"));
 }
 
 #[test]

@@ -156,6 +156,11 @@ impl World<'_> {
         if !self.peers[n].is_running() || self.peers[n].fate != Fate::Here || here.count() <= 2 {
             return Ok(());
         }
+        // The operator makes room first.
+        self.set_disk_full(n, false)?;
+        if !self.peers[n].is_running() {
+            return Ok(());
+        }
         self.befell("leave", || format!("{n} leaves"));
         if self.peers[n].held_in(self.plan.universe.range()) > 0 {
             let is_taker = self.takers.iter().any(|(taker, _)| *taker == n);
@@ -222,7 +227,7 @@ impl World<'_> {
         let may_ask = self.peers[at].fate == Fate::Here && self.peers[at].is_running();
         let is_known = !self.plan.has_originals()
             || (again || self.is_settled(victim)) && self.may_take_over(at, victim);
-        if !is_dead || !misses || !may_ask || !is_known {
+        if !is_dead || !misses || !may_ask || !is_known || self.peers[at].is_disk_full {
             return Ok(false);
         }
         let kind = if again { "takeover again" } else { "takeover" };
@@ -353,6 +358,11 @@ impl World<'_> {
         let universe = self.plan.universe.range();
         let is_right = match &waiting.request {
             _ if matches!(refusal, Refusal::NameTaken(_)) => self.peers[n].has_namesake,
+            Request::Allocate(_) | Request::Claim(_) | Request::Prime(_)
+                if matches!(refusal, Refusal::NotSaved(_)) =>
+            {
+                self.peers[n].is_disk_full
+            }
             Request::Allocate(Allocate { subnet, .. }) => {
                 subnet.is_some_and(|subnet| !subnet.range().overlaps(universe))
             }

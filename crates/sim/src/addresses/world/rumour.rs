@@ -42,7 +42,9 @@ impl World<'_> {
             return Ok(());
         };
         let ipam = self.peers[from].ipam.as_ref().expect("it runs");
-        let state = ipam.gossip_state().expect("it always has one");
+        let Some(state) = ipam.gossip_state() else {
+            return Ok(());
+        };
         let mut state = decode_state(&state).expect("its own words");
         let entries = state.ring.iter_mut().flat_map(|ring| &mut ring.entries);
         let mut entries = entries.filter(|entry| entry.token == range.token);

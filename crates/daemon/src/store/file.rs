@@ -1,0 +1,153 @@
+//! The redb file that holds the records: opening, reading and writing it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use redb::backends::InMemoryBackend;
+use redb::{
+    Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, StorageError,
+    TableDefinition,
+};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
+use super::lock::{ENDING_TRIES, LOCK_PAUSE};
+
+const RECORDS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("records");
+/// The store has all records in memory, so redb needs a cache only for the pages that a write passes through.
+const CACHE_BYTES: usize = 4 << 20;
+/// Largest file that is read into memory when it cannot be opened for writing.
+const COPY_BYTES_MAX: usize = 1 << 30;
+/// Free blocks that a full file system may still report: ext4 keeps so many even from root.
+const BLOCKS_KEPT_MAX: u64 = 4096;
+
+/// Records by name.
+pub(super) type Records = BTreeMap<String, Vec<u8>>;
+/// New values of records. `None` removes one.
+pub(super) type Changes = BTreeMap<String, Option<Vec<u8>>>;
+
+/// Opens or creates the file, checks every page, and reads all records.
+pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
+    let size = std::fs::metadata(path).map(|found| found.len()).ok();
+    // A new file gets its name only when it is complete, so this one has lost its contents.
+    if size == Some(0) {
+        return Err(StorageError::Corrupted("the file is empty".to_owned()).into());
+    }
+    if size.is_none() {
+        // A file whose creation was interrupted could never be opened.
+        let fresh = path.with_added_extension("new");
+        File::create(&fresh)?;
+        drop(Database::create(&fresh)?);
+        std::fs::rename(fresh, path)?;
+        File::open(path.with_file_name("."))?.sync_all()?;
+    }
+    let open = || Database::builder().set_cache_size(CACHE_BYTES).create(path);
+    let mut database = open();
+    // A daemon that ends releases the directory a moment before the file.
+    for _ in 0..ENDING_TRIES {
+        if !matches!(database, Err(DatabaseError::DatabaseAlreadyOpen)) {
+            break;
+        }
+        std::thread::sleep(LOCK_PAUSE);
+        database = open();
+    }
+    let mut database = database?;
+    if size.is_some() {
+        database.check_integrity()?;
+    }
+    let records = read(&database)?;
+    Ok((database, records))
+}
+
+/// Reads all records without a write. redb's own read-only mode refuses the file of a daemon that was killed, so this recovers a
+/// copy in memory.
+pub(super) fn read_copy(path: &Path) -> Result<Records, redb::Error> {
+    let (bytes, copy) = (
+        linux::file::read(path, COPY_BYTES_MAX)?,
+        InMemoryBackend::new(),
+    );
+    copy.set_len(bytes.len() as u64)?;
+    copy.write(0, &bytes)?;
+    let mut database = Database::builder().create_with_backend(copy)?;
+    database.check_integrity()?;
+    read(&database)
+}
+
+fn read(database: &Database) -> Result<Records, redb::Error> {
+    let table = match database.begin_read()?.open_table(RECORDS) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Records::new()),
+        other => other?,
+    };
+    let records = table.iter()?.map(|record| {
+        let (name, value) = record?;
+        Ok((name.value().to_owned(), value.value().to_vec()))
+    });
+    records.collect()
+}
+
+/// Writes in one transaction. After an error the database must be opened again.
+pub(super) fn write(database: &Database, changes: &Changes) -> Result<(), redb::Error> {
+    let mut transaction = database.begin_write()?;
+    // After a one-phase commit, redb takes a damaged page for an interrupted commit and silently opens the previous state.
+    // That would forget addresses that are in use.
+    transaction.set_two_phase_commit(true);
+    let mut table = transaction.open_table(RECORDS)?;
+    for (name, value) in changes {
+        match value {
+            Some(bytes) => table.insert(name.as_str(), bytes.as_slice())?,
+            None => table.remove(name.as_str())?,
+        };
+    }
+    drop(table);
+    Ok(transaction.commit()?)
+}
+
+/// The changes that turn one set of records into another.
+pub(super) fn difference(from: &Records, to: &Records) -> Changes {
+    let removed = from.keys().filter(|name| !to.contains_key(*name));
+    let changed = to
+        .iter()
+        .filter(|(name, value)| from.get(*name) != Some(value));
+    let changed = changed.map(|(name, value)| (name.clone(), Some(value.clone())));
+    removed
+        .map(|name| (name.clone(), None))
+        .chain(changed)
+        .collect()
+}
+
+/// Whether an error means that the file system takes no writes, and not that the file is damaged.
+pub(super) fn is_write_refused(error: &redb::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    matches!(error, redb::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem))
+}
+
+/// Why nothing can be written in a directory, if its file system says so.
+pub fn obstacle(directory: &Path) -> Option<String> {
+    let system = statvfs(directory).ok()?;
+    let why = if system.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        "read-only"
+    } else if system.f_blocks > 0 && system.f_bavail == 0 && system.f_bfree <= BLOCKS_KEPT_MAX {
+        "full"
+    } else if system.f_files > 0 && system.f_ffree == 0 {
+        "out of inodes"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the file system of {} is {why}",
+        directory.display()
+    ))
+}
+
+/// Runs work on a file that may be damaged, which makes redb panic. Only for the start of the process or a handover, when no
+/// other thread has a panic to report.
+pub(super) fn without_panic<T>(
+    work: impl FnOnce() -> Result<T, redb::Error>,
+) -> Result<T, redb::Error> {
+    let hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(|_| ()));
+    let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    std::panic::set_hook(hook);
+    done.unwrap_or_else(|_| Err(StorageError::Corrupted("a page is damaged".to_owned()).into()))
+}

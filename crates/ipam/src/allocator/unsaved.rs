@@ -1,0 +1,103 @@
+//! What the allocator does while its rows cannot be written.
+//!
+//! It keeps its state in memory and still takes in gossip, releases and container events. It assigns and donates nothing, and
+//! sends nothing, so no peer learns what a restart would forget. To its peers it looks like a host whose messages are lost.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use super::Ipam;
+use crate::rows::RowWrite;
+use crate::{IpamOutput, Refusal, Ticket};
+
+/// What is needed to take back the answers that the shell has not polled yet.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Unpolled {
+    /// Requests whose answer holds even if their rows are lost.
+    pub(super) independent: BTreeSet<Ticket>,
+    /// Requests that got a new address, with its holder.
+    pub(super) assigned: Vec<(Ticket, String, Ipv4Addr)>,
+}
+
+impl Ipam {
+    /// Takes the rows of all pending [`IpamOutput::Persist`] outputs. The shell writes them before it polls again.
+    pub fn take_rows(&mut self) -> Vec<RowWrite> {
+        let mut rows = Vec::new();
+        self.event.outputs.retain_mut(|output| {
+            let IpamOutput::Persist(writes) = output else {
+                return true;
+            };
+            rows.append(writes);
+            false
+        });
+        rows
+    }
+
+    /// Rows could not be written, and nothing behind them was polled. The shell keeps them and all later ones, and calls
+    /// [`Self::handle_rows_saved`] once it has written them all.
+    pub fn handle_write_failure(&mut self, reason: &str, now: Instant) {
+        if self.is_unsaved() {
+            return;
+        }
+        self.event.write_failure = Some(reason.to_owned());
+        let Unpolled {
+            independent,
+            assigned,
+        } = std::mem::take(&mut self.event.unpolled);
+        let mut refused = BTreeSet::new();
+        self.event.outputs.retain(is_local);
+        for output in &mut self.event.outputs {
+            if let IpamOutput::Answer {
+                ticket,
+                outcome: outcome @ Ok(_),
+            } = output
+                && !independent.contains(ticket)
+            {
+                *outcome = Err(Refusal::NotSaved(reason.to_owned()));
+                refused.insert(*ticket);
+            }
+        }
+        for (ticket, ident, address) in assigned {
+            if refused.contains(&ticket) && self.holdings.remove(&ident, address).is_some() {
+                self.space_free(address);
+            }
+        }
+        self.event.should_retry = true;
+        self.finish(now);
+    }
+
+    /// All rows are durable again.
+    pub fn handle_rows_saved(&mut self, now: Instant) {
+        if self.event.write_failure.take().is_none() {
+            return;
+        }
+        self.donors.forgive();
+        if !self.ring.is_empty() {
+            self.effect(IpamOutput::Broadcast);
+        }
+        self.event.should_retry = true;
+        self.finish(now);
+    }
+
+    /// Whether the state in memory is ahead of the disk. The shell must then not send [`Self::weft_state`].
+    pub const fn is_unsaved(&self) -> bool {
+        self.event.write_failure.is_some()
+    }
+
+    /// The refusal for a request that needs a write, while writes fail.
+    pub(super) fn write_refusal(&self) -> Option<Refusal> {
+        self.event.write_failure.clone().map(Refusal::NotSaved)
+    }
+}
+
+/// Whether an output stays on this host.
+pub(super) const fn is_local(output: &IpamOutput) -> bool {
+    match output {
+        IpamOutput::Persist(_) | IpamOutput::Answer { .. } | IpamOutput::RangesChanged(_) => true,
+        IpamOutput::Unicast { .. }
+        | IpamOutput::Broadcast
+        | IpamOutput::WeftUnicast { .. }
+        | IpamOutput::WeftBroadcast(_) => false,
+    }
+}
