@@ -190,7 +190,7 @@ impl Attachments {
     ) -> Result<Done, AttachError> {
         let occupant = self.enter(target).await?;
         let work = Work {
-            holder: holder_of(&occupant.label, true, patience, true),
+            holder: holder_of(&occupant.label, true, patience),
             wanted,
             place: Place::Reserved(occupant),
         };
@@ -210,7 +210,7 @@ impl Attachments {
         loop {
             let occupant = self.enter(target).await?;
             let work = Work {
-                holder: holder_of(&occupant.label, true, patience, true),
+                holder: holder_of(&occupant.label, true, patience),
                 wanted: wanted.clone(),
                 place: Place::Sandbox {
                     occupant,
@@ -230,7 +230,7 @@ impl Attachments {
     pub async fn detach(&self, target: &Target, wanted: Vec<Wanted>) -> Result<Done, AttachError> {
         let occupant = self.enter(target).await?;
         let work = Work {
-            holder: holder_of(&occupant.label, true, Patience::Short, true),
+            holder: holder_of(&occupant.label, true, Patience::Short),
             wanted,
             place: Place::Sandbox {
                 occupant,
@@ -251,7 +251,7 @@ impl Attachments {
         // Of a namespace without an interface of ours nobody would notice the end.
         let is_seen = occupant.is_attached || occupant.label.is_container();
         let work = Work {
-            holder: holder_of(&occupant.label, is_seen, patience, false),
+            holder: holder_of(&occupant.label, is_seen, patience),
             wanted,
             place: Place::Nowhere,
         };
@@ -266,7 +266,7 @@ impl Attachments {
         patience: Patience,
     ) -> Result<Done, AttachError> {
         let work = Work {
-            holder: holder(Ident::Bridge.to_string(), false, patience, true),
+            holder: holder(Ident::Bridge.to_string(), false, patience),
             wanted,
             place: Place::Bridge { masquerade },
         };
@@ -276,7 +276,7 @@ impl Attachments {
     /// Takes addresses away from the bridge and gives them back. Never waits for other peers.
     pub async fn hide(&self, wanted: Vec<Wanted>) -> Result<Done, AttachError> {
         let work = Work {
-            holder: holder(Ident::Bridge.to_string(), false, Patience::Short, true),
+            holder: holder(Ident::Bridge.to_string(), false, Patience::Short),
             wanted,
             place: Place::Bridge { masquerade: false },
         };
@@ -290,7 +290,7 @@ impl Attachments {
         address: Option<Ipv4Addr>,
     ) -> Result<(), AddressError> {
         let work = Work {
-            holder: holder(ident, false, Patience::Short, true),
+            holder: holder(ident, false, Patience::Short),
             wanted: Vec::new(),
             place: Place::List(address),
         };
@@ -387,16 +387,15 @@ pub enum AttachError {
     Address(#[from] AddressError),
 }
 
-fn holder_of(label: &Label, is_container: bool, patience: Patience, is_early: bool) -> Holder {
-    holder(label.ident().to_owned(), is_container, patience, is_early)
+fn holder_of(label: &Label, is_container: bool, patience: Patience) -> Holder {
+    holder(label.ident().to_owned(), is_container, patience)
 }
 
-const fn holder(ident: String, is_container: bool, patience: Patience, is_early: bool) -> Holder {
+const fn holder(ident: String, is_container: bool, patience: Patience) -> Holder {
     Holder {
         ident,
         is_container,
         patience,
-        is_early,
     }
 }
 

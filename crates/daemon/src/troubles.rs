@@ -56,7 +56,26 @@ fn of_addresses(status: &IpamStatus) -> Vec<Found> {
     let contested = contested.chain(clashes);
     let contested = contested.map(|what| (Kind::AddressesContested, what));
     let refused = refused_rings(status).map(|what| (Kind::RangesDiffer, what));
-    contested.chain(refused).collect()
+    contested
+        .chain(owned_elsewhere(status))
+        .chain(refused)
+        .collect()
+}
+
+/// Addresses in use here whose owner has neither given them to us nor refused them.
+fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Found> {
+    let open = status.displaced.iter().filter(|it| it.clash.is_none());
+    open.filter_map(|displaced| {
+        let (cidr, ident) = (displaced.cidr, &displaced.ident);
+        let address = cidr.address().to_bits();
+        let mut entries = status.entries.iter().flatten();
+        let owner = entries.find(|entry| address.wrapping_sub(entry.token) < entry.size)?;
+        let (name, nickname) = (owner.peer, &owner.nickname);
+        let what = format!(
+            "{cidr} of {ident} belongs to peer {name}({nickname}), which has not released it"
+        );
+        Some((Kind::AddressOwnedElsewhere, printable(&what)))
+    })
 }
 
 /// Why rings are none of ours, each reason once, and who told them.

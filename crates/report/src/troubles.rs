@@ -17,6 +17,8 @@ pub enum Kind {
     NameClash,
     /// Two peers say that they own the same addresses, or use the same one.
     AddressesContested,
+    /// An address in use here is in the range of another peer, which has not answered the request for it.
+    AddressOwnedElsewhere,
     /// A peer tells of a ring that is none of ours.
     RangesDiffer,
     /// The bridge, or something on it, is not as we made it.
@@ -47,10 +49,11 @@ pub enum Kind {
 
 impl Kind {
     /// All of them, in order.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::StateNotWritable,
         Self::NameClash,
         Self::AddressesContested,
+        Self::AddressOwnedElsewhere,
         Self::RangesDiffer,
         Self::BridgeNotOurs,
         Self::FirewallNotOurs,
@@ -89,6 +92,10 @@ impl Kind {
             Self::AddressesContested => (
                 "addresses-contested",
                 "see 'weft status ipam'; detach what clashes, or reset the host that was removed or restored",
+            ),
+            Self::AddressOwnedElsewhere => (
+                "address-owned-elsewhere",
+                "connect that peer, remove it with 'weft rmpeer' if it is gone, or detach the address",
             ),
             Self::RangesDiffer => (
                 "ranges-differ",
@@ -147,7 +154,8 @@ impl Kind {
         match self {
             Self::StateNotWritable | Self::NameClash => Some("refusing"),
             Self::AddressesContested | Self::RangesDiffer => Some("in dispute"),
-            Self::BridgeNotOurs
+            Self::AddressOwnedElsewhere
+            | Self::BridgeNotOurs
             | Self::FirewallNotOurs
             | Self::ProxyUnauthenticated
             | Self::ProxyPortClosed

@@ -108,8 +108,6 @@ pub(super) struct Holder {
     pub(super) is_container: bool,
     /// How long to wait.
     pub(super) patience: Patience,
-    /// Whether a claim counts as granted while there is no ring to say whose the address is.
-    pub(super) is_early: bool,
 }
 
 /// Asks the allocator; cheap to clone.
@@ -180,7 +178,6 @@ impl Allocator {
             ref ident,
             is_container,
             patience,
-            is_early,
         } = *holder;
         let ident = ident.clone();
         match wanted {
@@ -189,7 +186,7 @@ impl Allocator {
                     ident,
                     cidr,
                     is_container,
-                    no_error_on_unknown: is_early,
+                    no_error_on_unknown: false,
                     patience,
                 };
                 let claimed = self.driver.ask_unless(node::Addresses(claim), unwanted);

@@ -213,6 +213,11 @@ async fn claim(
         if options.check_alive && app.attachments.has_ended(&ident).await {
             return Ok(cancelled());
         }
+        let kept = options.no_error_on_unknown.then(|| ipam::Keep {
+            ident: ident.clone(),
+            cidr,
+            is_container: options.check_alive,
+        });
         let request = Claim {
             ident,
             cidr,
@@ -220,7 +225,12 @@ async fn claim(
             no_error_on_unknown: options.no_error_on_unknown,
             patience: options.patience,
         };
-        match app.attachments.ask(request).await {
+        let mut claimed = app.attachments.ask(request).await;
+        // The caller uses the address although its owner may be unknown, so a conflict must show in the status.
+        if let (Ok(()), Some(kept)) = (&claimed, kept) {
+            claimed = app.attachments.ask(kept).await;
+        }
+        match claimed {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
             Err(error) => Err(refusal(&error, "Unable to claim: ")),
         }

@@ -53,7 +53,12 @@ impl Ipam {
             return Some(Err(Refusal::OwnedHere { cidr, holder }));
         }
         self.establish();
-        let owner = self.ring.owner(address)?;
+        let Some(owner) = self.ring.owner(address) else {
+            // Who was found to use the address already gains nothing by waiting for a ring.
+            let is_kept =
+                !claim.is_recovery && self.displaced.user(cidr.address()) == Some(&claim.ident);
+            return is_kept.then_some(Ok(Answer::Done));
+        };
         if owner != self.config.name {
             return self.ask_owner(claim, owner, now);
         }

@@ -25,7 +25,6 @@ fn work(ident: &str, wanted: &[&str], place: Place) -> Work {
             ident: ident.to_owned(),
             is_container: true,
             patience: Patience::Forever,
-            is_early: true,
         },
         wanted: wanted
             .iter()
