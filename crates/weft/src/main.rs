@@ -29,6 +29,8 @@ mod patience;
 mod ping;
 mod privilege;
 mod proxy;
+#[cfg(test)]
+mod released;
 mod settings;
 mod stop;
 mod systemd;

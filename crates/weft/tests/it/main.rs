@@ -55,6 +55,7 @@ mod netns_passphrase;
 mod netns_peer_name;
 mod netns_ping;
 mod netns_ports;
+mod netns_released;
 mod netns_security;
 mod netns_stale_links;
 mod netns_state;

@@ -4,14 +4,12 @@
 //! and to nobody else, until it is given back.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lab::Lab;
-use lab::control::{Said, request};
-use lab::host::Host;
-use lab::namespace::{Namespace, run, signal, text};
+use lab::control::request;
+use lab::namespace::{Namespace, signal};
 use lab::patience::wait_for;
 use lab::ring::{Member, Ring};
 use rustix::process::Signal;
