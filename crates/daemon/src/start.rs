@@ -51,7 +51,7 @@ use crate::peer_name::{self, OwnName};
 use crate::plugin;
 use crate::proxy;
 use crate::reset::BRIDGE;
-use crate::restart::{Originals, forget_launch, forget_user_stop, mark_launch};
+use crate::restart::{Originals, forget_launch, forget_user_stop, is_stopped_by_user, mark_launch};
 use crate::store::{self, Lock, Store};
 use crate::task::{End, Task, Tasks};
 use crate::{clock, config, data_plane, encrypted_paths, random};
@@ -204,8 +204,8 @@ async fn restore_names_and_record_start(
     (mesh, host): (&MeshOptions, &HostOptions),
     store: &Store,
 ) -> anyhow::Result<()> {
-    let is_continuation = handover::is_successor() || peers::is_continuation(host, store)?;
-    app.register_present(store, is_continuation).await;
+    let keeps_names = handover::is_successor() || !is_stopped_by_user(&host.state_dir);
+    app.register_present(store, keeps_names).await;
     peers::remember_configured(mesh, store)?;
     if let Err(error) = forget_user_stop(&host.state_dir) {
         tracing::warn!(%error, "the next start will discard the effect of connect, forget and dns-add, as after 'weft stop'");

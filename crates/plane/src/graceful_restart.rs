@@ -436,6 +436,7 @@ mod tests {
         relayed.ways.insert(OTHER, Way::by_daemon(Some(20)));
         graceful_restart.follow(relayed, NOBODY, now);
         assert_eq!(Vec::from_iter(graceful_restart.keyed()), [ip()]);
+        graceful_restart.renew(now + CONVERGENCE);
         assert_eq!(graceful_restart.next(), Some(now + LASTS));
         graceful_restart.renew(now + LASTS);
         assert_eq!(graceful_restart.keyed().count(), 0);

@@ -14,7 +14,7 @@ use crate::store::{CONFIGURED_PEERS, Store, StoreError};
 use crate::task::{Task, Tasks};
 
 /// Whether a daemon ran on this state before and the user has not stopped it.
-pub(super) fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
+fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
     // Release 0.1.0 has no such record, and leaves a file in the run directory when it crashes.
     let has_run = configured(store)?.is_some() || is_restart(&host.run_dir);
     Ok(has_run && !is_stopped_by_user(&host.state_dir))

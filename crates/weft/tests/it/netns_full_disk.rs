@@ -40,10 +40,18 @@ impl Disk {
         std::fs::remove_file(self.0.join("fill")).expect("removed");
     }
 
-    fn remount(&self, how: &str) {
+    fn make_read_only(&self) {
         wait_until("the file system to be idle", || {
-            self.run(&format!(r#"mount -o remount,{how} "$1""#))
+            self.run(r#"mount -o remount,ro "$1""#)
         });
+    }
+
+    /// The daemon has a mount namespace of its own.
+    fn make_writable_for(&self, pid: i32) {
+        assert!(self.run(&format!(
+            r#"nsenter --mount --target {pid} mount -o remount,rw "$1""#
+        )));
+        assert!(self.run(r#"mount -o remount,rw "$1""#));
     }
 }
 
@@ -169,7 +177,7 @@ fn a_donation_that_cannot_be_written_is_not_announced() {
     };
     let host = &site.small;
     host.kill_everything();
-    site.disk.remount("ro");
+    site.disk.make_read_only();
     host.launch(&[]);
     site.other.wait_established(1);
     let before = ring(&site.other);
@@ -178,8 +186,9 @@ fn a_donation_that_cannot_be_written_is_not_announced() {
     assert!(answer.err.contains("no answer yet"), "{answer:?}");
     assert_eq!(ring(&site.other), before);
 
-    site.disk.remount("rw");
-    let address = container.attach(&["--wait"]);
+    site.disk
+        .make_writable_for(host.daemon_pid().expect("it runs"));
+    let address = container.attach(&[]);
     let after = wait_for("both to have one ring", || {
         let rings = [ring(host), ring(&site.other)];
         (rings[0] == rings[1])
@@ -202,7 +211,7 @@ fn a_daemon_starts_reloads_and_stops_without_a_write() {
         let host = &site.small;
         host.kill_everything();
         if is_read_only {
-            site.disk.remount("ro");
+            site.disk.make_read_only();
         } else {
             site.disk.fill();
         }

@@ -247,11 +247,9 @@ fn the_state_of_every_release_opens_whole() {
     assert!(states.len() >= 2, "{states:?}");
     for state in states {
         let expected = std::fs::read_to_string(format!("{state}.txt")).expect("its contents");
-        let (directory, run) = (host.path("state"), host.path("run"));
-        let (directory, run) = (directory.display(), run.display());
-        // As after a crash. A start that follows `weft stop` discards the names.
+        let directory = host.path("state").display().to_string();
         host.shell(&format!(
-            "mkdir -p '{directory}' '{run}'; : >'{run}/launched'; gzip -d <'{state}.redb.gz' >'{directory}/weft.redb'"
+            "mkdir -p '{directory}'; gzip -d <'{state}.redb.gz' >'{directory}/weft.redb'"
         ))
         .ok();
         // The second start reads what this release has made of it.

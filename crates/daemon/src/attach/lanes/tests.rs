@@ -77,7 +77,7 @@ async fn a_holder_has_its_address_until_it_leaves() {
 async fn who_waits_for_an_address_keeps_others_of_other_holders_from_nothing() {
     let lanes = lanes(false);
     let (_caller, mut waiting) = begin(join(&lanes, "slow", "net:default"));
-    let quick = join(&lanes, "quick", "10.32.0.9/24").await;
+    let quick = join(&lanes, "quick", "10.3.0.9/24").await;
     assert_eq!(quick.expect("it is claimed").cidrs.len(), 1);
     assert!(waiting.try_recv().is_err());
     // One who is to leave does not wait behind one who waits.
@@ -96,7 +96,7 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
     }
     drop(caller);
     // It is served after the one whose caller is gone.
-    let next = join(&lanes, "web", "10.32.0.9/24").await;
+    let next = join(&lanes, "web", "10.3.0.9/24").await;
     next.expect("its turn comes");
     let (_caller, dying) = begin(join(&lanes, "web", "net:default"));
     while lanes.idents().is_empty() {
