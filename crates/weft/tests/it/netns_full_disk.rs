@@ -147,7 +147,7 @@ fn a_full_disk_refuses_what_needs_a_write_and_heals_when_there_is_room() {
         );
         true
     });
-    assert_eq!(ask(host, "GET", &refused.expect("a refusal")).status, 404);
+    assert_eq!(ask(host, "GET", &refused.expect("a refusal")).ok(), "");
     wait_trouble(host, TROUBLE);
     site.assert_commands_are_refused();
     site.assert_network_works();
