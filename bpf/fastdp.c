@@ -1,7 +1,7 @@
 /* The switch of the overlay in the kernel: what leaves the bridge goes to the peers it is for, and what arrives from
  * peers goes on to others or into the bridge. The daemon tells it by maps who there is and how each is reached; it
  * learns by itself behind whom Ethernet addresses are. Without the daemon all of this goes on as it is.
- * docs/fastdp.md draws a frame's way.
+ * docs/internals/datapath.md draws a frame's way.
  *
  *   bridge ── port ──► outward ──► VXLAN to a peer, or TAP ──► to_daemon ──► the daemon (sleeve)
  *          ◄─ port ◄── inward ◄─── VXLAN from a peer

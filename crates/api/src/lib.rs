@@ -1,6 +1,6 @@
 //! Serializable types of the HTTP API and a small blocking client for the command line.
 //!
-//! `report` is the original's report (spec/cli-api.md 6), field names included; `v1` is Weft's own
+//! `report` is the original's report (docs/protocol/cli-api.md 6), field names included; `v1` is Weft's own
 //! JSON API under `/v1/`; `json` writes JSON the way the original does; `client` speaks HTTP/1.1
 //! over a Unix socket or loopback TCP. Nothing here knows the node.
 

@@ -1,4 +1,4 @@
-//! `POST /v1/ping`: how a peer or a container is reached, measured now (docs/command-line.md, "ping").
+//! `POST /v1/ping`: how a peer or a container is reached, measured now (docs/troubleshooting.md).
 //!
 //! The answer comes within four seconds. What is not known is absent.
 

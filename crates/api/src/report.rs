@@ -1,6 +1,6 @@
 //! The report: everything `status` and `report` print, with the original's field names.
 //!
-//! Format: spec/cli-api.md 6. Empty lists are `null` except `TrustedSubnets`; sections of
+//! Format: docs/protocol/cli-api.md 6. Empty lists are `null` except `TrustedSubnets`; sections of
 //! components that are off are absent.
 
 mod allocation;
@@ -265,7 +265,7 @@ pub struct Connection {
     pub outbound: bool,
     /// `established`, `pending`, `retrying`, `failed`, `connecting` or `waiting`; `relayed` in `Router::relayed`.
     pub state: String,
-    /// Words for people; see spec/cli-api.md 5.
+    /// Words for people; see docs/protocol/cli-api.md 5.
     pub info: String,
     /// Properties of the tunnel; absent for targets.
     pub attrs: Option<Attrs>,

@@ -210,7 +210,7 @@ pub struct PassphraseFound {
 pub struct Failure {
     /// What is wrong, naming the thing.
     pub error: String,
-    /// Why, in one word that never changes: of addresses (docs/ipam.md), and of `verify-encryption`.
+    /// Why, in one word that never changes: of addresses (docs/addresses.md), and of `verify-encryption`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
     /// What to do about it.

@@ -23,7 +23,7 @@ pub const DEFAULT_RUN_DIR: &str = "/run/weft";
 /// Mesh port of the original.
 pub const DEFAULT_PORT: u16 = 6783;
 /// Container MTU when the user switches the fast datapath off, as in the original; path discovery
-/// does the rest (design 3).
+/// does the rest.
 pub const MTU_WITHOUT_FASTDP_BYTES: u32 = 65_535;
 
 /// Everything a daemon is told. Holds the passphrase, hence no `Debug`.
@@ -84,7 +84,7 @@ pub struct MeshOptions {
     pub peers: Vec<String>,
 }
 
-/// What may seal datagrams between Wefts (docs/sleeve-cipher.md).
+/// What may seal datagrams between Wefts (docs/protocol/extensions.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SleeveCipher {
     /// AES-256-GCM where both processors have instructions for it, else secretbox.

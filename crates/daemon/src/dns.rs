@@ -1,4 +1,4 @@
-//! Answers for containers: who has which name, and what other resolvers know (spec/dns.md).
+//! Answers for containers: who has which name, and what other resolvers know (docs/protocol/dns.md).
 //!
 //! ```text
 //!   containers ── UDP ──► thread "dns" ◄── changes of names ── driver

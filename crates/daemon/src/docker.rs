@@ -1,7 +1,7 @@
 //! The few calls Weft makes to a Docker engine: version negotiation, what runs, what happens to it.
 //!
 //! One connection per call, over the engine's Unix socket or plain TCP. Format: the Docker Engine
-//! API, versions 1.24 to current (design D8).
+//! API, versions 1.24 to current.
 
 mod offer;
 

@@ -1,4 +1,4 @@
-//! What this host has of the encrypted paths, and tells other Wefts of them (docs/encrypted-paths.md).
+//! What this host has of the encrypted paths, and tells other Wefts of them (docs/internals/datapath.md).
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

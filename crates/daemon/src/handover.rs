@@ -1,4 +1,4 @@
-//! Making way for another process, of a new program or with new settings, so that nothing ends but this one (docs/handover.md).
+//! Making way for another process, of a new program or with new settings, so that nothing ends but this one (docs/internals/upgrade.md).
 //! This is the half of the daemon that runs; the successor's is `start::succession`.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The HTTP API: the original's routes (spec/cli-api.md 4) and Weft's own under `/v1/`.
+//! The HTTP API: the original's routes (docs/protocol/cli-api.md 4) and Weft's own under `/v1/`.
 //!
 //! The control listener serves everything, the status listener what cannot change anything. Over TCP `control` says who may
 //! do what, and nothing is served that a web page of another origin made; over the Unix socket the file's permissions

@@ -1,4 +1,4 @@
-//! Links as TCP connections: listening, dialling, reading, writing (spec/mesh.md 3, 11).
+//! Links as TCP connections: listening, dialling, reading, writing (docs/protocol/mesh.md 3, 11).
 //!
 //! The driver owns `Links` and receives `LinkEvent`s over one bounded channel, so a driver that is
 //! busy slows the readers and through them the peers. A link of ours that we end says first what it was

@@ -1,4 +1,4 @@
-//! Log lines in the original's form (spec/cli-api.md 11): `INFO: 2026/11/21 22:00:00.123456 text`.
+//! Log lines in the original's form (docs/protocol/cli-api.md 11): `INFO: 2026/11/21 22:00:00.123456 text`.
 //!
 //! Our code logs constant messages with fields. Here field `conn`, `->[address|name(nick)]`, becomes
 //! the prefix with a colon, and `error` the suffix `: error`, other fields follow as `key=value`,

@@ -1,4 +1,4 @@
-//! The HTTP API of names: the original's routes (spec/dns.md 7) and our own, which know containers and
+//! The HTTP API of names: the original's routes (docs/protocol/dns.md 7) and our own, which know containers and
 //! namespaces. Part of the control API, which does not know it.
 
 use std::collections::BTreeSet;
@@ -307,7 +307,7 @@ impl App {
         Vec::new()
     }
 
-    /// At start: containers that are attached already have their own names again (spec/dns.md 4), and those
+    /// At start: containers that are attached already have their own names again (docs/protocol/dns.md 4), and those
     /// that somebody gave them. Names of nobody in particular last until the user stops this peer.
     pub(crate) async fn register_present(&self, store: &Store, is_continuation: bool) {
         if self.dns.is_none() {

@@ -1,4 +1,4 @@
-//! Our state out of the original's database, and that out of ours (docs/migration.md). No daemon runs meanwhile.
+//! Our state out of the original's database, and that out of ours (docs/migrating-from-weave.md). No daemon runs meanwhile.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
 //! Docker's network and address drivers: a container on a network of theirs has its address and name when it is
-//! started (spec/docker.md D, `docs/docker.md`).
+//! started (docs/protocol/docker.md D, `docs/docker.md`).
 //!
 //! ```text
 //!   engine ── calls ──► drivers ──► addresses, the pair of interfaces; the engine moves it into the container

@@ -1,5 +1,5 @@
 //! The Docker API proxy: whoever starts containers through it has them in the network before their first
-//! instruction runs (spec/docker.md A, `docs/docker.md`).
+//! instruction runs (docs/protocol/docker.md A, `docs/docker.md`).
 //!
 //! ```text
 //!   client ─► listen ─► exchange ─► engine          what matters is changed on the way (`docker::rewrite`)

@@ -1,4 +1,4 @@
-//! Peers as the user types them, `host[:port]`, to addresses (spec/mesh.md 10.1), and names again while their
+//! Peers as the user types them, `host[:port]`, to addresses (docs/protocol/mesh.md 10.1), and names again while their
 //! peers are not connected: an address may have changed, or the resolver be there by now.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -58,7 +58,7 @@ pub fn forget_launch(run_dir: &Path) {
 }
 
 /// The neighbours that are originals with a fast datapath. The next daemon dials them: they forget us with the connection, and
-/// try again the later the longer we are away (docs/fastdp.md, "While there is no daemon").
+/// try again the later the longer we are away (docs/internals/datapath.md, "While there is no daemon").
 pub struct Originals {
     path: PathBuf,
     written: BTreeSet<IpAddr>,

@@ -1,4 +1,4 @@
-//! The node's state and the data plane's counters in the words of the API: as a report (spec/cli-api.md 6)
+//! The node's state and the data plane's counters in the words of the API: as a report (docs/protocol/cli-api.md 6)
 //! and as what metrics count (7).
 
 mod allocation;

@@ -1,7 +1,7 @@
 //! Durable state: one redb file in the state directory, with all its records in memory.
 //!
 //! Each record is JSON under a name. The file carries a schema version and the release that opened it last. A release reads
-//! a new schema before the next one writes it, so one step back always works (docs/handover.md); newer state is refused by
+//! a new schema before the next one writes it, so one step back always works (docs/internals/upgrade.md); newer state is refused by
 //! name. Before another release or schema touches the file a copy is put aside, and never put back by us: an old ring gives
 //! addresses out twice. A lock file keeps a second daemon away.
 //!

@@ -1,4 +1,4 @@
-//! A container's `/etc/hosts`, with its addresses in the network (spec/docker.md A7).
+//! A container's `/etc/hosts`, with its addresses in the network (docs/protocol/docker.md A7).
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,5 +1,5 @@
 //! What the Docker API proxy knows: where messages of HTTP end, which of them matter, and what is changed in them
-//! so that a container joins the network before its first instruction runs (spec/docker.md A, `docs/docker.md`).
+//! so that a container joins the network before its first instruction runs (docs/protocol/docker.md A, `docs/docker.md`).
 //!
 //! ```text
 //!   client ─► framing ─► call ──┬─ anything else ─────────────► engine, byte for byte

@@ -1,4 +1,4 @@
-//! Whether a container is on the network, and by which addresses (spec/docker.md A3).
+//! Whether a container is on the network, and by which addresses (docs/protocol/docker.md A3).
 
 use std::fmt;
 

@@ -2,7 +2,7 @@
 //! wrong.
 //!
 //! `fuzz/` wraps each in a libFuzzer program; `tests/corpus.rs` replays what those found on stable
-//! Rust. docs/fuzzing.md says what each asserts and how to run them.
+//! Rust. docs/internals/testing.md says what each asserts and how to run them.
 
 #![forbid(unsafe_code)]
 

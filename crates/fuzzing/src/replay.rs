@@ -47,7 +47,7 @@ fn next(input: &mut Unstructured<'_>, last: u64) -> Result<u64> {
     Ok(space | number & !DF_BIT)
 }
 
-/// One sequence space as the specification describes it (spec/sleeve.md 3.1).
+/// One sequence space as the specification describes it (docs/protocol/sleeve.md 3.1).
 #[derive(Default)]
 struct Model {
     seen: BTreeSet<u64>,

@@ -1,7 +1,7 @@
 //! Who has an address on this host.
 //!
 //! An identity is the kernel's or the engine's, never a name, path or process number: those are used
-//! again while what they meant still lives. The allocator keeps the text form (`spec/ipam.md` 1).
+//! again while what they meant still lives. The allocator keeps the text form (`docs/protocol/ipam.md` 1).
 
 use std::fmt;
 

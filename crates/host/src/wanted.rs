@@ -8,7 +8,7 @@ use wire::ethernet::MacAddr;
 use crate::Label;
 
 /// First parts of the names of veth ends that belong into the bridge: those of `attach` and of the
-/// original's network plugin (`spec/docker.md` C1, D2).
+/// original's network plugin (`docs/protocol/docker.md` C1, D2).
 pub const BRIDGE_PORT_PREFIXES: [&str; 2] = ["vethwepl", "vethwl"];
 
 /// Everything this host should have for the network.

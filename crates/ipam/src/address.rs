@@ -1,4 +1,4 @@
-//! Subnets one can allocate in (spec/ipam.md 1). IPv4 only.
+//! Subnets one can allocate in (docs/protocol/ipam.md 1). IPv4 only.
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -66,7 +66,7 @@ use waiting::Queues;
 /// How often pending requests are tried again and dead containers looked at.
 const TICK: Duration = Duration::from_secs(5);
 
-/// One peer's address allocator (spec/ipam.md).
+/// One peer's address allocator (docs/protocol/ipam.md).
 ///
 /// Neither advances time nor touches the network on its own. Call any `handle_*`, then take
 /// everything from `poll_output` **in order** and carry it out, then wait until `poll_timeout` at

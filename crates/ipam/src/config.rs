@@ -25,7 +25,7 @@ pub struct IpamConfig {
     pub reclaim_after: Option<Duration>,
 }
 
-/// How the ring comes into being (spec/ipam.md 4).
+/// How the ring comes into being (docs/protocol/ipam.md 4).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Init {
     /// By election among this many peers; `None`: as many as we were told to connect to, and us.

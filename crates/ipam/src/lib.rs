@@ -1,5 +1,5 @@
 //! Unique addresses on any host, without a store: the ring of Weave Net 2.8 and what runs on it. A
-//! pure state machine; see [`Ipam`]. The wire contract is spec/ipam.md.
+//! pure state machine; see [`Ipam`]. The wire contract is docs/protocol/ipam.md.
 //!
 //! Who owns which range is the ring's business ([`ring`]); which of our own addresses are free is
 //! the space's ([`space`]); who gets the first shares is decided by election ([`paxos`]). [`Ipam`]

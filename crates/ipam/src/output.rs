@@ -5,7 +5,7 @@ use wire::{PeerName, Range};
 use crate::request::{Outcome, Ticket};
 use crate::rows::RowWrite;
 
-/// The gossip channel of address allocation (spec/ipam.md 9).
+/// The gossip channel of address allocation (docs/protocol/ipam.md 9).
 pub const CHANNEL: &str = "IPallocation";
 /// The gossip channel of what only Wefts say to each other about allocation: votes on ranges of
 /// peers that are gone. Originals do not know it and pass it on untouched.
@@ -41,6 +41,6 @@ pub enum IpamOutput {
         /// How it ended.
         outcome: Outcome,
     },
-    /// The ranges we own changed (range trackers, spec/ipam.md 10): all of them, merged, ascending.
+    /// The ranges we own changed (range trackers, docs/protocol/ipam.md 10): all of them, merged, ascending.
     RangesChanged(Vec<Range>),
 }

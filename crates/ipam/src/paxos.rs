@@ -1,4 +1,4 @@
-//! Who gets the first shares: an election by gossip (spec/ipam.md 4.1).
+//! Who gets the first shares: an election by gossip (docs/protocol/ipam.md 4.1).
 //!
 //! Each node keeps what every node promised and accepted, and tells all of it to everybody. A node
 //! that is elected by nobody, an observer, has no [`Paxos`]. Whoever owns one makes our own claims

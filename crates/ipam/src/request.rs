@@ -1,4 +1,4 @@
-//! What can be asked of an allocator, and the type of each answer (spec/ipam.md 5).
+//! What can be asked of an allocator, and the type of each answer (docs/protocol/ipam.md 5).
 //!
 //! Each request is a type that knows its answer ([`Ask`]). [`Request`] and [`Answer`] are the closed
 //! lists of them, in which they travel through a node.

@@ -1,4 +1,4 @@
-//! The ring: which peer owns which addresses (spec/ipam.md 2).
+//! The ring: which peer owns which addresses (docs/protocol/ipam.md 2).
 //!
 //! A ring is a sorted list of entries over a universe. An entry owns the addresses from its token
 //! to the next token; the last entry also owns what lies below the first token. Every peer holds a
@@ -500,7 +500,7 @@ impl Ring {
     }
 
     /// Whom to ask for space in `wanted`, best first: others who report free addresses there. Who
-    /// has more is likelier to come first (spec/ipam.md 2.3).
+    /// has more is likelier to come first (docs/protocol/ipam.md 2.3).
     pub fn choose_donors(&self, wanted: Range, rng: &mut impl Rng) -> Vec<PeerName> {
         let mut free: BTreeMap<PeerName, u64> = BTreeMap::new();
         let below = self.below_first();
@@ -588,7 +588,7 @@ fn distance_after(universe: Range, entries: &[Entry], index: usize) -> u32 {
     (universe.end - from) + (to - universe.start)
 }
 
-/// Whether entries make a ring, tested in the order of spec/ipam.md 2.
+/// Whether entries make a ring, tested in the order of docs/protocol/ipam.md 2.
 fn check(universe: Range, entries: &[Entry]) -> Result<(), RingError> {
     let in_order = |test: fn(&u32, &u32) -> bool| {
         let mut pairs = entries.windows(2);

@@ -1,4 +1,4 @@
-//! Which of our own addresses are in use (spec/ipam.md 1 and 3).
+//! Which of our own addresses are in use (docs/protocol/ipam.md 1 and 3).
 //!
 //! Who owns which range is for the ring to say; the space is told, and keeps two ordered sets of
 //! intervals: what we own, and what of it is free. Whatever is owned and not free is in use. Every

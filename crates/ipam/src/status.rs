@@ -1,4 +1,4 @@
-//! What an operator sees of an allocator (spec/ipam.md 12).
+//! What an operator sees of an allocator (docs/protocol/ipam.md 12).
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
 //! Peers of both kinds that share out addresses, asked through the HTTP interface both have
-//! (spec/ipam.md 11).
+//! (docs/protocol/ipam.md 11).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

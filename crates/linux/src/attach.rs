@@ -1,6 +1,6 @@
 //! Attaching containers: the interface `ethwe` in a namespace, plugged into the bridge.
 //!
-//! `spec/docker.md` C1 and C2. A veth pair is made with its far end already inside the container, so
+//! `docs/protocol/docker.md` C1 and C2. A veth pair is made with its far end already inside the container, so
 //! there is no moment at which a half-made interface could be left behind; every later step that
 //! fails is undone. An interface that is down and has no address counts as not made yet. All calls are made in the host's namespace and repeat safely. Those on different
 //! containers may run side by side.

@@ -1,6 +1,6 @@
 //! The bridge: one Linux bridge per host, reconciled to what it should be, and its ports.
 //!
-//! `spec/cli-api.md` section 9 (bridge type `bridge`). Called by the daemon at every start and whenever
+//! `docs/protocol/cli-api.md` section 9 (bridge type `bridge`). Called by the daemon at every start and whenever
 //! it sees the bridge change; each call repairs what someone else altered.
 use wire::ethernet::MacAddr;
 
@@ -170,7 +170,7 @@ pub fn existing_mac(name: &str) -> Result<Option<MacAddr>, LinkError> {
 /// that was needed.
 ///
 /// A bridge whose address nobody set takes the lowest of its ports' addresses, and containers lose
-/// their gateway whenever that one goes (`spec/docker.md` C3).
+/// their gateway whenever that one goes (`docs/protocol/docker.md` C3).
 pub fn pin_docker_mac(docker_bridge: &str, random: [u8; 6]) -> Result<bool, LinkError> {
     let path = format!("/sys/class/net/{docker_bridge}/addr_assign_type");
     let Ok(assigned) = std::fs::read_to_string(path) else {

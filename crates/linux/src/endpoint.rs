@@ -1,5 +1,5 @@
 //! Interfaces for networks that a Docker engine manages: made here, moved into the container and given addresses
-//! by the engine (spec/docker.md D2).
+//! by the engine (docs/protocol/docker.md D2).
 
 use host::Label;
 use wire::Cidr;

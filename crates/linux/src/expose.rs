@@ -1,6 +1,6 @@
 //! Exposing the host: its addresses on the bridge.
 //!
-//! `spec/docker.md` C4. Only addresses are handled here; the caller remembers which subnets are
+//! `docs/protocol/docker.md` C4. Only addresses are handled here; the caller remembers which subnets are
 //! exposed, and with or without masquerading, and gives all of them to [`crate::nft::apply`].
 
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
 //! The fast datapath of the kernel: a VXLAN device as a port of the bridge, and programs on it and on the TAP
-//! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/fastdp.md` draws a frame's way.
+//! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/internals/datapath.md` draws a frame's way.
 
 mod floods;
 mod hook;

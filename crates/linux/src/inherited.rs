@@ -1,5 +1,5 @@
 //! Sockets that this process was given instead of binding them: by the service manager (sd_listen_fds(3)), or by the daemon
-//! whose place it takes (docs/handover.md). Whoever is about to bind one looks here first.
+//! whose place it takes (docs/internals/upgrade.md). Whoever is about to bind one looks here first.
 //!
 //! Like descriptors themselves they are the whole process's, and so is the word that nothing [is ours yet](is_borrowed).
 

@@ -1,4 +1,4 @@
-//! IPsec around the fast datapath (spec/fastdp.md 4), in the network namespace of the calling thread.
+//! IPsec around the fast datapath (docs/protocol/fastdp.md 4), in the network namespace of the calling thread.
 //!
 //! Two things keep clear text off the wire, each enough by itself: the policies of a connection, and a firewall table that lets
 //! nothing to or from the port pass without IPsec, trusted subnets and WireGuard aside. Both outlive a killed daemon, as its programs do.

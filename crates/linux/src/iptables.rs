@@ -108,7 +108,7 @@ pub fn remove_forwarding() -> Result<(), IptablesError> {
     Ok(())
 }
 
-/// Removes chains and rules the original made (`spec/cli-api.md` section 9), but for those about these ports.
+/// Removes chains and rules the original made (`docs/protocol/cli-api.md` section 9), but for those about these ports.
 pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), IptablesError> {
     for program in programs() {
         for table in ["filter", "nat", "mangle"] {

@@ -1,4 +1,4 @@
-//! What the original has in the kernel (spec/fastdp.md 3.1 and 4, spec/cli-api.md 9), for a host that changes hands: found,
+//! What the original has in the kernel (docs/protocol/fastdp.md 3.1 and 4, docs/protocol/cli-api.md 9), for a host that changes hands: found,
 //! cleared away around its containers, and put back. Each function may be called again after any interruption.
 
 use std::io;

@@ -1,6 +1,6 @@
 //! Whether addresses we are to use are already spoken for by routes of this host, and which are not.
 //!
-//! The question is the original's (spec/cli-api.md 3): a subnet clashes with a route when either
+//! The question is the original's (docs/protocol/cli-api.md 3): a subnet clashes with a route when either
 //! contains the first address of the other, a single address when a route contains it. The default
 //! route contains everything and says nothing.
 

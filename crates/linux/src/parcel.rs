@@ -1,4 +1,4 @@
-//! A record and descriptors on their way to another process of this host (docs/handover.md).
+//! A record and descriptors on their way to another process of this host (docs/internals/upgrade.md).
 //!
 //! The record is in a sealed memory file: it never is on a disk, and nobody changes it once it is sent. The channel is a Unix
 //! stream with one byte for each batch of descriptors, 1 if more follow; the first descriptor is that file.

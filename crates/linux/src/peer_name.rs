@@ -1,7 +1,7 @@
 //! Which name this host takes in the mesh.
 //!
 //! A name, once given, stays, whatever becomes of the bridge. So the name given by the user wins, then
-//! the remembered one, unless it came here from another machine. Without either it is as in `spec/cli-api.md`
+//! the remembered one, unless it came here from another machine. Without either it is as in `docs/protocol/cli-api.md`
 //! section 8, reproduced exactly so that an upgraded host keeps its name: the address of a bridge that
 //! exists; a remembered name of the old style; a hash of the machine's identity; a random one.
 

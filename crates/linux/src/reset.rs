@@ -1,6 +1,6 @@
 //! Removing everything: what Weft made, and what the original left.
 //!
-//! `spec/cli-api.md` sections 9 and 10. Runs to the end whatever fails, and again as often as wanted.
+//! `docs/protocol/cli-api.md` sections 9 and 10. Runs to the end whatever fails, and again as often as wanted.
 
 use crate::attachments::find_attachments;
 use crate::inside::unguard;
@@ -91,7 +91,7 @@ fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<OriginalError>, 
     Ok(failed)
 }
 
-/// Names only Weft and the original give (`spec/cli-api.md` section 10); veth pairs of both included.
+/// Names only Weft and the original give (`docs/protocol/cli-api.md` section 10); veth pairs of both included.
 fn is_of_original(name: &str) -> bool {
     const EXACT: [&str; 2] = ["datapath", "vxlan-6784"];
     const PREFIXES: [&str; 3] = ["vethwe", "vethwl", "vethwg"];

@@ -1,4 +1,4 @@
-//! The kernel's WireGuard as the way of VXLAN between tunnel addresses (docs/encrypted-paths.md), in the network namespace of
+//! The kernel's WireGuard as the way of VXLAN between tunnel addresses (docs/internals/datapath.md), in the network namespace of
 //! the calling thread.
 //!
 //! Two things keep what is for a tunnel address off every other interface: routes, by which the range is unreachable when the

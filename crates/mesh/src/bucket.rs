@@ -1,4 +1,4 @@
-//! A token bucket: how fast the shell accepts TCP connections (spec/mesh.md 11).
+//! A token bucket: how fast the shell accepts TCP connections (docs/protocol/mesh.md 11).
 
 use std::time::{Duration, Instant};
 

@@ -77,7 +77,7 @@ impl MeshConfig {
         }
     }
 
-    /// Whether an address is inside one of our trusted subnets (spec/mesh.md 5). An IPv4-mapped one
+    /// Whether an address is inside one of our trusted subnets (docs/protocol/mesh.md 5). An IPv4-mapped one
     /// counts as IPv4.
     pub(crate) fn trusts(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
@@ -138,7 +138,7 @@ impl Credentials {
 pub struct Password(Arc<Zeroizing<String>>);
 
 impl Password {
-    /// What the user typed; an empty passphrase is none at all (spec/mesh.md 4.2).
+    /// What the user typed; an empty passphrase is none at all (docs/protocol/mesh.md 4.2).
     pub fn new(text: impl Into<String>) -> Option<Self> {
         let text = Zeroizing::new(text.into());
         (!text.is_empty()).then(|| Self(Arc::new(text)))

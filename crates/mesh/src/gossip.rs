@@ -1,5 +1,5 @@
 //! Channels: the ones somebody here owns, and stand-ins for those we only pass on
-//! (spec/mesh.md 7).
+//! (docs/protocol/mesh.md 7).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -185,7 +185,7 @@ fn fnv1a64(bytes: &[u8]) -> u64 {
 }
 
 /// A random choice of neighbours, each weighted by how many peers are reached through it
-/// (spec/mesh.md 7.5). `unicast` is the table over all connections.
+/// (docs/protocol/mesh.md 7.5). `unicast` is the table over all connections.
 pub(crate) fn choose_neighbours(
     unicast: &BTreeMap<PeerName, PeerName>,
     except: Option<PeerName>,

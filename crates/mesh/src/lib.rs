@@ -1,5 +1,5 @@
 //! Peers and the links between them: handshake and sessions, topology, gossip, routes, short ids
-//! and whom to dial. A pure state machine; see `Mesh`. The wire contract is spec/mesh.md.
+//! and whom to dial. A pure state machine; see `Mesh`. The wire contract is docs/protocol/mesh.md.
 //!
 //! This file only shows what others may use; every name of it is declared in the room it belongs to.
 

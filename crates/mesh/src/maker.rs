@@ -1,4 +1,4 @@
-//! The connection maker: whom to dial, and when again (spec/mesh.md 10).
+//! The connection maker: whom to dial, and when again (docs/protocol/mesh.md 10).
 //!
 //! ```text
 //!              due                    introduced

@@ -271,7 +271,7 @@ impl Mesh {
     ///
     /// # Errors
     ///
-    /// When the mesh has no way to it (spec/mesh.md 7.3).
+    /// When the mesh has no way to it (docs/protocol/mesh.md 7.3).
     pub fn gossip_unicast(
         &mut self,
         channel: &str,
@@ -299,7 +299,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Sends to a random choice of neighbours (spec/mesh.md 7.5), in our own name. `except` is the
+    /// Sends to a random choice of neighbours (docs/protocol/mesh.md 7.5), in our own name. `except` is the
     /// neighbour the news came from.
     pub fn gossip_neighbour_subset(
         &mut self,

@@ -7,7 +7,7 @@ use wire::handshake::Features;
 use wire::message::{Delivery, OverlayControl};
 use wire::{LinkId, PeerName};
 
-/// What the overlay needs to know about a connection (spec/mesh.md 3.5 step 6).
+/// What the overlay needs to know about a connection (docs/protocol/mesh.md 3.5 step 6).
 #[derive(Clone)]
 pub struct Connection {
     /// The link that controls it.

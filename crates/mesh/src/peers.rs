@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   table ── entries ── history of each ── short ids ── doubts
-//!     ▲ merge      whole entries, as everybody gossips them (spec/mesh.md 8.3)
+//!     ▲ merge      whole entries, as everybody gossips them (docs/protocol/mesh.md 8.3)
 //!     ▲ exchange   differences, among those that understand them
 //!     ▼ payloads   what goes out, and what came in before
 //! ```

@@ -1,4 +1,4 @@
-//! Who to hand things to on their way to others (spec/mesh.md 12).
+//! Who to hand things to on their way to others (docs/protocol/mesh.md 12).
 //!
 //! Two graphs over the peer table, each with a unicast table and broadcast trees computed from it:
 //! the established and symmetric one for the data plane, the one over all connections for gossip.

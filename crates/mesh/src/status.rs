@@ -76,7 +76,7 @@ pub struct TargetStatus {
     pub state: TargetState,
 }
 
-/// States shown by `status connections` (spec/mesh.md 10.4).
+/// States shown by `status connections` (docs/protocol/mesh.md 10.4).
 #[derive(Debug, Clone)]
 pub enum TargetState {
     /// First attempt under way.

@@ -1,5 +1,5 @@
 //! AES-256-GCM for datagrams between two Wefts whose processors have instructions for it
-//! (docs/sleeve-cipher.md). NIST SP 800-38D; keys by HKDF-SHA256 (RFC 5869).
+//! (docs/protocol/extensions.md). NIST SP 800-38D; keys by HKDF-SHA256 (RFC 5869).
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};

@@ -1,4 +1,4 @@
-//! The key agreement of links of version 3: CPace and ML-KEM-768 (docs/link.md).
+//! The key agreement of links of version 3: CPace and ML-KEM-768 (docs/protocol/extensions.md).
 //!
 //! ```text
 //! dialler                                     acceptor

@@ -1,4 +1,4 @@
-//! Key agreement: ephemeral key pairs and the session key (spec/mesh.md 4.2).
+//! Key agreement: ephemeral key pairs and the session key (docs/protocol/mesh.md 4.2).
 
 use dryoc::classic::crypto_core::crypto_core_hsalsa20;
 use sha2::{Digest, Sha256};
@@ -65,7 +65,7 @@ impl SessionKey {
         Self(bytes)
     }
 
-    /// The key itself, for deriving others from it (spec/fastdp.md, IPsec). Do not print or store.
+    /// The key itself, for deriving others from it (docs/protocol/fastdp.md, IPsec). Do not print or store.
     pub const fn expose_bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }

@@ -1,4 +1,4 @@
-//! The secret that two Wefts key their tunnels by, and its renewal from fresh X25519 and ML-KEM-768 shares (docs/link.md,
+//! The secret that two Wefts key their tunnels by, and its renewal from fresh X25519 and ML-KEM-768 shares (docs/protocol/extensions.md,
 //! "Renewal"). It travels inside the link, which vouches for it.
 
 use dryoc::classic::crypto_kem_mlkem768 as kem;

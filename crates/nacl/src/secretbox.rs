@@ -1,4 +1,4 @@
-//! Secretbox: XSalsa20-Poly1305, tag in front (spec/mesh.md 4.3, spec/sleeve.md 3).
+//! Secretbox: XSalsa20-Poly1305, tag in front (docs/protocol/mesh.md 4.3, docs/protocol/sleeve.md 3).
 
 use dryoc::classic::crypto_box::{
     crypto_box_detached_afternm_inplace, crypto_box_open_detached_afternm_inplace,

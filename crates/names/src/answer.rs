@@ -1,4 +1,4 @@
-//! Answers to questions, out of a zone (spec/dns.md 5).
+//! Answers to questions, out of a zone (docs/protocol/dns.md 5).
 //!
 //! The answer to a question depends on the zone, the question, the way it came and random bits, and on
 //! nothing else. What is not about the zone is forwarded, which is the business of [`upstream`](crate::upstream).

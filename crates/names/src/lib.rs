@@ -1,4 +1,4 @@
-//! Names of containers: the table all peers share, and DNS answers out of it (spec/dns.md). Performs no
+//! Names of containers: the table all peers share, and DNS answers out of it (docs/protocol/dns.md). Performs no
 //! I/O.
 //!
 //! The [`Registry`] decides which names live and tells it as [`Change`]s; whoever answers questions keeps

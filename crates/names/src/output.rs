@@ -5,7 +5,7 @@ use wire::nameserver::Entry;
 
 use crate::{Add, Change};
 
-/// The gossip channel of names (spec/dns.md 3).
+/// The gossip channel of names (docs/protocol/dns.md 3).
 pub const CHANNEL: &str = "nameserver";
 /// The gossip channel in its place between peers that both announce [`CAPABILITY`].
 pub const WEFT_CHANNEL: &str = "weft-names";

@@ -73,7 +73,7 @@ pub struct MeshView {
     pub has_namesake: bool,
 }
 
-/// One peer's part of the table of names that all peers share (spec/dns.md 2 and 3).
+/// One peer's part of the table of names that all peers share (docs/protocol/dns.md 2 and 3).
 ///
 /// Neither advances time nor touches the network on its own. Call any method, then take everything
 /// from `poll_output` and carry it out in order, then wait until `poll_timeout` at most and call

@@ -37,7 +37,7 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Order of the table (spec/dns.md 2), whatever the spelling.
+    /// Order of the table (docs/protocol/dns.md 2), whatever the spelling.
     fn cmp_folded(&self, other: &Self) -> Ordering {
         let container = || self.container.cmp(&other.container);
         let address = || self.address.cmp(&other.address);

@@ -226,7 +226,7 @@ fn what_originals_told_each_other_is_understood_and_told_on_in_the_same_words() 
     );
 }
 
-/// All forms of spec/dns.md 7.
+/// All forms of docs/protocol/dns.md 7.
 #[test]
 fn names_are_removed_by_any_part_of_what_they_were_registered_with() {
     let cases = [

@@ -9,11 +9,11 @@ use crate::protection::Cipher;
 /// Something that both ends must announce before either does it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capability {
-    /// Keys are renewed, and datagrams name theirs (docs/link.md).
+    /// Keys are renewed, and datagrams name theirs (docs/protocol/extensions.md).
     Renewal,
-    /// Datagrams whose keys are renewed may be sealed by AES-256-GCM (docs/sleeve-cipher.md).
+    /// Datagrams whose keys are renewed may be sealed by AES-256-GCM (docs/protocol/extensions.md).
     AesGcm,
-    /// The fast datapath also goes over IPv6, and its packets have UDP checksums (docs/fastdp.md).
+    /// The fast datapath also goes over IPv6, and its packets have UDP checksums (docs/internals/datapath.md).
     Fastdp,
 }
 

@@ -1,7 +1,7 @@
 //! The control machine of one connection's tunnel by the kernel: frames in VXLAN, which programs in the
-//! kernel forward (docs/fastdp.md). It finds out whether frames of full size get through.
+//! kernel forward (docs/internals/datapath.md). It finds out whether frames of full size get through.
 //!
-//! Format and timers: spec/fastdp.md 2. An encrypted connection has one only with IPsec (4): each end announces how it
+//! Format and timers: docs/protocol/fastdp.md 2. An encrypted connection has one only with IPsec (4): each end announces how it
 //! wants to be reached, and heartbeats wait for that.
 //!
 //! ```text

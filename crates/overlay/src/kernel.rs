@@ -1,4 +1,4 @@
-//! What the kernel's programs forward by (docs/fastdp.md), made of a [`ForwardingTable`]: how each peer is
+//! What the kernel's programs forward by (docs/internals/datapath.md), made of a [`ForwardingTable`]: how each peer is
 //! reached, who gets copies, and what is left to the threads of sleeve.
 //!
 //! The programs serve the neighbours that the fast datapath or the kernel's WireGuard carries, and hand over what is for others.
@@ -39,7 +39,7 @@ pub enum Way {
 /// A peer, as the programs know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Known {
-    /// By which it is named in packets (spec/mesh.md 9).
+    /// By which it is named in packets (docs/protocol/mesh.md 9).
     pub short_id: Option<u16>,
     /// How it is reached.
     pub way: Way,

@@ -16,7 +16,7 @@ use crate::tunnel::Signal;
 use crate::wireguard::{self, WireguardLane};
 
 /// Kinds of tunnel, by the names announced in the handshake. The order is that of preference; new
-/// ones come before `fastdp` (spec/fastdp.md 1.1).
+/// ones come before `fastdp` (docs/protocol/fastdp.md 1.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// WireGuard between Weft peers.

@@ -1,4 +1,4 @@
-//! Which peer each Ethernet address was last seen at (spec/sleeve.md 9).
+//! Which peer each Ethernet address was last seen at (docs/protocol/sleeve.md 9).
 //!
 //! The table belongs to the data plane: forwarders learn into it at once. The control plane hears of
 //! what was learned in batches ([`Sighting`]) and says what is wrong ([`MacCorrection`]); it never

@@ -1,5 +1,5 @@
 //! What two Wefts tell each other about their encrypted paths, and what follows from it at both ends alike: which path
-//! carries, and how their WireGuards meet (docs/encrypted-paths.md).
+//! carries, and how their WireGuards meet (docs/internals/datapath.md).
 //!
 //! An offer is one word of the `Weft` feature; fields behind the last are for later Wefts.
 //!

@@ -8,10 +8,10 @@ use nacl::SessionKey;
 /// What seals the datagrams of a connection. Links are always sealed as the original does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Cipher {
-    /// XSalsa20-Poly1305, the original's (spec/sleeve.md 3).
+    /// XSalsa20-Poly1305, the original's (docs/protocol/sleeve.md 3).
     #[default]
     Secretbox,
-    /// AES-256-GCM, between two Wefts that both offer it (docs/sleeve-cipher.md), and in IPsec.
+    /// AES-256-GCM, between two Wefts that both offer it (docs/protocol/extensions.md), and in IPsec.
     AesGcm,
 }
 

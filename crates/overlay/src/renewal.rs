@@ -1,4 +1,4 @@
-//! The keys of a connection between Wefts, renewed inside its link without losing a datagram (docs/link.md, "Renewal").
+//! The keys of a connection between Wefts, renewed inside its link without losing a datagram (docs/protocol/extensions.md, "Renewal").
 //!
 //! ```text
 //! dialler                                               acceptor

@@ -9,11 +9,11 @@ use wire::PeerName;
 pub struct Routes {
     /// All peers known, ascending; frames from or to others are ignored.
     pub peers: Vec<PeerName>,
-    /// Destination to next hop over established symmetric connections (spec/mesh.md 12.1).
+    /// Destination to next hop over established symmetric connections (docs/protocol/mesh.md 12.1).
     pub unicast: BTreeMap<PeerName, PeerName>,
-    /// Origin to the neighbours that get a copy (spec/mesh.md 12.2), established and symmetric.
+    /// Origin to the neighbours that get a copy (docs/protocol/mesh.md 12.2), established and symmetric.
     pub broadcast: BTreeMap<PeerName, Vec<PeerName>>,
-    /// Who owns each short id in use (spec/mesh.md 9).
+    /// Who owns each short id in use (docs/protocol/mesh.md 9).
     pub short_ids: BTreeMap<u16, PeerName>,
 }
 

@@ -2,7 +2,7 @@
 //! address, the fragmentation test and the path MTU. It decides what special frames are sent; the
 //! data plane builds, seals and sends them.
 //!
-//! Format and timers: spec/sleeve.md 5 to 7.
+//! Format and timers: docs/protocol/sleeve.md 5 to 7.
 //!
 //! ```text
 //!               they say that they hear us, and we hear them

@@ -1,5 +1,5 @@
 //! Who has an IPv4 address in the overlay, how long it takes to answer, and how large a packet gets there: found by a
-//! host that has no address itself. Pure; the daemon sends the frames on its bridge (docs/command-line.md, "ping").
+//! host that has no address itself. Pure; the daemon sends the frames on its bridge (docs/troubleshooting.md).
 //!
 //! ```text
 //!  seek ── answered ──► narrow ── answered, no complaint ──► confirm ── answered ──► done

@@ -1,7 +1,7 @@
 //! The overlay switch of one connection: which tunnel kinds both ends have, which of them carries
 //! traffic, and why.
 //!
-//! Rules and messages: spec/fastdp.md 1. Negotiation, choice and reasons are the same for all kinds;
+//! Rules and messages: docs/protocol/fastdp.md 1. Negotiation, choice and reasons are the same for all kinds;
 //! what a kind is and does is its [`Machine`]'s.
 
 mod handover;

@@ -9,7 +9,7 @@ use crate::kind::{Kind, Lane, Lanes, TunnelEvent};
 use crate::mac::Sighting;
 pub use crate::routes::Routes;
 
-/// Immutable snapshot the data plane forwards by (design D3).
+/// Immutable snapshot the data plane forwards by.
 ///
 /// Invariant: a next hop named in the routes that can be reached has an entry in `neighbours`; a hop
 /// without one is dropped and counted.

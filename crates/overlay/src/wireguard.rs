@@ -1,4 +1,4 @@
-//! The control machine of one connection's tunnel by WireGuard (docs/encrypted-paths.md). Handshakes and sessions are the
+//! The control machine of one connection's tunnel by WireGuard (docs/internals/datapath.md). Handshakes and sessions are the
 //! business of the host's interface, the kernel's or our engine, to which the data plane gives each lane as a peer. Here it is
 //! found out whether frames get through, and how large: by sleeve's tests and answers, in other datagrams.
 //!

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The TAP is a port of the bridge, or behind the kernel's programs, which forward by themselves what the fast datapath
-//! carries and leave the rest to the threads (`docs/fastdp.md`).
+//! carries and leave the rest to the threads (`docs/internals/datapath.md`).
 //!
 //! Everything a frame's way depends on is in the pure half (`overlay::frame`); here are the system
 //! calls, the threads, and the hand-over: snapshots go in by an atomic swap and are read once per
@@ -146,7 +146,7 @@ pub struct Traffic {
     pub link: LinkId,
     /// Its other end.
     pub peer: PeerName,
-    /// Packets and bytes each way, and drops by cause (docs/fastdp.md, "What is counted").
+    /// Packets and bytes each way, and drops by cause (docs/internals/datapath.md, "What is counted").
     pub counters: BTreeMap<String, u64>,
     /// The part of them that the kernel counted, which begins and ends with another thing than the connection.
     pub by_kernel: BTreeMap<&'static str, u64>,

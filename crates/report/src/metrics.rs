@@ -1,6 +1,6 @@
 //! Metrics in Prometheus text form: the original's names and labels, and `weft_*`.
 //!
-//! Every metric of the daemon is in this module (spec/cli-api.md 7), and in `docs/metrics.md`.
+//! Every metric of the daemon is in this module (docs/protocol/cli-api.md 7), and in `docs/reference/metrics.md`.
 
 mod datapath;
 pub mod ledger;
@@ -454,7 +454,7 @@ mod tests {
         let text = render(&counts);
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let mut families: Vec<String> = types.map(str::to_owned).collect();
-        let page = include_str!("../../../docs/metrics.md");
+        let page = include_str!("../../../docs/reference/metrics.md");
         let family = |row: &str| {
             let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
             let (kind, _) = rest.split_once(" |")?;

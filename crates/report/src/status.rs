@@ -1,4 +1,4 @@
-//! The plain texts of `status` and its sub-reports (spec/cli-api.md 5), from a report.
+//! The plain texts of `status` and its sub-reports (docs/protocol/cli-api.md 5), from a report.
 //!
 //! Scripts parse these; the only change is a blank between attributes of a connection, which the
 //! original runs together.

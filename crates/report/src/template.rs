@@ -1,4 +1,4 @@
-//! The subset of Go's text/template that `report -f` promises (spec/cli-api.md 6).
+//! The subset of Go's text/template that `report -f` promises (docs/protocol/cli-api.md 6).
 //!
 //! Supported: field paths, `$` and variables, literals, pipelines, parentheses, `if`/`else if`,
 //! `range`, `with`, comments, trim markers, and the functions of `functions`. Everything else is a

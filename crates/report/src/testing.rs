@@ -1,4 +1,4 @@
-//! The situation of the samples in spec/cli-api.md 5: two peers with one connection, and one target
+//! The situation of the samples in docs/protocol/cli-api.md 5: two peers with one connection, and one target
 //! that cannot be reached. The daemon's tests build the same reports from a node's state.
 
 use api::report::Report;

@@ -4,7 +4,7 @@
 //! What is drawn (`plan`) happens (`world`): names come and go, containers die, peers crash, are started
 //! again or perish, the network is split, links break, messages are lost, doubled and late, and clocks are
 //! days apart. Then everything becomes calm, and everybody has to know exactly the names that live at the
-//! hosts it reaches (`check`). Originals (`original`) do as spec/dns.md says: they tell all they know every
+//! hosts it reaches (`check`). Originals (`original`) do as docs/protocol/dns.md says: they tell all they know every
 //! half minute, and end a link when a message is dated wrongly.
 
 pub mod book;

@@ -1,4 +1,4 @@
-//! The program that makes a container wait for its network (spec/docker.md B).
+//! The program that makes a container wait for its network (docs/protocol/docker.md B).
 //!
 //! Containers have it as their entry point, at `/w/w`, with their own program behind it. It waits until the
 //! interface `ethwe` is up, and as a rule until multicast has a way out, which is the last thing a container

@@ -8,7 +8,7 @@ use std::path::Path;
 pub(crate) enum CalledAs {
     /// Our own; texts are ours.
     Weft,
-    /// The original's; texts are the original's wherever spec/cli-api.md quotes one.
+    /// The original's; texts are the original's wherever docs/protocol/cli-api.md quotes one.
     Weave,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Codes {
     pub(crate) unreachable: u8,
 }
 
-/// The original's (spec/cli-api.md 2); its status for an unreachable daemon is curl's.
+/// The original's (docs/protocol/cli-api.md 2); its status for an unreachable daemon is curl's.
 pub(crate) const ORIGINAL: Codes = Codes {
     usage: 1,
     not_found: 4,
@@ -68,7 +68,7 @@ const OURS: Codes = Codes {
     unreachable: 3,
 };
 /// Those of verbs that take the flags of the daemon, whose mistakes have a status of their own
-/// (spec/cli-api.md 3).
+/// (docs/protocol/cli-api.md 3).
 pub(crate) const DAEMON: Codes = Codes {
     usage: 125,
     ..ORIGINAL

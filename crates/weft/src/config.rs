@@ -1,4 +1,4 @@
-//! Flags and environment of the daemon, to its configuration (spec/cli-api.md 3).
+//! Flags and environment of the daemon, to its configuration (docs/protocol/cli-api.md 3).
 
 pub(crate) mod addresses;
 mod duration;

@@ -1,4 +1,4 @@
-//! `upgrade` and `reload`: another process takes the daemon's place (docs/handover.md).
+//! `upgrade` and `reload`: another process takes the daemon's place (docs/internals/upgrade.md).
 
 use std::io::ErrorKind;
 use std::path::Path;

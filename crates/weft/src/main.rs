@@ -1,7 +1,7 @@
 //! The `weft` binary: the command line, and the daemon behind its `daemon` verb.
 //!
 //! Called by the name `weave` it speaks of itself by that name. Verbs, flags, outputs and exit codes
-//! of the original are those of spec/cli-api.md 2 and 3; data goes to standard output, words to
+//! of the original are those of docs/protocol/cli-api.md 2 and 3; data goes to standard output, words to
 //! standard error.
 
 mod absence;

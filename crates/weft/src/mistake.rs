@@ -1,5 +1,5 @@
 //! Wrong uses of the command line, and the words for them: the original's when called by its name
-//! (spec/cli-api.md 2 and 3), ours otherwise.
+//! (docs/protocol/cli-api.md 2 and 3), ours otherwise.
 
 use std::ffi::OsString;
 

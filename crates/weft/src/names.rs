@@ -1,4 +1,4 @@
-//! Verbs about names: dns-add, dns-remove, dns-lookup, dns-args (spec/dns.md 8).
+//! Verbs about names: dns-add, dns-remove, dns-lookup, dns-args (docs/protocol/dns.md 8).
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};

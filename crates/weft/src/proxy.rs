@@ -1,4 +1,4 @@
-//! Verbs that make Docker clients talk to the proxy: env, config (spec/cli-api.md 2).
+//! Verbs that make Docker clients talk to the proxy: env, config (docs/protocol/cli-api.md 2).
 
 use serde_json::json;
 

@@ -16,7 +16,7 @@ use crate::privilege::need_root;
 use crate::variables::{run_dir, state_dir};
 use crate::{absence, hints, systemd};
 
-/// How long a daemon that hands its addresses over goes on running (spec/ipam.md 7).
+/// How long a daemon that hands its addresses over goes on running (docs/protocol/ipam.md 7).
 const FAREWELL: Duration = Duration::from_millis(500);
 
 pub(crate) fn stop(client: &Client) -> Outcome {
@@ -46,7 +46,7 @@ fn refuse_beside_another(client: &Client) -> Outcome {
     absence::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
 }
 
-/// Takes the network back that Docker has of us, or says who is still on it (spec/docker.md D4). Whether the daemon
+/// Takes the network back that Docker has of us, or says who is still on it (docs/protocol/docker.md D4). Whether the daemon
 /// answers.
 fn leave_docker(client: &Client) -> bool {
     if Lock::holder(&state_dir()).is_none() {

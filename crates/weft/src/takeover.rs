@@ -1,4 +1,4 @@
-//! `takeover`: a host of Weave Net becomes one of Weft while its containers run, and back (docs/migration.md).
+//! `takeover`: a host of Weave Net becomes one of Weft while its containers run, and back (docs/migrating-from-weave.md).
 //!
 //! ```text
 //!   survey ──► plan ──► steps, each with its undo ──► journal

@@ -1,5 +1,5 @@
 //! What standard error says about a wrong use: the original's words when called by its name
-//! (spec/cli-api.md 2 and 3), ours otherwise.
+//! (docs/protocol/cli-api.md 2 and 3), ours otherwise.
 
 use crate::args::absent;
 use crate::called::{self, CalledAs};

@@ -61,13 +61,13 @@ pub(crate) const QUEUES: Variable = Variable {
     help: "queues of the data plane (one a core, four at most)",
 };
 
-/// Whether the kernel forwards what it can (docs/fastdp.md).
+/// Whether the kernel forwards what it can (docs/internals/datapath.md).
 pub(crate) const FASTDP: Variable = Variable {
     name: "WEFT_FASTDP",
     help: "off: all goes through the daemon, at the usual MTU (on)",
 };
 
-/// Whose WireGuard it is (docs/encrypted-paths.md).
+/// Whose WireGuard it is (docs/internals/datapath.md).
 pub(crate) const WIREGUARD: Variable = Variable {
     name: "WEFT_WIREGUARD",
     help: "userspace: our engine, though the kernel has one (auto)",

@@ -1,4 +1,4 @@
-//! The fast datapath's own frames (spec/fastdp.md 2): Ethernet in VXLAN, which kernels write and read.
+//! The fast datapath's own frames (docs/protocol/fastdp.md 2): Ethernet in VXLAN, which kernels write and read.
 //!
 //! ```text
 //! heartbeat  zero (14) | connection UID (8) | length of the frame (2) | zero …
@@ -39,7 +39,7 @@ pub const fn esp_overhead_bytes(mtu_bytes: usize) -> usize {
 
 const _: () = assert!(esp_overhead_bytes(1376) == 34 && esp_overhead_bytes(1377) == 37);
 
-/// How a peer wants to be reached by IPsec (spec/fastdp.md 4.2): `nonce (32) | SPI (4) | zero (28)`.
+/// How a peer wants to be reached by IPsec (docs/protocol/fastdp.md 4.2): `nonce (32) | SPI (4) | zero (28)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Announcement {
     /// Goes into the key.

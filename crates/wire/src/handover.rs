@@ -1,4 +1,4 @@
-//! Records that a daemon leaves to the one that takes its place (docs/handover.md). They never travel, and hold keys.
+//! Records that a daemon leaves to the one that takes its place (docs/internals/upgrade.md). They never travel, and hold keys.
 //!
 //! A record is its fields, one behind the other and without names: whoever writes one also reads it, and says what is in it.
 //!

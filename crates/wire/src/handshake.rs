@@ -1,4 +1,4 @@
-//! The introduction of two peers: header, encryption flag and features (spec/mesh.md 3).
+//! The introduction of two peers: header, encryption flag and features (docs/protocol/mesh.md 3).
 //!
 //! ```text
 //! version 2:  "weave" min max | 00            | frame(features)
@@ -194,7 +194,7 @@ pub struct Features {
     pub overlays: Option<Vec<String>>,
     /// `PublicKey`: only in version 1 with a password; 32 raw bytes.
     pub public_key: Option<[u8; PUBLIC_KEY_BYTES]>,
-    /// `Weft`: present when the peer is a Weft of any version (design D2; version 2 only).
+    /// `Weft`: present when the peer is a Weft of any version (version 2 only).
     pub weft: Option<WeftFeature>,
 }
 

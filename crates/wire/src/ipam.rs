@@ -1,4 +1,4 @@
-//! What address allocation says and what the original stored of it (spec/ipam.md 9, spec/gob.md 6.3,
+//! What address allocation says and what the original stored of it (docs/protocol/ipam.md 9, docs/protocol/gob.md 6.3,
 //! 6.4 and 6.6).
 //!
 //! Nothing is checked here but the format: whether a ring makes sense is for its reader to say.

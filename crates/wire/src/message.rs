@@ -1,4 +1,4 @@
-//! Messages on an established link: one tag byte and a body (spec/mesh.md 4.4), and the frames
+//! Messages on an established link: one tag byte and a body (docs/protocol/mesh.md 4.4), and the frames
 //! that carry them (4.1; 3.3 for version 1).
 
 use crate::PeerName;

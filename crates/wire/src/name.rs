@@ -70,7 +70,7 @@ impl fmt::Debug for PeerName {
 impl FromStr for PeerName {
     type Err = ParsePeerNameError;
 
-    /// Parses the full form and the `::` shortened forms (spec/mesh.md 2.1). Blanks in front of a
+    /// Parses the full form and the `::` shortened forms (docs/protocol/mesh.md 2.1). Blanks in front of a
     /// group are tolerated, as the original does.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse(text)

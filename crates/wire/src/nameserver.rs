@@ -1,4 +1,4 @@
-//! Payload of the `nameserver` gossip channel (spec/gob.md 6.5): names of containers as originals
+//! Payload of the `nameserver` gossip channel (docs/protocol/gob.md 6.5): names of containers as originals
 //! tell them.
 //!
 //! Nothing is checked here but the format: whether a name can be one is for its reader to say.

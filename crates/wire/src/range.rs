@@ -1,4 +1,4 @@
-//! Ranges of IPv4 addresses, as address allocation divides them (spec/ipam.md 1).
+//! Ranges of IPv4 addresses, as address allocation divides them (docs/protocol/ipam.md 1).
 //!
 //! An address is a `u32` here, so that ranges are plain arithmetic. A range ends one past its last
 //! address, hence 255.255.255.255 is in no range.

@@ -1,4 +1,4 @@
-//! Sleeve datagrams: Ethernet frames between peers over UDP (spec/sleeve.md 1-3, 5).
+//! Sleeve datagrams: Ethernet frames between peers over UDP (docs/protocol/sleeve.md 1-3, 5).
 //!
 //! ```text
 //! datagram   sender name (6) | body

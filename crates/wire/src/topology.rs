@@ -1,4 +1,4 @@
-//! Payload of the `topology` gossip channel (spec/mesh.md 8, spec/gob.md 6.2).
+//! Payload of the `topology` gossip channel (docs/protocol/mesh.md 8, docs/protocol/gob.md 6.2).
 
 use crate::PeerName;
 use crate::gob::{self, Encoder, GobError, Row, Stream, definitions};
@@ -74,7 +74,7 @@ const PEER_FIELDS: [&str; 6] = [
 const CONNECTION_FIELDS: [&str; 4] = ["NameByte", "RemoteTCPAddr", "Outbound", "Established"];
 
 /// Decodes a payload. Fields older peers lack are taken as zero, fields we do not know are skipped
-/// (spec/gob.md 6.2).
+/// (docs/protocol/gob.md 6.2).
 pub fn decode(payload: &[u8]) -> Result<Vec<PeerSummary>, GobError> {
     let mut stream = Stream::new(payload);
     let mut peers = Vec::new();

@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: runs the fuzz targets one after the other, and keeps what they found.
 //!
-//! Needs a nightly compiler and cargo-fuzz; says so if they are missing. docs/fuzzing.md lists the
+//! Needs a nightly compiler and cargo-fuzz; says so if they are missing. docs/internals/testing.md lists the
 //! targets.
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! The `IPAM` section of the report (spec/ipam.md 12). What Weft adds to the original's fields is
+//! The `IPAM` section of the report (docs/protocol/ipam.md 12). What Weft adds to the original's fields is
 //! left out while there is nothing to say.
 
 use serde::{Deserialize, Serialize};

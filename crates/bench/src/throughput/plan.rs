@@ -333,15 +333,15 @@ impl Part {
             }
             Self::Fastdp => {
                 "One TCP stream, four, a paced one, round trips and datagrams, from a container on one host to one on the other, \
-                 by Weft's fast datapath (`docs/fastdp.md`), and by a VXLAN device and a bridge alone, as other container \
+                 by Weft's fast datapath (`docs/internals/datapath.md`), and by a VXLAN device and a bridge alone, as other container \
                  networks have them. The paced streams take turns of 0.1 s, and their CPU time is all that the machine \
                  does meanwhile, daemons and interrupts included."
             }
             Self::Paths => {
                 "One TCP stream, four, and round trips between containers on two hosts with a passphrase: by the path that the \
-                 daemons choose (`docs/encrypted-paths.md`), and by each when it is asked for; WireGuard is our engine. Here \
+                 daemons choose (`docs/internals/datapath.md`), and by each when it is asked for; WireGuard is our engine. Here \
                  Weft peers are launched without `--no-fastdp`, so containers have the usual MTU of 1376, and shortcuts past the bridge \
-                 (`docs/fastdp.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too. \
+                 (`docs/internals/datapath.md`); for the row without them the hosts have a firewall table of somebody else's. `weft wg` has no bridge and no VXLAN, and that MTU too. \
                  For the first two columns the Weft rows take turns of 0.1 s, each until its last byte has arrived: that resolves differences of a few percent, \
                  which the other columns do not."
             }

@@ -34,7 +34,7 @@ pub enum WantedError {
 }
 
 impl Wanted {
-    /// `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (spec/cli-api.md 2).
+    /// `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2).
     pub fn parse(text: &str) -> Result<Self, WantedError> {
         Ok(match text.strip_prefix("net:") {
             Some("default") => Self::In(None),

@@ -1,5 +1,5 @@
 //! Start of a daemon whose containers are there already: whose each attachment is, and a claim on every
-//! address in use, before anything is given out (spec/ipam.md 6).
+//! address in use, before anything is given out (docs/protocol/ipam.md 6).
 
 use std::collections::{BTreeMap, BTreeSet};
 

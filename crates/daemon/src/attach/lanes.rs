@@ -461,7 +461,7 @@ impl Shell {
     }
 
     /// Who waits for an address sees an interface that is down: the program in a container that waits for
-    /// it knows that it is not forgotten (spec/docker.md B).
+    /// it knows that it is not forgotten (docs/protocol/docker.md B).
     async fn announce(&self, occupant: &Arc<Occupant>) -> Result<(), HostError> {
         let (ports, occupant) = (self.ports.clone(), Arc::clone(occupant));
         self.in_turn(move || ports.announce(&occupant)).await

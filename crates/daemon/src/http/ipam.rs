@@ -1,4 +1,4 @@
-//! The original's routes of address allocation (spec/ipam.md 11).
+//! The original's routes of address allocation (docs/protocol/ipam.md 11).
 //!
 //! A request that cannot be served is answered 503 with the reason after five seconds, and waits
 //! for ever with `wait=true`; the original always does. A caller that hangs up takes its request

@@ -1,4 +1,4 @@
-//! Accepted connections that wait until the rate limit lets them in (spec/mesh.md 11).
+//! Accepted connections that wait until the rate limit lets them in (docs/protocol/mesh.md 11).
 //!
 //! Who has waited longest since its last turn is next, where somebody who never had one comes first: however many
 //! strangers come again and again, a new one is let in once each of them has had a turn. Addresses of peers have every second turn,

@@ -60,7 +60,7 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Complaint> {
 }
 
 impl Plugin {
-    /// Answers a call (spec/docker.md D2).
+    /// Answers a call (docs/protocol/docker.md D2).
     pub(super) async fn call(&self, kind: Kind, call: &str, body: &[u8]) -> Answer {
         let (driver, method) = call.split_once('.').ok_or(Complaint::Unknown)?;
         match (driver, method, kind) {

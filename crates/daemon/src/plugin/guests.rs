@@ -1,4 +1,4 @@
-//! Containers on networks of ours: their names, and that their neighbours know them (spec/docker.md D3).
+//! Containers on networks of ours: their names, and that their neighbours know them (docs/protocol/docker.md D3).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

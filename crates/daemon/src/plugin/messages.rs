@@ -1,4 +1,4 @@
-//! What an engine says to its network and address drivers (libnetwork's remote drivers, spec/docker.md D2).
+//! What an engine says to its network and address drivers (libnetwork's remote drivers, docs/protocol/docker.md D2).
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! TLS towards clients that come by TCP, with the files of Docker's own flags (spec/docker.md A2).
+//! TLS towards clients that come by TCP, with the files of Docker's own flags (docs/protocol/docker.md A2).
 
 use std::path::Path;
 use std::sync::Arc;

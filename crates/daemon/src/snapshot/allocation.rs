@@ -1,4 +1,4 @@
-//! The `IPAM` section of the report and of metrics, from the allocator's own status (spec/ipam.md 12).
+//! The `IPAM` section of the report and of metrics, from the allocator's own status (docs/protocol/ipam.md 12).
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! The situation of the samples in spec/cli-api.md 5, and the report made from it.
+//! The situation of the samples in docs/protocol/cli-api.md 5, and the report made from it.
 
 use overlay::protection::Cipher;
 use overlay::switch::Reason;

@@ -1,4 +1,4 @@
-//! Any free address (spec/ipam.md 5), and whom to ask for space (2.3).
+//! Any free address (docs/protocol/ipam.md 5), and whom to ask for space (2.3).
 
 use std::time::Instant;
 

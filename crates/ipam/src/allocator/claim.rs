@@ -1,4 +1,4 @@
-//! One address asked for by number (spec/ipam.md 5).
+//! One address asked for by number (docs/protocol/ipam.md 5).
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Containers that die, we who leave, and peers that are gone for good (spec/ipam.md 6 and 7).
+//! Containers that die, we who leave, and peers that are gone for good (docs/protocol/ipam.md 6 and 7).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

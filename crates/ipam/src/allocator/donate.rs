@@ -1,4 +1,4 @@
-//! Giving space to a peer that asks for it (spec/ipam.md 3), unless it has enough.
+//! Giving space to a peer that asks for it (docs/protocol/ipam.md 3), unless it has enough.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Whom we asked for space lately (spec/ipam.md 2.3).
+//! Whom we asked for space lately (docs/protocol/ipam.md 2.3).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! How a ring comes into being (spec/ipam.md 4).
+//! How a ring comes into being (docs/protocol/ipam.md 4).
 
 use std::collections::BTreeMap;
 

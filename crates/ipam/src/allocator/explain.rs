@@ -1,4 +1,4 @@
-//! What an operator sees: status (spec/ipam.md 12), and why a request is not served.
+//! What an operator sees: status (docs/protocol/ipam.md 12), and why a request is not served.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What others say about the ring, and what we say (spec/ipam.md 2.2 and 9).
+//! What others say about the ring, and what we say (docs/protocol/ipam.md 2.2 and 9).
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

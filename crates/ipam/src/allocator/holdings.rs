@@ -1,4 +1,4 @@
-//! Who holds which addresses on this host: the owned map of spec/ipam.md 1, and which containers
+//! Who holds which addresses on this host: the owned map of docs/protocol/ipam.md 1, and which containers
 //! are dead for now (6).
 
 use std::collections::{BTreeMap, BTreeSet};

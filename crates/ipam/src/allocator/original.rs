@@ -1,4 +1,4 @@
-//! Durable rows out of what the original keeps, and back (spec/ipam.md 8), for a host that changes hands.
+//! Durable rows out of what the original keeps, and back (docs/protocol/ipam.md 8), for a host that changes hands.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Requests in, answers out, and what waits in between (spec/ipam.md 5).
+//! Requests in, answers out, and what waits in between (docs/protocol/ipam.md 5).
 
 use std::net::Ipv4Addr;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! The durable rows (spec/ipam.md 8): what is written and how it is read back.
+//! The durable rows (docs/protocol/ipam.md 8): what is written and how it is read back.
 //!
 //! | row | value |
 //! |---|---|

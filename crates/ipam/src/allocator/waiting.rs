@@ -1,4 +1,4 @@
-//! Requests that wait (spec/ipam.md 5): primes, claims and allocations.
+//! Requests that wait (docs/protocol/ipam.md 5): primes, claims and allocations.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Merging the ring of another peer into ours (spec/ipam.md 2.2).
+//! Merging the ring of another peer into ours (docs/protocol/ipam.md 2.2).
 //!
 //! Total: what others say never takes an address from us that is in use here. An entry that would
 //! is left out and reported as a [`Contest`]; everything else is taken. Only a ring that is none, or
@@ -176,7 +176,7 @@ impl Ring {
         cuts
     }
 
-    /// What must hold before anything is taken, in the order of spec/ipam.md 2.2.
+    /// What must hold before anything is taken, in the order of docs/protocol/ipam.md 2.2.
     fn check_received(&self, theirs: &wire::ipam::Ring) -> Result<(), RingError> {
         let range = Range::new(theirs.start, theirs.end);
         check(range, &theirs.entries)?;

@@ -68,7 +68,7 @@ fn an_address_found_in_use_is_marked_where_it_is_blocked() {
 
 #[test]
 fn a_whole_ring_gives_its_top_quarter_once_an_address_is_in_use() {
-    // 10.32.0.0/12 less its first address: as observed (spec/ipam.md 3).
+    // 10.32.0.0/12 less its first address: as observed (docs/protocol/ipam.md 3).
     let mut space = owning(&[range(0x0a20_0000, 0x0a30_0000)]);
     assert_eq!(
         space.allocate(range(0x0a20_0001, 0x0a2f_ffff)),

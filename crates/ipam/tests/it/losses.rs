@@ -1,5 +1,5 @@
 //! Whatever is given away, used and lost: who comes back agrees with the others, and no address has two users
-//! (docs/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: docs/ipam-rules.md).
+//! (docs/internals/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: docs/internals/ipam.md).
 
 mod cuts;
 mod newcomers;

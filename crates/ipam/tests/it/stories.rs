@@ -1,4 +1,4 @@
-//! Stories of allocation, as spec/ipam.md 3 to 5 tells them.
+//! Stories of allocation, as docs/protocol/ipam.md 3 to 5 tells them.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Stories of claims, releases and containers, as spec/ipam.md 5 and 6 tell them.
+//! Stories of claims, releases and containers, as docs/protocol/ipam.md 5 and 6 tell them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Stories of leaving, takeovers and coming back, as spec/ipam.md 7 tells them, and of what is
+//! Stories of leaving, takeovers and coming back, as docs/protocol/ipam.md 7 tells them, and of what is
 //! disputed.
 
 use std::collections::BTreeMap;

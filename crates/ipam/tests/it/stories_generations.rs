@@ -1,4 +1,4 @@
-//! Stories of generations: of ranges that were taken over, or whose owner lost its disk (docs/ipam.md, "Generations").
+//! Stories of generations: of ranges that were taken over, or whose owner lost its disk (docs/internals/ipam.md, "Generations").
 //! Those of cuts that a taker never heard of are in `unheard`.
 
 mod newcomers;

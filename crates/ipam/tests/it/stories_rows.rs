@@ -1,4 +1,4 @@
-//! Stories of what is stored, as spec/ipam.md 8 tells them.
+//! Stories of what is stored, as docs/protocol/ipam.md 8 tells them.
 
 use std::net::Ipv4Addr;
 

@@ -1,5 +1,5 @@
 //! Clients of the address allocation of a daemon: each asks for one address after the other over a
-//! connection it keeps, as in Weave Net's HTTP API (spec/ipam.md 11).
+//! connection it keeps, as in Weave Net's HTTP API (docs/protocol/ipam.md 11).
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Shortcuts past the bridge, for the ports that carry most (docs/fastdp.md, "Shortcuts").
+//! Shortcuts past the bridge, for the ports that carry most (docs/internals/datapath.md, "Shortcuts").
 //!
 //! The programs report samples of which ports are busy. A thread lends those a shortcut, second by second, as long as no
 //! [policy](super::policy) needs the bridge. Without that thread leases run out and links are closed, and the bridge does all.

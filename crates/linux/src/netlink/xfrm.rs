@@ -35,7 +35,7 @@ const TEMPLATE: u16 = 5;
 const AEAD: u16 = 18;
 const MARK: u16 = 21;
 const REPLAY_STATE: u16 = 23;
-/// Value and mask of the original's policies (spec/fastdp.md 4.4).
+/// Value and mask of the original's policies (docs/protocol/fastdp.md 4.4).
 const MARK_OF_ORIGINAL: u32 = 0x2_0000;
 
 /// One direction between two hosts.
@@ -94,7 +94,7 @@ impl Object {
 }
 
 impl Association<'_> {
-    /// Gives it to the kernel (spec/fastdp.md 4.4).
+    /// Gives it to the kernel (docs/protocol/fastdp.md 4.4).
     pub(crate) fn add(&self) -> io::Result<Object> {
         let state = self.state();
         let key_bits = 8 * self.key.len() as u32;

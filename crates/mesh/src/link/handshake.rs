@@ -1,4 +1,4 @@
-//! The introduction of two peers, as a state machine over bytes (spec/mesh.md 3.1 to 3.4).
+//! The introduction of two peers, as a state machine over bytes (docs/protocol/mesh.md 3.1 to 3.4).
 //!
 //! ```text
 //!           ┌─ version 3 ─► Agreement ────────────────┐
@@ -12,7 +12,7 @@
 //! Whatever is sealed in versions 1 and 2 lets its receiver test guesses of the password at leisure. So there a Weft seals
 //! nothing, whoever has dialled, before something of the other end's has opened; originals do not wait. Then it answers
 //! at once, whatever it thinks of that: who knows the password shall know whom it reached. Two Wefts speak version 3, and if
-//! somebody has talked them out of that, both wait in vain (docs/link.md).
+//! somebody has talked them out of that, both wait in vain (docs/protocol/extensions.md).
 
 mod agreement;
 

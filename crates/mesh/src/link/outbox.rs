@@ -1,4 +1,4 @@
-//! Gossip that waits for a link to accept it (spec/mesh.md 7.4, coalescing).
+//! Gossip that waits for a link to accept it (docs/protocol/mesh.md 7.4, coalescing).
 //!
 //! Whatever arrives while the link is busy merges into what waits already, so a slow link costs a
 //! bounded amount of memory and gets fewer, newer messages.

@@ -1,5 +1,5 @@
 //! What follows the introduction on a link: messages in frames, sealed when we have a password
-//! (spec/mesh.md 3.3 and 4).
+//! (docs/protocol/mesh.md 3.3 and 4).
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Which of two links to one peer survives (spec/mesh.md 6).
+//! Which of two links to one peer survives (docs/protocol/mesh.md 6).
 //!
 //! The original keeps the smaller connection UID, so that both ends decide alike. That alone lets a
 //! link whose other end is gone keep a returning peer out until its read deadline, a minute later.

@@ -1,4 +1,4 @@
-//! Gossip: what messages bring, what we spread, and to whom (spec/mesh.md 4.4 and 7).
+//! Gossip: what messages bring, what we spread, and to whom (docs/protocol/mesh.md 4.4 and 7).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -436,7 +436,7 @@ impl Gossip<'_> {
             .collect()
     }
 
-    /// A random choice of neighbours (spec/mesh.md 7.5).
+    /// A random choice of neighbours (docs/protocol/mesh.md 7.5).
     fn chosen_neighbours(&mut self, except: Option<PeerName>) -> Vec<PeerName> {
         choose_neighbours(self.topology.gossip_unicast(), except, self.rng)
     }

@@ -1,4 +1,4 @@
-//! Going on in another process as the same incarnation, with the same links, so that no peer notices (docs/handover.md).
+//! Going on in another process as the same incarnation, with the same links, so that no peer notices (docs/internals/upgrade.md).
 //!
 //! Gossip that waits is not handed over: the successor tells each neighbour all it knows, as on a new link.
 

@@ -1,4 +1,4 @@
-//! Links from TCP connection to member of our peer entry, and back (spec/mesh.md 3.5 and 6).
+//! Links from TCP connection to member of our peer entry, and back (docs/protocol/mesh.md 3.5 and 6).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -323,7 +323,7 @@ impl Links<'_> {
         }
     }
 
-    /// Everything between the introduction and the first message (spec/mesh.md 3.5).
+    /// Everything between the introduction and the first message (docs/protocol/mesh.md 3.5).
     fn introduce(&mut self, id: LinkId, introduction: Introduction, now: Instant) -> Progress {
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");

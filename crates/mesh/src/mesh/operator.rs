@@ -64,7 +64,7 @@ impl Mesh {
         self.topology.peers.names()
     }
 
-    /// Every short id in use and its owner (spec/mesh.md 9).
+    /// Every short id in use and its owner (docs/protocol/mesh.md 9).
     pub fn short_ids(&self) -> BTreeMap<u16, PeerName> {
         self.topology.peers.short_id_owners()
     }
@@ -74,7 +74,7 @@ impl Mesh {
         self.topology.gossip_unicast().keys().copied().collect()
     }
 
-    /// How many addresses the user asked for that are dialled or would be again (spec/ipam.md 4).
+    /// How many addresses the user asked for that are dialled or would be again (docs/protocol/ipam.md 4).
     pub fn active_targets(&self) -> usize {
         self.dials.maker.active_direct_count()
     }
@@ -88,12 +88,12 @@ impl Mesh {
     }
 
     /// Destination to next hop over established symmetric connections; ourselves map to the unknown
-    /// name (spec/mesh.md 12.1). As of the last `RoutesChanged`.
+    /// name (docs/protocol/mesh.md 12.1). As of the last `RoutesChanged`.
     pub fn unicast_established(&self) -> &BTreeMap<PeerName, PeerName> {
         self.topology.established().unicast()
     }
 
-    /// The neighbours that get a copy of what `origin` broadcasts (spec/mesh.md 12.2). As of the last
+    /// The neighbours that get a copy of what `origin` broadcasts (docs/protocol/mesh.md 12.2). As of the last
     /// `RoutesChanged`.
     pub fn broadcast_established(&self, origin: PeerName) -> Vec<PeerName> {
         self.topology.established().broadcast(origin)

@@ -1,4 +1,4 @@
-//! How entries heal that somebody forged (spec/mesh.md 8.3 knows no such thing).
+//! How entries heal that somebody forged (docs/protocol/mesh.md 8.3 knows no such thing).
 //!
 //! The rule of the protocol is that the greater version of an entry wins. Whoever claims version
 //! 2^64-1 for another peer would pin that entry for ever. Four rules of ours undo this without any

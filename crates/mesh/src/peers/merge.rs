@@ -1,4 +1,4 @@
-//! Merging what others say about the topology (spec/mesh.md 8.3). Never fails: what makes no sense
+//! Merging what others say about the topology (docs/protocol/mesh.md 8.3). Never fails: what makes no sense
 //! is left out, and no link is closed for it.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Who owns which 12-bit short id (spec/mesh.md 9). Only fastdp tunnel ids use them.
+//! Who owns which 12-bit short id (docs/protocol/mesh.md 9). Only fastdp tunnel ids use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -160,7 +160,7 @@ impl PeerTable {
     }
 
     /// Holds a peer's entry for the life of a connection, made from the introduction if there is
-    /// none (spec/mesh.md 3.5 step 2).
+    /// none (docs/protocol/mesh.md 3.5 step 2).
     pub(crate) fn hold(&mut self, features: &Features) {
         if !self.peers.contains_key(&features.name) {
             let entry = Peer {
@@ -261,7 +261,7 @@ impl PeerTable {
         true
     }
 
-    /// Drops every entry that is neither reachable from us nor held (spec/mesh.md 8.5), and returns
+    /// Drops every entry that is neither reachable from us nor held (docs/protocol/mesh.md 8.5), and returns
     /// the names and labels of what was dropped.
     pub(crate) fn collect_garbage(&mut self) -> Vec<(PeerName, String)> {
         let reachable = self.reachable();

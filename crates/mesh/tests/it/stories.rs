@@ -1,4 +1,4 @@
-//! Small stories as text: what is done, and what everybody logs (spec/mesh.md 14).
+//! Small stories as text: what is done, and what everybody logs (docs/protocol/mesh.md 14).
 //!
 //! Lines starting with `> ` are commands; what follows is the output expected. With
 //! `WEFT_REWRITE_STORIES` set, the files are written anew.

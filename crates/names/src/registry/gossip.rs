@@ -1,5 +1,5 @@
 //! What peers tell each other of names, whatever the form; and the channel originals speak
-//! (spec/dns.md 3).
+//! (docs/protocol/dns.md 3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

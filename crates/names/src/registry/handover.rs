@@ -1,4 +1,4 @@
-//! Going on in another process with the same names, so that no question gets another answer meanwhile (docs/handover.md).
+//! Going on in another process with the same names, so that no question gets another answer meanwhile (docs/internals/upgrade.md).
 //!
 //! Hidden shelves stay behind. Which of our names were given, the shell says again.
 

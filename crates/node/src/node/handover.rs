@@ -1,4 +1,4 @@
-//! A node going on in another process, so that no peer notices (docs/handover.md).
+//! A node going on in another process, so that no peer notices (docs/internals/upgrade.md).
 //!
 //! ```text
 //! record   topology | names, as a part | count | for each connection: link id | link, as a part | tunnels, as a part

@@ -1,4 +1,4 @@
-//! The way of a captured frame from the bridge into datagrams (spec/sleeve.md 8 and 9).
+//! The way of a captured frame from the bridge into datagrams (docs/protocol/sleeve.md 8 and 9).
 
 use std::sync::{PoisonError, RwLock};
 

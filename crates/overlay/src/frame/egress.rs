@@ -1,5 +1,5 @@
 //! Sending copies of frames to neighbours: path choice, ICMP answers, fragmentation, batching
-//! (spec/sleeve.md 8). Each thread has its own.
+//! (docs/protocol/sleeve.md 8). Each thread has its own.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 //! IPv4 fragmentation of our own, for paths on which the network's is not trusted
-//! (spec/sleeve.md 8.2).
+//! (docs/protocol/sleeve.md 8.2).
 
 use std::hash::{DefaultHasher, Hasher};
 

@@ -1,5 +1,5 @@
 //! The ICMP answer to a packet that is too big and must not be fragmented: for IPv4 as the original gives it
-//! (spec/sleeve.md 8.1), for IPv6 by RFC 4443 3.2.
+//! (docs/protocol/sleeve.md 8.1), for IPv6 by RFC 4443 3.2.
 
 use wire::ethernet::{
     ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView, IPV6_HEADER_BYTES, Ipv6View, fold,

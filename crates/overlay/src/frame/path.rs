@@ -1,5 +1,5 @@
 //! How one copy of a frame travels, by what it says about fragmentation and what fits the tunnel
-//! (spec/sleeve.md 8).
+//! (docs/protocol/sleeve.md 8).
 
 use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView};
 
@@ -40,7 +40,7 @@ impl IpClass {
     }
 }
 
-/// How one copy of a frame travels (spec/sleeve.md 8).
+/// How one copy of a frame travels (docs/protocol/sleeve.md 8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
     /// In a DF datagram.

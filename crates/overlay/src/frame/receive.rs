@@ -1,4 +1,4 @@
-//! The way of datagrams to the bridge, or on to the next neighbour (spec/sleeve.md 9).
+//! The way of datagrams to the bridge, or on to the next neighbour (docs/protocol/sleeve.md 9).
 
 use std::net::SocketAddr;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Replay window of one direction of one tunnel (spec/sleeve.md 3.1).
+//! Replay window of one direction of one tunnel (docs/protocol/sleeve.md 3.1).
 //!
 //! Two sequence spaces (DF and non-DF), each with the set of numbers seen in the current half-window
 //! and in the one just below. Sets are bit maps whose pieces are allocated when first touched and

@@ -1,5 +1,5 @@
 //! Where a frame goes: decisions over routes made ready for lookups, without I/O and without state
-//! (spec/sleeve.md 9). Data-plane threads and the simulator decide with the same functions.
+//! (docs/protocol/sleeve.md 9). Data-plane threads and the simulator decide with the same functions.
 //!
 //! A captured frame: [`decide_captured`]. A frame out of a datagram: [`decide_received`]. Each costs
 //! the same whether ten peers are known or a thousand.

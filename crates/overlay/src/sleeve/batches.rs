@@ -2,7 +2,7 @@
 //! which cuts it only at the interface, and on the peer's, which merges datagrams before it filters them.
 //!
 //! Once the path's MTU is known, as many MTU tests as the data plane sends at a time leave as one batch. Any peer
-//! answers each of them (spec/sleeve.md 5). Their size is one below the MTU, which no other test has then.
+//! answers each of them (docs/protocol/sleeve.md 5). Their size is one below the MTU, which no other test has then.
 //!
 //! ```text
 //!  untried ── MTU answered ──► trying ── most answered ──► carried ─┐

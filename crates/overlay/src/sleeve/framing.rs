@@ -1,5 +1,5 @@
 //! Sleeve's framing: the sender's name, the counter field with its DF bit, several frames in one
-//! datagram, special frames (`wire::sleeve`, spec/sleeve.md 2, 3 and 5).
+//! datagram, special frames (`wire::sleeve`, docs/protocol/sleeve.md 2, 3 and 5).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -24,7 +24,7 @@ const FRAMES_MAX: usize = 100;
 /// Numbers under secretbox, and in clear, stop here, far below the bit that tells the spaces apart.
 pub const COUNTER_MAX: u64 = (1 << 63) - (1 << 32);
 
-/// Where keys are renewed, the eight bits of the counter field below that of DF name the key (docs/link.md).
+/// Where keys are renewed, the eight bits of the counter field below that of DF name the key (docs/protocol/extensions.md).
 const KEY_ID_SHIFT: u32 = 55;
 const KEY_ID_BITS: u64 = 0xff << KEY_ID_SHIFT;
 /// Numbers stop below those.

@@ -1,4 +1,4 @@
-//! What a tunnel has found out, for the process that goes on with it (docs/handover.md). Timers begin anew.
+//! What a tunnel has found out, for the process that goes on with it (docs/internals/upgrade.md). Timers begin anew.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
 //! What the two halves of sleeve tell each other: how to reach a neighbour, what special frames to
-//! send, what came of it (spec/sleeve.md 5).
+//! send, what came of it (docs/protocol/sleeve.md 5).
 
 use std::net::{IpAddr, SocketAddr};
 

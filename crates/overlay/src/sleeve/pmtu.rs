@@ -2,7 +2,7 @@
 //! silently, the confirmation that what was found still holds, and the search for more. Pure
 //! arithmetic and timers; `sleeve` sends what it asks for.
 //!
-//! Test frames, answers and waits: spec/sleeve.md 5 and 6. Any peer answers a test of any size and
+//! Test frames, answers and waits: docs/protocol/sleeve.md 5 and 6. Any peer answers a test of any size and
 //! keeps nothing about it, so asking again and asking for several sizes at once is nothing new to it.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The tunnels of a connection and their health, for the process that goes on with them (docs/handover.md).
+//! The tunnels of a connection and their health, for the process that goes on with them (docs/internals/upgrade.md).
 
 use std::time::Instant;
 

@@ -152,7 +152,7 @@ impl WireguardFraming {
         })
     }
 
-    /// The tunnel id of VXLAN (spec/fastdp.md 2), if both peers have a short id.
+    /// The tunnel id of VXLAN (docs/protocol/fastdp.md 2), if both peers have a short id.
     #[inline]
     fn tunnel_id(&self, tunnel: &WireguardTunnel, envelope: Envelope) -> Option<u32> {
         let id = |peer: PeerName| {

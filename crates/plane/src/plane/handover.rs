@@ -1,4 +1,4 @@
-//! A data plane going on in another process (docs/handover.md).
+//! A data plane going on in another process (docs/internals/upgrade.md).
 //!
 //! ```text
 //!  the one that runs                       its successor

@@ -1,4 +1,4 @@
-//! WireGuard going on in another process (docs/handover.md). The kernel's has all there is to know itself. Of our engine key and
+//! WireGuard going on in another process (docs/internals/upgrade.md). The kernel's has all there is to know itself. Of our engine key and
 //! sockets go first, and its sessions once nothing is sealed by them any more.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `status ipam`: who owns how much of the ring (spec/ipam.md 12), and what is wrong with it.
+//! `status ipam`: who owns how much of the ring (docs/protocol/ipam.md 12), and what is wrong with it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! `status dns` (spec/dns.md 9).
+//! `status dns` (docs/protocol/dns.md 9).
 
 use std::fmt::Write;
 

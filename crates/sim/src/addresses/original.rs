@@ -1,4 +1,4 @@
-//! An allocator that does what those of Weave Net 2.8 do (spec/ipam.md), as far as others notice. It compares versions and
+//! An allocator that does what those of Weave Net 2.8 do (docs/protocol/ipam.md), as far as others notice. It compares versions and
 //! nothing else, uses at once whatever a ring gives it, takes over by a hundred versions, never votes, and waits for
 //! nobody's word.
 //!

@@ -18,7 +18,7 @@ use super::plan::{Plan, Site};
 
 /// How long the ring of a new neighbour may be under way.
 pub const NEWS_TAKE: Duration = Duration::from_secs(25);
-/// So many generations later is what begins anew after a lost disk (docs/ipam-safety.md).
+/// So many generations later is what begins anew after a lost disk (docs/internals/ipam.md).
 const ANEW: u32 = 1;
 
 /// What became of a peer.

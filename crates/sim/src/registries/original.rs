@@ -1,4 +1,4 @@
-//! A peer that does with names what the original does (spec/dns.md 2 and 3), as far as others can tell.
+//! A peer that does with names what the original does (docs/protocol/dns.md 2 and 3), as far as others can tell.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

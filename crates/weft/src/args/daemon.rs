@@ -1,4 +1,4 @@
-//! Flags of the daemon, taken by `daemon` and `launch` (spec/cli-api.md 3).
+//! Flags of the daemon, taken by `daemon` and `launch` (docs/protocol/cli-api.md 3).
 
 use clap::Args;
 use daemon::config::DEFAULT_PORT;

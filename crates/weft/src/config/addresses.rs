@@ -1,4 +1,4 @@
-//! Flags of address allocation, to its configuration (spec/ipam.md 1 and 4), and what the routes of
+//! Flags of address allocation, to its configuration (docs/protocol/ipam.md 1 and 4), and what the routes of
 //! this host say about the range.
 
 use std::time::Duration;

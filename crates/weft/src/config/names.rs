@@ -1,4 +1,4 @@
-//! Flags of the name service, to its configuration (spec/dns.md 1).
+//! Flags of the name service, to its configuration (docs/protocol/dns.md 1).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

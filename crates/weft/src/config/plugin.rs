@@ -1,4 +1,4 @@
-//! Flags of Docker's network and address drivers, to their configuration (spec/docker.md D1).
+//! Flags of Docker's network and address drivers, to their configuration (docs/protocol/docker.md D1).
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Flags of the Docker API proxy, to its configuration (spec/docker.md A2).
+//! Flags of the Docker API proxy, to its configuration (docs/protocol/docker.md A2).
 
 use std::path::{Path, PathBuf};
 

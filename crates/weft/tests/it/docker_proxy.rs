@@ -1,4 +1,4 @@
-//! Containers that join by themselves, with a real engine behind the proxy (spec/docker.md A; T and a
+//! Containers that join by themselves, with a real engine behind the proxy (docs/protocol/docker.md A; T and a
 //! number: `docs/weave-tests.md`).
 
 use lab::docker::{Engine, IMAGE, Place};

@@ -1,4 +1,4 @@
-//! `takeover` beside a real engine (docs/migration.md). A stand-in has the place of the original's router, with a database that
+//! `takeover` beside a real engine (docs/migrating-from-weave.md). A stand-in has the place of the original's router, with a database that
 //! a real one wrote; `interop_takeover.rs` has the real one.
 
 use std::io::{BufRead, BufReader};

@@ -11,7 +11,7 @@ const GONE: [&str; 3] = [
     "error during connection attempt",
     "Failed to",
 ];
-/// Longer than the heartbeat timeouts of links and tunnels (spec/mesh.md 1, spec/sleeve.md 1).
+/// Longer than the heartbeat timeouts of links and tunnels (docs/protocol/mesh.md 1, docs/protocol/sleeve.md 1).
 const QUIET: Duration = Duration::from_secs(75);
 
 fn mix(kinds: &str, is_encrypted: bool) -> Option<Mix> {

@@ -134,7 +134,7 @@ fn stay_apart(originals: bool, weft_password: Option<&str>, words: &[&str]) {
     }
 }
 
-/// Which of the two ends learns the reason is a race (spec/mesh.md 3).
+/// Which of the two ends learns the reason is a race (docs/protocol/mesh.md 3).
 const RESET: &str = "connection reset by peer";
 
 #[test]

@@ -1,5 +1,5 @@
 //! Live: three hosts of the original, in its containers and with a passphrase, become Wefts one by one and go back, by the
-//! commands of docs/migration.md. `WEFT_PEER_WEAVER` names its router and `WEFT_PEER_WAIT` its wait program.
+//! commands of docs/migrating-from-weave.md. `WEFT_PEER_WEAVER` names its router and `WEFT_PEER_WAIT` its wait program.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -137,7 +137,7 @@ fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_ta
     let Some(places) = places.collect::<Option<Vec<_>>>() else {
         return;
     };
-    let mut guide = Guide::new(include_str!("../../../../docs/migration.md"));
+    let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"));
     let (forth, back) = (
         guide.take("Look") + &guide.take("Change over"),
         guide.take("Go back"),

@@ -1,7 +1,7 @@
 //! Kernel tests of addresses as users ask for them: attach, detach, expose and hide in every form, what
 //! is given back and when, the HTTP interface, and routes in the way.
 //!
-//! The numbers are those of spec/users.md. What needs Docker is left for the tests of the Docker edge:
+//! The numbers are those of Weave Net's integration tests. What needs Docker is left for the tests of the Docker edge:
 //! 310 (an address outlives a restart of the engine), and of 140, 190, 195 and 660 the parts about
 //! containers.
 

@@ -1,5 +1,5 @@
 //! Kernel tests of names: the promises about service discovery (F15 to F18) and the original's own
-//! integration tests, each by its number (spec/users.md).
+//! integration tests, each by its number.
 //!
 //! ```text
 //!   container ── dig, getent, busybox ──► weft daemon of its host ──► dnsmasq, for all the rest
@@ -244,7 +244,7 @@ fn t215_the_names_of_a_peer_that_died_stay_dead_whoever_tells_of_them() {
             .ok_or_else(|| format!("{who:?}"))
     };
     wait_for("the name to be gone everywhere", gone);
-    // A known fault (docs/names.md): it may come back once, for a moment. When that is mended, it must stay away.
+    // A known fault (docs/internals/dns.md): it may come back once, for a moment. When that is mended, it must stay away.
     let watched = std::time::Duration::from_secs(3);
     let back = || gone().err().ok_or_else(String::new);
     if let Ok(who) = lab::patience::try_for("its return", watched, back) {

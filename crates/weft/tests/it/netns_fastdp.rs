@@ -1,4 +1,4 @@
-//! Kernel tests of the fast datapath: what the kernel forwards between hosts that do not encrypt (docs/fastdp.md).
+//! Kernel tests of the fast datapath: what the kernel forwards between hosts that do not encrypt (docs/internals/datapath.md).
 
 mod answers;
 mod frames;

@@ -1,4 +1,4 @@
-//! Kernel tests of `upgrade` and `reload`: another process takes a daemon's place, and nobody notices (docs/handover.md).
+//! Kernel tests of `upgrade` and `reload`: another process takes a daemon's place, and nobody notices (docs/internals/upgrade.md).
 //!
 //! ```text
 //!   a ─── b           a ─── b ─── c

@@ -1,7 +1,7 @@
 //! Kernel tests of rings of addresses over several hosts: how they come into being, what happens to
 //! the share of a host that leaves, dies or comes back, and what a restart keeps.
 //!
-//! The numbers are those of spec/users.md, part 2, and F7 to F13 of part 1a; `netns_addresses` has the
+//! The numbers are those of Weave Net's integration tests; `netns_addresses` has the
 //! rest of them. F13 (hundreds of hosts) is simulated. 310 needs Docker and is left for the tests of the
 //! Docker edge.
 
@@ -18,7 +18,7 @@ use lab::traffic::wait_ping;
 use lab::troubles::wait_trouble;
 
 const RANGE: [&str; 2] = ["--ipalloc-range", "10.2.0.0/16"];
-/// Longest wait that users of the original were promised (spec/users.md 330).
+/// Longest wait that users of the original were promised.
 const PROMPT: Duration = Duration::from_secs(10);
 
 /// Launches with the range, further arguments, and peers.

@@ -1,4 +1,4 @@
-//! The wait program in real namespaces: when it runs what is behind it, and when not (spec/docker.md B).
+//! The wait program in real namespaces: when it runs what is behind it, and when not (docs/protocol/docker.md B).
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

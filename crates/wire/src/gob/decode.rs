@@ -1,4 +1,4 @@
-//! Decoding driven by the sender's definitions (spec/gob.md 2 and 3).
+//! Decoding driven by the sender's definitions (docs/protocol/gob.md 2 and 3).
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Encoding: constant definitions, then values (spec/gob.md 3 and 5).
+//! Encoding: constant definitions, then values (docs/protocol/gob.md 3 and 5).
 
 use super::id;
 use super::primitive::{put_bytes, put_int, put_string, put_uint, uint_bytes};

@@ -12,6 +12,6 @@ pub const FLOAT: i64 = 4;
 pub const BYTES: i64 = 5;
 /// String.
 pub const STRING: i64 = 6;
-/// First id a sender may give to a type of its own. The Go that built Weave Net 2.8.1 began at 65 (spec/gob.md 2), recent
+/// First id a sender may give to a type of its own. The Go that built Weave Net 2.8.1 began at 65 (docs/protocol/gob.md 2), recent
 /// ones begin here.
 pub const FIRST_DEFINED: i64 = 64;

@@ -1,6 +1,6 @@
 //! How much of everything we take.
 
-/// Longest message of a stream, bytes: that of the frame around it (spec/mesh.md 1).
+/// Longest message of a stream, bytes: that of the frame around it (docs/protocol/mesh.md 1).
 pub const MESSAGE_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Deepest nesting of a value. What peers send today nests seven deep (a Paxos claim).
 pub const DEPTH_MAX: usize = 16;

@@ -1,4 +1,4 @@
-//! Gob, the self-describing serialisation peers exchange (spec/gob.md).
+//! Gob, the self-describing serialisation peers exchange (docs/protocol/gob.md).
 //!
 //! Only the part that occurs between peers: no interfaces, no complex numbers. [`Stream`] decodes a
 //! complete payload, [`StreamReader`] a connection that never ends (version 1 links); both are

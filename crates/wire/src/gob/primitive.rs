@@ -1,4 +1,4 @@
-//! Integers, strings and byte slices (spec/gob.md 1).
+//! Integers, strings and byte slices (docs/protocol/gob.md 1).
 
 use super::GobError;
 

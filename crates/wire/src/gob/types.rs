@@ -1,4 +1,4 @@
-//! Type definitions received on a stream (spec/gob.md 4).
+//! Type definitions received on a stream (docs/protocol/gob.md 4).
 
 use std::fmt;
 use std::ops::Deref;

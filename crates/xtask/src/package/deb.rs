@@ -45,7 +45,11 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 3] = ["migration.md", "operations.md", "troubleshooting.md"];
+const GUIDES: [&str; 3] = [
+    "migrating-from-weave.md",
+    "operations.md",
+    "troubleshooting.md",
+];
 
 /// Writes it into a directory, and says what it is called.
 pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<PathBuf> {

@@ -1,5 +1,5 @@
 //! The packages on a machine that boots, with the real systemd, Docker, networkd and NetworkManager: by the commands of
-//! docs/operations.md and docs/migration.md.
+//! docs/operations.md and docs/migrating-from-weave.md.
 //!
 //! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
 
@@ -213,7 +213,7 @@ fn run_otherwise(machine: &Machine, guide: &mut Guide) {
 
 /// With the usual directories and the service, which the tests of `takeover` itself are without.
 fn take_over(machine: &mut Machine) {
-    let mut guide = Guide::new(include_str!("../../../../docs/migration.md"));
+    let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"));
     std::fs::write(machine.home().join("recorded.db"), DATABASE).expect("written");
     let (router, flags) = (
         Router::StandIn(Path::new("recorded.db")),

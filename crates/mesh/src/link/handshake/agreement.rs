@@ -1,4 +1,4 @@
-//! The key agreement of version 3 as a conversation (docs/link.md): the dialler confirms first, and nothing is sealed for an
+//! The key agreement of version 3 as a conversation (docs/protocol/extensions.md): the dialler confirms first, and nothing is sealed for an
 //! end that has not.
 //!
 //! ```text

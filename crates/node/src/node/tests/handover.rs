@@ -5,7 +5,7 @@ use wire::handover::Reader;
 use super::names::{add, naming};
 use super::*;
 
-/// A record of the first release, which later ones are to read until docs/handover.md says otherwise.
+/// A record of the first release, which later ones are to read until docs/internals/upgrade.md says otherwise.
 const FIRST_RELEASE: &str = "testdata/handover-1.bin";
 
 fn member(n: u8, password: &str, is_weft: bool) -> Config {

@@ -313,7 +313,7 @@ fn next_datagram(tunnel: &SleeveTunnel) -> [u8; 100] {
     datagram
 }
 
-/// F28, F47: the vectors were made by other implementations of the ciphers and HKDF (docs/sleeve-cipher.md).
+/// F28, F47: the vectors were made by other implementations of the ciphers and HKDF (docs/protocol/extensions.md).
 #[test]
 fn datagrams_between_wefts_are_built_and_opened_as_recorded() {
     let vectors: Vec<serde_json::Value> =

@@ -4,7 +4,7 @@
 //! bound by no rule from then on ([`Peer::is_outlaw`]) about what others use in ranges that something happened to (`note_cause`).
 //! It still shares no other range with anybody, keeps what it acknowledged, gives nothing out twice, and has no excuse at rest.
 //!
-//! All that is left out, by name, and what does it (docs/ipam-safety.md says why):
+//! All that is left out, by name, and what does it (docs/internals/ipam.md says why):
 //!
 //! | case | left out by |
 //! |---|---|

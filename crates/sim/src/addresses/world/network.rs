@@ -21,7 +21,7 @@ use crate::violation::Violation;
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(30);
 /// Most others it tells.
 const GOSSIP_TO_MAX: usize = 4;
-/// So many generations later is what a vote took (docs/ipam-safety.md).
+/// So many generations later is what a vote took (docs/internals/ipam.md).
 const BY_VOTE: u32 = 12;
 /// To so many of those it just met a peer tells its state.
 const GREETED_MAX: usize = 2;

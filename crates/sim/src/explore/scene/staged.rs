@@ -1,4 +1,4 @@
-//! Scenes for one rule each (the table is in docs/ipam-rules.md).
+//! Scenes for one rule each (the table is in docs/internals/ipam.md).
 //!
 //! Most rules matter only after a dozen steps in just the wrong order, which is deeper than a search gets. So
 //! these steps are dictated, as an *opening*, and everything is tried from there.
@@ -20,7 +20,7 @@ use Promise::{Kept, Owner, Served};
 const ABSENT: usize = PEERS;
 /// So many versions are later than what an owner says meanwhile, and too few for a takeover.
 const BY_GIFT: u32 = 9;
-/// So many are a takeover (docs/ipam-safety.md).
+/// So many are a takeover (docs/internals/ipam.md).
 const BY_TAKEOVER: u32 = 8 << 16;
 
 /// What a scene has beside wishes and faults.

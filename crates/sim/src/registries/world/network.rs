@@ -303,7 +303,7 @@ impl World<'_> {
             (Some(Table::Original(_)), Channel::Common) => {
                 return self.deliver_to_original(from, to, delivery, payload);
             }
-            // What comes to one by a channel it does not know it drops (spec/mesh.md 7.6): Wefts correct whoever a name
+            // What comes to one by a channel it does not know it drops (docs/protocol/mesh.md 7.6): Wefts correct whoever a name
             // is from, and an original hears the same by the state of its own channel.
             (Some(Table::Original(_)), Channel::Weft)
                 if matches!(delivery, Delivery::Unicast(_)) => {}

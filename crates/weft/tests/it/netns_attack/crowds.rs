@@ -24,7 +24,7 @@ use lab::traffic::{assert_pings, transfer, wait_ping};
 const TARGET: &str = "192.168.77.1:6783";
 /// How long a good peer may take to join a daemon under attack.
 const JOIN_MAX: Duration = Duration::from_secs(5);
-/// Accepted connections: so many at once, and one more in each of these times (spec/mesh.md 11).
+/// Accepted connections: so many at once, and one more in each of these times (docs/protocol/mesh.md 11).
 const ACCEPT_BURST: u64 = 20;
 const ACCEPT_REFILL: Duration = Duration::from_millis(50);
 

@@ -11,7 +11,7 @@ use lab::patience::wait_until;
 use lab::traffic::{assert_no_pings, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 
-/// The documented time for which frames may still bypass a new filter (docs/fastdp.md, "Shortcuts").
+/// The documented time for which frames may still bypass a new filter (docs/internals/datapath.md, "Shortcuts").
 const SHORTCUT_LEASE: Duration = Duration::from_secs(2);
 
 pub(crate) fn shell(host: &Host, line: &str) -> String {

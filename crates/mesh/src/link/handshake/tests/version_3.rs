@@ -1,4 +1,4 @@
-//! Introductions of version 3 with somebody in the middle who strips, splices and swaps (docs/link.md).
+//! Introductions of version 3 with somebody in the middle who strips, splices and swaps (docs/protocol/extensions.md).
 
 use nacl::hybrid::{ANSWER_BYTES, CONFIRMATION_BYTES, OFFER_BYTES};
 
