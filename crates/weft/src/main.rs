@@ -30,6 +30,7 @@ mod ping;
 mod privilege;
 mod proxy;
 #[cfg(test)]
+#[path = "released/tests.rs"]
 mod released;
 mod settings;
 mod stop;

@@ -11,8 +11,6 @@ use lab::patience::{wait_for, wait_until};
 use lab::traffic::{assert_pings, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 
-const TROUBLE: &str = "state-not-writable";
-
 /// Two hosts with a container each. The first has its state on a small file system, and owns most addresses.
 struct Site {
     small: Rc<Host>,
@@ -148,7 +146,7 @@ fn a_full_disk_refuses_what_needs_a_write_and_heals_when_there_is_room() {
         true
     });
     assert_eq!(ask(host, "GET", &refused.expect("a refusal")).ok(), "");
-    wait_trouble(host, TROUBLE);
+    wait_trouble(host, "state-not-writable");
     site.assert_commands_are_refused();
     site.assert_network_works();
     assert_eq!(host.daemon_pid(), daemon);
@@ -161,7 +159,7 @@ fn a_full_disk_refuses_what_needs_a_write_and_heals_when_there_is_room() {
     // A release is accepted, and is written later.
     site.containers[0].detach(&[]);
     site.disk.make_room();
-    wait_over(host, TROUBLE);
+    wait_over(host, "state-not-writable");
     host.kill_everything();
     host.launch(&[]);
     for (path, address) in &given {
@@ -217,7 +215,7 @@ fn a_daemon_starts_reloads_and_stops_without_a_write() {
         }
         host.launch(&[]);
         wait_ping(&site.containers[0].namespace, "10.32.0.2");
-        wait_trouble(host, TROUBLE);
+        wait_trouble(host, "state-not-writable");
         if is_read_only {
             site.assert_commands_are_refused();
         }

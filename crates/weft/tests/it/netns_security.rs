@@ -28,16 +28,16 @@ fn log_of(host: &Host) -> String {
 /// Attaches a container on each of two hosts and asserts that they stay apart.
 fn assert_apart(lab: &Lab, hosts: &[Rc<Host>; 2]) {
     let containers = [
-        lab.attached(&hosts[0], "c", &["10.32.0.1/24"]),
-        lab.attached(&hosts[1], "c", &["10.32.0.2/24"]),
+        lab.attached(&hosts[0], "c", &["10.3.0.1/24"]),
+        lab.attached(&hosts[1], "c", &["10.3.0.2/24"]),
     ];
     holds_for(WATCHED, "that nothing is established", || {
         hosts
             .iter()
             .all(|host| !host.status("connections").contains("established"))
     });
-    assert_no_pings(&containers[0].namespace, "10.32.0.2");
-    assert_no_pings(&containers[1].namespace, "10.32.0.1");
+    assert_no_pings(&containers[0].namespace, "10.3.0.2");
+    assert_no_pings(&containers[1].namespace, "10.3.0.1");
 }
 
 #[test]
@@ -178,15 +178,15 @@ fn networks_on_one_underlay_do_not_mix() {
     hosts.iter().for_each(|host| host.wait_established(1));
     let attached = |at: usize, address: &str| lab.attached(&hosts[at], "c", &[address]);
     let containers = [
-        attached(0, "10.32.0.1/24"),
-        attached(1, "10.32.0.2/24"),
-        attached(2, "10.32.0.3/24"),
-        attached(3, "10.32.0.4/24"),
+        attached(0, "10.3.0.1/24"),
+        attached(1, "10.3.0.2/24"),
+        attached(2, "10.3.0.3/24"),
+        attached(3, "10.3.0.4/24"),
     ];
-    wait_ping(&containers[0].namespace, "10.32.0.2");
-    wait_ping(&containers[2].namespace, "10.32.0.4");
-    assert_no_pings(&containers[0].namespace, "10.32.0.3");
-    assert_no_pings(&containers[3].namespace, "10.32.0.1");
+    wait_ping(&containers[0].namespace, "10.3.0.2");
+    wait_ping(&containers[2].namespace, "10.3.0.4");
+    assert_no_pings(&containers[0].namespace, "10.3.0.3");
+    assert_no_pings(&containers[3].namespace, "10.3.0.1");
     hosts.iter().for_each(|host| host.wait_peers(2));
 }
 
