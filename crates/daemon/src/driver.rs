@@ -110,6 +110,7 @@ impl Driver {
         let (counts, counts_reader) = published();
         let handle = Handle::new(sender, snapshot_reader, counts_reader);
         let driver = Self {
+            has_unsaved: node.ipam().is_some_and(ipam::Ipam::is_unsaved),
             node,
             links,
             link_events,
@@ -124,7 +125,6 @@ impl Driver {
             counts,
             store_failure: store.failure(),
             store,
-            has_unsaved: false,
             written_ahead: BTreeMap::new(),
             freeze: None,
         };

@@ -165,6 +165,7 @@ impl<'d> Estate<'d> {
             second.record.put(link).bytes(unsent);
             second.enclose(stream);
         }
+        self.store.unsaved().hand_over(&mut second.record);
         successor.exchange(&second, RESUMING_MAX).await?;
 
         let notice = supervise::successor_notice(successor.id(), &program);

@@ -149,7 +149,7 @@ pub fn control(app: Arc<App>, more: Router<Arc<App>>) -> Router {
         .merge(more)
         .nest("/v1", v1::routes())
         .route_layer(axum::middleware::from_fn_with_state(
-            Arc::clone(&app),
+            Arc::clone(&app.store),
             saved::require,
         ))
         .route_layer(axum::middleware::from_fn_with_state(

@@ -180,7 +180,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         (side.station, mesh.password.clone()),
         Arc::clone(&store),
     ));
-    restore_names_and_record_start(&app, (&mesh, &host), &store).await?;
+    restore_names_and_record_start(&app, (&mesh, &host), &store, &tasks).await?;
     let _servers = clients.serve(&app, (&host, &store), http.control_group.as_ref(), &tasks)?;
     host_side::watch(side.host, Arc::clone(&plane), &tasks)?;
     let (offer, password) = (side.offer, mesh.password);
@@ -203,12 +203,19 @@ async fn restore_names_and_record_start(
     app: &App,
     (mesh, host): (&MeshOptions, &HostOptions),
     store: &Store,
+    tasks: &Tasks,
 ) -> anyhow::Result<()> {
     let keeps_names = handover::is_successor() || !is_stopped_by_user(&host.state_dir);
     app.register_present(store, keeps_names).await;
     peers::remember_configured(mesh, store)?;
-    if let Err(error) = forget_user_stop(&host.state_dir) {
-        tracing::warn!(%error, "the next start will discard the effect of connect, forget and dns-add, as after 'weft stop'");
+    let state_dir = host.state_dir.clone();
+    if forget_user_stop(&state_dir).is_err() {
+        // The mark would make the next start discard what is changed once the disk is writable again.
+        tasks.detach("recording the start", async move {
+            while forget_user_stop(&state_dir).is_err() {
+                tokio::time::sleep(store::RETRY_PAUSE).await;
+            }
+        });
     }
     Ok(())
 }
@@ -324,6 +331,9 @@ struct CloseState(Arc<Store>);
 impl Drop for CloseState {
     fn drop(&mut self) {
         self.0.close();
+        if self.0.unsaved().changes("") {
+            tracing::warn!("changes that could not be written to the state are lost");
+        }
     }
 }
 
@@ -728,8 +738,15 @@ fn restore_ipam(
         reclaim_after: options.reclaim_after,
     };
     let rows = store.rows(ipam::rows::PREFIX)?;
-    Ipam::new(config, rows, random::bytes()?, clock::now())
-        .map_err(|error| anyhow::anyhow!(advice::damaged(&error)))
+    let mut ipam = Ipam::new(config, rows, random::bytes()?, clock::now())
+        .map_err(|error| anyhow::anyhow!(advice::damaged(&error)))?;
+    // After a handover some rows may be in memory only.
+    if store.unsaved().changes(ipam::rows::PREFIX)
+        && let Err(error) = store.ensure_saved()
+    {
+        ipam.handle_write_failure(&error.to_string(), clock::now());
+    }
+    Ok(ipam)
 }
 
 #[cfg(test)]

@@ -24,11 +24,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use wire::PeerName;
+use wire::handover::{Reader, Writer};
 
 use cache::Cache;
 pub(crate) use cache::RETRY_PAUSE;
-pub use file::obstacle;
 use file::{Changes, Records};
+pub use file::{is_out_of_inodes, obstacle};
 pub use lock::Lock;
 
 /// Name of the record that holds the schema version.
@@ -117,6 +118,17 @@ pub enum StoreError {
     #[error("state {path}: {cause}", path = path.display())]
     File {
         /// The file.
+        path: PathBuf,
+        /// Why.
+        cause: io::Error,
+    },
+    /// The state of another release cannot be copied before this one changes it.
+    #[error(
+        "the backup copy {path} of the previous release's state cannot be written: {cause}; make room on its file system, or mount it writable",
+        path = path.display()
+    )]
+    Backup {
+        /// The copy.
         path: PathBuf,
         /// Why.
         cause: io::Error,
@@ -250,7 +262,7 @@ impl Store {
         tracing::info!(backup = %backup.display(), "state of another release");
         self.reload()?;
         let path = backup.to_owned();
-        copied.map_err(|cause| StoreError::File { path, cause })
+        copied.map_err(|cause| StoreError::Backup { path, cause })
     }
 
     fn of(path: &Path, schema: u32) -> Result<Self, StoreError> {
@@ -283,7 +295,7 @@ impl Store {
         self.reload()?;
         match self.make_ours(UPGRADES, SCHEMA_READ, RELEASE) {
             // The other one has just made a copy. A disk without room for more is no reason to end.
-            Err(StoreError::File { .. } | StoreError::Write { .. }) => Ok(()),
+            Err(StoreError::Backup { .. } | StoreError::Write { .. }) => Ok(()),
             outcome => outcome,
         }
     }
@@ -325,6 +337,14 @@ impl Store {
     /// Writes what an earlier write could not, if that is possible now.
     pub fn recover(&self) {
         self.with(|cache| cache.recover(&self.path));
+    }
+
+    /// The changes that are only in memory.
+    pub fn unsaved(&self) -> Batch {
+        Batch {
+            records: self.with(|cache| cache.unsaved()),
+            ..self.batch()
+        }
     }
 
     /// Fails if some change is not durable.
@@ -464,6 +484,30 @@ impl Store {
 }
 
 impl Batch {
+    /// Whether it changes a record whose name begins with `prefix`.
+    pub fn changes(&self, prefix: &str) -> bool {
+        self.records.keys().any(|name| name.starts_with(prefix))
+    }
+
+    /// Writes it for the daemon that takes over.
+    pub fn hand_over(&self, out: &mut Writer) {
+        out.put(&self.records.len());
+        for (name, value) in &self.records {
+            out.put(name)
+                .put(&value.is_some())
+                .bytes(value.as_deref().unwrap_or_default());
+        }
+    }
+
+    /// Adds the records that [`Self::hand_over`] wrote. `None` if there is no such list.
+    pub fn resume(mut self, from: &mut Reader<'_>) -> Option<Self> {
+        for _ in 0..from.take::<usize>()? {
+            let (name, is_put, bytes) = (from.take()?, from.take::<bool>()?, from.bytes()?);
+            self.records.insert(name, is_put.then(|| bytes.to_vec()));
+        }
+        Some(self)
+    }
+
     /// Adds a record.
     pub fn put<T: Serialize>(&mut self, name: &str, value: &T) {
         let schema = self.schema;

@@ -159,7 +159,17 @@ pub(crate) fn of_host(host::Trouble { thing, why, error }: host::Trouble) -> Fou
 
 /// Why the directory of state cannot be written, if its file system says so.
 pub fn of_state(directory: &Path) -> Option<Found> {
-    Some((Kind::StateNotWritable, crate::store::obstacle(directory)?))
+    let no_inodes = || {
+        let what = format!(
+            "the file system of {} is out of inodes",
+            directory.display()
+        );
+        crate::store::is_out_of_inodes(directory).then_some(what)
+    };
+    Some((
+        Kind::StateNotWritable,
+        crate::store::obstacle(directory).or_else(no_inodes)?,
+    ))
 }
 
 /// Writes a trouble to the log, as `status` has it.

@@ -143,6 +143,10 @@ impl GracefulRestart {
             let is_back = self.current.neighbours.contains_key(&route.next_hop.0);
             let current = self.current.ways.get(destination);
             let current = current.filter(|way| !way.is_closed());
+            // A neighbour that is back at another address is not at the old one.
+            let hop = current.and_then(Way::vxlan_address);
+            route.is_to_gone &=
+                hop.and_then(|ip| self.current.neighbours.get(&ip)) != Some(destination);
             if route.is_preferred_to(current, is_back, now) {
                 tables.ways.insert(*destination, route.way);
             }
@@ -351,6 +355,20 @@ mod tests {
                 (!has_stopped).then(|| by_vxlan(20))
             );
         }
+    }
+
+    #[test]
+    fn a_neighbour_that_is_back_at_another_address_is_reached_there_at_once() {
+        let (now, moved) = (base(), IpAddr::from([192, 0, 2, 9]));
+        let mut graceful_restart = GracefulRestart::after(&both(10));
+        graceful_restart.follow(alone(10), NOBODY, now);
+        let (mut tables, way) = (alone(10), Way::by_vxlan(20, moved, None, true));
+        tables.neighbours.insert(moved, OTHER);
+        tables.ways.insert(OTHER, way);
+        assert_eq!(
+            graceful_restart.follow(tables, NOBODY, now).ways[&OTHER],
+            way
+        );
     }
 
     #[test]

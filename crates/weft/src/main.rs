@@ -4,6 +4,13 @@
 //! of the original are those of docs/protocol/cli-api.md 2 and 3; data goes to standard output, words to
 //! standard error.
 
+/// Replaces the standard macro, which panics if it cannot write. A daemon's standard error is its log, and that disk may be full.
+macro_rules! eprintln {
+    ($($words:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{}\n", format_args!($($words)*)));
+    }};
+}
+
 mod absence;
 mod appendix;
 mod args;

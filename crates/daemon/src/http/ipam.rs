@@ -225,10 +225,11 @@ async fn claim(
             no_error_on_unknown: options.no_error_on_unknown,
             patience: options.patience,
         };
-        let mut claimed = app.attachments.ask(request).await;
+        let claimed = app.attachments.ask(request).await;
         // The caller uses the address although its owner may be unknown, so a conflict must show in the status.
         if let (Ok(()), Some(kept)) = (&claimed, kept) {
-            claimed = app.attachments.ask(kept).await;
+            // This is refused only if the address has a holder here already.
+            let _ = app.attachments.ask(kept).await;
         }
         match claimed {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),

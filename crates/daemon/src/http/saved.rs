@@ -3,50 +3,61 @@
 //! Requests for addresses and new names are refused where they are written. Releasing an address or detaching a container is
 //! never refused, because that may be how the operator makes room.
 
+use std::sync::Arc;
+
+use axum::Json;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use report::troubles::Kind;
 
-use super::{Refusal, Shared, failure};
+use crate::store::Store;
 
-const ROUTES: [(Method, &str); 7] = [
+const ROUTES: [(Method, &str); 8] = [
     (Method::POST, "/connect"),
     (Method::POST, "/forget"),
     (Method::POST, "/v1/names/remove"),
     (Method::DELETE, "/name"),
     (Method::DELETE, "/name/{container}"),
     (Method::DELETE, "/name/{container}/{ip}"),
+    (Method::DELETE, "/peer"),
     (Method::DELETE, "/peer/{name}"),
 ];
+/// This is always carried out, since it closes access to the host. The caller must know if a restart would open it again.
+const HIDE: &str = "/v1/hide";
 
 /// Middleware for the control API.
 pub(super) async fn require(
-    State(app): Shared,
+    State(store): State<Arc<Store>>,
     path: MatchedPath,
     request: Request,
     next: Next,
 ) -> Response {
-    let mut routes = ROUTES.iter();
-    if !routes.any(|(method, route)| method == request.method() && *route == path.as_str()) {
-        return next.run(request).await;
-    }
-    if let Err(error) = app.store.ensure_writable() {
-        return refusal(&path, error.to_string());
+    let (path, mut routes) = (path.as_str(), ROUTES.iter());
+    let is_guarded = routes.any(|(method, route)| method == request.method() && *route == path);
+    if is_guarded && let Err(error) = store.ensure_writable() {
+        return refusal(path, error.to_string());
     }
     let response = next.run(request).await;
-    match app.store.ensure_saved() {
-        Ok(()) => response,
-        Err(error) => refusal(
-            &path,
+    match (is_guarded || path == HIDE).then(|| store.ensure_saved()) {
+        Some(Err(error)) if !response.status().is_client_error() => refusal(
+            path,
             format!("the change is made, but a restart would lose it: {error}"),
         ),
+        Some(_) | None => response,
     }
 }
 
-fn refusal(path: &MatchedPath, error: String) -> Response {
-    if !path.as_str().starts_with("/v1/") {
-        return failure(503, &error);
+fn refusal(path: &str, error: String) -> Response {
+    let status = StatusCode::SERVICE_UNAVAILABLE;
+    if !path.starts_with("/v1/") {
+        return (status, error + "\n").into_response();
     }
-    Refusal::not_saved(error).into_response()
+    let failure = api::v1::Failure {
+        error,
+        code: Some(Kind::StateNotWritable.id().to_owned()),
+        hint: None,
+    };
+    (status, Json(failure)).into_response()
 }

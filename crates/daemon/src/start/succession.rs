@@ -84,6 +84,7 @@ pub(super) async fn begin(
 
     let mut second = ask(&channel)?;
     let store = Arc::new(Store::open(&host.state_dir)?);
+    take_unsaved(&mut second.contents(), &store);
     encryption::remember(mesh, &store)?;
     add_services(&mut node_config, config, &store)?;
     let mut host_side = Host::new(host_config(config, name), store.clone())?;
@@ -138,6 +139,22 @@ impl Succession {
             peers.extend(error.later());
         }
         Ok((peers, self.client))
+    }
+}
+
+/// Takes over the changes that the other daemon could not write. They follow the links, and release 0.1.0 sends none.
+fn take_unsaved(contents: &mut Contents<'_>, store: &Store) {
+    let record = &mut contents.record;
+    let mut read = || {
+        record.part()?;
+        for _ in 0..record.take::<usize>()? {
+            record.take::<LinkId>().and_then(|_| record.bytes())?;
+        }
+        store.batch().resume(record)
+    };
+    if let Some(batch) = read() {
+        // The store has logged a failure.
+        let _ = store.commit_eventually(&batch);
     }
 }
 

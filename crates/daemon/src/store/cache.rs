@@ -73,6 +73,12 @@ impl Cache {
         !self.unsaved.is_empty()
     }
 
+    /// The changes that are not durable.
+    pub(super) fn unsaved(&self) -> Changes {
+        let change = |name: &String| (name.clone(), self.records.get(name).cloned());
+        self.unsaved.iter().map(change).collect()
+    }
+
     /// Why the last write failed, until one succeeds.
     pub(super) fn failure(&self) -> Option<&str> {
         match &self.disk {

@@ -129,8 +129,6 @@ pub fn obstacle(directory: &Path) -> Option<String> {
         "read-only"
     } else if system.f_blocks > 0 && system.f_bavail == 0 && system.f_bfree <= BLOCKS_KEPT_MAX {
         "full"
-    } else if system.f_files > 0 && system.f_ffree == 0 {
-        "out of inodes"
     } else {
         return None;
     };
@@ -138,6 +136,11 @@ pub fn obstacle(directory: &Path) -> Option<String> {
         "the file system of {} is {why}",
         directory.display()
     ))
+}
+
+/// Whether no file can be created in a directory. The state file can still be written then.
+pub fn is_out_of_inodes(directory: &Path) -> bool {
+    statvfs(directory).is_ok_and(|system| system.f_files > 0 && system.f_ffree == 0)
 }
 
 /// Runs work on a file that may be damaged, which makes redb panic. Only for the start of the process or a handover, when no

@@ -48,11 +48,10 @@ impl Lock {
             .mode(0o600)
             .open(&path);
         // On a read-only file system the file of an earlier start can still be locked.
-        let mut file = opened.or_else(|error| File::open(&path).map_err(|_| failed(error)))?;
+        let file = opened.or_else(|error| File::open(&path).map_err(|_| failed(error)))?;
         if !try_lock(&file) {
-            let mut pid = String::new();
-            let _ = file.read_to_string(&mut pid);
-            let pid = pid.trim().to_owned();
+            let pid =
+                lock_holder(&path).map_or_else(|| "unknown".to_owned(), |pid| pid.to_string());
             return Err(StoreError::InUse {
                 path: directory.to_owned(),
                 pid,
@@ -118,17 +117,30 @@ fn lock_holder(path: &Path) -> Option<u32> {
     let mut pid = String::new();
     file.read_to_string(&mut pid).ok()?;
     let (named, lock) = (pid.trim().parse().ok(), file.metadata().ok()?);
-    // A process that hides its descriptors is believed.
-    if named.is_some_and(|pid| {
-        holds(pid, &lock).unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied)
-    }) {
-        return named;
-    }
-    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut others = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    others
-        .find(|pid| *pid != std::process::id() && holds(*pid, &lock).unwrap_or(false))
-        .or(named)
+    let is_holder = |pid: &u32| holds(*pid, &lock).unwrap_or(false);
+    let search = || {
+        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let others = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        others
+            .filter(|pid| *pid != std::process::id())
+            .find(is_holder)
+    };
+    // Descriptors may be hidden from us. The caller may end the process, so a stale number must not pass.
+    let is_plausible = |pid: &u32| is_ending(*pid) || runs_a_locking_verb(*pid);
+    named
+        .filter(is_holder)
+        .or_else(search)
+        .or_else(|| named.filter(is_plausible))
+}
+
+fn runs_a_locking_verb(pid: u32) -> bool {
+    let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let mut words = words.split(|byte| *byte == 0);
+    let program = words
+        .next()
+        .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+    program.is_some_and(|name| name.starts_with(b"weft") || name == b"weave")
+        && words.any(|word| matches!(word, b"daemon" | b"supervise" | b"launch" | b"takeover"))
 }
 
 /// Whether a process has a descriptor with an exclusive lock on this file.

@@ -24,6 +24,20 @@ fn a_lock_that_a_dying_process_still_has_is_waited_for() {
 }
 
 #[test]
+fn a_stale_number_in_a_held_lock_does_not_name_an_unrelated_process() {
+    let directory = Scratch::new("stale");
+    let mut other = std::process::Command::new("sleep")
+        .arg("60")
+        .spawn()
+        .expect("spawn");
+    let _lock = Lock::take(directory.path()).expect("take");
+    std::fs::write(directory.path().join(LOCK_NAME), other.id().to_string()).expect("write");
+    let holder = Lock::holder(directory.path());
+    other.kill().and_then(|()| other.wait()).expect("ended");
+    assert_ne!(holder, Some(other.id()));
+}
+
+#[test]
 fn directories_of_a_daemon_are_its_owners_alone() {
     let scratch = Scratch::new("private-directories");
     let outer = scratch.path().join("state");

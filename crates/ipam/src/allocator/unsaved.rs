@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
+use wire::Ipv4Cidr;
+
 use super::Ipam;
 use crate::rows::RowWrite;
-use crate::{IpamOutput, Refusal, Ticket};
+use crate::{Answer, IpamOutput, Refusal, Ticket};
 
 /// What is needed to take back the answers that the shell has not polled yet.
 #[derive(Debug, Clone, Default)]
@@ -58,11 +60,17 @@ impl Ipam {
                 refused.insert(*ticket);
             }
         }
+        let mut revoked = BTreeSet::new();
         for (ticket, ident, address) in assigned {
             if refused.contains(&ticket) && self.holdings.remove(&ident, address).is_some() {
                 self.space_free(address);
+                revoked.insert(address);
             }
         }
+        self.event
+            .outputs
+            .iter_mut()
+            .for_each(|output| leave_out(&revoked, output));
         self.event.should_retry = true;
         self.finish(now);
     }
@@ -88,6 +96,26 @@ impl Ipam {
     /// The refusal for a request that needs a write, while writes fail.
     pub(super) fn write_refusal(&self) -> Option<Refusal> {
         self.event.write_failure.clone().map(Refusal::NotSaved)
+    }
+}
+
+/// Removes addresses from the answer to a query.
+fn leave_out(addresses: &BTreeSet<Ipv4Addr>, output: &mut IpamOutput) {
+    let IpamOutput::Answer {
+        outcome: Ok(answer),
+        ..
+    } = output
+    else {
+        return;
+    };
+    let is_kept = |cidr: &Ipv4Cidr| !addresses.contains(&cidr.address());
+    match answer {
+        Answer::Addresses(cidrs) => cidrs.retain(is_kept),
+        Answer::List(holdings) => holdings.retain_mut(|holding| {
+            holding.cidrs.retain(is_kept);
+            !holding.cidrs.is_empty()
+        }),
+        Answer::Done | Answer::Address(_) | Answer::TakenOver(_) => {}
     }
 }
 

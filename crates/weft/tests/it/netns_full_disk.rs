@@ -227,3 +227,53 @@ fn a_daemon_starts_reloads_and_stops_without_a_write() {
         assert_eq!(host.processes(), []);
     }
 }
+
+#[test]
+fn unsaved_changes_outlast_a_reload_and_the_mark_of_a_stop_goes_when_the_disk_heals() {
+    let Some(site) = Site::new(Lab::plain()) else {
+        return;
+    };
+    let host = &site.small;
+    let exposed = host.weft(&["expose"]).ok();
+    ask(host, "POST", "/ip/released").ok();
+    host.weft(&["stop"]).ok();
+    site.disk.make_read_only();
+    host.launch(&[]);
+    let answer = host.weft(&["hide"]);
+    assert!(
+        answer.code != 0 && answer.err.contains("a restart would lose it"),
+        "{answer:?}"
+    );
+    assert_eq!(ask(host, "DELETE", "/ip/released").status, 204);
+    assert_eq!(ask(host, "DELETE", "/peer").status, 503);
+    let assert_changed = || {
+        assert!(
+            !host
+                .shell("ip -4 address show dev weave")
+                .ok()
+                .contains(exposed.trim())
+        );
+        assert_eq!(ask(host, "GET", "/ip/released").ok(), "");
+    };
+    host.weft(&["reload"]).ok();
+    assert_changed();
+
+    site.disk
+        .make_writable_for(host.daemon_pid().expect("it runs"));
+    wait_over(host, "state-not-writable");
+    ask(host, "POST", "/ip/later").ok();
+    wait_until("the start to be recorded", || {
+        !host.path("state/weft.stopped").exists()
+    });
+    host.kill_everything();
+    host.launch(&[]);
+    assert_changed();
+}
+
+#[test]
+fn a_warning_that_cannot_be_written_does_not_end_the_program() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.shell("WEFT_PASSWORD=weak weft launch 2>/dev/full; weft status")
+        .ok();
+}

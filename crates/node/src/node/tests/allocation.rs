@@ -139,6 +139,34 @@ fn a_request_whose_record_cannot_be_written_is_refused_and_leaves_no_address_beh
 }
 
 #[test]
+fn a_query_in_the_turn_of_a_failed_write_does_not_show_the_revoked_address() {
+    let now = base();
+    let mut node = Node::new(allocating(1, Init::Seed(vec![peer(1)])), [1; 32], now);
+    drain(&mut node);
+    for (id, command) in [
+        (1, allocate("a", Patience::Short)),
+        (2, Command::Ipam(Request::List)),
+    ] {
+        node.handle_input(
+            Input::Command {
+                id: RequestId(id),
+                command,
+            },
+            now,
+        );
+    }
+    let outputs = node.end_turn(|_| Err("disk full".to_owned()));
+    let Some(Output::Reply {
+        reply: Reply::Ipam(listed),
+        ..
+    }) = outputs.back()
+    else {
+        panic!("{outputs:?}");
+    };
+    assert_eq!(*listed, Ok(Answer::List(Vec::new())));
+}
+
+#[test]
 fn what_was_persisted_is_still_held_after_a_restart() {
     let mut pair = Pair::new([1, 2].map(|n| allocating(n, Init::Consensus(Some(2)))));
     pair.run_for(Duration::from_secs(3));
