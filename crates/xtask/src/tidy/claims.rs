@@ -1,32 +1,34 @@
-//! Tables of promises: each has one row, which leads to a test that exists and says the number, or to a paragraph
-//! that exists.
+//! Checks the indexes from promises to their evidence, which are the files in `claims/`.
+//!
+//! Each promise has exactly one row. The row lists tests that exist and name the promise, or documents that exist.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::finding::Finding;
 
 /// Lines above a test that may belong to its documentation and attributes.
 const DOCUMENTATION_LINES: usize = 12;
 
-/// A document whose table says where each of many promises is shown.
-struct Table {
-    document: &'static str,
-    /// What they are called, all that need a row.
+/// A file of tab-separated rows: id, promise, evidence. Lines that start with `#` are comments.
+struct Index {
+    /// Path from the root of the repository.
+    path: &'static str,
+    /// The ids that need a row.
     promises: fn() -> Vec<String>,
 }
 
-const TABLES: [Table; 2] = [
-    Table {
-        document: "docs/security.md",
+const INDEXES: [Index; 2] = [
+    Index {
+        path: "crates/xtask/src/tidy/claims/security.tsv",
         promises: || (19..=50).map(|number| format!("F{number}")).collect(),
     },
-    Table {
-        document: "docs/weave-tests.md",
+    Index {
+        path: "crates/xtask/src/tidy/claims/weave-tests.tsv",
         promises: || WEAVE_TESTS.map(|number| format!("T{number:03}")).into(),
     },
 ];
 
-/// Weave Net's integration tests of what there is here.
+/// The numbers of Weave Net's integration tests for features that Weft has.
 const WEAVE_TESTS: [u32; 69] = [
     90, 100, 101, 105, 110, 115, 120, 130, 135, 140, 150, 175, 190, 191, 195, 200, 205, 210, 215,
     220, 225, 230, 240, 245, 250, 255, 260, 265, 270, 280, 290, 295, 300, 310, 320, 330, 335, 340,
@@ -34,95 +36,86 @@ const WEAVE_TESTS: [u32; 69] = [
     650, 655, 660, 666, 670, 680, 690, 700, 705, 800, 810, 820,
 ];
 
-/// Checks the documents of a workspace.
+/// Checks the indexes of a workspace.
 pub(super) fn check(root: &Path) -> Vec<Finding> {
     let read = |path: &str| std::fs::read_to_string(root.join(path)).ok();
-    let tables = TABLES.iter();
-    tables.flat_map(|table| table.check(read)).collect()
+    INDEXES.iter().flat_map(|index| index.check(read)).collect()
 }
 
-impl Table {
+impl Index {
     fn check(&self, read: impl Fn(&str) -> Option<String>) -> Vec<Finding> {
-        let Some(text) = read(self.document) else {
-            return vec![self.finding(1, "the document is missing".to_owned())];
+        let finding = |line, rule| Finding::new(Path::new(self.path), line, rule);
+        let Some(text) = read(self.path) else {
+            return vec![finding(1, "the index is missing".to_owned())];
         };
+        let promises = (self.promises)();
         let mut findings = Vec::new();
         let mut seen = Vec::new();
-        for (index, line) in text.lines().enumerate() {
-            let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-            let ["", names, _, evidence, ""] = cells.as_slice() else {
+        for (number, line) in (1..).zip(text.lines()) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let cells: Vec<&str> = line.split('\t').collect();
+            let [id, _, evidence] = cells[..] else {
+                let rule = "a row needs three columns, separated by tabs";
+                findings.push(finding(number, rule.to_owned()));
                 continue;
             };
-            for name in names.split(", ").filter(|name| is_promise(name)) {
-                seen.push(name);
-                let broken = check_evidence(name, evidence, &text, &read);
-                findings.extend(broken.into_iter().map(|rule| self.finding(index + 1, rule)));
+            if !promises.iter().any(|promise| promise == id) {
+                findings.push(finding(number, format!("{id} is not a known promise")));
             }
+            seen.push(id);
+            let broken = check_evidence(id, evidence, &read);
+            findings.extend(broken.into_iter().map(|rule| finding(number, rule)));
         }
-        for name in (self.promises)() {
-            let rows = seen.iter().filter(|seen| **seen == name).count();
+        for id in promises {
+            let rows = seen.iter().filter(|seen| **seen == id).count();
             if rows != 1 {
-                findings.push(self.finding(1, format!("{name} has {rows} rows")));
+                findings.push(finding(1, format!("{id} has {rows} rows")));
             }
         }
         findings
     }
+}
 
-    fn finding(&self, line: usize, rule: String) -> Finding {
-        Finding {
-            path: PathBuf::from(self.document),
-            line,
-            rule,
-        }
+/// Returns what is wrong with the last column of a row.
+fn check_evidence(id: &str, evidence: &str, read: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    if evidence.trim().is_empty() {
+        return vec![format!("{id} has neither a test nor a document")];
     }
+    let check = |item: &str| match item.split_once("::") {
+        Some((file, name)) => check_test(id, file, name, &read),
+        None => check_document(id, item, &read),
+    };
+    evidence.split_whitespace().filter_map(check).collect()
 }
 
-/// A capital and a number.
-fn is_promise(name: &str) -> bool {
-    let number = name.strip_prefix(['F', 'T']).unwrap_or_default();
-    !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// What is wrong with the last cell of a row.
-fn check_evidence(
-    promise: &str,
-    evidence: &str,
-    document: &str,
+/// Returns an error unless `file` has the test `name`, and that test names the promise.
+fn check_test(
+    id: &str,
+    file: &str,
+    name: &str,
     read: impl Fn(&str) -> Option<String>,
-) -> Vec<String> {
-    let mut broken = Vec::new();
-    let tests: Vec<(&str, &str)> = between(evidence, "`", "`")
-        .into_iter()
-        .filter_map(|quoted| quoted.split_once("::"))
-        .collect();
-    let links = between(evidence, "](", ")");
-    if tests.is_empty() && links.is_empty() {
-        broken.push(format!("{promise} has neither a test nor a paragraph"));
+) -> Option<String> {
+    let Some(code) = read(file) else {
+        return Some(format!("{id}: {file} does not exist"));
+    };
+    match says(&code, name, id) {
+        None => Some(format!("{id}: {file} has no test {name}")),
+        Some(false) => Some(format!("{name} in {file} does not mention {id}")),
+        Some(true) => None,
     }
-    for (file, name) in tests {
-        let Some(code) = read(&format!("crates/{file}")) else {
-            broken.push(format!("{promise}: there is no crates/{file}"));
-            continue;
-        };
-        match says(&code, name, promise) {
-            None => broken.push(format!("{promise}: crates/{file} has no test {name}")),
-            Some(false) => broken.push(format!("{name} in crates/{file} does not say {promise}")),
-            Some(true) => {}
-        }
+}
+
+/// Returns an error unless `link` is a Markdown file that exists and has the heading after the `#`, if there is one.
+fn check_document(id: &str, link: &str, read: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    if Path::new(file).extension().is_none_or(|kind| kind != "md") {
+        return Some(format!("{id}: {link} is neither a test nor a document"));
     }
-    for link in links {
-        let found = match link.strip_prefix('#') {
-            Some(anchor) => document.lines().any(|line| is_heading(line, anchor)),
-            None => match link.strip_prefix("../") {
-                Some(path) => read(path).is_some(),
-                None => read(&format!("docs/{link}")).is_some(),
-            },
-        };
-        if !found {
-            broken.push(format!("{promise}: {link} leads nowhere"));
-        }
-    }
-    broken
+    let has_anchor =
+        |text: String| anchor.is_empty() || text.lines().any(|line| is_heading(line, anchor));
+    (!read(file).is_some_and(has_anchor)).then(|| format!("{id}: {link} does not exist"))
 }
 
 /// Whether a test names the promise, in its documentation or its own name; `None` when there is no such test.
@@ -166,41 +159,28 @@ fn is_heading(line: &str, anchor: &str) -> bool {
     slug == anchor
 }
 
-/// The parts of `text` that stand between two marks.
-fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str> {
-    let mut found = Vec::new();
-    let mut rest = text;
-    while let Some((_, after)) = rest.split_once(open) {
-        let Some((inside, after)) = after.split_once(close) else {
-            break;
-        };
-        found.push(inside);
-        rest = after;
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn row(evidence: &str) -> Vec<String> {
-        let code = "/// F33: kept out.\n#[test]\nfn kept_out() {}\nfn no_test() {}\n";
-        let document = "# A\n## What is left in clear\n";
+        let code = "/// F33: kept out.\n#[test]\nfn kept_out() {}\nfn no_test() {}\n#[test]\nfn silent() {}\n";
         let read = |path: &str| match path {
-            "crates/a/tests/b.rs" => Some(code.to_owned()),
-            "SECURITY.md" => Some(String::new()),
+            "a/b.rs" => Some(code.to_owned()),
+            "page.md" => Some("# A\n## What is not encrypted\n".to_owned()),
             _ => None,
         };
-        check_evidence("F33", evidence, document, read)
+        check_evidence("F33", evidence, read)
     }
 
     #[test]
     fn a_row_leads_to_a_test_that_says_its_number() {
-        assert_eq!(row("`a/tests/b.rs::kept_out`"), [""; 0]);
-        assert_eq!(row("`a/tests/b.rs::no_test`").len(), 1);
-        assert_eq!(row("`a/tests/b.rs::kept`").len(), 1);
-        assert_eq!(row("`a/tests/c.rs::kept_out`").len(), 1);
+        assert_eq!(row("a/b.rs::kept_out"), [""; 0]);
+        assert_eq!(row("a/b.rs::no_test").len(), 1);
+        assert_eq!(row("a/b.rs::silent").len(), 1);
+        assert_eq!(row("a/b.rs::kept").len(), 1);
+        assert_eq!(row("a/b.rs::kept_out a/c.rs::kept_out").len(), 1);
+        assert_eq!(row("a/b.rs").len(), 1);
         let code = "/// F3, F12: x\n#[test]\nfn f() {}\n#[test]\nfn t090_g() {}\n";
         assert_eq!(says(code, "f", "F12"), Some(true));
         assert_eq!(says(code, "f", "F1"), Some(false));
@@ -209,22 +189,26 @@ mod tests {
 
     #[test]
     fn a_row_leads_to_a_paragraph_that_exists() {
-        assert_eq!(row("[x](#what-is-left-in-clear)"), [""; 0]);
-        assert_eq!(row("[x](../SECURITY.md)"), [""; 0]);
-        assert_eq!(row("[x](#elsewhere)").len(), 1);
-        assert_eq!(row("trust us").len(), 1);
+        assert_eq!(row("page.md page.md#what-is-not-encrypted"), [""; 0]);
+        assert_eq!(row("page.md#elsewhere").len(), 1);
+        assert_eq!(row("other.md").len(), 1);
+        assert_eq!(row("").len(), 1);
     }
 
     #[test]
     fn every_promise_has_one_row() {
-        let table = Table {
-            document: "table",
-            promises: || ["F1", "F2", "T003"].map(str::to_owned).into(),
+        let index = Index {
+            path: "index",
+            promises: || ["F1", "T002"].map(str::to_owned).into(),
         };
-        let found = |rows: &str| table.check(|_| Some(rows.to_owned())).len();
-        let own = "| F1, T003 | x | [y](table) |\n";
-        assert_eq!(found(&format!("{own}| F2 | x | [y](table) |\n")), 0);
-        assert_eq!(found(own), 1);
-        assert_eq!(found(&own.repeat(2)), 3);
+        let found = |rows: &str| index.check(|_| Some(rows.to_owned())).len();
+        let first = "# A comment.\nF1\tx\ty.md\n";
+        let both = format!("{first}T002\tx\ty.md\n");
+        assert_eq!(found(&both), 0);
+        assert_eq!(found(first), 1);
+        assert_eq!(found(&first.repeat(2)), 2);
+        assert_eq!(found(&format!("{both}F3\tx\ty.md\n")), 1);
+        assert_eq!(found(&format!("{both}F1 x y.md\n")), 1);
+        assert_eq!(index.check(|_| None).len(), 1);
     }
 }
