@@ -37,6 +37,9 @@ mod ping;
 mod privilege;
 mod proxy;
 #[cfg(test)]
+#[path = "reference/tests.rs"]
+mod reference;
+#[cfg(test)]
 #[path = "released/tests.rs"]
 mod released;
 mod settings;

@@ -380,14 +380,14 @@ fn variables_in(directory: &Path, found: &mut Vec<String>) {
 }
 
 #[test]
-fn help_readme_and_the_security_page_name_every_variable_that_is_read() {
+fn help_reference_and_the_security_page_name_every_variable_that_is_read() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut read = vec!["HOME".to_owned(), "PATH".to_owned()];
     for part in ["weft", "daemon", "docker", "linux", "plane", "wait", "wg"] {
         variables_in(&root.join("crates").join(part).join("src"), &mut read);
     }
     assert!(read.len() > 25, "{read:?}");
-    let pages = ["README.md", "SECURITY.md"]
+    let pages = ["docs/reference/cli.md", "docs/security.md"]
         .map(|name| std::fs::read_to_string(root.join(name)).expect("a page"));
     let help = weft(&["--help"]).1;
     for name in read {

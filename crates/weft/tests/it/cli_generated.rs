@@ -1,5 +1,4 @@
-//! What is generated from the declaration of the command line: completions and manual pages; and
-//! that the README names every command.
+//! What is generated from the declaration of the command line: completions and manual pages.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
@@ -155,13 +154,5 @@ fn manual_pages_are_sound_roff() {
             output.status.success() && output.stderr.is_empty(),
             "{page:?}: {output:?}"
         );
-    }
-}
-
-#[test]
-fn the_readme_names_every_command() {
-    let readme = include_str!("../../../../README.md");
-    for verb in verbs() {
-        assert!(readme.contains(&format!("`weft {verb}")), "{verb}");
     }
 }
