@@ -139,7 +139,7 @@ fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_ta
     };
     let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"));
     let (forth, back) = (
-        guide.take("Look") + &guide.take("Change over"),
+        guide.take("Preview") + &guide.take("Migrate"),
         guide.take("Go back"),
     );
     places.iter().for_each(Place::wait_connected);

@@ -8,6 +8,7 @@ mod cli_generated;
 mod cli_transcript;
 mod docker_attach;
 mod docker_clients;
+mod docker_guides;
 mod docker_plugin;
 mod docker_proxy;
 mod docker_proxy_hosts;

@@ -45,9 +45,16 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 3] = [
+const GUIDES: [&str; 10] = [
+    "addresses.md",
+    "concepts.md",
+    "dns.md",
+    "docker.md",
+    "getting-started.md",
+    "install.md",
     "migrating-from-weave.md",
     "operations.md",
+    "security.md",
     "troubleshooting.md",
 ];
 

@@ -1,5 +1,5 @@
 //! The packages on a machine that boots, with the real systemd, Docker, networkd and NetworkManager: by the commands of
-//! docs/operations.md and docs/migrating-from-weave.md.
+//! docs/install.md, docs/operations.md and docs/migrating-from-weave.md.
 //!
 //! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
 
@@ -22,6 +22,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
         return;
     };
     let mut guide = Guide::new(include_str!("../../../../docs/operations.md"));
+    let mut install = Guide::new(include_str!("../../../../docs/install.md"));
     bring_packages(&machine.home());
     machine.boot();
     machine.run(&format!(
@@ -31,7 +32,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
         cd image.*; mkdir -p bin; for name in sh sleep ip ping; do ln -s $(which busybox) bin/$name; done
         tar -c . | docker import - {IMAGE}"#
     ));
-    machine.run(&guide.take("Install"));
+    machine.run(&install.take("Debian package"));
     assert_eq!(
         machine.run("systemd-analyze verify weft.service weft-plugin.socket 2>&1"),
         ""
@@ -56,10 +57,10 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     change_in_place(&machine, &mut guide);
     assert_left_alone(&machine);
     boot_in_any_order(&mut machine);
-    run_otherwise(&machine, &mut guide);
+    run_otherwise(&machine, &mut guide, &mut install);
     machine.run(&format!(
         "docker rm -f proxied plugged; systemctl start weft\n{}",
-        guide.take("Uninstall")
+        install.take("Uninstall")
     ));
     assert_eq!(machine.run("find /etc /usr/bin /usr/lib/systemd /usr/share/man /var/lib/weft/* -name '*weft*' 2>&- || true"), "");
     assert!(!machine.run("ip link; nft list ruleset").contains("weave"));
@@ -187,7 +188,7 @@ fn boot_in_any_order(machine: &mut Machine) {
     machine.run("systemctl enable weft");
 }
 
-fn run_otherwise(machine: &Machine, guide: &mut Guide) {
+fn run_otherwise(machine: &Machine, guide: &mut Guide, install: &mut Guide) {
     machine.run(&format!(
         "weft stop; test $({DAEMON}) = 0\n{}",
         guide.take("Without systemd")
@@ -196,7 +197,10 @@ fn run_otherwise(machine: &Machine, guide: &mut Guide) {
     assert_attached(machine);
     machine.run(&guide.take("Without systemd"));
 
-    let (start, status) = (guide.take("In a container"), guide.take("In a container"));
+    let (start, status) = (
+        install.take("In a container"),
+        install.take("In a container"),
+    );
     machine.run(&start);
     let said = machine.wait(&status);
     assert!(!said.contains("firewall"), "{said}");
@@ -223,7 +227,7 @@ fn take_over(machine: &mut Machine) {
         "dpkg -i weft_*.deb\n{}",
         contained::launch(router, Path::new("/root/original"), &flags)
     ));
-    machine.run(&(guide.take("Look") + &guide.take("Change over")));
+    machine.run(&(guide.take("Preview") + &guide.take("Migrate")));
     machine.shut_down();
     machine.boot();
     machine.run("systemctl is-active weft; weft status peers | grep ^00:00:00:00:00:01; test -z \"$(docker ps -q)\"");

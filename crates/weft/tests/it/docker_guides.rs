@@ -1,0 +1,185 @@
+//! Runs the commands of the README and the guides as they are written, on two hosts with a Docker Engine each.
+//!
+//! In a `console` block, a line that starts with `host1# ` or `host2# ` is a command, and the lines below it must appear in its
+//! output in that order. `…` stands for any text, and a space for any white space.
+
+use std::rc::Rc;
+
+use lab::docker::{Engine, IMAGE};
+use lab::host::Host;
+use lab::namespace::next_id;
+use lab::patience::wait_for;
+use lab::{Lab, PASSWORD};
+
+/// Commands that change nothing, and may be repeated until gossip has arrived.
+const QUERIES: [&str; 3] = ["weft status", "weft dns-lookup", "ping -c"];
+
+struct Step<'a> {
+    host: usize,
+    command: &'a str,
+    output: Vec<&'a str>,
+}
+
+/// The contents of the fenced blocks in a language.
+fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    let fenced = page.split("```").skip(1).step_by(2);
+    fenced
+        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
+        .collect()
+}
+
+fn steps(page: &str) -> Vec<Step<'_>> {
+    let mut steps: Vec<Step<'_>> = Vec::new();
+    for line in blocks(page, "console").into_iter().flat_map(str::lines) {
+        match (line.split_at_checked(7), steps.last_mut()) {
+            (Some((prompt @ ("host1# " | "host2# "), command)), _) => {
+                let (host, output) = (usize::from(prompt == "host2# "), Vec::new());
+                steps.push(Step {
+                    host,
+                    command,
+                    output,
+                });
+            }
+            (_, Some(step)) => step.output.push(line),
+            (_, None) => panic!("no command has printed {line}"),
+        }
+    }
+    assert!(!steps.is_empty());
+    steps
+}
+
+fn single_spaced(text: &str) -> String {
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+/// Two hosts, and the shell that a reader has open on each.
+struct Site {
+    /// The `eval` commands so far, whose effect the next command must see.
+    shells: [String; 2],
+    /// The name of each host's Docker driver. All engines of a machine look for plugins in one directory.
+    drivers: [String; 2],
+    /// Stands for the namespace `blue`.
+    namespace: String,
+    _engines: [Engine; 2],
+    hosts: [Rc<Host>; 2],
+    _lab: Lab,
+}
+
+impl Site {
+    fn new(number: u8) -> Option<Self> {
+        let lab = Lab::plain()?;
+        let hosts = lab.hosts(["a", "b"]);
+        let engines = [0, 1].map(|n| Engine::start(&hosts[usize::from(n)], number + n));
+        for engine in &engines {
+            engine.docker(&["tag", IMAGE, "busybox"]);
+        }
+        Some(Self {
+            shells: Default::default(),
+            drivers: [0, 1].map(|_| format!("weft{}", next_id())),
+            namespace: format!("{}-blue", hosts[1].namespace.name()),
+            _engines: engines,
+            hosts,
+            _lab: lab,
+        })
+    }
+
+    fn launched(number: u8) -> Option<Self> {
+        let site = Self::new(number)?;
+        for (host, driver) in site.hosts.iter().zip(&site.drivers) {
+            let socket = format!("/run/docker/plugins/{driver}.sock");
+            host.set_password(Some(PASSWORD));
+            host.launch(&["--plugin-mesh-socket", &socket, &site.hosts[0].address(0)]);
+        }
+        site.hosts[1].wait_established(1);
+        site.hosts.iter().for_each(|host| {
+            lab::patience::wait_until("the network weave", || {
+                host.shell("docker network inspect weave").code == 0
+            });
+        });
+        Some(site)
+    }
+
+    /// Replaces the addresses, paths and names of the guides with those of this site.
+    fn translate(&self, host: usize, text: &str) -> String {
+        let settings = |host: usize| self.hosts[host].path("etc").display().to_string();
+        // The hosts share a file system, a machine ID and a host name.
+        let launch = format!("weft launch --name {}", self.hosts[host].peer_name());
+        text.replace("scp ", "cp ")
+            .replace("192.0.2.2:/etc/weft", &settings(1))
+            .replace("192.0.2.1:/etc/weft", &settings(0))
+            .replace("/etc/weft", &settings(host))
+            .replace("192.0.2.1", &self.hosts[0].address(0))
+            .replace("192.0.2.2", &self.hosts[1].address(0))
+            .replace("weft launch", &launch)
+            .replace("weavemesh", &self.drivers[host])
+            .replace("netns blue", &format!("netns {}", self.namespace))
+            .replace("add blue", &format!("add {}", self.namespace))
+            .replace("delete blue", &format!("delete {}", self.namespace))
+    }
+
+    fn follow(&mut self, page: &str) {
+        for Step {
+            host,
+            command,
+            output,
+        } in steps(page)
+        {
+            let line = self.translate(host, command);
+            let expected = single_spaced(&self.translate(host, &output.join("…")));
+            let script = format!("{}{line}", self.shells[host]);
+            let attempt = || {
+                let answer = self.hosts[host].shell(&script);
+                let printed = single_spaced(&answer.out);
+                let mut pieces = expected.split('…').map(str::trim);
+                let rest = pieces.try_fold(printed.as_str(), |rest, piece| {
+                    Some(rest.split_once(piece)?.1)
+                });
+                let is_right = answer.code == 0 && rest.is_some();
+                is_right
+                    .then_some(())
+                    .ok_or_else(|| format!("{line}\nexpected {expected:?}\n{answer:?}"))
+            };
+            if QUERIES.iter().any(|query| command.contains(query)) {
+                wait_for(command, attempt);
+            } else {
+                attempt().unwrap_or_else(|error| panic!("{error}"));
+            }
+            if command.starts_with("eval ") {
+                self.shells[host] = script + "\n";
+            }
+        }
+    }
+}
+
+#[test]
+fn the_readme_works_on_two_fresh_hosts() {
+    let Some(mut site) = Site::new(200) else {
+        return;
+    };
+    site.follow(include_str!("../../../../README.md"));
+}
+
+#[test]
+fn getting_started_works_on_two_fresh_hosts() {
+    let Some(mut site) = Site::new(202) else {
+        return;
+    };
+    site.follow(include_str!("../../../../docs/getting-started.md"));
+}
+
+#[test]
+fn the_guides_to_docker_dns_addresses_and_security_work() {
+    let Some(mut site) = Site::launched(204) else {
+        return;
+    };
+    site.follow(include_str!("../../../../docs/docker.md"));
+    site.follow(include_str!("../../../../docs/dns.md"));
+    for page in [
+        include_str!("../../../../docs/security.md"),
+        include_str!("../../../../docs/addresses.md"),
+    ] {
+        for block in blocks(page, "sh") {
+            site.hosts[0].shell(&site.translate(0, block)).ok();
+        }
+    }
+}
