@@ -6,6 +6,7 @@
 mod circles;
 mod claims;
 mod finding;
+mod links;
 mod manifest;
 mod paths;
 mod schedule;
@@ -123,12 +124,18 @@ fn check(root: &Path) -> Vec<Finding> {
     let mut sources = Vec::new();
     let files = files_below(root);
     let test_modules = test_modules(&files);
+    let read = |path: &Path| {
+        let path = root.join(path);
+        path.exists()
+            .then(|| fs::read_to_string(path).unwrap_or_default())
+    };
     for full_path in files {
         let Ok(text) = fs::read_to_string(&full_path) else {
             continue;
         };
         let path = full_path.strip_prefix(root).expect("found below the root");
         findings.extend(check_text(path, &text));
+        findings.extend(links::check(path, &text, &read));
         let krate = crate_of(path);
         if path.ends_with("Cargo.toml") {
             findings.extend(check_manifest(path, krate, &text));
