@@ -11,8 +11,8 @@
 //! [--heal-every M]`.
 //!
 //! Or measures large meshes whose peers come and go: `sim --churn [--peers K,L,...] [--minutes M] [--seed N]
-//! [--delay-ms D] [--original] [--write]`. Or large clusters that allocate
-//! addresses: `sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D] [--write]`.
+//! [--delay-ms D] [--original]`. Or large clusters that allocate
+//! addresses: `sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]`.
 
 #![expect(
     clippy::print_stdout,
@@ -42,8 +42,8 @@ const USAGE: &str =
        sim --names [--seed N] [--peers K] [--without P,Q,...] [--histories H] [--shrink] [--trace] [--log]
        sim --names --cost
        sim --explore [--depth N] [--scene NAME] [--heal-every M]
-       sim --churn [--peers K,L,...] [--minutes M] [--seed N] [--delay-ms D] [--original] [--write]
-       sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D] [--write]";
+       sim --churn [--peers K,L,...] [--minutes M] [--seed N] [--delay-ms D] [--original]
+       sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]";
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -333,7 +333,6 @@ struct Report {
     sizes: Vec<usize>,
     /// Whether to measure the only size here and print it for the process that asked.
     row: bool,
-    write: bool,
 }
 
 fn measure(args: impl Iterator<Item = String>) -> ExitCode {
@@ -343,11 +342,7 @@ fn measure(args: impl Iterator<Item = String>) -> ExitCode {
             return Ok(());
         }
         let rows = report::measure_all(&report.sizes, report.churn)?;
-        let text = report::table(&rows, report.churn);
-        print!("{text}");
-        if report.write {
-            report::write("churn", &text)?;
-        }
+        print!("{}", report::table(&rows, report.churn));
         Ok(())
     });
     if let Err(error) = done {
@@ -359,19 +354,13 @@ fn measure(args: impl Iterator<Item = String>) -> ExitCode {
 
 /// `--ring`: one row per size.
 fn measure_rings(args: impl Iterator<Item = String>) -> ExitCode {
-    let done = parse_rings(args).and_then(|(mut study, sizes, write)| {
-        let mut text = ring::head(study);
-        print!("{text}");
+    let done = parse_rings(args).and_then(|(mut study, sizes)| {
+        print!("{}", ring::head(study));
         for peers in sizes {
             study.peers = peers;
             let clock = stopwatch();
             let outcome = ring::run(study)?;
-            let row = ring::row(study, &outcome, clock());
-            print!("{row}");
-            text += &row;
-        }
-        if write {
-            report::write("ring", &text)?;
+            print!("{}", ring::row(study, &outcome, clock()));
         }
         Ok(())
     });
@@ -384,19 +373,15 @@ fn measure_rings(args: impl Iterator<Item = String>) -> ExitCode {
 
 fn parse_rings(
     mut args: impl Iterator<Item = String>,
-) -> Result<(ring::Study, Vec<usize>, bool), String> {
+) -> Result<(ring::Study, Vec<usize>), String> {
     let mut study = ring::Study {
         seed: 1,
         peers: 0,
         new: 50,
         delay_max: Duration::from_millis(50),
     };
-    let (mut sizes, mut write) = (vec![50, 100, 200], false);
+    let mut sizes = vec![50, 100, 200];
     while let Some(flag) = args.next() {
-        if flag == "--write" {
-            write = true;
-            continue;
-        }
         let value = args
             .next()
             .ok_or_else(|| format!("{flag} needs a number"))?;
@@ -414,7 +399,7 @@ fn parse_rings(
     if !sizes.iter().all(fits) {
         return Err("--peers: at least 6, and at most 250 with the new ones".to_owned());
     }
-    Ok((study, sizes, write))
+    Ok((study, sizes))
 }
 
 #[expect(
@@ -437,12 +422,10 @@ fn parse_report(mut args: impl Iterator<Item = String>) -> Result<Report, String
         },
         sizes: vec![25, 50, 100, 200],
         row: false,
-        write: false,
     };
     while let Some(flag) = args.next() {
         match flag.as_str() {
             "--row" => report.row = true,
-            "--write" => report.write = true,
             "--original" => report.churn.weft = false,
             "--peers" | "--seed" | "--minutes" | "--seconds" | "--delay-ms" => {
                 let value = args

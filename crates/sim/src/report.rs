@@ -1,16 +1,12 @@
-//! `sim --churn`: measures meshes of several sizes, prints a table and keeps it in the documents.
+//! `sim --churn`: measures meshes of several sizes and prints a table.
 //!
 //! Each size runs in a process of its own, so that its memory can be told from that of the others.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use crate::churn::{self, Churn, EVENT_EVERY, Outcome, Phase, STEADY, quantile};
 use crate::memory::resident_bytes;
-
-/// Where the table is kept, from the root of the repository.
-const DOCUMENT: &str = "docs/performance.md";
 
 /// One measured mesh: the numbers of the table in their order.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -189,32 +185,6 @@ pub fn table(rows: &[Row], churn: Churn) -> String {
     text
 }
 
-/// Puts a text between the markers of the document that bear a name.
-///
-/// # Errors
-///
-/// When the document cannot be read or written, or has no markers.
-pub fn write(name: &str, text: &str) -> Result<(), String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(DOCUMENT);
-    let document =
-        std::fs::read_to_string(&path).map_err(|error| format!("{DOCUMENT}: {error}"))?;
-    let document = replaced(&document, name, text)
-        .ok_or_else(|| format!("{DOCUMENT} has no markers of {name}"))?;
-    std::fs::write(&path, document).map_err(|error| format!("{DOCUMENT}: {error}"))
-}
-
-fn replaced(document: &str, name: &str, text: &str) -> Option<String> {
-    let (begin, end) = (
-        format!("<!-- {name}:begin -->"),
-        format!("<!-- {name}:end -->"),
-    );
-    let (head, rest) = document.split_once(&begin)?;
-    let (_, tail) = rest.split_once(&end)?;
-    Some(format!("{head}{begin}\n{text}{end}{tail}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -248,13 +218,5 @@ mod tests {
             delay_max: Duration::from_millis(50),
         };
         assert!(table(&[row(), four], churn).contains("joining 2.0, steady 0.0"));
-    }
-
-    #[test]
-    fn only_what_is_between_the_markers_is_replaced() {
-        let document = "a\n<!-- x:begin -->\nold\n<!-- x:end -->\nb\n";
-        let expected = "a\n<!-- x:begin -->\nnew\n<!-- x:end -->\nb\n";
-        assert_eq!(replaced(document, "x", "new\n"), Some(expected.to_owned()));
-        assert_eq!(replaced(document, "y", "new\n"), None);
     }
 }
