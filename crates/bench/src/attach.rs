@@ -18,27 +18,28 @@ use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 use lab::{Outcome, generator};
 
-use crate::document;
-use crate::frame::{Benchmark, Run, between, binary};
+use crate::frame::{Benchmark, between, binary};
+use crate::machine;
 use crate::table::{Column, Comparison, Ratio, Table};
 
-const IP: &str = "ip commands";
+const IP: &str = "`ip` commands";
+const WEFT: &str = "Weft";
 const BEFORE: &str = "weft before";
 
 const COLUMNS: &[Column] = &[
-    Column::new("one, ms", 1).ratio(Ratio::Of("the time for one")),
-    Column::new("all at once, ms", 1).ratio(Ratio::Of("the time for all at once")),
+    Column::new("One container, ms", 1).ratio(Ratio::Of("the time for one")),
+    Column::new("All at once, ms", 0).ratio(Ratio::Of("the time for all at once")),
 ];
 
 const COMPARISONS: [Comparison; 2] = [
     Comparison {
         words: "Weft to the `ip` commands",
-        weft: "weft",
+        weft: WEFT,
         other: IP,
     },
     Comparison {
         words: "Weft to the --before binary",
-        weft: "weft",
+        weft: WEFT,
         other: BEFORE,
     },
 ];
@@ -60,11 +61,37 @@ impl Benchmark for Options {
     const TESTBED: &str = "weft_attach";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_DEMO];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
-        let testbed = &run.testbed;
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
+        let table = self.table(testbed)?;
+        println!(
+            "\n## Attaching containers\n\n\
+             Namespaces are attached with any free address by one `weft attach` each, then {} at once by one client. \
+             The seven `ip` commands do as much to the kernel, one after another for each namespace. \
+             Medians of {} interleaved rounds (lowest–highest), {}.\n\n{}",
+            self.count,
+            self.rounds,
+            machine::describe(),
+            table.render("method", &COMPARISONS),
+        );
+        Ok(())
+    }
+}
+
+/// The table of the performance report, with `count` containers at once.
+pub(crate) fn for_report(testbed: &Testbed, rounds: u64, count: u64) -> Outcome<Table> {
+    Options {
+        rounds,
+        count,
+        before: None,
+    }
+    .table(testbed)
+}
+
+impl Options {
+    fn table(&self, testbed: &Testbed) -> Outcome<Table> {
         let mut rows = vec![
             (IP, testbed.host("ip", 1)?),
-            ("weft", testbed.host("weft", 1)?),
+            (WEFT, testbed.host("weft", 1)?),
         ];
         if let Some(before) = &self.before {
             let host = testbed.host("before", 1)?;
@@ -95,18 +122,7 @@ impl Benchmark for Options {
                 table.add(row, vec![one, many]);
             }
         }
-        let text = format!(
-            "## Attaching containers\n\n\
-             Written by `cargo xtask bench attach --write`. Namespaces are attached with any free address by one \
-             `weft attach` each, then {} at once by one client. Beside it the seven `ip` commands that do as much \
-             to the kernel, one after another for each namespace. Medians of {} interleaved rounds \
-             (lowest–highest), {}.\n\n{}",
-            self.count,
-            self.rounds,
-            document::machine(),
-            table.render("method", &COMPARISONS),
-        );
-        run.publish("attach", &text)
+        Ok(table)
     }
 }
 

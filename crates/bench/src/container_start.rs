@@ -20,8 +20,8 @@ use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 use lab::weaver::{self, Setting};
 
-use crate::document;
-use crate::frame::{self, Benchmark, Run, WEAVE_NET, between};
+use crate::frame::{self, Benchmark, WEAVE_NET, between};
+use crate::machine;
 use crate::table::{Column, Comparison, Ratio, Table};
 
 /// Where Weave Net's proxy listens: its Unix socket has one place on a machine.
@@ -68,8 +68,7 @@ impl Benchmark for Options {
     const TESTBED: &str = "weft_start";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_DEMO, setup::DOCKER, setup::FOR_IMAGES];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
-        let testbed = &run.testbed;
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let mut starters = vec![
             Starter::on(testbed, ALONE, ("alone", "172.21.5.1/24"))?,
             behind_weft(testbed)?,
@@ -106,7 +105,8 @@ impl Benchmark for Options {
         for starter in starters.iter().filter(|starter| starter.failed > 0) {
             text += &format!("\n{}: {} starts failed.\n", starter.name, starter.failed);
         }
-        run.publish("container-start", &text)
+        println!("\n{text}");
+        Ok(())
     }
 }
 
@@ -115,13 +115,13 @@ impl Options {
         let one = |name| table.median(name, &ONE).unwrap_or(f64::NAN);
         format!(
             "## Starting Docker containers\n\n\
-             Written by `cargo xtask bench container-start --write`. `docker run` until the container's first output, one \
+             `docker run` until the container's first output, one \
              after another, and {} of `docker run --detach` at once until all have returned. Each row has a host \
              and a Docker Engine of its own. Medians of {} interleaved rounds (lowest–highest), {}.\n\n\
              {}\nWeft adds {:.0} ms to one start.\n",
             self.count,
             self.rounds,
-            document::machine(),
+            machine::describe(),
             table.render("method", &[COMPARISON]),
             one(WEFT) - one(ALONE),
         )

@@ -28,8 +28,7 @@ use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 use lab::traffic::try_ping;
 
-use crate::document;
-use crate::frame::{Benchmark, Run, between};
+use crate::frame::{Benchmark, between};
 use faults::{Faults, reset};
 use host::{Member, UNDERLAY};
 use leftovers::Inventory;
@@ -61,12 +60,11 @@ pub(crate) struct Options {
 impl Benchmark for Options {
     const TESTBED: &str = "weft_crash";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_TEST];
-    const PAGE: &str = document::RELIABILITY;
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let seed = self.seed.unwrap_or_else(Chance::fresh_seed);
         println!("seed {seed}");
-        let (testbed, watch) = (&run.testbed, Stopwatch::start());
+        let watch = Stopwatch::start();
         let (switch, hosts) = (testbed.switch("sw")?, members(testbed)?);
         switch.network(
             UNDERLAY,
@@ -96,7 +94,7 @@ impl Benchmark for Options {
         let after = Inventory::take(testbed, &hosts)?;
         verdict.left_over = after.beyond(&before);
         verdict.took = watch.elapsed();
-        run.publish("crash", &format!("```text\n{verdict}```\n"))?;
+        print!("\n{verdict}");
         verdict
             .is_good()
             .then_some(())

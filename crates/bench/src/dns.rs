@@ -25,18 +25,21 @@ use lab::testbed::{Testbed, cable};
 use lab::weaver::{self, Setting};
 use lab::{Outcome, generator};
 
-use crate::document;
-use crate::frame::{self, Benchmark, Run, WEAVE_NET, between};
+use crate::frame::{self, Benchmark, WEAVE_NET, between};
+use crate::machine;
 use crate::meter::{Meter, WEIGHT_MAX, receive_on_core};
 use crate::table::{Column, Comparison, Ratio, Table};
 use lateness::{Lateness, Span};
 
+const WEFT: &str = "Weft";
 const SERVER: &str = "10.53.0.1";
 const CLIENT: &str = "10.53.0.2";
 const LIMIT: Duration = Duration::from_secs(60);
 /// Questions that are not answered yet, at most. They come from one socket: to look at many would cost who asks more
 /// than the asking.
 const OPEN: &str = "100";
+/// Precedes the response rate in the output of dnsperf.
+const RATE: &str = "Queries per second:";
 /// The names of each server.
 const DOMAIN: &str = "weave.local";
 /// The names of the resolver, and how many: so many more than are open that none is asked for twice at once.
@@ -60,12 +63,12 @@ const COLUMNS: &[Column] = &[
 const COMPARISONS: [Comparison; 2] = [
     Comparison {
         words: "Weft to Weave Net",
-        weft: "weft",
+        weft: WEFT,
         other: WEAVE_NET,
     },
     Comparison {
         words: "Weft to dnsmasq",
-        weft: "weft",
+        weft: WEFT,
         other: "dnsmasq",
     },
 ];
@@ -121,20 +124,14 @@ impl Benchmark for Options {
     const TESTBED: &str = "weft_dns";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_DNS];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let ground = Ground {
-            testbed: &run.testbed,
-            meter: Meter::new(Self::TESTBED, self.weight),
+            testbed,
+            meter: &Meter::new(Self::TESTBED, self.weight),
             plan: self,
         };
         ground.write_questions()?;
-        let mut servers = vec![
-            ground.start_weft("weft", self.names)?,
-            ground.start_dnsmasq()?,
-        ];
-        if let Some(weaver) = frame::weaver() {
-            servers.push(ground.start_weaver(&weaver)?);
-        }
+        let mut servers = ground.start_servers()?;
         servers.push(ground.start_weft(GROWN, self.names * GROWTH)?);
         let names: Vec<_> = servers.iter().map(|server| server.name).collect();
         let mut tables = KINDS.map(|_| Table::new(COLUMNS, &names));
@@ -151,14 +148,54 @@ impl Benchmark for Options {
                 }
             }
         }
-        run.publish("dns", &report(self, &tables))
+        println!("\n{}", report(self, &tables));
+        Ok(())
     }
+}
+
+/// The table of the performance report: the response rate of each server, which has `names` names.
+pub(crate) fn for_report(
+    testbed: &Testbed,
+    meter: &Meter,
+    rounds: u64,
+    (seconds, names): (u64, u64),
+) -> Outcome<Table> {
+    const RATES: &[Column] = &[
+        Column::new("Container names, responses per second", 0),
+        Column::new("Forwarded names, responses per second", 0),
+    ];
+    let plan = &Options {
+        rounds,
+        seconds,
+        names,
+        weight: 1,
+    };
+    let ground = Ground {
+        testbed,
+        meter,
+        plan,
+    };
+    ground.write_questions()?;
+    let servers = ground.start_servers()?;
+    let rows: Vec<_> = servers.iter().map(|server| server.name).collect();
+    let mut table = Table::new(RATES, &rows);
+    for round in 1..=rounds {
+        for (row, server) in servers.iter().enumerate() {
+            let rate = |kind: &Kind| {
+                number_after(&ground.dnsperf(&server.client, &kind.file(names))?, RATE)
+            };
+            let sample = KINDS.iter().map(rate).collect::<Outcome<Vec<_>>>()?;
+            println!("round {round} of {rounds}: {}: {sample:.0?}", server.name);
+            table.add(row, sample);
+        }
+    }
+    Ok(table)
 }
 
 /// What all servers have in common.
 struct Ground<'a> {
     testbed: &'a Testbed,
-    meter: Meter,
+    meter: &'a Meter,
     plan: &'a Options,
 }
 
@@ -236,6 +273,18 @@ impl Ground<'_> {
     /// The command, in the control group of a host.
     fn counted(&self, host: &Host, command: &Command) -> Command {
         self.meter.inside(host.name(), host.name(), command)
+    }
+
+    /// Weft, dnsmasq and, if it is available, Weave Net, all with the same names.
+    fn start_servers(&self) -> Outcome<Vec<Server>> {
+        let mut servers = vec![
+            self.start_weft(WEFT, self.plan.names)?,
+            self.start_dnsmasq()?,
+        ];
+        if let Some(weaver) = frame::weaver() {
+            servers.push(self.start_weaver(&weaver)?);
+        }
+        Ok(servers)
     }
 
     fn start_weft(&self, name: &'static str, names: u64) -> Outcome<Server> {
@@ -322,7 +371,7 @@ impl Ground<'_> {
         let said = self.dnsperf(&server.client, file)?;
         let after = now();
         let [served, asked] = [0, 1].map(|at| after[at].since(before[at]));
-        let per_second = number_after(&said, "Queries per second:")?;
+        let per_second = number_after(&said, RATE)?;
         let count = number_after(&said, "Queries completed:")?;
         let late = self.lateness(&server.client, file, per_second / 2.0)?;
         Ok(vec![
@@ -412,7 +461,7 @@ fn number_after(said: &str, words: &str) -> Outcome<f64> {
 fn report(plan: &Options, [own, forwarded]: &[Table; 2]) -> String {
     format!(
         "## DNS beside dnsmasq and Weave Net\n\n\
-         Written by `cargo xtask bench dns --write`. dnsperf runs on one core, with at most {OPEN} outstanding queries; \
+         dnsperf runs on one core, with at most {OPEN} outstanding queries; \
          the server has the other one, {} names and no cache; `{GROWN}` has {GROWTH} times as many. \
          Other names are forwarded to an upstream resolver on the first core, another Weft daemon. \
          The 99th percentile is that at half the rate, sent by one thread that never sleeps. \
@@ -422,8 +471,8 @@ fn report(plan: &Options, [own, forwarded]: &[Table; 2]) -> String {
         plan.names,
         plan.rounds,
         plan.seconds,
-        document::machine(),
-        document::weight(plan.weight),
+        machine::describe(),
+        machine::weight(plan.weight),
         own.render("names of the network", &COMPARISONS),
         forwarded.render("forwarded names", &COMPARISONS),
     )

@@ -1,5 +1,5 @@
-//! What every benchmark has in common: `--weft` and `--write`, the programs it needs, a testbed that is removed however
-//! the command ends, and the output of its results.
+//! What every benchmark has in common: `--weft`, the programs it needs, and a testbed that is removed however the
+//! command ends.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,6 @@ use lab::cargo::build_release;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 
-use crate::document;
 use crate::guard::Guard;
 
 /// How the results and rows of Weave Net are labelled.
@@ -22,11 +21,9 @@ pub(crate) trait Benchmark: Args {
     const TESTBED: &str;
     /// The system programs it runs.
     const PROGRAMS: &[&[Program]];
-    /// The page that `--write` updates.
-    const PAGE: &str = document::PERFORMANCE;
 
-    /// Measures, and passes each result to [`Run::publish`].
-    fn measure(&self, run: &Run) -> Outcome<()>;
+    /// Measures, and prints the results.
+    fn measure(&self, testbed: &Testbed) -> Outcome<()>;
 }
 
 /// The command line of a benchmark.
@@ -37,9 +34,6 @@ pub(crate) struct Invocation<B: Benchmark> {
     /// Use this binary instead of building a release binary
     #[arg(long, value_name = "PATH", value_parser = binary)]
     weft: Option<PathBuf>,
-    /// Record the results in docs/
-    #[arg(long)]
-    write: bool,
 }
 
 impl<B: Benchmark> Invocation<B> {
@@ -52,24 +46,7 @@ impl<B: Benchmark> Invocation<B> {
         let _guard = Guard::start(B::TESTBED)?;
         let testbed = Testbed::new(B::TESTBED, &weft)?;
         testbed.clear()?;
-        let page = self.write.then_some(B::PAGE);
-        self.options.measure(&Run { testbed, page })
-    }
-}
-
-/// A benchmark in progress.
-pub(crate) struct Run {
-    pub(crate) testbed: Testbed,
-    /// Where results are recorded, if anywhere.
-    page: Option<&'static str>,
-}
-
-impl Run {
-    /// Prints a result. With `--write` it also replaces the section of that name in the page.
-    pub(crate) fn publish(&self, section: &str, text: &str) -> Outcome<()> {
-        println!("\n{text}");
-        self.page
-            .map_or(Ok(()), |page| document::write(page, section, text))
+        self.options.measure(&testbed)
     }
 }
 

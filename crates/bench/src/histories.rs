@@ -10,8 +10,6 @@ use clap::Args;
 use lab::Outcome;
 use lab::chance::{Chance, SEEDS_APART};
 
-use crate::document;
-
 const MILLION: u64 = 1_000_000;
 
 #[derive(Args)]
@@ -25,9 +23,6 @@ pub(crate) struct Options {
     /// The first seed [default: a new one]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Record the results in docs/
-    #[arg(long)]
-    write: bool,
 }
 
 impl Options {
@@ -47,13 +42,12 @@ impl Options {
             ("of the mesh", &[], 10),
             ("of the mesh, hostile", &["--hostile"], 1000),
         ];
-        let (mut text, mut is_right) = ("```text\n".to_owned(), true);
+        let (mut text, mut is_right) = (String::new(), true);
         for (name, flags, part) in kinds {
             let count = addresses.div_ceil(part);
-            let head = format!("{count} histories {name}, from seed {seed}");
-            println!("{head}");
+            println!("{count} histories {name}, from seed {seed}");
             let (lines, is_ok) = simulate(flags, seed, count)?;
-            text += &format!("{head}\n{lines}");
+            text += &lines;
             is_right &= is_ok;
         }
         // What never happened was not shown to be right. Fewer histories are not expected to meet everything.
@@ -61,10 +55,6 @@ impl Options {
         for row in never.filter(|_| addresses >= MILLION) {
             println!("NEVER MET: {row}");
             is_right = false;
-        }
-        text += "```\n";
-        if self.write {
-            document::write(document::RELIABILITY, "histories", &text)?;
         }
         is_right
             .then_some(())

@@ -14,9 +14,9 @@ use lab::program::output;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 
-use crate::document;
 use crate::figures::{Figure, cpu_seconds, figure, resident_mb, table};
-use crate::frame::{Benchmark, Run, between};
+use crate::frame::{Benchmark, between};
+use crate::machine;
 
 /// How long each part lasts: as long as the longest of the daemon's periods.
 const TIME: Duration = Duration::from_secs(60);
@@ -34,19 +34,32 @@ impl Benchmark for Options {
     const TESTBED: &str = "weft_idle";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_DEMO];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
-        let daemon = Daemon::set_up(&run.testbed, self.containers)?;
-        let mut figures = vec![daemon.idle()?];
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
+        let daemon = Daemon::set_up(testbed, self.containers)?;
+        let mut figures = vec![figure(
+            format!("{} idle containers", self.containers),
+            daemon.idle_percent(2 * TIME)?,
+            "% of a core",
+        )];
         figures.extend(daemon.delete_bridges()?);
         figures.extend(daemon.add_many_addresses()?);
-        let text = format!(
-            "## Looking after a host\n\n\
-             Written by `cargo xtask bench idle-cost --write`: what a daemon does beside carrying packets, {}.\n\n{}",
-            document::machine(),
+        println!(
+            "\n## Looking after a host\n\nWhat a daemon does beside carrying packets, {}.\n\n{}",
+            machine::describe(),
             table(&figures),
         );
-        run.publish("idle-cost", &text)
+        Ok(())
     }
+}
+
+/// The table of the performance report: CPU and memory of a daemon with idle containers.
+pub(crate) fn for_report(testbed: &Testbed, containers: u64) -> Outcome<String> {
+    let daemon = Daemon::set_up(testbed, containers)?;
+    let (percent, memory) = (daemon.idle_percent(TIME)?, resident_mb(daemon.pid()?)?);
+    Ok(format!(
+        "| Containers | CPU, % of one core | Resident memory, MiB |\n|---|---|---|\n\
+         | {containers} | {percent:.2} | {memory:.0} |\n"
+    ))
 }
 
 /// A daemon with containers.
@@ -83,15 +96,13 @@ impl Daemon {
         self.host.log().lines().count()
     }
 
-    /// Nobody does anything.
-    fn idle(&self) -> Outcome<Figure> {
+    /// The percentage of one core that the daemon uses over `time` while nothing happens.
+    fn idle_percent(&self, time: Duration) -> Outcome<f64> {
         // What attaching left to do is done by then.
         thread::sleep(Duration::from_secs(15));
         let before = self.cpu_secs()?;
-        thread::sleep(2 * TIME);
-        let share = (self.cpu_secs()? - before) / (2 * TIME).as_secs_f64();
-        let what = format!("{} idle containers", self.containers.len());
-        Ok(figure(what, share * 100.0, "% of a core"))
+        thread::sleep(time);
+        Ok((self.cpu_secs()? - before) / time.as_secs_f64() * 100.0)
     }
 
     /// Somebody deletes the bridge every second.

@@ -12,11 +12,12 @@ use lab::host::Host;
 use lab::patience::try_for;
 use lab::program::output;
 use lab::setup::{self, Program};
+use lab::testbed::Testbed;
 use lab::weaver::{self, Setting};
 use lab::{Outcome, generator};
 
-use crate::document;
-use crate::frame::{self, Benchmark, Run, WEAVE_NET, between};
+use crate::frame::{self, Benchmark, WEAVE_NET, between};
+use crate::machine;
 use crate::table::{Column, Comparison, Ratio, Table};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -29,18 +30,22 @@ const RING: [&str; 4] = [
 /// Concurrent clients in the first measurement of a round.
 const CLIENTS: u64 = 32;
 
+const RATE: Column = Column::new("Addresses per second, 32 clients", 0)
+    .ratio(Ratio::Times("the rate with 32 clients"));
+const LATENCY_ALONE: Column =
+    Column::new("Median latency, 1 client, µs", 0).ratio(Ratio::Of("the median latency with one"));
 const COLUMNS: &[Column] = &[
-    Column::new("addresses per second, 32 clients", 0)
-        .ratio(Ratio::Times("the rate with 32 clients")),
-    Column::new("median latency, µs", 0),
+    RATE,
+    Column::new("Median latency, µs", 0),
     Column::new("99th percentile", 0),
-    Column::new("median latency, 1 client, µs", 0).ratio(Ratio::Of("the median latency with one")),
+    LATENCY_ALONE,
     Column::new("99th percentile, 1 client", 0),
 ];
 
+const WEFT: &str = "Weft";
 const COMPARISON: Comparison = Comparison {
     words: "Weft to Weave Net",
-    weft: "weft",
+    weft: WEFT,
     other: WEAVE_NET,
 };
 
@@ -58,12 +63,25 @@ impl Benchmark for Options {
     const TESTBED: &str = "weft_ipam";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_DEMO];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
-        let weft = run.testbed.host("weft", 1)?;
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
+        println!("\n{}", self.report(&self.table(testbed)?));
+        Ok(())
+    }
+}
+
+/// The table of the performance report, with `count` addresses per round.
+pub(crate) fn for_report(testbed: &Testbed, rounds: u64, count: u64) -> Outcome<Table> {
+    let table = Options { rounds, count }.table(testbed)?;
+    Ok(table.select(&[RATE, LATENCY_ALONE]))
+}
+
+impl Options {
+    fn table(&self, testbed: &Testbed) -> Outcome<Table> {
+        let weft = testbed.host("weft", 1)?;
         output(&mut weft.launch_command(&RING))?;
-        let mut hosts = vec![("weft", weft)];
+        let mut hosts = vec![(WEFT, weft)];
         if let Some(weaver) = frame::weaver() {
-            let host = run.testbed.host("weave", 1)?;
+            let host = testbed.host("weave", 1)?;
             start_weaver(&host, &weaver)?;
             hosts.push((WEAVE_NET, host));
         }
@@ -78,21 +96,19 @@ impl Benchmark for Options {
                 table.add(row, sample);
             }
         }
-        run.publish("ipam", &self.report(&table))
+        Ok(table)
     }
-}
 
-impl Options {
     fn report(&self, table: &Table) -> String {
         format!(
             "## Address allocation\n\n\
-             Written by `cargo xtask bench ipam --write`. Each daemon is alone in its ring, with its state on the same \
+             Each daemon is alone in its ring, with its state on the same \
              file system. {CLIENTS} concurrent clients allocate {} addresses, then one client allocates {}; releasing \
              them is not measured. Medians of {} interleaved rounds (lowest–highest), {}.\n\n{}",
             self.count,
             self.count / 4,
             self.rounds,
-            document::machine(),
+            machine::describe(),
             table.render("daemon", &[COMPARISON]),
         )
     }
@@ -127,13 +143,13 @@ mod tests {
 
     #[test]
     fn rate_and_latency_are_compared_by_their_medians() {
-        let mut table = Table::new(COLUMNS, &["weft", WEAVE_NET]);
+        let mut table = Table::new(COLUMNS, &[WEFT, WEAVE_NET]);
         for factor in [1.0, 3.0, 2.0] {
             table.add(0, vec![100.0 * factor, 1.0, 1.0, 50.0 * factor, 1.0]);
             table.add(1, vec![10.0 * factor, 1.0, 1.0, 100.0 * factor, 1.0]);
         }
         let text = parse::<Options>(&[]).unwrap().report(&table);
-        assert!(text.contains("| weft | 200 (100–300) |"), "{text}");
+        assert!(text.contains("| Weft | 200 (100–300) |"), "{text}");
         let ratios = "10.00 times the rate with 32 clients, 0.50 of the median latency with one.";
         assert!(text.contains(ratios), "{text}");
     }

@@ -8,14 +8,15 @@ mod attach;
 mod container_start;
 mod crash;
 mod dns;
-mod document;
 mod figures;
 mod frame;
 mod guard;
 mod histories;
 mod idle_cost;
 mod ipam;
+mod machine;
 mod meter;
+mod report;
 mod soak;
 mod table;
 mod throughput;
@@ -39,6 +40,10 @@ use frame::Invocation;
                   Set WEFT_PEER_WEAVER to Weave Net's `weaver` to include Weave Net."
 )]
 enum Command {
+    /// The figures of docs/performance.md, in one run of about six minutes
+    ///
+    /// Needs an idle machine, and Weave Net's `weaver` in WEFT_PEER_WEAVER.
+    Report(Invocation<report::Options>),
     /// Throughput, CPU cost and latency between hosts
     ///
     /// Measures Weft beside the bare network and, if these variables name their programs, beside others:
@@ -88,6 +93,7 @@ fn main() -> ExitCode {
         std::process::exit(error.exit_code())
     });
     let outcome = match command {
+        Command::Report(invocation) => invocation.run(),
         Command::Throughput(invocation) => invocation.run(),
         Command::Profile(invocation) => invocation.run(),
         Command::ContainerStart(invocation) => invocation.run(),

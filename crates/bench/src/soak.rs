@@ -26,11 +26,10 @@ use lab::generator::agent::{self, Counts, PEERS};
 use lab::patience::{Stopwatch, try_for};
 use lab::program::Reporter;
 use lab::setup::{self, Program};
-use lab::testbed::Cable;
+use lab::testbed::{Cable, Testbed};
 
 use crate::crash::host::UNDERLAY;
-use crate::document;
-use crate::frame::{self, Benchmark, Run, between};
+use crate::frame::{self, Benchmark, between};
 use memory::{Register, Vitals};
 use peer::{Peer, cut, heal, pause, reaches};
 use schedule::{Action, schedule};
@@ -64,18 +63,17 @@ pub(crate) struct Options {
 impl Benchmark for Options {
     const TESTBED: &str = "weft_soak";
     const PROGRAMS: &[&[Program]] = &[setup::FOR_TEST];
-    const PAGE: &str = document::RELIABILITY;
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let seed = self.seed.unwrap_or_else(Chance::fresh_seed);
         println!("seed {seed}");
         let (length, weaver) = (Duration::from_secs(self.minutes * 60), frame::weaver());
         let peers = (1..=PEERS).map(|number| {
             let weaver = weaver.as_deref().filter(|_| number > WEFT_PEERS_IF_MIXED);
-            Peer::new(&run.testbed, (number, PEERS), weaver)
+            Peer::new(testbed, (number, PEERS), weaver)
         });
         let peers = peers.collect::<Outcome<Vec<_>>>()?;
-        let switch = run.testbed.switch("sw")?;
+        let switch = testbed.switch("sw")?;
         let hosts: Vec<_> = peers.iter().map(|peer| &peer.member.host).collect();
         let cables = switch.network(UNDERLAY, &hosts)?;
         let mut chance = Chance::new(seed);
@@ -85,7 +83,7 @@ impl Benchmark for Options {
             soak.act(action)?;
         }
         let verdict = soak.end(length)?;
-        run.publish("soak", &format!("```text\n{verdict}```\n"))?;
+        print!("\n{verdict}");
         verdict
             .is_good()
             .then_some(())

@@ -88,9 +88,32 @@ impl Table {
 
     /// The median of a row, if it took part.
     pub(crate) fn median(&self, name: &str, column: &Column) -> Option<f64> {
-        let at = self.columns.iter().position(|c| c.title == column.title)?;
+        self.summary(name, column).map(|summary| summary.median)
+    }
+
+    /// The median, lowest and highest value of a row, if it took part.
+    pub(crate) fn summary(&self, name: &str, column: &Column) -> Option<Summary> {
         let row = self.rows.iter().find(|row| row.name == name)?;
-        row.summary(at).map(|summary| summary.median)
+        row.summary(self.position(column)?)
+    }
+
+    fn position(&self, column: &Column) -> Option<usize> {
+        self.columns.iter().position(|c| c.title == column.title)
+    }
+
+    /// The same rows with only some of the columns.
+    pub(crate) fn select(&self, columns: &'static [Column]) -> Self {
+        let position = |column| self.position(column).expect("a column of this table");
+        let positions: Vec<usize> = columns.iter().map(position).collect();
+        let pick = |sample: &Vec<f64>| positions.iter().map(|&at| sample[at]).collect();
+        let rows = self.rows.iter().map(|row| Row {
+            name: row.name,
+            samples: row.samples.iter().map(pick).collect(),
+        });
+        Self {
+            columns,
+            rows: rows.collect(),
+        }
     }
 
     /// The table, and a sentence for each comparison that has both rows. `heading` stands above the rows' names.
@@ -236,6 +259,15 @@ mod tests {
         );
         assert!(
             text.contains("| weft sleeve encrypted | 2.00 (1.00–3.00) | 0.25 | 20 (10–30) |"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn selected_columns_keep_their_values() {
+        let text = table().select(&[COST]).render("path", &[]);
+        assert!(
+            text.contains("| weft sleeve encrypted | 20 (10–30) |\n"),
             "{text}"
         );
     }

@@ -6,10 +6,11 @@
 //! are its daemon and its programs; a path between two hosts cannot be faster than one core.
 //!
 //! `--underlay nic` lets packets of the MTU's size cross the cables, as through network cards, and `jumbo` those
-//! of 9000 bytes; with `free` hosts have both cores;
+//! of 9000 bytes; with `free` hosts have both cores; `typical` is the set-up of the performance report;
 //! `--before PATH` measures another binary of Weft beside this one.
 
 mod fastdp;
+mod firewall;
 mod measure;
 mod network;
 mod overhead;
@@ -19,13 +20,15 @@ pub(crate) mod profile;
 mod rates;
 mod samples;
 mod turns;
+pub(crate) mod typical;
 mod variants;
 
 use lab::Outcome;
 use lab::setup::{self, Program};
+use lab::testbed::Testbed;
 
-use crate::document;
-use crate::frame::{self, Benchmark, Run};
+use crate::frame::{self, Benchmark};
+use crate::machine;
 use crate::meter::Meter;
 use crate::table::Table;
 use fastdp::Loads;
@@ -55,11 +58,11 @@ impl Benchmark for Options {
     const TESTBED: &str = TESTBED;
     const PROGRAMS: &[&[Program]] = &[setup::FOR_THROUGHPUT];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         if std::thread::available_parallelism().map_or(1, usize::from) < 2 {
             return Err("this benchmark needs two cores, one per host".to_owned());
         }
-        let (testbed, parts) = (&run.testbed, measurable(self)?);
+        let parts = measurable(self)?;
         let meter = Meter::new(TESTBED, self.weight);
         let bench = Bench {
             testbed,
@@ -82,9 +85,7 @@ impl Benchmark for Options {
                 let lanes: Vec<Lane<'_>> = networks.iter().map(Network::lane).collect();
                 for &part in parts {
                     let table = measure_part(&bench, &lanes, part, self.rounds)?;
-                    let [_, ending] = underlay.titles();
-                    let name = format!("throughput-{}{ending}", part.word());
-                    run.publish(&name, &section(part, underlay, self, &table))?;
+                    println!("\n{}", section(part, underlay, self, &table));
                 }
             }
         }
@@ -112,17 +113,17 @@ fn measurable(options: &Options) -> Outcome<Vec<Part>> {
     Ok(parts)
 }
 
-/// A part of the document: title, what was done, the table and what follows from it.
+/// The result of a part: its title, method, table and ratios.
 fn section(part: Part, underlay: Underlay, plan: &Options, table: &str) -> String {
     let (rounds, seconds) = (plan.rounds, plan.seconds);
     let plural = if rounds == 1 { "round" } else { "rounds" };
-    let [mode, _] = underlay.titles();
+    let mode = underlay.title();
     format!(
         "### {}{mode}\n\n{}\n\nMedians of {rounds} interleaved {plural} of {seconds} s (lowest–highest), {}{}.\n\n{table}",
         part.title(),
         part.about(),
-        document::machine(),
-        document::weight(plan.weight),
+        machine::describe(),
+        machine::weight(plan.weight),
     )
 }
 

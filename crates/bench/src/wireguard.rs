@@ -22,9 +22,9 @@ use lab::testbed::{Testbed, cable};
 use lab::traffic::try_ping;
 use lab::{Outcome, generator};
 
-use crate::document;
 use crate::figures::{Figure, anonymous_mb, cpu_seconds, figure, resident_mb, table};
-use crate::frame::{Benchmark, Run, between, peer_program};
+use crate::frame::{Benchmark, between, peer_program};
+use crate::machine;
 use crate::table::Summary;
 
 /// The interfaces begin with it, and their names have at most 15 characters.
@@ -65,8 +65,7 @@ impl Benchmark for Options {
     const TESTBED: &str = TESTBED;
     const PROGRAMS: &[&[Program]] = &[setup::FOR_THROUGHPUT];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
-        let testbed = &run.testbed;
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let weft = [testbed.weft().as_os_str(), "wg".as_ref()];
         let other = peer_program("wireguard-go", OTHER);
         let other = other.as_ref().map(|program| [program.as_os_str()]);
@@ -79,10 +78,8 @@ impl Benchmark for Options {
         if let Some(minutes) = self.minutes {
             let pair = Pair::start(testbed, &hosts, [&weft, other.unwrap_or(&weft)], 1)?;
             let figures = pair.endure(minutes, other.is_some())?;
-            return run.publish(
-                "wireguard-long",
-                &report("New keys all the time", " --minutes N", &figures),
-            );
+            print("Continuous rekeying", &figures);
+            return Ok(());
         }
         let pair = Pair::start(testbed, &hosts, [&weft; 2], 1)?;
         let mut figures = vec![pair.lose()?];
@@ -92,19 +89,17 @@ impl Benchmark for Options {
         let pair = Pair::start(testbed, &hosts, [&weft; 2], 3)?;
         figures.extend(pair.know_many()?);
         figures.extend(pair.flood(&weft)?);
-        run.publish(
-            "wireguard",
-            &report("A WireGuard interface under load", "", &figures),
-        )
+        print("A WireGuard interface under load", &figures);
+        Ok(())
     }
 }
 
-fn report(title: &str, option: &str, figures: &[Figure]) -> String {
-    format!(
-        "## {title}\n\nWritten by `cargo xtask bench wireguard{option} --write`: two interfaces on one machine, {}.\n\n{}",
-        document::machine(),
+fn print(title: &str, figures: &[Figure]) {
+    println!(
+        "\n## {title}\n\nTwo interfaces on one machine, {}.\n\n{}",
+        machine::describe(),
         table(figures),
-    )
+    );
 }
 
 /// Two interfaces that know each other.

@@ -35,6 +35,7 @@ pub const FOR_THROUGHPUT: &[Program] = &[
     program("iperf3", "iperf3"),
     program("ethtool", "ethtool"),
     program("wg", "wireguard-tools"),
+    program("iptables", "iptables"),
 ];
 
 /// What `bench dns` drives.

@@ -17,7 +17,9 @@ use lab::namespace::Namespace;
 use lab::program::in_front_of;
 use lab::testbed::{Switch, Testbed, cable};
 
+use super::firewall;
 use super::plan::Variant;
+use crate::machine;
 use crate::meter::{Meter, receive_on_core};
 
 /// The testbed's name. WireGuard interfaces begin with it, and their names have at most 15 characters.
@@ -110,10 +112,19 @@ pub(crate) enum Underlay {
     /// As [`Underlay::Veth`], but every program may run on every core, and packets are processed where the
     /// kernel likes: more throughput, and less that is the same in every run.
     Free,
+    /// As [`Underlay::Nic`], but nothing is pinned to a core, and each host has the firewall that Docker Engine
+    /// leaves, which also sees bridged packets.
+    Typical,
 }
 
 impl Underlay {
-    pub(super) const ALL: [Self; 4] = [Self::Veth, Self::Nic, Self::Jumbo, Self::Free];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Veth,
+        Self::Nic,
+        Self::Jumbo,
+        Self::Free,
+        Self::Typical,
+    ];
 
     /// Its name on the command line.
     pub(super) const fn word(self) -> &'static str {
@@ -122,23 +133,25 @@ impl Underlay {
             Self::Nic => "nic",
             Self::Jumbo => "jumbo",
             Self::Free => "free",
+            Self::Typical => "typical",
         }
     }
 
-    /// What is added to the title of a table, and to the name of its place in the document.
-    pub(super) const fn titles(self) -> [&'static str; 2] {
+    /// What is added to the title of a table.
+    pub(super) const fn title(self) -> &'static str {
         match self {
-            Self::Veth => ["", ""],
-            Self::Nic => [", packets as through network cards", "-nic"],
-            Self::Jumbo => [", packets of 9000 bytes", "-jumbo"],
-            Self::Free => [", all on both cores", "-free"],
+            Self::Veth => "",
+            Self::Nic => ", packets as through network cards",
+            Self::Jumbo => ", packets of 9000 bytes",
+            Self::Free => ", all on both cores",
+            Self::Typical => ", hosts with a firewall and without pinning",
         }
     }
 
     /// What the cables carry, bytes.
     pub(super) const fn mtu(self) -> u32 {
         match self {
-            Self::Veth | Self::Nic | Self::Free => 1500,
+            Self::Veth | Self::Nic | Self::Free | Self::Typical => 1500,
             Self::Jumbo => 9000,
         }
     }
@@ -147,7 +160,7 @@ impl Underlay {
     const fn offloads(self) -> &'static [&'static str] {
         match self {
             Self::Veth | Self::Free => &[],
-            Self::Nic | Self::Jumbo => &[
+            Self::Nic | Self::Jumbo | Self::Typical => &[
                 "gso",
                 "off",
                 "tso",
@@ -172,6 +185,7 @@ impl ValueEnum for Underlay {
             Self::Nic => "packets are segmented to the MTU, as by a network card",
             Self::Jumbo => "as nic, with an MTU of 9000",
             Self::Free => "as veth, but every host uses both cores",
+            Self::Typical => "as nic, without pinning to cores, and with Docker's firewall rules",
         }))
     }
 }
@@ -236,7 +250,7 @@ pub(super) struct Network<'a> {
 }
 
 impl<'a> Network<'a> {
-    /// Creates the hosts and their cables; what arrives at a host is processed by its core.
+    /// Creates the hosts and their cables. A host that is pinned to a core processes what it receives there.
     pub(super) fn lay(ground: Ground<'a>, variant: Variant) -> Outcome<Self> {
         let Ground {
             testbed,
@@ -265,8 +279,12 @@ impl<'a> Network<'a> {
             for device in host.interfaces() {
                 network.set_up_end(&host.namespace, &device)?;
             }
-            if let [core] = network.cores(number)[..] {
-                receive_on_core(host, core)?;
+            match underlay {
+                Underlay::Veth | Underlay::Nic | Underlay::Jumbo => {
+                    receive_on_core(host, shape.cores()[number - 1])?
+                }
+                Underlay::Free => {}
+                Underlay::Typical => firewall::install(host, variant)?,
             }
         }
         Ok(network)
@@ -281,18 +299,15 @@ impl<'a> Network<'a> {
         self.hosts().filter(|host| !self.shape.has_weave_at(*host))
     }
 
-    /// The core of a host, or both.
-    fn cores(&self, host: usize) -> Vec<u8> {
-        match self.underlay {
-            Underlay::Free => vec![0, 1],
-            Underlay::Veth | Underlay::Nic | Underlay::Jumbo => vec![self.shape.cores()[host - 1]],
-        }
-    }
-
-    /// The same, as `taskset` takes them.
+    /// The cores of a host, as `taskset` takes them.
     fn core_list(&self, host: usize) -> String {
-        let cores: Vec<String> = self.cores(host).iter().map(u8::to_string).collect();
-        cores.join(",")
+        match self.underlay {
+            Underlay::Veth | Underlay::Nic | Underlay::Jumbo => {
+                self.shape.cores()[host - 1].to_string()
+            }
+            Underlay::Free => "0,1".to_owned(),
+            Underlay::Typical => machine::allowed_cores(),
+        }
     }
 
     pub(super) fn host(&self, number: usize) -> &Host {

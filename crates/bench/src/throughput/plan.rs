@@ -52,6 +52,8 @@ pub(super) enum Variant {
     WeftWireguardNarrow,
     /// In clear, by the kernel.
     WeftFastdp,
+    /// The same with the default MTU.
+    WeftPlainByDefault,
     WeavePlain,
     WeaveEncrypted,
     /// Interfaces of `weft wg`, and of others' programs that are used alike.
@@ -361,7 +363,7 @@ impl Part {
 
 impl Variant {
     #[cfg(test)]
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::BeforeByDefault,
         Self::WeftByDefault,
         Self::WeftBySleeve,
@@ -376,6 +378,7 @@ impl Variant {
         Self::WeftEncrypted,
         Self::WeftSecretbox,
         Self::WeftFastdp,
+        Self::WeftPlainByDefault,
         Self::WeavePlain,
         Self::WeaveEncrypted,
         Self::WeftWireguard,
@@ -401,6 +404,7 @@ impl Variant {
             Self::WeftBySleeve => "weft by sleeve",
             Self::WeftWireguardNarrow => "weft wg, same MTU",
             Self::WeftFastdp => "weft fast datapath",
+            Self::WeftPlainByDefault => "weft default path plain",
             Self::WeavePlain => "Weave Net plain",
             Self::WeaveEncrypted => "Weave Net encrypted",
             Self::WeftWireguard => "weft wg",
@@ -428,6 +432,7 @@ impl Variant {
             Self::WeftBySleeve => "wv",
             Self::WeftWireguardNarrow => "wn",
             Self::WeftFastdp => "wf",
+            Self::WeftPlainByDefault => "wu",
             Self::WeavePlain => "op",
             Self::WeaveEncrypted => "oe",
             Self::WeftWireguard => "wt",
@@ -460,6 +465,7 @@ impl Variant {
             | Self::WeftByWireguardBridged
             | Self::WeftBySleeve
             | Self::WeftFastdp
+            | Self::WeftPlainByDefault
             | Self::WeavePlain
             | Self::WeaveEncrypted => Endpoints::Containers,
         }
@@ -471,7 +477,7 @@ impl Variant {
 
     /// Whether its daemons are launched as users do: with the kernel's programs, and the MTU that goes with them.
     pub(super) fn is_launched_as_usual(self) -> bool {
-        Part::Paths.variants().contains(&self)
+        self == Self::WeftPlainByDefault || Part::Paths.variants().contains(&self)
     }
 
     /// The path that its daemons are asked for.
@@ -504,6 +510,7 @@ impl Variant {
             | Self::BeforePlain
             | Self::WeftPlain
             | Self::WeftFastdp
+            | Self::WeftPlainByDefault
             | Self::WeavePlain
             | Self::WeaveEncrypted
             | Self::WeftWireguard

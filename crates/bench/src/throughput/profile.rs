@@ -12,14 +12,15 @@ use clap::Args;
 use lab::Outcome;
 use lab::program::{finish, output, start};
 use lab::setup::{self, Program};
+use lab::testbed::Testbed;
 
 use super::measure::{Bench, Flood};
 use super::network::{Ground, Lane, Shape, TESTBED, Underlay};
 use super::plan::Variant;
 use super::samples::{Sample, Tally, Work};
 use super::{PACKETS, variants};
-use crate::document;
-use crate::frame::{Benchmark, Run, between};
+use crate::frame::{Benchmark, between};
+use crate::machine;
 use crate::meter::{Meter, WEIGHT_MAX};
 
 /// Samples per second and core; not a divisor of anything periodic.
@@ -88,8 +89,7 @@ impl Benchmark for Options {
     const TESTBED: &str = TESTBED;
     const PROGRAMS: &[&[Program]] = &[setup::FOR_PROFILE];
 
-    fn measure(&self, run: &Run) -> Outcome<()> {
-        let testbed = &run.testbed;
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let meter = Meter::new(TESTBED, self.weight);
         let file = testbed.directory().join("perf.data");
         try_perf(&file)?;
@@ -121,8 +121,8 @@ impl Benchmark for Options {
         })?;
         let text = read_samples(&file)?;
         let tally = sort(&text, &processes, &file_name(testbed.weft()));
-        let section = self.packets.map_or("profile", |_| "profile-packets");
-        run.publish(section, &render(&tally, &achieved, self)?)
+        println!("\n{}", render(&tally, &achieved, self)?);
+        Ok(())
     }
 }
 
@@ -180,7 +180,7 @@ fn render(tally: &Tally, achieved: &Achieved, plan: &Options) -> Outcome<String>
     let percent = |work: Work| tally.of(work) as f64 / all * 100.0;
     let mut text = format!(
         "## Where the CPU time goes{}\n\n\
-         Written by `cargo xtask bench profile --write`. {} between two hosts, one core per host, sampled on \
+         {} between two hosts, one core per host, sampled on \
          both cores for {} s: {}, {:.3} {} with sampling on; {}{}. The cores were idle for {:.0} % of \
          the time, and {:.0} % went to programs outside the test; shares are of the rest, {} samples. \
          Time with interrupts off shows in the function that lets them in again.\n\n\
@@ -191,8 +191,8 @@ fn render(tally: &Tally, achieved: &Achieved, plan: &Options) -> Outcome<String>
         achieved.speed,
         achieved.cost,
         achieved.unit,
-        document::machine(),
-        document::weight(plan.weight),
+        machine::describe(),
+        machine::weight(plan.weight),
         percent(Work::Idle),
         percent(Work::Foreign),
         tally.busy(),

@@ -84,6 +84,7 @@ fn starter(
         | Variant::WeftByWireguard
         | Variant::WeftByWireguardBridged
         | Variant::WeftBySleeve
+        | Variant::WeftPlainByDefault
         | Variant::WeftFastdp => (weft, own),
         Variant::WeavePlain | Variant::WeaveEncrypted => (weave_net, named(weaver::VARIABLE)?),
         Variant::WeftWireguard | Variant::WeftWireguardNarrow => (

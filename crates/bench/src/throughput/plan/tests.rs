@@ -4,14 +4,14 @@ use super::*;
 use crate::frame::parse;
 
 #[test]
-fn parts_are_read_in_the_order_of_the_race() {
+fn parts_are_read_in_their_usual_order() {
     let plan = parse::<Options>(&["--only", "relay,tcp,relay", "--rounds", "1"]).unwrap();
     assert_eq!(plan.parts(), [Part::Tcp, Part::Relay]);
     assert_eq!((plan.rounds, plan.weight), (1, 1));
 }
 
 #[test]
-fn the_originals_cipher_has_a_row_beside_the_encrypted_weft_where_streams_are_measured() {
+fn weave_nets_cipher_has_a_row_beside_the_encrypted_weft_where_streams_are_measured() {
     for part in Part::ALL {
         let rows = part.variants();
         let at = |row| rows.iter().position(|&variant| variant == row);
@@ -56,7 +56,7 @@ fn the_encrypted_rows_of_weft_differ_in_the_cipher_alone() {
 }
 
 #[test]
-fn no_two_contestants_share_a_name_or_namespaces() {
+fn no_two_variants_share_a_name_or_namespaces() {
     for (at, one) in Variant::ALL.iter().enumerate() {
         for other in &Variant::ALL[at + 1..] {
             assert_ne!(one.name(), other.name());
