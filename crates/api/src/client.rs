@@ -48,10 +48,10 @@ pub enum RequestError {
         source: std::io::Error,
     },
     /// The connection broke.
-    #[error("talking to the daemon: {0}")]
+    #[error("request to the daemon failed: {0}")]
     Io(#[from] std::io::Error),
     /// The answer is not HTTP, or too large.
-    #[error("answer of the daemon is not understood: {0}")]
+    #[error("invalid response from the daemon: {0}")]
     Malformed(&'static str),
 }
 

@@ -18,17 +18,21 @@ pub(crate) fn refusal(refusal: &Refusal) -> String {
         Refusal::NameTaken(namesake) | Refusal::NoRing(NoRing::NameTaken(namesake)) => {
             name_taken(namesake)
         }
-        Refusal::AmbiguousPeer { .. } => format!("{refusal}; give the name of the one you mean"),
+        Refusal::AmbiguousPeer { .. } => {
+            format!("{refusal}; use the peer name instead of the nickname")
+        }
         Refusal::PeerInReach(_) => format!(
-            "{refusal}; run 'weft reset' there, which hands them over, or 'weft stop' and then this \
-             again; if it died without a word, that is noticed within {} s; --force gives out a \
-             second time what is in use there",
+            "{refusal}; run 'weft reset' on that host to hand them over, or run 'weft stop' \
+             there and try again; a peer that crashed is detected within {} s; with --force, \
+             addresses in use there may be allocated twice",
             DEATH_KNOWN_MAX.as_secs()
         ),
         Refusal::OtherRange { .. } => {
             format!("{refusal}; launch all peers with the same --ipalloc-range")
         }
-        Refusal::IsUs(_) => format!("{refusal}; 'weft reset' hands its addresses to another"),
+        Refusal::IsUs(_) => {
+            format!("{refusal}; use 'weft reset' to hand its addresses to another peer")
+        }
         Refusal::NoRing(_)
         | Refusal::Cancelled
         | Refusal::Disabled
@@ -51,7 +55,9 @@ pub(crate) fn refusal(refusal: &Refusal) -> String {
 
 /// Another machine has our name.
 pub(crate) fn name_taken(namesake: &Namesake) -> String {
-    format!("{namesake}; launch one of the two with another --name, or reset it if it is a copy")
+    format!(
+        "{namesake}; launch one of the two hosts with a different --name, or reset it if it is a clone"
+    )
 }
 
 /// How far address allocation is: the line of the original.
@@ -73,7 +79,7 @@ pub(crate) fn hindrance(status: &NodeStatus) -> Option<String> {
         (Some(namesake), _) => Some(name_taken(namesake)),
         (None, Phase::Idle | Phase::Ready) => {
             let (_, address) = ipam.pending_claims.first()?;
-            Some(format!("the owner of {address} is asked"))
+            Some(format!("waiting for the owner of {address}"))
         }
         (None, other) => Some(phase(other)),
     }
@@ -81,7 +87,7 @@ pub(crate) fn hindrance(status: &NodeStatus) -> Option<String> {
 
 /// The stored rows of address allocation cannot be used.
 pub(crate) fn damaged(error: &RestoreError) -> String {
-    format!("{error}; 'weft reset' discards it and starts anew")
+    format!("{error}; 'weft reset' discards the stored data")
 }
 
 /// Why a socket was not bound: if somebody else has its port, what to do; else the error as it is.
@@ -94,7 +100,7 @@ pub(crate) fn unbound(error: impl Into<anyhow::Error>, port: u16, remedy: &str) 
         return error;
     }
     anyhow::anyhow!(
-        "port {port} is taken; stop what has it ('ss -tulpn sport = :{port}' shows that), \
+        "port {port} is in use; stop the process that uses it (see 'ss -tulpn sport = :{port}'), \
          or launch with {remedy}"
     )
 }
@@ -128,7 +134,7 @@ mod tests {
             trace: Trace::Heard { uid: 2 },
         };
         let advised = "another machine has our peer name 00:00:00:00:00:01: process 0000000000000002; \
-             launch one of the two with another --name, or reset it if it is a copy";
+             launch one of the two hosts with a different --name, or reset it if it is a clone";
         assert_eq!(refusal(&Refusal::NameTaken(taken())), advised);
         assert_eq!(refusal(&NoRing::NameTaken(taken()).into()), advised);
         assert_eq!(refusal(&Refusal::Cancelled), "cancelled");
@@ -136,10 +142,10 @@ mod tests {
             name: PeerName::from_u64(1),
             nickname: "a".to_owned(),
         };
-        let advised = "peer 00:00:00:00:00:01 (a) is in reach, and may be using its addresses; \
-             run 'weft reset' there, which hands them over, or 'weft stop' and then this again; \
-             if it died without a word, that is noticed within 65 s; --force gives out a second \
-             time what is in use there";
+        let advised = "peer 00:00:00:00:00:01 (a) is reachable and may be using its addresses; run 'weft \
+             reset' on that host to hand them over, or run 'weft stop' there and try again; a \
+             peer that crashed is detected within 65 s; with --force, addresses in use there may \
+             be allocated twice";
         assert_eq!(refusal(&Refusal::PeerInReach(peer)), advised);
         assert_eq!(
             phase(Phase::OwnersUnreachable),
@@ -152,8 +158,8 @@ mod tests {
         };
         assert_eq!(
             damaged(&error),
-            "stored address data is damaged: row ipam/ring: no JSON; \
-             'weft reset' discards it and starts anew"
+            "stored address data is damaged: row ipam/ring: no JSON; 'weft reset' discards the \
+             stored data"
         );
     }
 }

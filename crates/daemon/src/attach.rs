@@ -135,7 +135,7 @@ impl Attachments {
                 there
             }
             Err(error) => {
-                tracing::warn!(%error, "addresses of containers not claimed");
+                tracing::warn!(%error, "cannot claim the addresses of existing containers");
                 BTreeSet::new()
             }
         };

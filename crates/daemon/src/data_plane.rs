@@ -86,7 +86,8 @@ fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
     let why = (host.fastdp && mesh.password.is_some())
         .then(linux::ipsec::probe)?
         .err()?;
-    tracing::info!(%why, "no IPsec");
+    // Only Weave Net peers need IPsec; once one connects, its absence is reported as a trouble.
+    tracing::debug!(%why, "IPsec is not available");
     Some(why.to_string())
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn is_ours(name: &OsStr) -> bool {
 pub(crate) fn shut(directory: &Path, group: Option<&ControlGroup>, proxy: Option<&ProxyOptions>) {
     if let Err(error) = try_shut(directory, group, proxy) {
         let directory = directory.display();
-        tracing::warn!(%directory, %error, "who may enter this directory cannot be changed");
+        tracing::warn!(%directory, %error, "cannot change the permissions of this directory");
     }
 }
 
@@ -51,9 +51,9 @@ fn try_shut(
     if mode & STICKY != 0 || !files.all(|file| file.is_ok_and(|file| is_ours(&file.file_name()))) {
         let directory = directory.display();
         if mode & OTHERS != 0 {
-            tracing::warn!(%directory, "others may enter this directory, which is not ours alone: give us one of our own");
+            tracing::warn!(%directory, "other users can access this directory, which also holds other files: use a dedicated directory for Weft");
         } else if group.is_some() {
-            tracing::warn!(%directory, "the control group has no way through this directory, which is not ours alone");
+            tracing::warn!(%directory, "the control group cannot access this directory, which also holds other files");
         }
         return Ok(());
     }

@@ -158,7 +158,7 @@ impl Dns {
         bridges: [String; 2],
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
-        let feed = Arc::new(Feed::new().context("starting the name service")?);
+        let feed = Arc::new(Feed::new().context("starting the DNS server")?);
         feed.tell(known);
         let (shown, options) = (Shared::default(), Arc::new(options));
         let (exchanges, exchange_requests) = mpsc::channel(streams::EXCHANGES_MAX);
@@ -253,7 +253,7 @@ impl Dns {
         let loops = loops.map(|(address, _)| {
             let (server, file) = (name_of(*address), self.options.resolv_conf.display());
             format!(
-                "resolver {server} of {file} asks this one for what it is asked, so it is not used"
+                "upstream resolver {server} in {file} forwards queries back to Weft, so it is not used"
             )
         });
         let loops = loops.map(|what| (Kind::ResolverLoop, what));

@@ -88,7 +88,7 @@ pub type Halves = (
 #[derive(Debug, thiserror::Error)]
 pub enum DockerError {
     /// Not `unix://` or `tcp://`.
-    #[error("docker address {0:?} is not understood: use unix:///path or tcp://host:port")]
+    #[error("invalid Docker address {0:?}: use unix:///path or tcp://host:port")]
     Address(String),
     /// Nobody answers.
     #[error("docker is not reachable at {address}: {cause}")]
@@ -111,7 +111,7 @@ pub enum DockerError {
     #[error("docker refused: {0}")]
     Refused(String),
     /// Too old.
-    #[error("docker speaks API version {0}, at least 1.24 is needed")]
+    #[error("Docker Engine has API version {0}, but at least 1.24 is required")]
     TooOld(String),
 }
 
@@ -473,7 +473,7 @@ impl Docker {
     ) -> Result<T, DockerError> {
         match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(answer) => answer,
-            Err(_) => Err(self.unreachable("no answer in time".to_owned())),
+            Err(_) => Err(self.unreachable("timed out".to_owned())),
         }
     }
 

@@ -38,7 +38,13 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
     }
     let (costs, interface) = (costs(store), plane.wireguard());
     let wireguard = interface.map_or("none", |interface| whose(interface.is_kernel));
-    tracing::info!(wireguard, ?costs, "encrypted paths");
+    tracing::info!(
+        wireguard,
+        wireguard_ns = costs.wireguard_ns,
+        aes_gcm_ns = costs.aes_gcm_ns,
+        secretbox_ns = costs.secretbox_ns,
+        "encryption cost per packet"
+    );
     let (wish, port) = (mesh.encrypted_path, mesh.port);
     make(
         config,

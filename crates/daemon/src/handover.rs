@@ -101,7 +101,7 @@ impl Door {
     /// Serves one after the other, until this process ends by one that succeeds. Returns only if we cannot go on either.
     pub(crate) async fn serve(&self, estate: &Estate<'_>) -> anyhow::Error {
         let Listener::Unix(listener, _) = &self.0 else {
-            return anyhow!("the run directory is no absolute path");
+            return anyhow!("the run directory is not an absolute path");
         };
         loop {
             let Ok(client) = listener
@@ -120,7 +120,7 @@ impl Door {
                 return error.into();
             }
             drop((frozen, paused));
-            tracing::warn!("no handover, going on as before: {error:#}");
+            tracing::warn!("handover failed, so this daemon keeps running: {error:#}");
             client.answer(Err(error));
         }
     }
@@ -137,7 +137,7 @@ impl<'d> Estate<'d> {
         let program = client.program().await?;
         ensure!(
             notify::is_heard() && std::env::args().nth(1).is_some_and(|verb| verb == "daemon"),
-            "the daemon runs in the foreground, where its end would be taken for that of Weft: restart it instead"
+            "the daemon runs in the foreground, where it cannot be replaced without exiting: restart it instead"
         );
         tracing::info!(program = %program.display(), "handing over");
         let input = self
@@ -146,7 +146,7 @@ impl<'d> Estate<'d> {
             .map(supervise::hand_over)
             .transpose()?;
         let mut successor = Successor::start(&program, input)?;
-        let served = inherited::served().context("finding our sockets")?;
+        let served = inherited::served().context("listing the daemon's sockets")?;
         let mut first = Parcel::default();
         self.terms
             .propose((self.name, self.offer), (self.lock, &served), &mut first);
@@ -169,7 +169,7 @@ impl<'d> Estate<'d> {
         successor.exchange(&second, RESUMING_MAX).await?;
 
         let notice = supervise::successor_notice(successor.id(), &program);
-        notify::try_notify(&notice).context("naming the successor to who watches the daemon")?;
+        notify::try_notify(&notice).context("reporting the new daemon to the supervisor")?;
         crate::log::write_counts();
         let (mut last, log) = (Parcel::default(), io::stderr());
         last.enclose(&log);
@@ -201,9 +201,9 @@ impl Client {
                 .read_line(&mut line)
                 .map(|_| line)
         });
-        match line.await?.strip_suffix('\n').context("nothing was asked for")? {
+        match line.await?.strip_suffix('\n').context("empty request")? {
             "" => std::env::current_exe().ok().filter(|own| own.exists()).context(
-                "the daemon's program was replaced or removed: 'weft upgrade' takes the new one, and the settings too",
+                "the daemon's binary was replaced or removed: run 'weft upgrade', which starts the new binary and reloads the settings",
             ),
             path => Ok(path.into()),
         }

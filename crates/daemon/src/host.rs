@@ -335,7 +335,7 @@ impl Host {
             Ok(_) => self.is_blind = false,
             Err(error) => {
                 if !std::mem::replace(&mut self.is_blind, true) {
-                    tracing::error!(%error, "this host cannot be looked at");
+                    tracing::error!(%error, "cannot read the host's network configuration");
                 }
                 self.firewall = (seen_at, is_changed);
                 self.keeper.handle_blindness(now);
@@ -355,18 +355,18 @@ impl Host {
             match notice {
                 Notice::SetUp { thing } => tracing::debug!(%thing, "set up"),
                 Notice::Repaired { thing, why, times } => {
-                    tracing::warn!(times, "{thing} {why}, put right");
+                    tracing::warn!(times, "{thing} {why}; repaired");
                 }
                 Notice::Failing { thing, why, error } => {
-                    tracing::error!(error, "{thing} {why}, and cannot be put right");
+                    tracing::error!(error, "{thing} {why}, and cannot be repaired");
                 }
-                Notice::Recovered { thing } => tracing::info!("{thing} is well again"),
+                Notice::Recovered { thing } => tracing::info!("{thing} has recovered"),
             }
         }
         let blind = || {
             (
                 Kind::BridgeNotOurs,
-                "this host cannot be looked at".to_owned(),
+                "cannot read the host's network configuration".to_owned(),
             )
         };
         let blind = self.is_blind.then(blind).into_iter();

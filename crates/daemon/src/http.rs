@@ -334,7 +334,7 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
     }
     let (mut peers, mut errors) = resolve::resolve_all(&texts).await;
     for passing in errors.extract_if(.., |error| error.is_passing()) {
-        tracing::warn!(error = %passing, "peer without an address, trying again");
+        tracing::warn!(error = %passing, "cannot resolve peer, will retry");
         peers.extend(passing.later());
     }
     taken.extend(peers.iter().map(|peer| peer.text.clone()));
@@ -362,7 +362,7 @@ async fn forget(State(app): Shared, uri: Uri, body: Bytes) -> Response {
             tracing::info!(peer, "asked to forget");
             let lines = unknown
                 .iter()
-                .map(|peer| format!("no peer was given as {peer}\n"));
+                .map(|peer| format!("{peer} is not a connection target\n"));
             text(StatusCode::OK, lines.collect())
         }
         Err(error) => failure(503, &error),
@@ -371,7 +371,7 @@ async fn forget(State(app): Shared, uri: Uri, body: Bytes) -> Response {
 
 /// The form cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("form is not understood")]
+#[error("invalid form data")]
 pub(crate) struct BadForm;
 
 /// Fields of the query and of a form body, by name.

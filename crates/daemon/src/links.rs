@@ -56,7 +56,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// there. Nobody else tells: the kernel goes on trying for a quarter of an hour.
 const SILENCE: Duration = Duration::from_secs(4);
 /// Why a link ends whose answers TCP refuses.
-const OUT_OF_STEP: &str = "the two ends are out of step, as after one was restored from a snapshot";
+const OUT_OF_STEP: &str =
+    "TCP state is out of sync with the peer, for example after a restore from a snapshot";
 /// How long the last words of a link may take.
 const PARTING: Duration = Duration::from_secs(2);
 /// Segment sizes of links, bytes: they fit any path (576 for IPv4, 1280 for IPv6, less 64 and 80 of
@@ -144,7 +145,7 @@ struct Entry {
 
 /// The link cannot take more.
 #[derive(Debug, thiserror::Error)]
-#[error("peer does not read: send queue full")]
+#[error("peer is not reading: send queue full")]
 pub struct QueueFull;
 
 impl Links {
@@ -628,10 +629,7 @@ async fn let_in(
 fn note_turned_away(before: u64, more: u64) {
     let count = before + more;
     if count.checked_ilog2() != before.checked_ilog2() {
-        tracing::info!(
-            count,
-            "connections turned away: too many are waiting, or open"
-        );
+        tracing::info!(count, "connections rejected: too many are pending or open");
     }
 }
 

@@ -275,7 +275,7 @@ impl App {
     pub(crate) async fn register(&self, done: &Done, given: Option<&str>) -> Vec<String> {
         if self.dns.is_none() {
             return given
-                .map(|name| format!("{name} was not registered: names are off"))
+                .map(|name| format!("{name} was not registered: DNS is disabled"))
                 .into_iter()
                 .collect();
         }
@@ -287,7 +287,9 @@ impl App {
             return Vec::new();
         };
         let Ok(hostname) = Hostname::parse(name) else {
-            return vec![format!("{name:?} was not registered: it is no domain name")];
+            return vec![format!(
+                "{name:?} was not registered: it is not a valid domain name"
+            )];
         };
         for cidr in &done.cidrs {
             let add = Add {
@@ -355,7 +357,7 @@ impl App {
                 }
                 requests.join_all().await;
             }
-            Err(error) => tracing::warn!(%error, "names that were given are not known"),
+            Err(error) => tracing::warn!(%error, "cannot load the saved DNS names"),
         }
     }
 
@@ -414,7 +416,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
         warnings: Vec::new(),
     };
     let Some(name) = request.hostname.as_ref().or(holder.hostname.as_ref()) else {
-        let warning = "it has no domain name of its own; give one with -h";
+        let warning = "it has no fully qualified host name; give one with -h";
         answer.warnings.push(warning.to_owned());
         return Ok(Json(answer));
     };

@@ -12,7 +12,7 @@ pub(crate) fn is_heard() -> bool {
 /// Says how we are (sd_notify(3)).
 pub(crate) fn notify(state: &str) {
     if let Err(error) = try_notify(state) {
-        tracing::warn!(%error, "service manager not told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 

@@ -118,7 +118,7 @@ fn digest(database: &Database) -> String {
 pub fn retire(state_dir: &Path) -> anyhow::Result<()> {
     if has_state(state_dir) {
         let retired = state_dir.join(format!("{FILE_NAME}.given-back"));
-        std::fs::rename(state_dir.join(FILE_NAME), retired).context("laying the state beside")?;
+        std::fs::rename(state_dir.join(FILE_NAME), retired).context("moving the state aside")?;
         std::fs::File::open(state_dir)?.sync_all()?;
     }
     Ok(())

@@ -93,13 +93,14 @@ pub(crate) fn take(
     let (store, aside) = store.exchange(was, own.name)?;
     if let (true, Some(was), Some(aside)) = (is_copy, was, aside) {
         tracing::error!(
-            "the state here is of another machine, peer {was}: this one is {name} from now on; \
-             'launch --name {was}' goes on as that peer, whose state is kept in {}",
+            "the stored state belongs to another machine, peer {was}, so this host is now peer \
+             {name}; to continue as the former peer, use 'launch --name {was}'; its state is \
+             kept in {}",
             aside.display()
         );
     }
     if has_own {
-        tracing::warn!("going on with the state that was kept for peer {name}");
+        tracing::warn!("using the state that was saved for peer {name}");
     }
     Ok((own, store))
 }
@@ -155,8 +156,9 @@ fn refuse_bridge_of_original(bridge: &str, name: MacAddr) -> anyhow::Result<()> 
         port.is_some_and(|port| port.kind == LinkKind::Veth && port.master == Some(bridge.index));
     match bridge.mac {
         Some(theirs) if has_port && theirs != name => bail!(
-            "bridge {} is that of Weave Net's peer {theirs}, and this peer is {name}: launch with \
-             '--name {theirs}' to take its place, or remove what it left with 'weft reset --force'",
+            "bridge {} belongs to Weave Net peer {theirs}, but this peer is {name}: launch with \
+             '--name {theirs}' to replace that peer, or remove its bridge with 'weft reset \
+             --force'",
             bridge.name
         ),
         _ => Ok(()),

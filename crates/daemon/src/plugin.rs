@@ -165,7 +165,11 @@ async fn answer(
             return (StatusCode::BAD_REQUEST, error + "\n").into_response();
         }
         Err(Complaint::Refused(error)) => {
-            tracing::warn!(call, error, "a network or address was refused to Docker");
+            tracing::warn!(
+                call,
+                error,
+                "refused a network or address request from Docker"
+            );
             let answer = serde_json::json!({ "Err": error });
             (StatusCode::INTERNAL_SERVER_ERROR, answer.to_string())
         }

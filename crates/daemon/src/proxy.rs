@@ -207,7 +207,7 @@ fn dress(sockets: &[PathBuf], docker: &Docker) {
     for socket in sockets {
         if let Err(error) = listen::dress(socket, docker.socket()) {
             let socket = socket.display();
-            tracing::warn!(%socket, %error, "socket is not open to those who may use Docker");
+            tracing::warn!(%socket, %error, "cannot give the proxy socket the permissions of Docker's socket");
         }
     }
 }

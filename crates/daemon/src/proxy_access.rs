@@ -105,7 +105,7 @@ impl Follower {
                     tokio::time::sleep(EXIT_CHECK_PERIOD).await;
                 }
                 self.current
-                    .send_replace(Access::Closed("the engine has ended".to_owned()));
+                    .send_replace(Access::Closed("Docker Engine has exited".to_owned()));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             let access;
@@ -133,7 +133,7 @@ async fn inspect(socket: Option<PathBuf>) -> (Access, Option<OwnedFd>) {
         let engine = engine_tls::inspect(socket).await?;
         let access = task::aside(move || Access::of(engine.tls.as_ref())).await;
         anyhow::Ok((
-            access.context("using the engine's certificates")?,
+            access.context("using Docker Engine's certificates")?,
             engine.process,
         ))
     };
@@ -148,14 +148,14 @@ impl TcpPorts {
         let ports = self.addresses.join(", ");
         let exposed = |lack| {
             let what = format!(
-                "the Docker proxy at {ports} {lack}: whoever reaches it is root on this host"
+                "the Docker proxy at {ports} {lack}: anyone who can connect to it has root access to this host"
             );
             Some((Kind::ProxyUnauthenticated, what))
         };
         match &*self.access.borrow() {
             Access::Closed(reason) => {
                 let what = format!(
-                    "the Docker proxy serves nothing at {ports} until it knows how Docker uses TLS: {reason}"
+                    "the Docker proxy refuses requests at {ports} until it knows Docker Engine's TLS settings: {reason}"
                 );
                 Some((Kind::ProxyPortClosed, what))
             }

@@ -124,7 +124,7 @@ async fn resolve_soon(text: &str) -> Result<DirectPeer, PeerError> {
     let resolved = tokio::time::timeout(PATIENCE, resolve(text, &ASKED)).await;
     resolved.unwrap_or_else(|_| {
         let (host, _) = split(text)?;
-        let (text, reason) = (text.to_owned(), "no answer in time".to_owned());
+        let (text, reason) = (text.to_owned(), "timed out".to_owned());
         Err(PeerError::Unanswered { text, host, reason })
     })
 }

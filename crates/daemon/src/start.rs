@@ -94,7 +94,7 @@ fn take_all_descriptors() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }
 
@@ -296,7 +296,7 @@ async fn take_ports(
 
 /// Ends what the kernel forwards for a daemon that was killed.
 pub fn end_forwarding() -> anyhow::Result<()> {
-    plane::remove_leftovers().context("ending what the kernel forwards for a daemon that is gone")
+    plane::remove_leftovers().context("stopping the kernel forwarding left by a previous daemon")
 }
 
 /// Does that if a start with a passphrase fails: who was trusted may not be any more.
@@ -348,7 +348,7 @@ async fn stay(
 ) -> anyhow::Result<()> {
     let door = handover::Door::open(run_dir).await?;
     inherited::close_rest();
-    mark_launch(run_dir).context("marking the launch")?;
+    mark_launch(run_dir).context("recording the launch")?;
     let _troubles = tasks.spawn("troubles", app.watch());
     app.set_ready();
     notify("READY=1");
@@ -622,7 +622,7 @@ impl Sockets {
         let socket = host.run_dir.join(api::SOCKET_NAME);
         let socket = socket
             .to_str()
-            .context("the run directory's name is not text")?
+            .context("the run directory's name is not valid UTF-8")?
             .to_owned();
         for (address, scope, what) in [
             (Some(socket.as_str()), Scope::Control, "control"),
@@ -689,7 +689,7 @@ impl Drop for UndoBridge {
             let removed =
                 Netlink::open().and_then(|mut netlink| netlink.delete_link_named(&self.bridge));
             if let Err(error) = removed {
-                tracing::warn!(bridge = self.bridge, %error, "bridge not removed");
+                tracing::warn!(bridge = self.bridge, %error, "cannot remove bridge");
             }
         }
     }

@@ -259,7 +259,7 @@ impl Store {
             // A partial copy would only take room.
             let _ = std::fs::remove_file(&fresh);
         }
-        tracing::info!(backup = %backup.display(), "state of another release");
+        tracing::info!(backup = %backup.display(), "backed up the state written by another release");
         self.reload()?;
         let path = backup.to_owned();
         copied.map_err(|cause| StoreError::Backup { path, cause })

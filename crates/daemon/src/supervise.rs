@@ -193,7 +193,7 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
     let notify = bind_notify(&notify_path).context("opening the notification socket")?;
     let mut restarts = Restarts { wait: WAIT_MIN };
     let mut orphan = match orphan(&plan.state_dir, &plan.run_dir) {
-        Some(orphan) => take_over(orphan.id).context("taking over the daemon that runs")?,
+        Some(orphan) => take_over(orphan.id).context("taking over the running daemon")?,
         None => None,
     };
     let mut was_ready = orphan.is_some();
@@ -222,7 +222,7 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
             }
             // There may be no memory for it at the moment.
             Err(error) if was_ready && plan.restart => {
-                crate::log::warn_line(&format!("the daemon does not start: {error}"));
+                crate::log::warn_line(&format!("the daemon failed to start: {error}"));
                 None
             }
             Err(error) => return Err(error).context("starting the daemon"),
@@ -235,7 +235,7 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
             if was_ready || code.is_none() {
                 let how = in_words(status);
                 crate::log::warn_line(&format!(
-                    "the daemon ended ({how}), and is not started again"
+                    "the daemon exited ({how}) and will not be restarted"
                 ));
             }
             return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
@@ -256,7 +256,7 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
 /// How a process ended.
 pub(crate) fn in_words(status: Option<ExitStatus>) -> String {
     let Some(status) = status else {
-        return "how is not known".to_owned();
+        return "cause unknown".to_owned();
     };
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
@@ -412,7 +412,7 @@ impl Heard {
         self.id
             .take()
             .map_or(Ok(None), take_over)
-            .context("watching the new daemon")
+            .context("supervising the new daemon")
     }
 }
 
@@ -434,7 +434,7 @@ const POLITELY: [Signal; 2] = [Signal::TERM, Signal::CONT];
 
 async fn stop(daemon: &mut Running) -> anyhow::Result<()> {
     for signal in POLITELY {
-        daemon.signal(signal).context("ending the daemon")?;
+        daemon.signal(signal).context("stopping the daemon")?;
     }
     if tokio::time::timeout(STOP_TIMEOUT, daemon.wait())
         .await
@@ -485,7 +485,7 @@ pub fn end_process(pid: u32) -> io::Result<()> {
     }
     Err(io::Error::new(
         io::ErrorKind::TimedOut,
-        "the daemon does not end",
+        "the daemon does not exit",
     ))
 }
 

@@ -30,7 +30,7 @@ fn of_node(status: &NodeStatus) -> Vec<Found> {
     let clash = status.namesake.iter();
     let clash = clash.map(|namesake| (Kind::NameClash, namesake.to_string()));
     let unresolved = status.mesh.unresolved.iter().map(|text| {
-        let what = format!("peer {} has no address", printable(text));
+        let what = format!("cannot resolve peer {}", printable(text));
         (Kind::PeersUnresolved, what)
     });
     let skews = status.names.iter().flat_map(|names| names.skews());
@@ -46,7 +46,7 @@ fn of_addresses(status: &IpamStatus) -> Vec<Found> {
     let contested = status.contested.iter().map(|contest| {
         let (ours, theirs) = (contest.ours, contest.theirs);
         let range = range_in_words(contest.range);
-        format!("both {ours} and {theirs} are said to own {range}")
+        format!("both {ours} and {theirs} are reported to own {range}")
     });
     let clashes = status.displaced.iter().filter_map(|displaced| {
         let (address, ident) = (displaced.cidr, &displaced.ident);
@@ -85,8 +85,8 @@ pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String>
         tellers.entry(text).or_default().push(peer);
     }
     let lines = tellers.into_iter().map(|(text, peers)| match peers[..] {
-        [peer] => format!("{text}, told by {peer}"),
-        [peer, ..] => format!("{text}, told by {peer} and {} more", peers.len() - 1),
+        [peer] => format!("{text}, reported by {peer}"),
+        [peer, ..] => format!("{text}, reported by {peer} and {} more", peers.len() - 1),
         [] => text.to_owned(),
     });
     lines.map(|line| printable(&line))
@@ -126,7 +126,7 @@ fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Found> {
         let connection = connections.find(|connection| connection.link == tunnel.link)?;
         let (name, nickname) = (connection.remote, &connection.remote_nickname);
         let address = connection.remote_address.ip();
-        let what = format!("datagrams {way} {name}({nickname}) at {address} do not get through");
+        let what = format!("UDP traffic {way} {name}({nickname}) at {address} is blocked");
         Some((Kind::UdpBlocked, what))
     })
 }
@@ -137,7 +137,7 @@ fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Found {
         let secs = u64::try_from(secs).unwrap_or_default();
         Calendar::from_unix(Duration::from_secs(secs)).rfc3339()
     });
-    let what = format!("the clock of {peer} says {theirs} when ours says {ours}");
+    let what = format!("the clock of {peer} reads {theirs}, but this host's reads {ours}");
     (Kind::ClockSkew, what)
 }
 

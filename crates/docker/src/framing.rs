@@ -68,16 +68,16 @@ impl Response {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FramingError {
     /// Not HTTP/1.
-    #[error("not a message of HTTP/1.1: {0}")]
+    #[error("invalid HTTP/1.1 message: {0}")]
     Syntax(httparse::Error),
     /// The head does not end.
-    #[error("the head of the message is too large")]
+    #[error("the HTTP header is too large")]
     HeadTooLarge,
     /// The end cannot be told.
-    #[error("the length of the message is not clear")]
+    #[error("the length of the HTTP message is ambiguous")]
     Length,
     /// Chunks that are none.
-    #[error("a chunk of the message is malformed")]
+    #[error("malformed HTTP chunk")]
     Chunk,
 }
 

@@ -94,7 +94,7 @@ impl Claims {
         let left_out = std::mem::take(&mut self.left_out);
         let left_out = (left_out > 0).then(|| {
             format!(
-                "containers have {left_out} addresses more than anybody gives one: these are not claimed"
+                "some containers have implausibly many addresses: {left_out} addresses are not claimed"
             )
         });
         let is_news = self.refused.keys().any(|claim| !self.told.contains(claim));
@@ -116,7 +116,9 @@ impl Claims {
             more => format!(" and {more} more"),
         };
         let reasons = reasons.join(", ");
-        format!("addresses in use that somebody else here has: {count}: {reasons}{more}")
+        format!(
+            "{count} addresses in use are already allocated to something else on this host: {reasons}{more}"
+        )
     }
 }
 
@@ -162,7 +164,7 @@ mod tests {
         }
         assert_eq!(told.len(), 2, "{told:?}");
         assert!(told[1].starts_with(
-            "addresses in use that somebody else here has: 256: 10.32.0.0/12 of web (owned by b), "
+            "256 addresses in use are already allocated to something else on this host: 10.32.0.0/12 of web (owned by b), "
         ));
         assert!(told[1].ends_with(" and 253 more"));
     }

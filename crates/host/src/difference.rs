@@ -31,7 +31,7 @@ pub fn differences(wanted: &Wanted, facts: &Facts) -> Vec<Repair> {
             let lost = lost.filter(|(_, name)| !facts.changing.contains(*name));
             repairs.extend(lost.map(|(&index, name)| Repair {
                 thing: Thing::Container(name.clone()),
-                why: "was gone".to_owned(),
+                why: "was missing".to_owned(),
                 change: Change::RestoreLink(index),
             }));
             let is_there = |address| facts.exposed.iter().any(|there| there.address() == address);
@@ -39,30 +39,25 @@ pub fn differences(wanted: &Wanted, facts: &Facts) -> Vec<Repair> {
             let missing = missing.filter(|cidr| !is_there(cidr.address()));
             repairs.extend(missing.map(|&cidr| Repair {
                 thing: Thing::Exposed(cidr),
-                why: "was gone".to_owned(),
+                why: "was missing".to_owned(),
                 change: Change::AddAddress(cidr),
             }));
         }
         other => repairs.push(Repair {
             thing: Thing::Bridge(wanted.bridge.name.clone()),
             why: match other {
-                None => "was gone".to_owned(),
+                None => "was missing".to_owned(),
                 Some(link) => format!("is a {}", link.kind.as_str()),
             },
             change: Change::MakeBridge,
         }),
     }
     for (rules, thing, why, change) in [
-        (
-            facts.table,
-            Thing::Table,
-            "was not as it should be",
-            Change::LoadTable,
-        ),
+        (facts.table, Thing::Table, "was modified", Change::LoadTable),
         (
             facts.forwarding,
             Thing::Forwarding,
-            "may drop what containers send",
+            "may drop container traffic",
             Change::OpenForwarding,
         ),
     ] {
@@ -120,12 +115,12 @@ fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair
     lacks.add(
         bridge.mac != Some(want.mac),
         Property::Mac(want.mac),
-        "had another hardware address",
+        "had the wrong MAC address",
     );
     lacks.add(
         bridge.mtu_bytes != want.mtu_bytes,
         Property::Mtu(want.mtu_bytes),
-        "had another MTU",
+        "had the wrong MTU",
     );
     // Newer kernels do not take it from the ports, and an exposed host would build packets that the
     // tunnel has to cut again.
@@ -134,7 +129,7 @@ fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair
             .gso_max_bytes
             .is_some_and(|bytes| bytes != want.gso_max_bytes),
         Property::GsoMax(want.gso_max_bytes),
-        "had another segmentation limit",
+        "had the wrong GSO size limit",
     );
     // The overlay is one flat switch and floods multicast to every peer. A bridge that snoops would
     // filter by reports it may never have seen.
@@ -147,7 +142,7 @@ fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair
     lacks.add(
         facts.is_self_addressed,
         Property::NoOwnAddress,
-        "had given itself an address",
+        "had an autoconfigured address",
     );
     lacks.add(!bridge.up, Property::Up, "was down");
     lacks.repair(Thing::Bridge(want.name.clone()), bridge)
@@ -156,7 +151,7 @@ fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair
 fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
     let is_plugged = port.master == Some(bridge.index);
     let mut lacks = Lacks::nothing();
-    let unplugged = "was not plugged into the bridge";
+    let unplugged = "was not attached to the bridge";
     if wanted.ports.contains(&port.name) {
         // What the device cannot take it is not asked to: a TAP has 65521 bytes, less than a bridge.
         let limit = match port.max_mtu_bytes {
@@ -168,12 +163,12 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
         lacks.add(
             port.mtu_bytes != mtu_bytes,
             Property::Mtu(mtu_bytes),
-            "had another MTU",
+            "had the wrong MTU",
         );
         lacks.add(
             port.gso_max_bytes != Some(wanted.bridge.gso_max_bytes),
             Property::GsoMax(wanted.bridge.gso_max_bytes),
-            "had another segmentation limit",
+            "had the wrong GSO size limit",
         );
         lacks.add(!port.up, Property::Up, "was down");
         return lacks.repair(Thing::Port(port.name.clone()), port);
@@ -203,7 +198,7 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
         port.hairpin != Some(true),
         Property::Hairpin,
         if is_plugged {
-            "did not reach itself"
+            "had hairpin mode off"
         } else {
             ""
         },
@@ -212,13 +207,13 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
     lacks.add(
         port.mtu_bytes < bridge.mtu_bytes,
         Property::Mtu(bridge.mtu_bytes),
-        "was too narrow",
+        "had too small an MTU",
     );
     lacks.add(
         port.gso_max_bytes
             .is_some_and(|bytes| bytes != wanted.bridge.gso_max_bytes),
         Property::GsoMax(wanted.bridge.gso_max_bytes),
-        "had another segmentation limit",
+        "had the wrong GSO size limit",
     );
     lacks.add(!port.up, Property::Up, "was down");
     lacks.repair(Thing::Container(port.name.clone()), port)

@@ -269,7 +269,7 @@ mod tests {
         (
             "bridge deleted",
             |host| host.delete("weave"),
-            "bridge weave was gone",
+            "bridge weave was missing",
         ),
         (
             "bridge down",
@@ -279,17 +279,17 @@ mod tests {
         (
             "bridge has another address",
             |host| host.link("weave").mac = None,
-            "bridge weave had another hardware address",
+            "bridge weave had the wrong MAC address",
         ),
         (
             "bridge has another MTU",
             |host| host.link("weave").mtu_bytes = 900,
-            "bridge weave had another MTU",
+            "bridge weave had the wrong MTU",
         ),
         (
             "bridge builds larger packets",
             |host| host.link("weave").gso_max_bytes = Some(65_536),
-            "bridge weave had another segmentation limit",
+            "bridge weave had the wrong GSO size limit",
         ),
         (
             "bridge snoops",
@@ -299,12 +299,12 @@ mod tests {
         (
             "data plane's port unplugged",
             |host| host.link("vethwe-bridge").master = None,
-            "port vethwe-bridge was not plugged into the bridge",
+            "port vethwe-bridge was not attached to the bridge",
         ),
         (
             "data plane's port in another bridge",
             |host| host.link("vethwe-bridge").master = Some(99),
-            "port vethwe-bridge was not plugged into the bridge",
+            "port vethwe-bridge was not attached to the bridge",
         ),
         (
             "data plane's port down",
@@ -314,12 +314,12 @@ mod tests {
         (
             "data plane's port narrow",
             |host| host.link("vethwe-bridge").mtu_bytes = 576,
-            "port vethwe-bridge had another MTU",
+            "port vethwe-bridge had the wrong MTU",
         ),
         (
             "container unplugged",
             |host| host.link("vethwepl7").master = None,
-            "container interface vethwepl7 was not plugged into the bridge",
+            "container interface vethwepl7 was not attached to the bridge",
         ),
         (
             "host end of a container down",
@@ -329,12 +329,12 @@ mod tests {
         (
             "container does not reach itself",
             |host| host.link("vethwepl7").hairpin = Some(false),
-            "container interface vethwepl7 did not reach itself",
+            "container interface vethwepl7 had hairpin mode off",
         ),
         (
             "interface of a container deleted",
             |host| host.cut_off("vethwepl7"),
-            "container interface vethwepl7 was gone",
+            "container interface vethwepl7 was missing",
         ),
         (
             "host end of a container without its label",
@@ -349,12 +349,12 @@ mod tests {
         (
             "host end of a container narrow",
             |host| host.link("vethwepl7").mtu_bytes = 576,
-            "container interface vethwepl7 was too narrow",
+            "container interface vethwepl7 had too small an MTU",
         ),
         (
             "host end of a container takes larger packets",
             |host| host.link("vethwepl7").gso_max_bytes = Some(65_536),
-            "container interface vethwepl7 had another segmentation limit",
+            "container interface vethwepl7 had the wrong GSO size limit",
         ),
         (
             "address of a container gone",
@@ -369,17 +369,17 @@ mod tests {
         (
             "exposed address gone",
             |host| host.facts.exposed.clear(),
-            "exposed address 10.32.1.254/24 was gone",
+            "exposed address 10.32.1.254/24 was missing",
         ),
         (
             "own rules flushed",
             |host| host.facts.table = crate::Rules::Missing,
-            "firewall table inet weft was not as it should be",
+            "firewall table inet weft was modified",
         ),
         (
             "forwarding closed",
             |host| host.facts.forwarding = crate::Rules::Missing,
-            "FORWARD chain may drop what containers send",
+            "FORWARD chain may drop container traffic",
         ),
     ];
 

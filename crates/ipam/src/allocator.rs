@@ -201,10 +201,13 @@ impl Ipam {
             let address = held.cidr.address().to_bits();
             let row = format!("ipam/owned/{}", held.cidr);
             if universe.contains(address) && !self.space.mark(address) {
-                return Err(damaged(&row, "the address is not ours by the stored ring"));
+                return Err(damaged(
+                    &row,
+                    "the stored ring assigns the address to another peer",
+                ));
             }
             if self.holdings.holder(held.cidr.address()).is_some() {
-                return Err(damaged(&row, "the address has another holder"));
+                return Err(damaged(&row, "the address is allocated to something else"));
             }
             self.holdings.add(&held.ident, held.cidr, held.is_container);
         }

@@ -78,7 +78,7 @@ pub enum Refusal {
         address: Ipv4Addr,
     },
     /// Nobody in reach, and no owner of a range, is called so.
-    #[error("no peer is known as {typed}")]
+    #[error("unknown peer {typed}")]
     UnknownPeer {
         /// What was typed.
         typed: String,
@@ -92,16 +92,16 @@ pub enum Refusal {
         candidates: Vec<Candidate>,
     },
     /// The peer whose ranges are to be taken over is in reach.
-    #[error("peer {0} is in reach, and may be using its addresses")]
+    #[error("peer {0} is reachable and may be using its addresses")]
     PeerInReach(Peer),
     /// Our own ranges are to be taken over.
-    #[error("peer {0} is this one")]
+    #[error("peer {0} is this host")]
     IsUs(Peer),
     /// Nobody has divided the range yet.
     #[error(transparent)]
     NoRing(#[from] NoRing),
     /// Who would have to agree with us, or could give us space, manages another range.
-    #[error("IP allocation ranges differ: that of {peer} is {}, ours {}",
+    #[error("IP allocation ranges differ: {peer} has {}, this peer has {}",
         Prefix(*received), Prefix(*ours))]
     OtherRange {
         /// Who.
@@ -112,7 +112,7 @@ pub enum Refusal {
         ours: Range,
     },
     /// No address of the subnet that could be given out is managed.
-    #[error("no address of {subnet} is managed")]
+    #[error("no address of {subnet} is in the allocation range")]
     NotManaged {
         /// What was asked for.
         subnet: Subnet,
@@ -153,7 +153,7 @@ pub enum Refusal {
         owners: Vec<Share>,
     },
     /// No more requests can wait.
-    #[error("{limit} requests for addresses wait already")]
+    #[error("{limit} address requests are already waiting")]
     TooManyWaiting {
         /// How many wait.
         limit: usize,
@@ -185,7 +185,9 @@ pub enum NoRing {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Dispute {
     /// Another ring says that it is not ours.
-    #[error("range contested: {range} is ours, but belongs to {theirs} by the ring of {teller}")]
+    #[error(
+        "range contested: {range} belongs to this peer, but {teller} reports that it belongs to {theirs}"
+    )]
     Contested {
         /// The range.
         range: Range,
@@ -195,7 +197,9 @@ pub enum Dispute {
         teller: Peer,
     },
     /// It was given to us, and its former owner may not know.
-    #[error("range contested: {range} was given to us, but {former} has not agreed yet")]
+    #[error(
+        "range contested: {range} was transferred to this peer, but {former} has not confirmed it yet"
+    )]
     Unconfirmed {
         /// The range.
         range: Range,
@@ -348,12 +352,12 @@ impl fmt::Display for Share {
 /// `name (64 addresses, out of reach)`.
 impl fmt::Display for Candidate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reach = if self.is_in_reach { "in" } else { "out of" };
-        write!(
-            f,
-            "{} ({} addresses, {reach} reach)",
-            self.peer, self.addresses
-        )
+        let reach = if self.is_in_reach {
+            "reachable"
+        } else {
+            "unreachable"
+        };
+        write!(f, "{} ({} addresses, {reach})", self.peer, self.addresses)
     }
 }
 

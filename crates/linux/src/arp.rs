@@ -23,7 +23,7 @@ pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = Ipv4Addr
     }
     std::thread::sleep(SETTLE);
     if let Err(error) = send(link.index, &frames) {
-        tracing::warn!(interface = %link.name, %error, "address not announced");
+        tracing::warn!(interface = %link.name, %error, "cannot announce address");
     }
 }
 

@@ -86,7 +86,7 @@ pub enum AttachError {
     #[error("Container {0} died")]
     Died(String),
     /// Its interface became another holder's meanwhile.
-    #[error("the namespace belongs to {0} by now: try again")]
+    #[error("the namespace now belongs to {0}: try again")]
     Taken(String),
     /// Its interface is somewhere else, with its address.
     #[error(
@@ -177,7 +177,7 @@ impl Sandbox {
                 // Deleting one end deletes both; the rules inside were taken back by `configure`.
                 if let Err(error) = host.delete_link(&pair.port) {
                     let interface = &pair.port.name;
-                    tracing::warn!(interface, %error, "half-made interface not removed");
+                    tracing::warn!(interface, %error, "cannot remove incomplete interface");
                 }
             }
             Err(_) => {}
@@ -527,7 +527,7 @@ impl Ends<'_> {
         }
         for cidr in &added {
             if let Err(error) = self.inner.delete_address(self.link, *cidr) {
-                tracing::warn!(interface = name, %error, "address not taken back");
+                tracing::warn!(interface = name, %error, "cannot remove address");
             }
         }
         inside::guard(self.link, &[], &before);
@@ -575,7 +575,7 @@ impl Ends<'_> {
                 None => return Err(LinkError::NotFound(self.port.name.clone())),
             }
         }
-        tracing::warn!(port = %self.port.name, "bridge port does not forward yet");
+        tracing::warn!(port = %self.port.name, "bridge port is not forwarding yet");
         Ok(())
     }
 }

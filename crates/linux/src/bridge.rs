@@ -91,7 +91,7 @@ pub fn ensure_bridge(config: &BridgeConfig) -> Result<bool, BridgeError> {
         && created
         && let Err(error) = netlink.delete_link_named(&config.name)
     {
-        tracing::warn!(bridge = %config.name, %error, "half-made bridge not removed");
+        tracing::warn!(bridge = %config.name, %error, "cannot remove incomplete bridge");
     }
     done.map(|()| created)
 }

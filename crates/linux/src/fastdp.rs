@@ -108,7 +108,7 @@ impl Fastdp {
         // What a killed daemon left may be less than it seems. It is gone now.
         match started {
             Err(error) if is_there => {
-                tracing::warn!(%error, "beginning anew");
+                tracing::warn!(%error, "cannot reuse the existing fast datapath; recreating it");
                 Self::start_on(setup)
             }
             started => started,
@@ -193,7 +193,7 @@ impl Fastdp {
             }
             tracing::info!(
                 port = setup.port,
-                "the kernel goes on as for the daemon before us"
+                "reusing the fast datapath of the previous daemon"
             );
             fastdp.take_over(left)?;
         }
@@ -244,7 +244,7 @@ impl Fastdp {
             })? {
                 tracing::warn!(
                     program = hook.program,
-                    "attached again: somebody had detached it"
+                    "reattached an eBPF program that had been detached"
                 );
             }
         }
@@ -258,8 +258,8 @@ impl Fastdp {
         let port = &self.port.name;
         self.is_shaped.then(|| {
             format!(
-                "frames that wait in the queueing discipline of {port} may go to the wrong peer: \
-             remove it ('tc qdisc del dev {port} root') and shape the containers' interfaces"
+                "frames queued in the qdisc of {port} may go to the wrong peer: remove it ('tc qdisc \
+             del dev {port} root') and shape traffic on the containers' interfaces instead"
             )
         })
     }
@@ -370,7 +370,7 @@ impl Drop for Undo<'_> {
         }
         let removed = Netlink::open().and_then(|mut netlink| netlink.delete_link(self.0));
         if let Err(error) = removed {
-            tracing::warn!(interface = self.0.name, %error, "not removed");
+            tracing::warn!(interface = self.0.name, %error, "cannot remove interface");
         }
     }
 }

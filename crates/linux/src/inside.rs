@@ -499,7 +499,7 @@ pub(crate) fn unguard(interface: &str) {
 
 fn warn_unless(done: Result<(), NftError>, interface: &str) {
     if let Err(error) = done {
-        tracing::warn!(interface, %error, "multicast rules in container not set");
+        tracing::warn!(interface, %error, "cannot set multicast rules in container");
     }
 }
 

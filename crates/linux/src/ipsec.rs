@@ -141,7 +141,7 @@ impl Ipsec {
 impl Drop for Seal {
     fn drop(&mut self) {
         for error in self.0.iter().filter_map(|object| object.remove().err()) {
-            tracing::warn!(%error, "part of IPsec is left behind");
+            tracing::warn!(%error, "cannot remove all IPsec state");
         }
     }
 }

@@ -77,7 +77,9 @@ pub enum ChangeError {
     #[error(transparent)]
     Nft(#[from] NftError),
     /// Somebody's chain drops what containers send.
-    #[error("{chain} drops by policy: accept what enters or leaves by \"{bridge}\" there")]
+    #[error(
+        "{chain} has a drop policy: add rules there that accept traffic to and from \"{bridge}\""
+    )]
     Closed {
         /// Which, in words.
         chain: String,
@@ -163,7 +165,9 @@ impl Kernel {
         match is_pinned {
             Ok(true) => tracing::info!("Setting {name} MAC (mitigate changes with its ports)"),
             Ok(false) => {}
-            Err(error) => tracing::warn!(bridge = name, %error, "address not pinned"),
+            Err(error) => {
+                tracing::warn!(bridge = name, %error, "cannot pin the bridge's MAC address")
+            }
         }
     }
 

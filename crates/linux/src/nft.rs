@@ -209,7 +209,7 @@ pub fn remove() -> Result<(), NftError> {
 pub(crate) fn remove_guard(table: &str) -> Result<(), NftError> {
     match load(&removing(table)) {
         Err(error @ NftError::Missing) => {
-            tracing::warn!(table, %error, "a guard is left behind");
+            tracing::warn!(table, %error, "cannot remove nftables table");
             Ok(())
         }
         removed => removed,
@@ -243,7 +243,7 @@ pub(crate) fn closed_chain(bridge: &str) -> Result<Option<String>, NftError> {
             .collect();
         let listing = run(&words, "")?;
         if !String::from_utf8_lossy(&listing.stdout).contains(&named) {
-            return Ok(Some(format!("chain {chain} of nftables' table {table}")));
+            return Ok(Some(format!("chain {chain} of nftables table {table}")));
         }
     }
     Ok(None)

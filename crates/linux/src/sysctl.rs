@@ -36,6 +36,6 @@ fn set(area: &str, interface: &str, key: &str, value: u32) {
         Ok(_) | Err(_) => {}
     }
     if let Err(error) = fs::write(&path, text) {
-        tracing::warn!(path = %path.display(), value, %error, "sysctl not set");
+        tracing::warn!(path = %path.display(), value, %error, "cannot set sysctl");
     }
 }

@@ -92,7 +92,7 @@ pub enum TapError {
 fn advice(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::ENOENT | libc::ENODEV | libc::ENXIO) => {
-            "; load its module ('modprobe tun'), or pass the device on to this container"
+            "; load the module ('modprobe tun'), or pass the device into this container"
         }
         _ => "",
     }
@@ -141,7 +141,7 @@ impl Tap {
         };
         let steering = (count > 1).then(|| steering::load(frame_at));
         let steering = steering.and_then(|loaded| {
-            let failed = |error: &io::Error| tracing::info!(%error, "one queue only, without eBPF");
+            let failed = |error: &io::Error| tracing::info!(%error, "using a single TAP queue, because eBPF steering is not available");
             loaded.inspect_err(failed).ok()
         });
         let Some(steering) = steering else {
@@ -161,7 +161,7 @@ impl Tap {
         let steered =
             unsafe { libc::ioctl(first.as_raw_fd(), TUNSETSTEERINGEBPF, &raw const program) };
         let is_steered =
-            check(steered).inspect_err(|error| tracing::info!(%error, "one queue only"));
+            check(steered).inspect_err(|error| tracing::info!(%error, "using a single TAP queue"));
         let mut all = vec![first];
         while is_steered.is_ok() && all.len() < count {
             all.push(Self::open(name, layer, libc::IFF_MULTI_QUEUE)?);

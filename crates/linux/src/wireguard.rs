@@ -41,7 +41,7 @@ pub enum WireguardError {
     Nft(#[from] NftError),
     /// The host has another use for the range.
     #[error(
-        "the tunnel addresses {range} overlap the route to {route}: give all hosts another --tunnel-range"
+        "the tunnel range {range} overlaps the route to {route}: set a different --tunnel-range on all hosts"
     )]
     Overlap {
         /// Ours.
@@ -50,7 +50,7 @@ pub enum WireguardError {
         route: Cidr,
     },
     /// It looks into another table of routes first.
-    #[error("a rule of routing leads the tunnel addresses {0} past {NAME}: see 'ip rule'")]
+    #[error("a policy routing rule diverts the tunnel range {0} away from {NAME}: see 'ip rule'")]
     Diverted(Cidr),
 }
 
@@ -93,7 +93,7 @@ impl Interface {
         };
         create().inspect_err(|_| {
             if let Err(error) = remove_all() {
-                tracing::warn!(%error, "part of WireGuard is left behind");
+                tracing::warn!(%error, "cannot remove all WireGuard state");
             }
         })
     }

@@ -96,7 +96,7 @@ impl Clock {
         if ahead.unsigned_abs() <= WINDOW_SECS {
             self.agreeing.insert(peer);
             if self.skewed.remove(&peer).is_some() {
-                info!(%peer, "its clock agrees with ours again");
+                info!(%peer, "the peer's clock is in sync again");
             }
             return;
         }
@@ -108,7 +108,7 @@ impl Clock {
                 %peer,
                 theirs,
                 ours,
-                "host clock skew of {secs}s exceeds {limit}s limit: set one of the two clocks"
+                "host clock skew of {secs}s exceeds {limit}s limit: synchronize the two clocks"
             );
         }
     }

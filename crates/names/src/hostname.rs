@@ -18,7 +18,7 @@ pub struct Hostname {
 
 /// A text is no domain name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no domain name")]
+#[error("{0:?} is not a valid domain name")]
 pub struct BadHostname(pub String);
 
 impl Hostname {

@@ -570,7 +570,7 @@ impl Registry {
         }
         let is_free = is_free(self);
         if !is_free {
-            warn!(%origin, "no room for more names: some do not resolve here");
+            warn!(%origin, "the DNS table is full: some names do not resolve on this host");
         }
         is_free
     }

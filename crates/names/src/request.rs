@@ -33,7 +33,7 @@ pub struct Remove {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// There is no registry.
-    #[error("names are disabled (--no-dns)")]
+    #[error("DNS is disabled (--no-dns)")]
     Disabled,
     /// The name must be stored, and the state cannot be written for this reason.
     #[error("{0}")]
@@ -53,7 +53,7 @@ pub enum Refusal {
         limit: usize,
     },
     /// There are too many.
-    #[error("this peer has {limit} names already")]
+    #[error("this peer has reached the limit of {limit} names")]
     Full {
         /// Most names a peer may have.
         limit: usize,

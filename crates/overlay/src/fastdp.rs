@@ -299,7 +299,7 @@ impl Fastdp {
             FastdpEvent::Broken => {
                 self.heartbeat_at = None;
                 self.hold_at = None;
-                let why = "the kernel does not take it".to_owned();
+                let why = "the kernel rejected the tunnel's configuration".to_owned();
                 self.outputs.push_back(TunnelOutput::Failed(why));
             }
         }
@@ -385,11 +385,7 @@ impl Fastdp {
         let is_awaited = self.ours.is_some() && self.theirs.is_none();
         let Some(theirs) = Announcement::parse(body).filter(|_| is_awaited) else {
             let peer = &self.config.remote_label;
-            return info!(
-                peer,
-                bytes = body.len(),
-                "ignoring an announcement of IPsec"
-            );
+            return info!(peer, bytes = body.len(), "ignoring IPsec control message");
         };
         self.theirs = Some(theirs);
         self.outputs.push_back(TunnelOutput::Changed);

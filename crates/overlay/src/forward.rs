@@ -138,8 +138,8 @@ impl Compiler {
                 None if neighbour.serial > before => None,
                 None => {
                     tracing::error!(
-                        ?neighbour,
-                        "tunnel came back after it was removed; not used"
+                        peer = %neighbour.remote,
+                        "ignoring a tunnel that reappeared after it was removed"
                     );
                     continue;
                 }

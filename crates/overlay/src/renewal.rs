@@ -41,10 +41,10 @@ const TAG_SWITCHED: u8 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RenewalError {
     /// The other end does not go along.
-    #[error("the keys were not renewed for 30 minutes")]
+    #[error("the keys were not rotated for 30 minutes")]
     Expired,
     /// It says something that has no place now, or not that length.
-    #[error("message {0} does not fit the renewal of keys")]
+    #[error("unexpected message {0} during key rotation")]
     Unexpected(u8),
     /// It sends a key that is none.
     #[error(transparent)]

@@ -77,7 +77,7 @@ pub enum SleeveError {
     #[error("timed out waiting for UDP heartbeat")]
     HeartbeatTimeout,
     /// No datagram number is left under this session key.
-    #[error("datagram counter used up")]
+    #[error("datagram counter exhausted")]
     CounterExhausted,
 }
 
@@ -353,7 +353,7 @@ impl Sleeve {
         if is_refused {
             warn!(
                 peer = self.config.remote_label,
-                "datagrams get through one by one only, which costs much throughput; does a firewall drop long packets?"
+                "batched UDP datagrams are dropped, which reduces throughput; check whether a firewall drops large packets"
             );
             self.outputs.push_back(SleeveOutput::Changed);
         }

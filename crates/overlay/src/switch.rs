@@ -620,15 +620,9 @@ impl Entry {
 fn warn_blocked(peer: &str, kind: Kind, direction: Direction) {
     let overlay = kind.name();
     match direction {
-        Direction::Outward => warn!(
-            peer,
-            overlay, "UDP datagrams to the peer do not get through"
-        ),
-        Direction::Both => warn!(peer, overlay, "UDP datagrams get through neither way"),
-        Direction::Inward => warn!(
-            peer,
-            overlay, "UDP datagrams from the peer do not get through"
-        ),
+        Direction::Outward => warn!(peer, overlay, "UDP traffic to the peer is blocked"),
+        Direction::Both => warn!(peer, overlay, "UDP traffic to and from the peer is blocked"),
+        Direction::Inward => warn!(peer, overlay, "UDP traffic from the peer is blocked"),
     }
 }
 

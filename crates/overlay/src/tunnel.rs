@@ -111,13 +111,13 @@ impl<P> TunnelOutput<P> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
     /// The kind needs something of both ends.
-    #[error("one end has none, or their --tunnel-range differs")]
+    #[error("one of the peers does not support it, or their --tunnel-range differs")]
     Unpaired,
     /// The kind cannot encrypt it.
     #[error("the connection is encrypted")]
     Encrypted,
     /// The kind uses one port for all peers.
-    #[error("the peer's port is {0}, not ours")]
+    #[error("the peer uses port {0}, which differs from this host's")]
     OtherPort(u16),
     /// The kind needs IPv4.
     #[error("IP address {0} is not IPv4")]

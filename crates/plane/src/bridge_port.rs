@@ -31,7 +31,9 @@ pub fn tap_name() -> Result<&'static str, LinkError> {
 
 /// What an operator should know about the name of the TAP, if it is not the usual one.
 pub fn name_notice(tap_name: &str) -> Option<String> {
-    let text = || format!("{TAP_NAME} is left over from Weave Net: our port is called {tap_name}");
+    let text = || {
+        format!("{TAP_NAME} is left over from Weave Net, so Weft's bridge port is named {tap_name}")
+    };
     (tap_name != TAP_NAME).then(text)
 }
 

@@ -21,7 +21,7 @@ pub enum Ended {
     #[error("the data plane was stopped")]
     Stopped,
     /// Somebody took out of the kernel what only a new start makes.
-    #[error("somebody removed {0}")]
+    #[error("{0} was removed by another program")]
     Removed(&'static str),
     /// A thread met an error it cannot go on with.
     #[error("data-plane thread {thread}: {source}")]

@@ -172,7 +172,7 @@ impl Kernel {
             done = state.follow(&table);
         }
         let refusal = done.err().map(|error| Refusal {
-            why: format!("the kernel does not take the {error}; that is tried again each second"),
+            why: format!("the kernel rejected an update ({error}); retrying every second"),
             retry_at: clock::now() + RETRY,
         });
         self.refusal.store(refusal.map(Arc::new));
@@ -309,14 +309,14 @@ impl Kernel {
         for (what, is_there) in [
             ("the VXLAN device", state.fastdp.reconcile()),
             (
-                "our part of IPsec",
+                "Weft's IPsec configuration",
                 state.seals.reconcile().map_err(Into::into),
             ),
         ] {
             match is_there {
                 Ok(true) => {}
                 Ok(false) => return Err(Ended::Removed(what)),
-                Err(error) => tracing::warn!(what, %error, "not looked after"),
+                Err(error) => tracing::warn!(what, %error, "cannot check the fast datapath"),
             }
         }
         Ok(())
@@ -331,7 +331,7 @@ impl Kernel {
         let removed = state.fastdp.remove().map_err(FastdpError::from);
         let has_ended = removed.is_ok();
         if let Err(error) = removed.and_then(|()| Ok(state.seals.end()?)) {
-            tracing::warn!(%error, "part of the fast datapath is left behind");
+            tracing::warn!(%error, "cannot remove all fast datapath state");
         }
         has_ended
     }
@@ -437,8 +437,8 @@ fn by_wireguard<'t>(
 
 fn garbling(neighbour: &Neighbour) -> String {
     format!(
-        "checksums inside VXLAN from {} are wrong, so it sends by sleeve: \
-         try 'ethtool -K CARD tx off' for its network card",
+        "VXLAN packets from {} have bad inner checksums, so that peer falls back to sleeve: try \
+         'ethtool -K INTERFACE tx off' on its network interface",
         neighbour.remote
     )
 }

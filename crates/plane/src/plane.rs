@@ -170,7 +170,7 @@ pub enum StartError {
     #[error(transparent)]
     Bind(#[from] UdpError),
     /// The daemon before us has another kind of data plane, or did not hand over all of it.
-    #[error("the data plane that runs cannot be taken over")]
+    #[error("the running data plane cannot be taken over")]
     Unlike,
     /// The system has no more threads or descriptors for us.
     #[error("starting the data plane's threads")]
@@ -318,8 +318,9 @@ impl Plane {
             .no_ipsec
             .iter()
             .filter(|_| self.has_secretbox.load(Ordering::Relaxed));
-        let missed =
-            missed.map(|why| format!("no IPsec, so originals are reached by sleeve: {why}"));
+        let missed = missed.map(|why| {
+            format!("IPsec is not available, so traffic to Weave Net peers uses sleeve: {why}")
+        });
         self.troubles
             .iter()
             .cloned()
@@ -386,7 +387,7 @@ impl Plane {
         };
         let thread = std::thread::Builder::new().name("weft-renewal".to_owned());
         if let Err(error) = thread.spawn(renew) {
-            tracing::warn!(%error, "neighbours that are gone stay in the kernel's tables");
+            tracing::warn!(%error, "cannot remove disconnected peers from the BPF maps");
             self.is_renewing.store(false, Ordering::Release);
         }
     }
@@ -622,7 +623,7 @@ fn start_wireguard(
             let trouble = wireguard.trouble.take();
             (Some((Arc::new(wireguard), inbox)), trouble)
         }
-        Err(why) => (None, Some(format!("no WireGuard: {why}"))),
+        Err(why) => (None, Some(format!("WireGuard is not available: {why}"))),
     };
     troubles.extend(trouble.inspect(|trouble| tracing::warn!("{trouble}")));
     started
@@ -645,7 +646,7 @@ fn open(
         Ok((taps, kernel)) => return Ok((taps, Ok(Some(kernel)))),
         Err(why) if wanted.carries => Err(complain(&why)),
         Err(why) => {
-            tracing::info!(%why, "all frames take the bridge");
+            tracing::info!("bridge bypass is off: {why}");
             Ok(None)
         }
     };
@@ -655,7 +656,7 @@ fn open(
 /// Makes a TAP that is itself the port of the bridge.
 fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
     if let Err(error) = remove_leftovers() {
-        tracing::warn!(port, %error, "a port was left behind");
+        tracing::warn!(port, %error, "cannot remove bridge port");
     }
     Tap::create_queues(port, Layer::Frames, config.queues)
 }
@@ -707,10 +708,10 @@ fn setup<'p>(
 
 /// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.
 fn complain(why: &StartError) -> String {
-    tracing::warn!(%why, "no fast datapath: all traffic goes by sleeve");
+    tracing::warn!(%why, "the fast datapath is not available, so all traffic uses sleeve");
     let why = why.to_string();
     let why = why.lines().next().unwrap_or_default();
-    format!("no fast datapath, all traffic goes by sleeve: {why}")
+    format!("the fast datapath is not available, so all traffic uses sleeve: {why}")
 }
 
 /// Something a thread waits on beside its descriptors.

@@ -75,7 +75,7 @@ impl Seals {
             {
                 let seal = self.seal(lane, esp, table.us, peer);
                 if let Err(error) = &seal {
-                    tracing::warn!(%peer, %error, "the kernel does not seal");
+                    tracing::warn!(%peer, %error, "cannot set up IPsec encryption");
                     events.send(FastdpEvent::Broken.on(link));
                 }
                 self.tried.insert(link, seal.ok());

@@ -35,7 +35,7 @@ impl Sockets {
                     .then(|| at(Ipv6Addr::UNSPECIFIED.into()))
                     .transpose();
                 let v6 = v6.unwrap_or_else(|error| {
-                    tracing::warn!(%error, "no tunnels over IPv6");
+                    tracing::warn!(%error, "tunnels over IPv6 are not available");
                     None
                 });
                 Self { v4: Some(v4), v6 }

@@ -569,8 +569,8 @@ fn count_received(scene: Scene<'_, Framings>, watch: &mut MergeWatch, got: Recei
     if found.is_worth_saying {
         tracing::warn!(
             from = %got.from,
-            "datagrams arrive one by one, which costs much throughput; \
-             is receive offload of the interface off (ethtool -K … gro on)?"
+            "UDP datagrams arrive unbatched, which reduces throughput; check that GRO is on \
+             (ethtool -K INTERFACE gro on)"
         );
     }
 }

@@ -63,7 +63,7 @@ pub struct Session {
 /// Why there is none at all.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoWireguard {
-    #[error("there is no port {0} + 2")]
+    #[error("the WireGuard port, {0} + 2, is out of range")]
     NoPort(u16),
     #[error(transparent)]
     Bind(#[from] UdpError),
@@ -78,7 +78,7 @@ impl Adopted {
     /// If it is where ours would be.
     pub(crate) fn find(config: &WireguardConfig, router_port: u16) -> Option<Self> {
         let found = without_traces(|| kernel::Interface::adopt(setup(config, router_port)));
-        let found = found.inspect_err(|error| tracing::warn!(%error, "WireGuard begins anew"));
+        let found = found.inspect_err(|error| tracing::warn!(%error, "cannot reuse the existing WireGuard interface; recreating it"));
         let (interface, inside) = found.ok()??;
         Some(Self(interface, inside, config.range))
     }
@@ -171,7 +171,7 @@ impl Wireguard {
         let made = adopted.map(|Adopted(interface, inside, _)| Ok((interface, inside)));
         let made = made.or_else(|| config.prefers_kernel.then(|| without_traces(create)));
         let (made, trouble) = made.transpose().map_or_else(
-            |why| (None, Some(format!("WireGuard runs in user space: {why}"))),
+            |why| (None, Some(format!("using userspace WireGuard: {why}"))),
             |made| (made, None),
         );
         let parts = match made {
@@ -260,7 +260,7 @@ impl Wireguard {
             && !self.is_stopped.swap(true, Ordering::AcqRel)
             && let Err(error) = kernel::remove_all()
         {
-            tracing::warn!(%error, "part of WireGuard is left behind");
+            tracing::warn!(%error, "cannot remove all WireGuard state");
         }
     }
 
@@ -289,7 +289,7 @@ impl Wireguard {
             .reconcile()
             .and_then(|is_there| is_there.then(|| interface.peers()).transpose());
         match peers {
-            Ok(None) => return Err(Ended::Removed("our WireGuard interface")),
+            Ok(None) => return Err(Ended::Removed("Weft's WireGuard interface")),
             Ok(Some(peers)) => {
                 let there = peers.iter().map(|peer| PublicKey(peer.key)).collect();
                 let foreign = state.peers.compare(&there);
@@ -297,10 +297,12 @@ impl Wireguard {
             }
             // The next daemon has our engine, and says why.
             Err(error) if error.is_unsafe() => {
-                tracing::error!(%error, "the kernel's WireGuard is not safe to use");
-                return Err(Ended::Removed("a protection of our WireGuard interface"));
+                tracing::error!(%error, "kernel WireGuard is not safe to use");
+                return Err(Ended::Removed(
+                    "a rule that protects Weft's WireGuard interface",
+                ));
             }
-            Err(error) => tracing::warn!(%error, "WireGuard is not looked after"),
+            Err(error) => tracing::warn!(%error, "cannot check the WireGuard interface"),
         }
         Ok(())
     }
@@ -314,7 +316,7 @@ impl Wireguard {
         let changes = state.peers.release(|ip| served.contains(&ip.into()));
         // What stays is removed as foreign.
         if let Err(error) = tell_kernel(interface, &changes) {
-            tracing::warn!(%error, "the kernel's WireGuard refuses");
+            tracing::warn!(%error, "kernel WireGuard rejected the configuration");
         }
     }
 
@@ -340,7 +342,7 @@ impl Wireguard {
                     state.peers.retract(&changes);
                 }
                 for error in done.into_iter().filter_map(Result::err) {
-                    tracing::warn!(%error, "the kernel's WireGuard refuses");
+                    tracing::warn!(%error, "kernel WireGuard rejected the configuration");
                 }
             }
         }

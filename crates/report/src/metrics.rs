@@ -163,10 +163,15 @@ pub fn render(counts: &Counts) -> String {
         counts.peers,
     );
     let name = "weft_state_commits_total";
-    head(&mut text, name, "counter", "Transactions made durable.");
+    head(
+        &mut text,
+        name,
+        "counter",
+        "Transactions committed to the state file.",
+    );
     let _ = writeln!(text, "{name} {}", counts.state_commits);
     let name = "weft_wrong_passphrases_total";
-    let help = "Handshakes that ended because the other end has another passphrase.";
+    let help = "Handshakes that failed because the peer has a different passphrase.";
     head(&mut text, name, "counter", help);
     let _ = writeln!(text, "{name} {}", counts.wrong_passphrases);
     datapath::render(&mut text, &counts.datapath, &counts.traffic);
@@ -180,7 +185,7 @@ pub fn render(counts: &Counts) -> String {
 /// The original has a flow for each pair of machines that talk; we have an entry for each machine.
 fn flows(text: &mut String, flows: Option<usize>) {
     if let Some(flows) = flows {
-        let help = "Number of Ethernet addresses that the fast datapath forwards by.";
+        let help = "Number of MAC addresses in the fast datapath's forwarding table.";
         gauge(text, "weave_flows", help, flows);
     }
 }
@@ -195,7 +200,7 @@ fn tunnels(text: &mut String, counts: &Counts) {
             text,
             name,
             "gauge",
-            "Largest packet by neighbour, with the kind of tunnel and why it is that.",
+            "MTU to each directly connected peer, with the tunnel type and the reason it was chosen.",
         );
     }
     for Tunnel {
@@ -212,14 +217,19 @@ fn tunnels(text: &mut String, counts: &Counts) {
 
 fn questions(text: &mut String, counts: Questions) {
     let name = "weft_dns_questions_total";
-    head(text, name, "counter", "Questions about names by who knew.");
+    head(
+        text,
+        name,
+        "counter",
+        "DNS queries, by whether Weft answered or forwarded them.",
+    );
     for (who, count) in [("network", counts.answered), ("upstream", counts.forwarded)] {
         let _ = writeln!(text, "{name}{{answer=\"{who}\"}} {count}");
     }
     gauge(
         text,
         "weft_dns_waiting_questions",
-        "Questions that wait for other resolvers.",
+        "DNS queries waiting for an upstream resolver.",
         counts.waiting,
     );
 }
@@ -333,38 +343,43 @@ fn own_allocation(text: &mut String, counts: &Allocation) {
     gauge(
         text,
         "weft_ipam_contested_ranges",
-        "Ranges not used because two peers say they own them.",
+        "Address ranges not used because two peers claim them.",
         counts.contested,
     );
     gauge(
         text,
         "weft_ipam_unconfirmed_ranges",
-        "Ranges not used until their former owner agrees.",
+        "Address ranges not used until their previous owner confirms the transfer.",
         counts.unconfirmed,
     );
     gauge(
         text,
         "weft_ipam_displaced_addresses",
-        "Addresses used here whose range was taken over.",
+        "Addresses in use on this host whose range another peer took over.",
         counts.displaced,
     );
     gauge(
         text,
         "weft_ipam_ring_entries",
-        "Entries of the ring.",
+        "Entries in the address allocation ring.",
         counts.ring_entries,
     );
     gauge(
         text,
         "weft_peer_name_clones",
-        "Whether another machine has the name of this peer.",
+        "1 if another machine has this peer's name, otherwise 0.",
         u8::from(counts.has_clone),
     );
 }
 
 fn troubles(text: &mut String, troubles: &[Trouble]) {
     let name = "weft_trouble";
-    head(text, name, "gauge", "Whether this is wrong: 1 or 0.");
+    head(
+        text,
+        name,
+        "gauge",
+        "1 while this problem is present, otherwise 0.",
+    );
     for kind in Kind::ALL {
         let is_so = u8::from(kind.is_among(troubles));
         let _ = writeln!(text, "{name}{{id=\"{}\"}} {is_so}", kind.id());
@@ -466,7 +481,7 @@ mod tests {
         families.sort();
         documented.sort();
         assert_eq!(families, documented);
-        assert!(page.contains(&format!("At most {} neighbours", ledger::PEERS_MAX)));
+        assert!(page.contains(&format!("At most {} peers", ledger::PEERS_MAX)));
     }
 
     #[test]

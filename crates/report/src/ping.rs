@@ -15,7 +15,10 @@ pub fn text(ping: &Ping) -> String {
         line("peer", format!("{peer}{here}"));
     }
     if let Some(relay) = &ping.relay {
-        line("relay", format!("{relay}; link and tunnel end there"));
+        line(
+            "relay",
+            format!("{relay}; the link and tunnel lines refer to this relay"),
+        );
     }
     if let Some(link) = &ping.link {
         let [least, smoothed] = [link.rtt_min_us, link.rtt_smoothed_us].map(millis);
@@ -44,7 +47,7 @@ fn tunnel_words(tunnel: &Tunnel) -> String {
     let Some(test) = &tunnel.test else {
         return if tunnel.answered {
             format!(
-                "{kind}{sealed} mtu={mtu}; small packets are answered, one of that size was not"
+                "{kind}{sealed} mtu={mtu}; small probes were answered, but a full-size probe was not"
             )
         } else {
             format!("{kind}{sealed}; no answer")
@@ -64,7 +67,7 @@ fn container_words(container: &Container) -> String {
     let doubt = if container.mtu_confirmed {
         ""
     } else {
-        "; a frame of that size was not answered"
+        "; a full-size probe was not answered"
     };
     format!("{address} {mac} rtt={rtt} mtu={mtu}{doubt}")
 }

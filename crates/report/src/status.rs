@@ -268,7 +268,7 @@ fn versions(router: &Router) -> String {
         low.to_string()
     } else if router.protocol_may_be_raised {
         format!(
-            "{low}..{high} (all peers in reach are Wefts: once no original is left, launch with a new passphrase and --min-protocol-version 3)"
+            "{low}..{high} (all peers support version 3: require it with --min-protocol-version 3, and change the passphrase if an older version was ever used)"
         )
     } else {
         format!("{low}..{high}")

@@ -83,15 +83,15 @@ impl Kind {
         match self {
             Self::StateNotWritable => (
                 "state-not-writable",
-                "make room on that file system, or mount it writable",
+                "free space on that file system, or mount it writable",
             ),
             Self::NameClash => (
                 "name-clash",
-                "launch one of the two with another --name, or reset it if it is a copy",
+                "launch one of the two hosts with a different --name, or reset it if it is a clone",
             ),
             Self::AddressesContested => (
                 "addresses-contested",
-                "see 'weft status ipam'; detach what clashes, or reset the host that was removed or restored",
+                "see 'weft status ipam'; detach the conflicting address, or reset the host that was removed or restored",
             ),
             Self::AddressOwnedElsewhere => (
                 "address-owned-elsewhere",
@@ -99,15 +99,15 @@ impl Kind {
             ),
             Self::RangesDiffer => (
                 "ranges-differ",
-                "reset the hosts of one side, and launch them with the --ipalloc-range and a peer of the other",
+                "reset the hosts of one group, then launch them with the other group's --ipalloc-range and one of its peers",
             ),
             Self::BridgeNotOurs => (
                 "bridge-not-ours",
-                "have other programs leave the interfaces weave and vethwe* alone",
+                "configure other programs to ignore the interfaces weave and vethwe*",
             ),
             Self::FirewallNotOurs => (
                 "firewall-not-ours",
-                "see that nft and iptables work, and that nobody else changes our rules",
+                "check that nft and iptables work and that no other program changes Weft's rules",
             ),
             Self::ProxyUnauthenticated => (
                 "proxy-unauthenticated",
@@ -115,7 +115,7 @@ impl Kind {
             ),
             Self::ProxyPortClosed => (
                 "proxy-port-closed",
-                "start or restart Docker, or decide with --tlsverify, --tls or --no-detect-tls",
+                "start or restart Docker, or launch with --tlsverify, --tls or --no-detect-tls",
             ),
             Self::PassphraseSuspect => (
                 "passphrase-suspect",
@@ -123,20 +123,20 @@ impl Kind {
             ),
             Self::UdpBlocked => (
                 "udp-blocked",
-                "let UDP pass between the two hosts, on the port of their link and the next",
+                "allow UDP ports 6783-6785 between the two hosts (with --port, that port and the next two)",
             ),
             Self::PeersUnresolved => (
                 "peers-unresolved",
-                "mend the resolver or the name, or drop it with 'weft forget'",
+                "fix the host name or the resolver, or remove the peer with 'weft forget'",
             ),
-            Self::ClockSkew => ("clock-skew", "set one of them; NTP keeps them together"),
+            Self::ClockSkew => ("clock-skew", "synchronize the clocks, for example with NTP"),
             Self::NamesNotAnswered => (
                 "names-not-answered",
                 "free that address, or launch with another --dns-listen-address",
             ),
             Self::ResolverLoop => (
                 "resolver-loop",
-                "name a resolver there that does not ask us in its turn",
+                "list a resolver in that file that does not forward to Weft",
             ),
             Self::NoUpstreamResolver => (
                 "no-upstream-resolver",
@@ -144,7 +144,7 @@ impl Kind {
             ),
             Self::FastdpHindered => (
                 "fastdp-hindered",
-                "remove the cause, or launch with WEFT_FASTDP=off to have all go by sleeve",
+                "fix the cause, or launch with WEFT_FASTDP=off to turn the fast datapath off",
             ),
         }
     }
@@ -229,7 +229,8 @@ mod tests {
     #[test]
     fn the_document_has_a_row_for_each_kind_with_its_remedy_and_no_other() {
         let document = include_str!("../../../docs/troubleshooting.md");
-        let rows = document.lines().filter(|line| line.starts_with("| `"));
+        let (_, table) = document.split_once("## Troubles").expect("the section");
+        let rows = table.lines().filter(|line| line.starts_with("| `"));
         let rows: Vec<Vec<&str>> = rows.map(|row| row.split(" | ").collect()).collect();
         assert_eq!(rows.len(), Kind::ALL.len());
         for (row, kind) in rows.iter().zip(Kind::ALL) {

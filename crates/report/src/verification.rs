@@ -13,17 +13,17 @@ pub fn text(seen: &Verification) -> String {
     let mut text = String::new();
     for connection in &seen.connections {
         let verdict = match connection.verdict {
-            Verdict::Sealed => "sealed",
-            Verdict::Clear => "IN CLEAR",
+            Verdict::Sealed => "encrypted",
+            Verdict::Clear => "PLAINTEXT",
             Verdict::Unseen => "NOT SEEN",
         };
         let tried = if connection.unicast {
-            "floods and unicast"
+            "broadcast and unicast"
         } else {
-            "floods only: no machine is known behind it"
+            "broadcast only: no MAC address is known behind this peer"
         };
         let Connection { peer, kind, .. } = connection;
-        let _ = writeln!(text, "{verdict:<8}  {peer} by {kind}; {tried}");
+        let _ = writeln!(text, "{verdict:<9}  {peer} by {kind}; {tried}");
     }
     text
 }
@@ -34,32 +34,32 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
     let unseen = || seen.connections.iter().filter(is_unseen);
     let plain = || seen.connections.iter().filter(|of| !of.encrypted);
     let why_clear = if plain().next().is_some() {
-        "connections are encrypted only with a passphrase, and not between hosts that both have the other in --trusted-subnets"
+        "connections are encrypted only with a passphrase, and not between hosts that list each other in --trusted-subnets"
     } else {
-        "Weft means to encrypt: look for a card or a tunnel of somebody else's on its bridge ('bridge link'); if there is none, report this as SECURITY.md says"
+        "this traffic should be encrypted: check the bridge for a network interface or tunnel that Weft did not add ('bridge link'); if there is none, report this as described in SECURITY.md"
     };
     let (code, error, hint) = if !seen.leaks.is_empty() {
         let places = some(seen.leaks.iter().map(|leak| match &leak.address {
             Some(address) => format!("to {address} by {}", leak.interface),
             None => format!("out of {}", leak.interface),
         }));
-        let error = format!("NOT ENCRYPTED: marked frames went in clear {places}");
+        let error = format!("NOT ENCRYPTED: marked frames were sent in plaintext {places}");
         ("in-clear", error, why_clear)
     } else if plain().next().is_some() {
         let peers = some(plain().map(|of| of.peer.to_string()));
-        let error = format!("NOT ENCRYPTED: the tunnel is plain to {peers}");
+        let error = format!("NOT ENCRYPTED: the tunnel to {peers} is unencrypted");
         ("in-clear", error, why_clear)
     } else if unseen().next().is_some() {
         let peers = some(unseen().map(|of| of.peer.to_string()));
-        let error = format!("not verified: marked frames were not seen to leave for {peers}");
-        let hint = "'weft ping PEER' says whether the tunnel works; if it is very busy, try again; packets that this host redirects are not recognised";
+        let error = format!("not verified: no marked frames were seen leaving for {peers}");
+        let hint = "check the tunnel with 'weft ping PEER'; if it is very busy, try again; packets that this host redirects are not recognised";
         ("not-seen", error, hint)
     } else if seen.missed_count > 0 {
         let count = seen.missed_count;
-        let error = format!("not verified: {count} packets came too fast to be looked at");
+        let error = format!("not verified: the capture missed {count} packets");
         ("missed", error, "try again when the host is less busy")
     } else if seen.connections.is_empty() {
-        let error = "not verified: no connection carries frames".to_owned();
+        let error = "not verified: no connection carries traffic".to_owned();
         ("no-connection", error, "see 'weft status connections'")
     } else {
         return None;

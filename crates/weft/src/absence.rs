@@ -19,13 +19,13 @@ use crate::variables::{RUN_DIR, STATE_DIR, Variable, run_dir, state_dir};
 pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> String {
     let (why, hint) = match Lock::holder(&state_dir()) {
         _ if silence.lives => (
-            "it answers other requests, and is busy or waits for Docker".to_owned(),
-            format!("try again; '{program} log' may say more"),
+            "it responds to other requests, so it is busy or waiting for Docker".to_owned(),
+            format!("try again, or see '{program} log'"),
         ),
         Some(pid) => held_up(program, pid),
         None => (
-            "it takes connections and says nothing".to_owned(),
-            format!("'{program} status' as root says more"),
+            "it accepts connections but does not respond".to_owned(),
+            format!("run '{program} status' as root for details"),
         ),
     };
     let secs = PATIENCE.as_secs();
@@ -36,7 +36,7 @@ pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> Str
 /// What the kernel says that a silent process does, and what to do about it.
 pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
     if is_stopped(pid) {
-        let hint = format!("'kill -CONT {pid}' lets it go on");
+        let hint = format!("resume it with 'kill -CONT {pid}'");
         return (format!("process {pid} is stopped"), hint);
     }
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
@@ -45,12 +45,12 @@ pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
         let read = |name| fs::read_to_string(thread.join(name)).unwrap_or_default();
         let (name, place) = (read("comm"), read("wchan"));
         let name = name.trim();
-        let why = format!("thread {name} of process {pid} waits in the kernel, in {place}");
-        return (why, "see to its disk; 'dmesg' may say more".to_owned());
+        let why = format!("thread {name} of process {pid} is blocked in the kernel, in {place}");
+        return (why, "check the disk and 'dmesg'".to_owned());
     }
     let hint =
-        format!("'kill -QUIT {pid}' has it log what its threads do, '{program} stop' ends it");
-    (format!("process {pid} runs"), hint)
+        format!("'kill -QUIT {pid}' logs the state of its threads; '{program} stop' stops it");
+    (format!("process {pid} is running"), hint)
 }
 
 /// Whether a signal keeps a process from going on.
@@ -78,8 +78,8 @@ pub(crate) fn not_listening(program: CalledAs) -> String {
         .take_while(|line| !line.contains("Our name is"));
     match since_it_ran.find_map(|line| message(line).filter(|_| line.starts_with("FATA"))) {
         Some(words) if is_watched => {
-            let hint = hints::line(&format!("'{program} log' says more"));
-            format!("{program}: the daemon has died, and is started again: {words}\n{hint}")
+            let hint = hints::line(&format!("see '{program} log'"));
+            format!("{program}: the daemon has died and is being restarted: {words}\n{hint}")
         }
         Some(_) | None => hints::not_running(program).to_owned(),
     }
@@ -103,11 +103,11 @@ pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     let [run, state] = [run, state].map(|path| printable(&path.to_string_lossy()));
     let ours = run_dir();
     let hint = format!(
-        "set {}={run} {}={state} to mean that one",
+        "set {}={run} {}={state} to use that daemon",
         RUN_DIR.name, STATE_DIR.name
     );
     Some(format!(
-        "{program}: no daemon has the run directory {}; process {pid} has {run}\n{}",
+        "{program}: no daemon uses the run directory {}; process {pid} uses {run}\n{}",
         ours.display(),
         hints::line(&hint)
     ))

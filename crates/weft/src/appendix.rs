@@ -38,10 +38,13 @@ fn environment(command: &Command) -> List {
         .filter_map(|arg| {
             let name = arg.get_env()?.to_string_lossy().into_owned();
             let meaning = match name.as_str() {
-                variables::HTTP_ADDR => "where the daemon is, for all commands; ".to_owned(),
+                variables::HTTP_ADDR => "address at which commands reach the daemon; ".to_owned(),
                 _ => String::new(),
             };
-            Some((name, format!("{meaning}as --{} of launch", arg.get_long()?)))
+            Some((
+                name,
+                format!("{meaning}same as launch --{}", arg.get_long()?),
+            ))
         })
         .collect();
     entries.extend(variables::all().map(|(name, help)| (name.to_owned(), help.to_owned())));
@@ -54,15 +57,18 @@ fn environment(command: &Command) -> List {
 
 fn exit_statuses() -> List {
     let entries = [
-        ("0", "done"),
-        ("1", "refused, failed, or the words are wrong"),
-        ("3", "launch: a daemon runs already"),
-        ("4", "the daemon does not have what was asked for"),
+        ("0", "success"),
+        (
+            "1",
+            "the command failed or was refused, or its arguments are invalid",
+        ),
+        ("3", "launch: a daemon is already running"),
+        ("4", "not found, or the feature is disabled"),
         ("7", "the daemon cannot be reached"),
-        ("125", "launch, daemon: a flag is wrong"),
+        ("125", "launch, daemon: invalid flag"),
         (
             "claim log ping man ...",
-            "1 refused or not found, 2 the words are wrong, 3 the daemon cannot be reached",
+            "commands that Weave Net lacks: 1 failed or not found, 2 invalid arguments, 3 the daemon cannot be reached",
         ),
     ];
     List {

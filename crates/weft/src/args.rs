@@ -18,36 +18,41 @@ use crate::called::CalledAs;
 /// What follows the help of a verb that takes addresses.
 const ADDRESSES: &str = "\
 Addresses:
-  net:default, or none             any in the default subnet
-  net:10.32.1.0/24                 any in this subnet
-  10.32.1.5/24, ip:10.32.1.5/24    exactly this one";
+  net:default, or none             any free address in the default subnet
+  net:10.32.1.0/24                 any free address in this subnet
+  10.32.1.5/24, ip:10.32.1.5/24    exactly this address";
 const LAUNCH_EXAMPLES: &str = "\
 Examples:
-  weft launch                        the first host
-  weft launch first.example.com      each further host; any of those that run will do
+  weft launch                        on the first host
+  weft launch first.example.com      on each other host; name any running peer
   weft launch --password-file=key first.example.com
-  weft launch --resume               again, with the peers of the last run
+  weft launch --resume               reconnect to the peers of the previous run
 
-The flags of Weave Net that are not listed are accepted too; a warning names those without effect.";
+Weave Net's other flags are also accepted; a warning names those that have no effect.";
 const UPGRADE: &str = "\
-Links, keys and sockets pass to the new daemon. If that fails, the old one goes on.
-It works from one release to the next, and back.";
+Connections, keys and sockets are handed to the new daemon. If that fails, the old daemon keeps
+running. You can upgrade or downgrade by one release at a time.";
 const RELOAD: &str = "\
-All of them count, or none: those that only a restart changes are named.";
+The daemon restarts in place, with the same binary. If a changed setting needs a full restart,
+reload names it and applies nothing.";
+const RESET: &str = "\
+Hands this host's address ranges to another peer, then removes the bridge, the containers'
+interfaces, Weft's tunnels and firewall rules, and its state and log. Containers keep running
+without the network. The files in /etc/weft, systemd units and sysctl values stay as they are.";
 const CONNECT_EXAMPLES: &str = "\
 Examples:
-  weft connect third.example.com             one more peer
-  weft connect --replace a.example.com:6783  this one, and none of those given before";
+  weft connect third.example.com             add a peer
+  weft connect --replace a.example.com:6783  replace all peers given before";
 const ATTACH_EXAMPLES: &str = "\
 Examples:
-  weft attach web                  a Docker container, any address
+  weft attach web                  a Docker container, with any free address
   weft attach 10.32.1.5/24 net:10.33.0.0/24 web
-  weft attach --netns blue         a namespace of 'ip netns'
-  weft attach --pid 4711           whatever namespace that process is in";
+  weft attach --netns blue         a namespace created by 'ip netns'
+  weft attach --pid 4711           the network namespace of this process";
 const DETACH_EXAMPLES: &str = "\
 Examples:
-  weft detach web                  all of it
-  weft detach 10.32.1.5/24 web     one address
+  weft detach web                  detach completely
+  weft detach 10.32.1.5/24 web     remove one address
   weft detach --netns blue";
 const CLAIM_EXAMPLES: &str = "\
 Examples:
@@ -55,24 +60,24 @@ Examples:
   weft claim --netns blue 10.32.1.5/12";
 const EXPOSE_EXAMPLES: &str = "\
 Examples:
-  weft expose                      any address
+  weft expose                      any free address
   weft expose net:10.32.1.0/24";
 const STATUS_EXAMPLES: &str = "\
 Examples:
-  weft status connections          each link, and why it is as it is
+  weft status connections          each connection and its state
   weft status peers --json";
 /// What must be known before a peer is removed.
 const RMPEER: &str = "\
-The peer must not come back with its old state, and no other host may take it over at the same
-time. Containers that still run on it keep addresses that may then be given out again. So a peer
-in reach is refused: run 'weft reset' there instead, or 'weft stop' first. One that died without
-a word is in reach until that is noticed, which may take a minute.";
+Run this on one host only, and do not start the removed peer again with its old state. Containers
+that still run on that peer keep their addresses, which may then be allocated twice. A reachable
+peer is therefore refused: run 'weft reset' on it instead, or 'weft stop' first. A peer that
+crashed counts as reachable until its connections time out, which can take a minute.";
 const DNS_ADD_EXAMPLES: &str = "\
 Examples:
   weft dns-add web -h www.weave.local           all addresses of a container
-  weft dns-add 10.32.1.5 web -h db.weave.local  one of them
+  weft dns-add 10.32.1.5 web -h db.weave.local  one of its addresses
   weft dns-add --netns blue -h blue.weave.local
-  weft dns-add 192.168.1.7 -h nas.weave.local   no container; until this daemon stops";
+  weft dns-add 192.168.1.7 -h nas.weave.local   an external address, until the daemon is stopped";
 const DNS_REMOVE_EXAMPLES: &str = "\
 Examples:
   weft dns-remove web                           all names of a container
@@ -82,8 +87,8 @@ Examples:
   docker run $(weft dns-args) ...";
 const ENV_EXAMPLES: &str = "\
 Examples:
-  eval $(weft env)                   containers join by themselves from here on
-  eval $(weft env --restore)         and no more";
+  eval $(weft env)                   attach containers started from this shell
+  eval $(weft env --restore)         talk to Docker directly again";
 const CONFIG_EXAMPLES: &str = "\
 Examples:
   docker $(weft config) run ...
@@ -91,9 +96,9 @@ Examples:
   weft config check new.toml";
 const TAKEOVER_EXAMPLES: &str = "\
 Examples:
-  weft takeover                      what would be done, and what undoes it
-  weft takeover --yes                do it, or go on where it was interrupted
-  weft takeover --undo --yes         back to Weave Net, with the addresses as they are by then";
+  weft takeover                      print the plan, with the undo of each step
+  weft takeover --yes                apply the plan, or resume it after an interruption
+  weft takeover --undo --yes         return to Weave Net, keeping the current addresses";
 const REPORT_EXAMPLES: &str = "\
 Examples:
   weft report -f '{{.Router.Name}}'
@@ -101,20 +106,20 @@ Examples:
 const LOG_EXAMPLES: &str = "\
 Examples:
   weft log --follow
-  weft log --peer second.example.com   why its link ended";
+  weft log --peer second.example.com   find out why its connection closed";
 const PING_EXAMPLES: &str = "\
 Examples:
-  weft ping host2                  link and tunnel to a peer, or to who relays for it
-  weft ping 10.32.0.5              those, and the whole way to a container";
+  weft ping host2                  connection and tunnel to a peer, or to its relay
+  weft ping 10.32.0.5              the same, and the whole path to a container";
 const VERIFY_ENCRYPTION: &str = "\
-The exit status is 0 only if frames were seen to leave for every neighbour, and none in clear.
-It shows what this host sends: run it on each.";
+The exit status is 0 only if frames were seen leaving for every directly connected peer, and none
+in plaintext. Only traffic sent by this host is checked, so run the command on each host.";
 const WG_EXAMPLES: &str = "\
 Examples:
   weft wg wg0                      then: wg set wg0 ..., ip address add ... dev wg0
   WG_QUICK_USERSPACE_IMPLEMENTATION=weft-wg wg-quick up wg0
-                                   where weft-wg is a link to this program
-  rm /var/run/wireguard/wg0.sock   ends it";
+                                   where weft-wg is a symlink to this program
+  rm /var/run/wireguard/wg0.sock   removes the interface";
 const PASSPHRASE_EXAMPLES: &str = "\
 Examples:
   (umask 077; weft passphrase > /etc/weft.passphrase)
@@ -133,7 +138,7 @@ Examples:
 #[derive(Parser)]
 #[command(disable_help_subcommand = true)]
 pub(crate) struct CommandLine {
-    /// Of no effect: the original chose between host and helper container, we always run on the host.
+    /// Ignored: Weft always runs on the host, never in a helper container.
     #[arg(long, hide = true)]
     local: bool,
     /// What is to be done.
@@ -149,99 +154,100 @@ pub(crate) enum Verb {
     Launch(Box<LaunchArgs>),
     /// Run the daemon in the foreground.
     Daemon(Box<DaemonArgs>),
-    /// Keep a daemon running; started by launch only.
+    /// Supervise a daemon; used internally by launch.
     #[command(hide = true)]
     Supervise(Box<LaunchArgs>),
     /// Stop the daemon; containers stay attached.
     Stop,
-    /// Take the place of Weave Net on this host; containers keep running.
+    /// Replace Weave Net on this host; containers keep running.
     #[command(after_help = TAKEOVER_EXAMPLES)]
     Takeover(TakeoverArgs),
-    /// Have this program take the place of the daemon; no traffic stops.
+    /// Replace the running daemon with this binary, without interrupting traffic.
     #[command(after_help = UPGRADE)]
     Upgrade,
-    /// Have the daemon read its settings again; no traffic stops.
+    /// Apply the current settings to the running daemon, without interrupting traffic.
     #[command(after_help = RELOAD)]
     Reload,
-    /// Stop the daemon and remove everything it made.
+    /// Leave the network, stop the daemon, and remove its interfaces, firewall rules and state.
+    #[command(after_help = RESET)]
     Reset(ResetArgs),
-    /// Connect to more peers, or to others.
+    /// Add peers to connect to, or replace the list.
     #[command(after_help = CONNECT_EXAMPLES)]
     Connect(ConnectArgs),
     /// Stop trying to connect to peers.
     Forget(PeersArgs),
-    /// Renew the keys of encrypted connections to other Wefts now.
+    /// Rotate the keys of encrypted connections to Weft peers now.
     RotateKeys,
-    /// Send marked frames, and watch that they leave this host sealed.
+    /// Check that traffic leaves this host encrypted, by sending and capturing marked frames.
     #[command(after_help = VERIFY_ENCRYPTION)]
     VerifyEncryption,
-    /// Join a container to the network.
+    /// Attach a container or network namespace to the network.
     #[command(after_help = format!("{ADDRESSES}\n\n{ATTACH_EXAMPLES}"))]
     Attach(AttachArgs),
-    /// Take addresses, or all of it, away from a container.
+    /// Detach a container from the network, or remove some of its addresses.
     #[command(after_help = format!("{ADDRESSES}\n\n{DETACH_EXAMPLES}"))]
     Detach(DetachArgs),
-    /// Keep addresses for a container that has them already.
+    /// Reserve addresses that a container already uses.
     #[command(after_help = CLAIM_EXAMPLES)]
     Claim(ClaimArgs),
     /// Give this host an address in the network.
     #[command(after_help = format!("{ADDRESSES}\n\n{EXPOSE_EXAMPLES}"))]
     Expose(ExposeArgs),
-    /// Take addresses of this host away.
+    /// Remove addresses that expose gave this host.
     #[command(after_help = ADDRESSES)]
     Hide(HideArgs),
-    /// List what is attached.
+    /// List attached containers with their MAC and IP addresses.
     Ps(PsArgs),
     /// Wait until addresses can be allocated.
     Prime,
-    /// Take over the addresses of peers that are gone for good.
+    /// Reclaim the address ranges of peers that are permanently gone.
     #[command(after_help = RMPEER)]
     Rmpeer(RmpeerArgs),
-    /// Give a container, or an address, a name.
+    /// Add a DNS name for a container or an address.
     #[command(after_help = DNS_ADD_EXAMPLES)]
     DnsAdd(NamesArgs),
-    /// Take names away.
+    /// Remove DNS names.
     #[command(after_help = DNS_REMOVE_EXAMPLES)]
     DnsRemove(NamesArgs),
-    /// Print the addresses of a name.
+    /// Look up a name in Weft's DNS and print its addresses.
     DnsLookup(LookupArgs),
-    /// Print what makes Docker let a container ask for names.
+    /// Print the `docker run` flags that make a container use Weft's DNS.
     #[command(after_help = DNS_ARGS_EXAMPLES)]
     DnsArgs,
-    /// Print what makes Docker clients of this shell talk to us.
+    /// Print shell commands that point DOCKER_HOST at Weft's Docker proxy.
     #[command(after_help = ENV_EXAMPLES)]
     Env(EnvArgs),
-    /// Print what makes one Docker client talk to us; or check a file of settings.
+    /// Print the `docker` flag that selects Weft's Docker proxy, or check a settings file.
     #[command(after_help = CONFIG_EXAMPLES)]
     Config(ConfigArgs),
-    /// Make a WireGuard interface, which `wg`, `ip` and `wg-quick` configure.
+    /// Run a userspace WireGuard interface, to be configured with `wg`, `ip` or `wg-quick`.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),
-    /// Show how the network is.
+    /// Show the status of the daemon and the network.
     #[command(after_help = STATUS_EXAMPLES)]
     Status(StatusArgs),
-    /// Show everything, as JSON or by a template.
+    /// Print the daemon's full state as JSON, or through a Go template.
     #[command(after_help = REPORT_EXAMPLES)]
     Report(ReportArgs),
-    /// Measure round trip and path MTU to a peer or a container.
+    /// Measure latency and path MTU to a peer or a container.
     #[command(after_help = PING_EXAMPLES)]
     Ping(PingArgs),
-    /// Print the log of the daemon.
+    /// Print the daemon's log.
     #[command(after_help = LOG_EXAMPLES)]
     Log(LogArgs),
-    /// Make a passphrase nobody guesses, for all hosts of a network.
+    /// Generate a strong passphrase, to be shared by all hosts of a network.
     #[command(after_help = PASSPHRASE_EXAMPLES)]
     Passphrase,
     /// Show the version.
     #[command(long_flag = "version", short_flag = 'v')]
     Version,
-    /// Print a script that completes commands and flags in a shell.
+    /// Print a shell completion script.
     #[command(after_help = COMPLETION_EXAMPLES)]
     Completion(CompletionArgs),
-    /// Print the manual page, or that of one command.
+    /// Print the manual page of the program or of one command.
     #[command(after_help = MAN_EXAMPLES)]
     Man(PageArgs),
-    /// Show this, or the help of one command.
+    /// Show this overview, or the help of one command.
     Help(PageArgs),
 }
 
@@ -251,10 +257,10 @@ pub(crate) struct WgArgs {
     /// Stay in the foreground and log to standard error.
     #[arg(short, long)]
     pub(crate) foreground: bool,
-    /// Say when it is ready, and let go of the terminal.
+    /// Report readiness, then detach from the terminal.
     #[arg(long, hide = true)]
     pub(crate) announce: bool,
-    /// What the interface is to be called.
+    /// Name of the interface to create.
     #[arg(value_name = "IFNAME")]
     pub(crate) interface: String,
 }
@@ -262,32 +268,32 @@ pub(crate) struct WgArgs {
 /// Words of `config`.
 #[derive(Args)]
 pub(crate) struct ConfigArgs {
-    /// What is to be done about settings instead.
+    /// Action on settings [default: print the `docker` flag].
     #[arg(value_enum)]
     pub(crate) action: Option<ConfigAction>,
-    /// The file to check instead of the daemon's.
+    /// Settings file to check [default: the daemon's].
     pub(crate) file: Option<String>,
 }
 
 /// What `config` does about settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ConfigAction {
-    /// Say what is wrong with a file, by line and key.
+    /// Report errors in a settings file, by line and key.
     Check,
-    /// Print the JSON Schema of such files.
+    /// Print the JSON Schema of the settings file.
     Schema,
 }
 
 /// Words of `takeover`.
 #[derive(Args)]
 pub(crate) struct TakeoverArgs {
-    /// Do it, instead of showing it.
+    /// Apply the plan instead of only printing it.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Give the host back to Weave Net.
+    /// Return this host to Weave Net.
     #[arg(long)]
     pub(crate) undo: bool,
-    /// The container of its router.
+    /// Name of Weave Net's router container.
     #[arg(
         long,
         value_name = "NAME",
@@ -295,13 +301,13 @@ pub(crate) struct TakeoverArgs {
         default_value = "weave"
     )]
     pub(crate) container: String,
-    /// Its database is this and data.db, if its router does not tell.
+    /// Path of Weave Net's database without the final `data.db` [default: taken from the router].
     #[arg(long, value_name = "PATH")]
     pub(crate) db_prefix: Option<String>,
-    /// Its passphrase is in this file, if its router does not tell.
+    /// File that holds the network's passphrase [default: taken from the router].
     #[arg(long, value_name = "PATH")]
     pub(crate) password_file: Option<String>,
-    /// It has none, if its router does not tell.
+    /// State that the network has no passphrase, if the router cannot be asked.
     #[arg(long)]
     pub(crate) no_password: bool,
 }
@@ -309,7 +315,7 @@ pub(crate) struct TakeoverArgs {
 /// Words of `reset`.
 #[derive(Args)]
 pub(crate) struct ResetArgs {
-    /// Also when the daemon does not run and cannot tell its peers.
+    /// Reset even if the daemon is not running and so cannot hand its addresses to another peer.
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -317,10 +323,10 @@ pub(crate) struct ResetArgs {
 /// Words of `connect`.
 #[derive(Args)]
 pub(crate) struct ConnectArgs {
-    /// Host names or addresses, with a port if it is not 6783.
+    /// Peers to connect to, as HOST or HOST:PORT; the default port is 6783.
     #[arg(value_name = "PEER")]
     pub(crate) peers: Vec<String>,
-    /// Forget all other peers given before; alone, all of them.
+    /// Replace the list of peers instead of adding to it; with no PEER, clear the list.
     #[arg(long)]
     pub(crate) replace: bool,
 }
@@ -328,7 +334,7 @@ pub(crate) struct ConnectArgs {
 /// Words of `forget`.
 #[derive(Args)]
 pub(crate) struct PeersArgs {
-    /// Peers, as they were given.
+    /// Peers to forget, written as they were given to launch or connect.
     #[arg(value_name = "PEER", required = true)]
     pub(crate) peers: Vec<String>,
 }
@@ -336,10 +342,10 @@ pub(crate) struct PeersArgs {
 /// Words of `rmpeer`.
 #[derive(Args)]
 pub(crate) struct RmpeerArgs {
-    /// Names or nicknames, as `status ipam` shows them.
+    /// Peer names or nicknames, as shown by `status ipam`.
     #[arg(value_name = "PEER", required = true)]
     pub(crate) peers: Vec<String>,
-    /// Also peers in reach: addresses in use there are given out a second time.
+    /// Remove a peer even if it is reachable; addresses in use there may be allocated twice.
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -347,10 +353,10 @@ pub(crate) struct RmpeerArgs {
 /// What is attached, when it is no container.
 #[derive(Args)]
 pub(crate) struct TargetFlags {
-    /// A network namespace instead of a container.
+    /// Act on this network namespace instead of a Docker container.
     #[arg(long, value_name = "NAME|PATH")]
     pub(crate) netns: Option<String>,
-    /// The namespace of a process instead of a container.
+    /// Act on the network namespace of this process instead of a Docker container.
     #[arg(long, value_name = "N", conflicts_with = "netns")]
     pub(crate) pid: Option<u32>,
 }
@@ -358,7 +364,7 @@ pub(crate) struct TargetFlags {
 /// Waiting for addresses.
 #[derive(Args)]
 pub(crate) struct WaitFlag {
-    /// Wait for an address as long as it takes, instead of 5 seconds.
+    /// Wait indefinitely for an address, instead of failing after 5 seconds.
     #[arg(long)]
     pub(crate) wait: bool,
 }
@@ -366,14 +372,14 @@ pub(crate) struct WaitFlag {
 /// Words of `attach`.
 #[derive(Args)]
 pub(crate) struct AttachArgs {
-    /// Addresses, and after them the id or name of a Docker container.
+    /// Addresses, followed by the ID or name of a Docker container.
     #[arg(value_name = "ADDRESS|CONTAINER")]
     pub(crate) words: Vec<String>,
     #[command(flatten)]
     pub(crate) target: TargetFlags,
     #[command(flatten)]
     pub(crate) wait: WaitFlag,
-    /// Do not route multicast into the network.
+    /// Do not add a multicast route through the network to the container.
     #[arg(long)]
     pub(crate) no_multicast_route: bool,
     #[command(flatten)]
@@ -383,13 +389,13 @@ pub(crate) struct AttachArgs {
 /// What `attach` is to do about names.
 #[derive(Args)]
 pub(crate) struct AttachNameFlags {
-    /// Register no name; of no effect until there are names.
+    /// Do not register a DNS name for the container.
     #[arg(long, hide = true)]
     pub(crate) without_dns: bool,
     /// Write the container's /etc/hosts.
     #[arg(long, hide = true)]
     pub(crate) rewrite_hosts: bool,
-    /// A further line of the container's /etc/hosts.
+    /// Add an entry to the container's /etc/hosts.
     #[arg(long, hide = true, value_name = "NAME:ADDRESS")]
     pub(crate) add_host: Vec<String>,
 }
@@ -397,7 +403,7 @@ pub(crate) struct AttachNameFlags {
 /// Words of `detach`.
 #[derive(Args)]
 pub(crate) struct DetachArgs {
-    /// Addresses, and after them the id or name of a Docker container.
+    /// Addresses, followed by the ID or name of a Docker container.
     #[arg(value_name = "ADDRESS|CONTAINER")]
     pub(crate) words: Vec<String>,
     #[command(flatten)]
@@ -407,7 +413,7 @@ pub(crate) struct DetachArgs {
 /// Words of `claim`.
 #[derive(Args)]
 pub(crate) struct ClaimArgs {
-    /// Addresses, and after them the id or name of a Docker container.
+    /// Addresses, followed by the ID or name of a Docker container.
     #[arg(value_name = "ADDRESS|CONTAINER")]
     pub(crate) words: Vec<String>,
     #[command(flatten)]
@@ -419,15 +425,15 @@ pub(crate) struct ClaimArgs {
 /// Words of `expose`.
 #[derive(Args)]
 pub(crate) struct ExposeArgs {
-    /// Addresses for this host.
+    /// Addresses to give this host [default: net:default].
     #[arg(value_name = "ADDRESS")]
     pub(crate) addresses: Vec<String>,
     #[command(flatten)]
     pub(crate) wait: WaitFlag,
-    /// Keep addresses of containers that talk to the outside.
+    /// Do not masquerade (NAT) traffic between the exposed subnet and other networks.
     #[arg(long)]
     pub(crate) without_masquerade: bool,
-    /// A name of this host in the network.
+    /// Also register this DNS name for the addresses.
     #[arg(short = 'h', value_name = "NAME")]
     pub(crate) hostname: Option<String>,
 }
@@ -435,7 +441,7 @@ pub(crate) struct ExposeArgs {
 /// Words of `hide`.
 #[derive(Args)]
 pub(crate) struct HideArgs {
-    /// Addresses of this host.
+    /// Addresses to remove from this host [default: net:default].
     #[arg(value_name = "ADDRESS")]
     pub(crate) addresses: Vec<String>,
 }
@@ -443,12 +449,12 @@ pub(crate) struct HideArgs {
 /// Words of `dns-add` and `dns-remove`.
 #[derive(Args)]
 pub(crate) struct NamesArgs {
-    /// Addresses, all in the network if there are none; and the id or name of a Docker container.
+    /// Addresses, followed by the ID or name of a Docker container [default: all addresses of the container].
     #[arg(value_name = "ADDRESS|CONTAINER")]
     pub(crate) words: Vec<String>,
     #[command(flatten)]
     pub(crate) target: TargetFlags,
-    /// The name, with the domain.
+    /// Fully qualified DNS name, such as web.weave.local.
     #[arg(short = 'h', value_name = "NAME")]
     pub(crate) hostname: Option<String>,
 }
@@ -456,7 +462,7 @@ pub(crate) struct NamesArgs {
 /// Words of `ping`.
 #[derive(Args)]
 pub(crate) struct PingArgs {
-    /// A peer by name, nickname or address, or a container by its IPv4 address.
+    /// A peer's name, nickname or address, or a container's IPv4 address.
     #[arg(value_name = "PEER|ADDRESS")]
     pub(crate) target: String,
 }
@@ -464,7 +470,7 @@ pub(crate) struct PingArgs {
 /// Words of `dns-lookup`.
 #[derive(Args)]
 pub(crate) struct LookupArgs {
-    /// The name; without a dot it is one of the domain.
+    /// Name to look up; the network's domain is appended to a name without a dot.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 }
@@ -472,7 +478,7 @@ pub(crate) struct LookupArgs {
 /// Words of `env`.
 #[derive(Args)]
 pub(crate) struct EnvArgs {
-    /// Print what makes them talk to whom they talked to before.
+    /// Print shell commands that restore the previous DOCKER_HOST.
     #[arg(long)]
     pub(crate) restore: bool,
 }
@@ -480,13 +486,13 @@ pub(crate) struct EnvArgs {
 /// Words of `ps`.
 #[derive(Args)]
 pub(crate) struct PsArgs {
-    /// Only these containers, by id or name.
+    /// List only these containers, by ID or name [default: all].
     #[arg(value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
-    /// Only these network namespaces; may be given again.
+    /// List only this network namespace; can be repeated.
     #[arg(long, value_name = "NAME|PATH")]
     pub(crate) netns: Vec<String>,
-    /// Only the namespaces of these processes; may be given again.
+    /// List only the network namespace of this process; can be repeated.
     #[arg(long, value_name = "N")]
     pub(crate) pid: Vec<u32>,
 }
@@ -494,22 +500,22 @@ pub(crate) struct PsArgs {
 /// A part of the status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Section {
-    /// Links to other hosts, and why each is as it is.
+    /// Connections to other peers and their state.
     Connections,
-    /// Names, and who has them.
+    /// DNS entries.
     Dns,
-    /// Who has which addresses.
+    /// Address ranges by owning peer.
     Ipam,
-    /// All hosts of the network.
+    /// All peers of the network and their connections.
     Peers,
-    /// Peers to connect to.
+    /// Peers that this host was told to connect to.
     Targets,
 }
 
 /// Words of `status`.
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// One part of it instead of the summary.
+    /// Section to show [default: a summary].
     #[arg(value_enum)]
     pub(crate) section: Option<Section>,
 }
@@ -517,7 +523,7 @@ pub(crate) struct StatusArgs {
 /// Words of `report`.
 #[derive(Args)]
 pub(crate) struct ReportArgs {
-    /// Print by a template.
+    /// Format the report with this Go template [default: print JSON].
     #[arg(short = 'f', value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
 }
@@ -525,10 +531,10 @@ pub(crate) struct ReportArgs {
 /// Words of `log`.
 #[derive(Args)]
 pub(crate) struct LogArgs {
-    /// Go on with what is written from now on.
+    /// Keep printing new lines as they are logged.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only lines about this peer, by what it is called at the start.
+    /// Print only the lines about this peer.
     #[arg(long, value_name = "NAME|NICKNAME|ADDRESS")]
     pub(crate) peer: Option<String>,
 }
@@ -547,7 +553,7 @@ pub(crate) enum Shell {
 /// Words of `completion`.
 #[derive(Args)]
 pub(crate) struct CompletionArgs {
-    /// The shell.
+    /// Shell to print the script for.
     #[arg(value_enum)]
     pub(crate) shell: Shell,
 }
@@ -555,7 +561,7 @@ pub(crate) struct CompletionArgs {
 /// Words of `man` and `help`.
 #[derive(Args)]
 pub(crate) struct PageArgs {
-    /// The command it is about.
+    /// Command to describe [default: the whole program].
     pub(crate) command: Option<String>,
 }
 
@@ -586,7 +592,7 @@ fn in_form(program: CalledAs, verb: Command) -> Command {
         .long("json")
         .action(ArgAction::SetTrue)
         .help_heading(None::<&'static str>)
-        .help("Print JSON, errors too");
+        .help("Print output and errors as JSON");
     let is_free = verb.get_arguments().all(|arg| arg.get_short() != Some('h'));
     let help = if is_free { help.short('h') } else { help };
     let verb = verb

@@ -224,7 +224,7 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     let program = client.program;
     if address.is_ipv6() {
         let message =
-            format!("{program}: address {text} is IPv6; only IPv4 addresses are given out");
+            format!("{program}: address {text} is IPv6; only IPv4 addresses are supported");
         return Err(Failure::exit(1, message));
     }
     let default = client.get_if_there("/ipinfo/defaultsubnet")?;
@@ -232,10 +232,10 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
     let hint = match default {
         Some(subnet) => format!(
-            "add that of the default subnet: {text}/{}",
+            "add the prefix length of the default subnet: {text}/{}",
             subnet.prefix_len()
         ),
-        None => format!("add that of its subnet, as in {text}/24"),
+        None => format!("add the prefix length of its subnet, as in {text}/24"),
     };
     let hint = hints::line(&hint);
     let message = format!("{program}: address {text} has no prefix length\n{hint}");

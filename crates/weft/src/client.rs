@@ -222,7 +222,7 @@ impl Client {
                 && let Ok(address) = api::DEFAULT_HTTP_ADDR.parse()
                 && TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_ok()
             {
-                eprintln!("{found}; for now whoever listens at {address} is asked");
+                eprintln!("{found}; using the daemon at {address} instead");
             }
         });
     }
@@ -240,7 +240,7 @@ impl Client {
                 return Failure::Absent { message, code };
             }
             Some(PermissionDenied) => format!(
-                "{program}: permission denied: the daemon's socket is root's\n{}",
+                "{program}: permission denied: the daemon's socket belongs to root\n{}",
                 hints::line(hints::RUN_AS_ROOT)
             ),
             _ => format!("{program}: {error}"),
@@ -313,5 +313,5 @@ impl Client {
 }
 
 fn decode<A: DeserializeOwned>(body: &str) -> Result<A, Failure> {
-    Ok(serde_json::from_str(body).context("answer of the daemon is not understood")?)
+    Ok(serde_json::from_str(body).context("invalid response from the daemon")?)
 }

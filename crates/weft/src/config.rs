@@ -78,13 +78,12 @@ impl<'a> Options<'a> {
     pub(crate) fn config(&self, password: Option<&Password>) -> Result<Config, Failure> {
         let mut config = self.config_without_password()?;
         if config.mesh.min_protocol_version == 3 && password.is_none() {
-            let wrong =
-                "--min-protocol-version 3 needs a passphrase: without one links are of version 2";
+            let wrong = "--min-protocol-version 3 needs a passphrase: unencrypted connections use version 2";
             return Err(Failure::exit(1, wrong));
         }
         if config.mesh.no_encryption && password.is_some() {
-            let wrong = "--no-encryption and a passphrase exclude each other: remove one of them from the flags, \
-                         the variables or the settings";
+            let wrong = "--no-encryption conflicts with a passphrase: remove one of them from \
+                         the flags, the environment or the settings file";
             return Err(Failure::exit(1, wrong));
         }
         config.mesh.password = password.cloned();

@@ -14,11 +14,12 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
     let renewed = rotation.renewed.iter();
     let renewed = renewed.map(|peer| format!("{peer}: renewed\n"));
     let agreed = rotation.agreed.iter();
-    let agreed =
-        agreed.map(|peer| format!("{peer}: agreed; both kernels take it within two minutes\n"));
+    let agreed = agreed.map(|peer| {
+        format!("{peer}: agreed; kernel WireGuard applies the new key within two minutes\n")
+    });
     let fixed = rotation.fixed.iter();
     let fixed = fixed.map(|peer| {
-        format!("{peer}: kept, as it is an original or an older Weft, or IPsec carries\n")
+        format!("{peer}: not renewed, because the peer runs Weave Net or an older Weft release, or the tunnel uses IPsec\n")
     });
     let mut text: String = renewed.chain(agreed).chain(fixed).collect();
     let pending: Vec<_> = rotation.pending.iter().map(ToString::to_string).collect();
@@ -28,7 +29,9 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
     let failure = (!pending.is_empty()).then(|| api::v1::Failure {
         error: format!("no answer yet from {}", pending.join(", ")),
         code: None,
-        hint: Some("key_age in 'weft status connections' shows when it has come".to_owned()),
+        hint: Some(
+            "key_age in 'weft status connections' shows when the keys have been renewed".to_owned(),
+        ),
     });
     tell(client, &rotation, &text, failure)
 }

@@ -52,8 +52,10 @@ fn report_with(
         let (error, hint) = in_parts(program, &text);
         let error = match error {
             error if !error.is_empty() => error,
-            _ if status == client.codes.not_found => "the daemon has no such thing".to_owned(),
-            _ => "it failed; standard error says why".to_owned(),
+            _ if status == client.codes.not_found => {
+                "not found, or the feature is disabled".to_owned()
+            }
+            _ => "the command failed; see standard error".to_owned(),
         };
         object["error"] = error.into();
         object["hint"] = hint.into();

@@ -6,7 +6,7 @@ use crate::mistake::Mistake;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// Wrong words.
-    #[error("wrong words")]
+    #[error("invalid arguments")]
     Wrong(Mistake),
     /// A message for standard error and an exit status.
     #[error("{message}")]
@@ -36,7 +36,7 @@ pub(crate) enum Failure {
     #[error("{}", .0.error)]
     Refused(api::v1::Failure),
     /// What was printed says why: exit status 1.
-    #[error("it failed")]
+    #[error("the command failed")]
     Printed,
     /// Anything else: exit status 1.
     #[error(transparent)]

@@ -23,7 +23,7 @@ pub(crate) fn completion(client: &Client, shell: Shell) -> Outcome {
         Shell::Zsh => aot::generate(aot::Zsh, &mut command, name, &mut script),
         Shell::Fish => aot::generate(aot::Fish, &mut command, name, &mut script),
     }
-    client.say_text(&String::from_utf8(script).context("the completion is no text")?)
+    client.say_text(&String::from_utf8(script).context("the completion script is not valid UTF-8")?)
 }
 
 /// A command without what is hidden: completions would offer it.

@@ -51,7 +51,7 @@ pub(crate) fn not_running(program: CalledAs) -> &'static str {
 /// When only this host itself can ask for names.
 pub(crate) fn names_out_of_reach(program: CalledAs, is_fixed: bool) -> String {
     let advice = way_to_names(program, is_fixed);
-    format!("names are answered on this host alone: containers have no way to it\n{advice}")
+    format!("the DNS server listens only on this host: containers cannot reach it\n{advice}")
 }
 
 /// Where namespaces ask that have no way to the address containers ask.
@@ -64,15 +64,17 @@ pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> St
     } = server;
     if network_address.is_empty() {
         let advice = way_to_names(program, *is_fixed);
-        format!("names are answered at {address}: attached namespaces have no way to it\n{advice}")
+        format!(
+            "the DNS server listens on {address}: attached namespaces cannot reach it\n{advice}"
+        )
     } else {
-        format!("attached namespaces ask {network_address}")
+        format!("attached namespaces can use {network_address}")
     }
 }
 
 fn way_to_names(program: CalledAs, is_fixed: bool) -> String {
     line(&if is_fixed {
-        format!("'{program} launch' without --dns-listen-address finds one they can reach")
+        format!("'{program} launch' without --dns-listen-address picks an address they can reach")
     } else {
         format!("'{program} expose' gives it an address they can reach")
     })
@@ -86,15 +88,15 @@ pub(crate) fn orphaned(
 ) -> String {
     let what = match is_watched {
         Ok(()) if orphan.restart => {
-            "It is watched again, and would be started again as it was".to_owned()
+            "It is supervised again and will be restarted if it dies".to_owned()
         }
-        Ok(()) => "It is watched again, and is not started again, as it was launched".to_owned(),
-        Err(error) => format!("It cannot be watched again: {error}"),
+        Ok(()) => "It is supervised again but, as set at launch, will not be restarted".to_owned(),
+        Err(error) => format!("It cannot be supervised again: {error}"),
     };
     let id = orphan.id;
     format!(
-        "{program} is already running as process {id}, and nobody watched it: its supervisor was killed. \
-         {what}; you can stop it with '{program} stop'."
+        "{program} is already running as process {id}, but its supervisor was killed. {what}; \
+         you can stop it with '{program} stop'."
     )
 }
 
@@ -127,7 +129,7 @@ pub(crate) fn address_is_taken(program: CalledAs, address: &str) -> String {
     match program {
         CalledAs::Weave => "Weave Net is already running".to_owned(),
         CalledAs::Weft => format!(
-            "another daemon, of Weft or of Weave Net, answers on {address}\n{}",
+            "another Weft or Weave Net daemon is listening on {address}\n{}",
             line("stop it, or choose another address with --http-addr")
         ),
     }
@@ -149,7 +151,9 @@ pub(crate) fn has_died(program: CalledAs, log_path: &Path) -> String {
 pub(crate) fn needs_root(program: CalledAs) -> &'static str {
     match program {
         CalledAs::Weave => "weave must be run as 'root' when run locally",
-        CalledAs::Weft => "weft: permission denied: this changes the host\nhint: run it as root",
+        CalledAs::Weft => {
+            "weft: permission denied: this command changes the host's configuration\nhint: run it as root"
+        }
     }
 }
 
@@ -177,8 +181,9 @@ pub(crate) fn still_on_network(program: CalledAs, containers: &[String]) -> Stri
 /// A reset leaves so many addresses with this peer.
 pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> String {
     format!(
-        "WARNING: {count} addresses not handed over: another host may use some. Once all that \
-         stay are in reach, run '{program} rmpeer {peer}' on one of them, unless one has that name too."
+        "WARNING: {count} addresses not handed over: another host may be using some of them. \
+         When all remaining peers are reachable, run '{program} rmpeer {peer}' on one of them, \
+         unless another host has the same peer name."
     )
 }
 
@@ -189,8 +194,8 @@ pub(crate) fn reset_needs_force(program: CalledAs) -> String {
              Use 'reset --force' to remove what is on this host nevertheless."
             .to_owned(),
         CalledAs::Weft => {
-            let hint = "launch it first, or remove what is on this host with 'weft reset --force'";
-            let cause = "weft is not running: nobody can be given its addresses.";
+            let hint = "launch it first, or clean up this host only with 'weft reset --force'";
+            let cause = "weft is not running, so it cannot hand its addresses to another peer.";
             format!("{cause}\n{}", line(hint))
         }
     }
@@ -227,9 +232,9 @@ mod tests {
         assert_eq!(
             told(CalledAs::Weft),
             [
-                "weft: permission denied: this changes the host\nhint: run it as root",
+                "weft: permission denied: this command changes the host's configuration\nhint: run it as root",
                 "weft is not running: there is nothing to stop.",
-                "weft is not running: nobody can be given its addresses.",
+                "weft is not running, so it cannot hand its addresses to another peer.",
             ]
         );
     }

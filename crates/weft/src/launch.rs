@@ -127,7 +127,7 @@ fn warn(args: &DaemonArgs) {
     }
     if daemon::config::is_beyond_loopback(&args.api.http_addr) {
         eprintln!(
-            "WARNING: --http-addr {}: other hosts can only look; control is for root of this host",
+            "WARNING: --http-addr {}: other hosts have read-only access; only root on this host can make changes",
             args.api.http_addr
         );
     }
@@ -136,8 +136,8 @@ fn warn(args: &DaemonArgs) {
         |value: &String| ["0", "f", "false", "no", "off"].contains(&&*value.to_lowercase());
     if let Some(value) = no_fastdp.filter(looks_false) {
         hints::warn([format!(
-            "WEAVE_NO_FASTDP={value} turns the fast datapath off, because any value does, as in Weave Net; unset it to keep \
-             the fast datapath"
+            "WEAVE_NO_FASTDP={value} turns the fast datapath off, as any value does; unset it to \
+             keep the fast datapath"
         )]);
     }
     if let Some(warning) = names::warning(&args.names) {
@@ -165,12 +165,12 @@ fn start_supervisor(
         .mode(0o600)
         .open(&log_path)
         .with_context(|| format!("opening {}", log_path.display()))?;
-    let log_start = log.metadata().context("looking at the log")?.len();
+    let log_start = log.metadata().context("reading the log")?.len();
 
     // The daemon reads a file that its settings name by itself, each time.
     let password = password.filter(|_| !given.from_file.contains("password-file"));
     let mut command =
-        systemd::in_own_unit(&std::env::current_exe().context("finding this program")?);
+        systemd::in_own_unit(&std::env::current_exe().context("locating the weft binary")?);
     command.arg("supervise");
     if args.launch.no_restart {
         command.arg("--no-restart");
@@ -188,7 +188,7 @@ fn start_supervisor(
     let mut input = child.stdin.take().context("the supervisor has no input")?;
     input
         .write_all(password.map_or("", Password::expose).as_bytes())
-        .context("handing the passphrase over")?;
+        .context("passing the passphrase to the daemon")?;
     drop(input);
     let output = child
         .stdout
@@ -274,7 +274,10 @@ fn watch_again(
     password: Option<Password>,
 ) -> Outcome {
     if !is_passphrase_of_daemon(password.as_ref())? {
-        return Err(Failure::exit(EXIT_RUNNING, "that takes its own passphrase"));
+        return Err(Failure::exit(
+            EXIT_RUNNING,
+            "it uses a different passphrase",
+        ));
     }
     start_supervisor(program, args, given, password.as_ref(), &run_dir())
 }
@@ -282,7 +285,7 @@ fn watch_again(
 /// Asks the daemon of our run directory, and nobody else: who sees the proof can guess.
 fn is_passphrase_of_daemon(password: Option<&Password>) -> Result<bool, Failure> {
     let mut salt = [0; 16];
-    getrandom(&mut salt, GetRandomFlags::empty()).context("drawing a number")?;
+    getrandom(&mut salt, GetRandomFlags::empty()).context("generating a random number")?;
     let salt = format!("{:032x}", u128::from_be_bytes(salt));
     let proof = password.map_or_else(String::new, |password| password.proof(&salt));
     let query = encode_form([("salt", salt.as_str()), ("proof", proof.as_str())]);
@@ -290,7 +293,7 @@ fn is_passphrase_of_daemon(password: Option<&Password>) -> Result<bool, Failure>
     let answer = daemon.probe(&format!("/v1/passphrase?{query}"), PROBE_PATIENCE);
     let answer = answer.map_err(anyhow::Error::from)?;
     let found: PassphraseFound =
-        serde_json::from_str(&answer.body).context("its answer is not understood")?;
+        serde_json::from_str(&answer.body).context("invalid response from the daemon")?;
     Ok(found.is_right)
 }
 
@@ -340,8 +343,8 @@ fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
     let Some(password) = Options::new(args, given).password()? else {
         return Ok(());
     };
-    let input = supervise::hand_over(&password).context("handing the passphrase over")?;
-    let error = Command::new(std::env::current_exe().context("finding this program")?)
+    let input = supervise::hand_over(&password).context("passing the passphrase to the daemon")?;
+    let error = Command::new(std::env::current_exe().context("locating the weft binary")?)
         .arg0(std::env::args_os().next().unwrap_or_default())
         .args([verb, "--password-file=-"])
         .args(given.without(PASSWORD_FLAGS, &args.peers))
@@ -350,7 +353,7 @@ fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
         .stdin(input)
         .exec();
     Err(anyhow::Error::from(error)
-        .context("starting again without the passphrase")
+        .context("re-executing to hide the passphrase")
         .into())
 }
 
@@ -387,7 +390,7 @@ fn run_daemon(options: &Options<'_>, config: daemon::config::Config) -> Outcome 
 /// Keeps a daemon running; started by `launch` only.
 pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
     let password = Password::new(read_input().context("reading the passphrase")?);
-    linux::proc::detach_from_terminal().context("leaving the terminal")?;
+    linux::proc::detach_from_terminal().context("detaching from the terminal")?;
     let mut arguments = vec!["daemon".to_owned()];
     if password.is_some() {
         linux::proc::hide_memory().context("keeping the passphrase out of core dumps")?;
@@ -401,7 +404,7 @@ pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
         restart = orphan.restart;
     }
     let plan = Plan {
-        program: std::env::current_exe().context("finding this program")?,
+        program: std::env::current_exe().context("locating the weft binary")?,
         arguments,
         password,
         run_dir: run_dir(),

@@ -58,7 +58,7 @@ pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
     }
     log.read(show)?;
     if let Some(peer) = args.peer.as_ref().filter(|_| !has_shown.get()) {
-        eprintln!("{}: no line is about {peer} so far", client.program);
+        eprintln!("{}: no log line mentions {peer} yet", client.program);
     }
     if !args.follow {
         return Ok(());
@@ -77,12 +77,15 @@ fn no_log(client: &Client, path: &Path, error: &io::Error, is_running: bool) -> 
     let (cause, hint) = if error.kind() == ErrorKind::PermissionDenied {
         (format!("{path}: permission denied"), hints::RUN_AS_ROOT)
     } else if is_running {
-        let hint = "whoever started it has the lines: its terminal, or 'journalctl'";
-        ("the daemon logs to its standard error".to_owned(), hint)
+        let hint = "see the terminal that started it, or 'journalctl'";
+        ("the daemon logs to standard error".to_owned(), hint)
     } else if let Some(message) = absence::elsewhere(program) {
         return Failure::exit(1, message);
     } else {
-        (format!("{path}: {error}"), "a launch makes it")
+        (
+            format!("{path}: {error}"),
+            "the log is created when the daemon is launched",
+        )
     };
     Failure::exit(1, format!("{program}: {cause}\n{}", hints::line(hint)))
 }

@@ -87,7 +87,7 @@ impl Mistake {
                 format!("Invalid 'weave status' sub-command: {value}")
             }
             (_, Self::Choice { what, value, .. }) => format!("invalid {what} {value:?}"),
-            (_, Self::Word(word)) => format!("unexpected word {word:?}"),
+            (_, Self::Word(word)) => format!("unexpected argument {word:?}"),
             (_, Self::Boolean { flag, value }) => {
                 format!("invalid boolean value {value:?} for {flag}")
             }
@@ -101,8 +101,10 @@ impl Mistake {
                 format!("{} is not valid UTF-8", name.to_string_lossy())
             }
             (_, Self::Missing(what)) => format!("no {what} given"),
-            (_, Self::Conflict([one, other])) => format!("{one} and {other} exclude each other"),
-            (_, Self::NotText(at)) => format!("word {at} is not valid UTF-8"),
+            (_, Self::Conflict([one, other])) => {
+                format!("{one} and {other} cannot be used together")
+            }
+            (_, Self::NotText(at)) => format!("argument {at} is not valid UTF-8"),
             (_, Self::Other(message)) => message.clone(),
         }
     }

@@ -95,7 +95,9 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
             // An empty one would keep Docker from running anything.
             if address.as_deref() == Some("") {
                 let program = client.program;
-                eprintln!("{program}: names are not answered: '{program} status' says why");
+                eprintln!(
+                    "{program}: the DNS server is not listening: '{program} status' shows why"
+                );
                 return Ok(None);
             }
             say_who_asks_where(client);
@@ -142,11 +144,15 @@ pub(crate) fn lookup(client: &Client, args: &LookupArgs) -> Outcome {
         .parse()
         .ok()
         .or_else(|| with_port(&server))
-        .with_context(|| format!("names are not answered anywhere, but at {server:?}"))?;
+        .with_context(|| format!("invalid DNS server address {server:?}"))?;
     let addresses = match ask(server, &name) {
         Ok(addresses) => addresses,
         Err(error) if matches!(error.downcast_ref(), Some(LookupError::NoSuchName)) => Vec::new(),
-        Err(error) => return Err(error.context(format!("asking {server} for {name}")).into()),
+        Err(error) => {
+            return Err(error
+                .context(format!("querying {server} for {name}"))
+                .into());
+        }
     };
     let lines: String = addresses.iter().map(|a| format!("{a}\n")).collect();
     client.say(&json!({ "addresses": addresses }), &lines)

@@ -58,7 +58,7 @@ fn make() -> anyhow::Result<Zeroizing<String>> {
         let mut made = Zeroizing::new(String::with_capacity(MADE_CHARS + 1));
         while made.len() < MADE_CHARS {
             let mut byte = Zeroizing::new([0]);
-            getrandom(&mut *byte, GetRandomFlags::empty()).context("drawing a passphrase")?;
+            getrandom(&mut *byte, GetRandomFlags::empty()).context("generating a passphrase")?;
             // The two numbers without a character are drawn again, so that all are as likely.
             if let Some(character) = ALPHABET.get(usize::from(byte[0] % 64)) {
                 made.push(char::from(*character));

@@ -8,7 +8,7 @@ use crate::hints;
 
 /// Fails unless we are root.
 pub(crate) fn need_root(program: CalledAs) -> Outcome {
-    let uid = std::fs::metadata("/proc/self").context("looking at /proc/self")?;
+    let uid = std::fs::metadata("/proc/self").context("reading /proc/self")?;
     if std::os::unix::fs::MetadataExt::uid(&uid) == 0 {
         Ok(())
     } else {

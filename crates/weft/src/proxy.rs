@@ -47,7 +47,7 @@ pub(crate) fn config(client: &Client) -> Outcome {
             &json!({ "docker_host": address }),
             &format!("-H={address}\n"),
         ),
-        None if client.json => Err(Failure::exit(1, "there is no proxy")),
+        None if client.json => Err(Failure::exit(1, "the Docker proxy is not running")),
         None => Err(Failure::exit(1, "")),
     }
 }

@@ -83,7 +83,7 @@ pub(crate) fn check(client: &Client, file: Option<String>) -> Outcome {
     let Checked { count, warnings } =
         check_text(client.program, &path, &text_of(&path)?, Passphrase::Read)?;
     let verdict = match warnings.len() {
-        0 => "nothing wrong".to_owned(),
+        0 => "no problems found".to_owned(),
         1 => "1 warning".to_owned(),
         several => format!("{several} warnings"),
     };

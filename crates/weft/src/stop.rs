@@ -56,7 +56,7 @@ fn leave_docker(client: &Client) -> bool {
         Ok(Guests { containers }) => containers,
         Err(Failure::Exit { message, code }) if code == client.codes.unreachable => {
             let cause = message.lines().next().unwrap_or_default();
-            eprintln!("{cause}; it is ended without its help");
+            eprintln!("{cause}; stopping it with a signal");
             return false;
         }
         // Without an engine there is nothing to take back.
@@ -81,7 +81,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     if leave_docker(client) {
         hand_over(client);
     } else if running {
-        eprintln!("WARNING: addresses not handed over: use 'rmpeer' on a host that stays");
+        eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
     }
     end_daemon()?;
     let failures = daemon::reset::reset(&state_dir(), &run_dir());
@@ -95,7 +95,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
 /// on without: whoever is left can take them with `rmpeer`.
 fn hand_over(client: &Client) {
     match client
-        .waiting("a peer to take our addresses")
+        .waiting("a peer to take over this host's addresses")
         .call("DELETE", "/peer", None, None)
     {
         Ok(_) => std::thread::sleep(FAREWELL),

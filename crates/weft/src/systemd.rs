@@ -19,7 +19,7 @@ pub(crate) fn in_own_unit(program: &Path) -> Command {
             "--scope",
             "--quiet",
             "--collect",
-            "--description=Weft, as launched",
+            "--description=Weft, started by weft launch",
         ]);
         command
             .arg(format!("--unit=weft-{unit}-{}", std::process::id()))

@@ -101,7 +101,7 @@ fn walk(
             anyhow!(
                 "{error:#}\n{}",
                 crate::hints::line(
-                    "put that right and run this again, or go the other way with or without --undo"
+                    "fix the cause and run the command again, or reverse the completed steps by adding or removing --undo"
                 )
             )
         })?;
@@ -118,7 +118,7 @@ fn take_lock() -> anyhow::Result<Lock> {
     let lock = (1..LOCK_TRIES)
         .find_map(|_| take().ok())
         .map_or_else(take, Ok);
-    lock.map_err(|error| anyhow!("another takeover is under way: {error}"))
+    lock.map_err(|error| anyhow!("another takeover is in progress: {error}"))
 }
 
 /// What is to be done, or was.
@@ -169,11 +169,11 @@ fn say(
         (true, true) => writeln!(text, "Weft is stopped. Start Weave Net as you did before."),
         (false, false) => writeln!(
             text,
-            "Nothing was changed. '{program} takeover --yes' does this."
+            "Nothing was changed. Run '{program} takeover --yes' to apply this plan."
         ),
         (false, true) => writeln!(
             text,
-            "Nothing was changed. '{program} takeover --undo --yes' does this."
+            "Nothing was changed. Run '{program} takeover --undo --yes' to apply this plan."
         ),
     };
     let object = json!({

@@ -23,7 +23,7 @@ pub(crate) const PASSWORD: &str = "WEAVE_PASSWORD";
 /// Counts in its place if that is absent or empty.
 pub(crate) const PASSWORD_ALIAS: Variable = Variable {
     name: "WEFT_PASSWORD",
-    help: "as WEAVE_PASSWORD",
+    help: "same as WEAVE_PASSWORD",
 };
 /// Both, in the order in which they count. No process that stays may inherit them.
 pub(crate) const PASSWORDS: [&str; 2] = [PASSWORD, PASSWORD_ALIAS.name];
@@ -33,107 +33,116 @@ pub(crate) const USUAL_SETTINGS_FILE: &str = "/etc/weft/weft.toml";
 /// Where durable state is.
 pub(crate) const STATE_DIR: Variable = Variable {
     name: "WEFT_STATE_DIR",
-    help: "directory of durable state (/var/lib/weft)",
+    help: "directory for persistent state [default: /var/lib/weft]",
 };
 /// Where run files are.
 pub(crate) const RUN_DIR: Variable = Variable {
     name: "WEFT_RUN_DIR",
-    help: "directory of control socket, lock and log (/run/weft)",
+    help: "directory for the control socket, lock and log [default: /run/weft]",
 };
 /// Logs much.
 pub(crate) const DEBUG: Variable = Variable {
     name: "WEAVE_DEBUG",
-    help: "any value: as --log-level debug",
+    help: "if set, same as launch --log-level debug",
 };
 /// Holds the protocol version down, so that what peers of old get can be tried.
 pub(crate) const MAX_PROTOCOL_VERSION: Variable = Variable {
     name: "WEFT_MAX_PROTOCOL_VERSION",
-    help: "for trials: 1 or 2 speaks only older protocols, with a passphrase to no Weft (3)",
+    help: "for testing: highest protocol version; below 3, encrypted connections to Weft peers fail [default: 3]",
 };
 /// To rehearse, between Wefts, what they do with originals. Nothing a user has to choose.
 pub(crate) const SLEEVE_CIPHER: Variable = Variable {
     name: "WEFT_SLEEVE_CIPHER",
-    help: "for trials: secretbox seals as towards originals (auto)",
+    help: "for testing: secretbox makes sleeve use Weave Net's cipher with Weft peers too [default: auto]",
 };
 /// Queues of the interfaces our threads serve, for who knows better than the number of cores.
 pub(crate) const QUEUES: Variable = Variable {
     name: "WEFT_QUEUES",
-    help: "queues of the data plane (one a core, four at most)",
+    help: "number of data plane queues [default: one per core, at most 4]",
 };
 
 /// Whether the kernel forwards what it can (docs/internals/datapath.md).
 pub(crate) const FASTDP: Variable = Variable {
     name: "WEFT_FASTDP",
-    help: "off: all goes through the daemon, at the usual MTU (on)",
+    help: "off forwards all traffic in userspace, without changing the MTU [default: on]",
 };
 
 /// Whose WireGuard it is (docs/internals/datapath.md).
 pub(crate) const WIREGUARD: Variable = Variable {
     name: "WEFT_WIREGUARD",
-    help: "userspace: our engine, though the kernel has one (auto)",
+    help: "userspace uses Weft's own WireGuard even if the kernel has WireGuard [default: auto]",
 };
 
 /// Where `dns-args` and `dns-lookup` take the name server to be.
 pub(crate) const DNS_ADDRESS: Variable = Variable {
     name: "DNS_ADDRESS",
-    help: "dns-args, dns-lookup: the name server, instead of the daemon's",
+    help: "dns-args, dns-lookup: address of the DNS server [default: the daemon's]",
 };
 /// What `dns-args` takes the domain to be.
 pub(crate) const DNS_DOMAIN: Variable = Variable {
     name: "DNS_DOMAIN",
-    help: "dns-args: the domain, instead of the daemon's",
+    help: "dns-args: search domain [default: the daemon's]",
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
 const FOLLOWED: [(&str, &str); 16] = [
     (
         "DOCKER_CERT_PATH",
-        "certificates of the proxy with --tls (~/.docker)",
+        "directory of the Docker proxy's TLS certificates [default: ~/.docker]",
     ),
     (
         "DOCKER_CONFIG",
-        "of Docker Engine: where its certificates are (~/.docker)",
+        "read from Docker Engine's environment to find its certificates [default: ~/.docker]",
     ),
     (
         "DOCKER_TLS_VERIFY",
-        "launch refuses a tcp:// engine then: it speaks no TLS to it",
+        "if set, launch refuses a tcp:// Docker address, because Weft cannot connect to Docker over TLS",
     ),
-    ("HOME", "where .docker is"),
+    ("HOME", "home directory, used to find ~/.docker"),
     (
         "INVOCATION_ID",
-        "launch: it runs in a unit of systemd, and makes none of its own",
+        "set by systemd; launch then stays in the current unit instead of creating one",
     ),
     (
         "LISTEN_FDS",
-        "daemon: how many sockets the service manager has bound for it",
+        "set by systemd: number of sockets passed to the daemon (socket activation)",
     ),
-    ("LISTEN_PID", "daemon: the process that those are for"),
+    (
+        "LISTEN_PID",
+        "set by systemd: process that LISTEN_FDS is meant for",
+    ),
     (
         "NOTIFY_SOCKET",
-        "daemon: the service manager that is told when it is ready",
+        "set by systemd: socket on which the daemon reports readiness",
     ),
-    ("ORIG_DOCKER_HOST", "set by env, read by env --restore"),
+    (
+        "ORIG_DOCKER_HOST",
+        "previous DOCKER_HOST, saved by env for env --restore",
+    ),
     (
         "PATH",
-        "where nft and iptables are, before the usual places",
+        "searched for nft and iptables before the standard directories",
     ),
-    ("WEAVE_CONTAINER_NAME", "takeover: as --container"),
-    ("WEAVE_CIDR", "of a container: its addresses, or none"),
+    ("WEAVE_CONTAINER_NAME", "same as takeover --container"),
+    (
+        "WEAVE_CIDR",
+        "in a container started through the proxy: its addresses, or none [default: net:default]",
+    ),
     (
         "WEAVE_WAIT_SECS",
-        "of a container: how long it waits for its network (20)",
+        "in a container started through the proxy: seconds to wait for its interface [default: 20]",
     ),
     (
         "WEFT_NO_RESTART",
-        "set by launch --no-restart for its daemon",
+        "internal: set for the daemon by launch --no-restart",
     ),
     (
         "WEFT_SUCCESSOR",
-        "set by a daemon for the one that takes its place",
+        "internal: set for the new daemon during upgrade and reload",
     ),
     (
         "WG_TUN_NAME_FILE",
-        "wg: a file that gets the name of the interface",
+        "wg: file to which the interface name is written",
     ),
 ];
 

@@ -111,7 +111,7 @@ fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure
     let answer = client.exchange("DELETE", &path, None, None)?;
     // Its text is the original's, which takes that for a success.
     if answer.refusal.as_deref() == Some(UNKNOWN_PEER) {
-        let message = format!("no peer is known as {peer} that has addresses");
+        let message = format!("no peer named {peer} owns addresses");
         return Err(Failure::exit(1, message));
     }
     client.served(answer)

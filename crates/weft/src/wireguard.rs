@@ -31,7 +31,7 @@ pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
         if args.announce
             && let Err(error) = announce()
         {
-            tracing::warn!(%error, "still at the terminal");
+            tracing::warn!(%error, "cannot detach from the terminal");
         }
     };
     let served = wg::run(&args.interface, queues()?, ready);
@@ -40,7 +40,7 @@ pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
 
 /// Starts a process that serves the interface, and waits until it can be configured.
 fn start(interface: &str) -> Outcome {
-    let mut command = Command::new(std::env::current_exe().context("finding this program")?);
+    let mut command = Command::new(std::env::current_exe().context("locating the weft binary")?);
     command
         // By the name `weft-wg` the verb would be there twice.
         .arg0(CalledAs::Weft.name())

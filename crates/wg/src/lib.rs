@@ -121,7 +121,7 @@ fn wait(
             Err(error) => return Err(error.into()),
         }
         if !all[0].revents().is_empty() {
-            tracing::info!("told to end");
+            tracing::info!("stopping on signal");
             return Ok(());
         }
         if !all[2].revents().is_empty() {

@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Another process serves an interface of that name.
-    #[error("{0} is in use: an interface of that name is served already")]
+    #[error("{0} is in use: an interface with that name is already running")]
     InUse(PathBuf),
     /// The system refuses.
     #[error("{0}: {1}")]
@@ -157,7 +157,7 @@ fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc
             spawned.map(drop)
         });
         if let Err(error) = served {
-            tracing::warn!(%error, "a client of the configuration socket cannot be served");
+            tracing::warn!(%error, "cannot serve a client of the configuration socket");
             std::thread::sleep(PAUSE);
         }
     }

@@ -37,10 +37,10 @@ pub type Bucket<'f> = BTreeMap<&'f [u8], &'f [u8]>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BoltError {
     /// It begins otherwise.
-    #[error("it is no database of bbolt, or one of another kind of processor")]
+    #[error("it is not a bbolt database, or is from another CPU architecture")]
     Foreign,
     /// It has fewer pages than it says.
-    #[error("it is cut short")]
+    #[error("it is truncated")]
     Truncated,
     /// Something in it contradicts the rest.
     #[error("it is damaged: {0}")]
@@ -61,7 +61,7 @@ pub fn read<'f>(file: &'f [u8], name: &[u8]) -> Result<Bucket<'f>, BoltError> {
                 BoltError::Foreign if file.len() < first.page_bytes + HEAD_BYTES + 8 => {
                     BoltError::Truncated
                 }
-                BoltError::Foreign => BoltError::Damaged("a meta page is none"),
+                BoltError::Foreign => BoltError::Damaged("a meta page is invalid"),
                 BoltError::Truncated | BoltError::Damaged(_) | BoltError::NoBucket => error,
             },
         )?;
@@ -180,7 +180,7 @@ impl<'f> Tree<'f> {
                 .checked_mul(self.page_bytes)?;
             rest.get(..bytes).filter(|_| wide(rest, 0) == Some(id))
         };
-        page().ok_or(BoltError::Damaged("a page is not where it should be"))
+        page().ok_or(BoltError::Damaged("a page is at the wrong position"))
     }
 
     /// All elements of the leaves below a page.
@@ -193,7 +193,7 @@ impl<'f> Tree<'f> {
             self.steps += 1 + count;
             if self.steps > STEPS_MAX {
                 return Err(BoltError::Damaged(
-                    "its pages lead in a circle, or to far too many keys",
+                    "its pages form a cycle, or hold too many keys",
                 ));
             }
             for element in (0..count).map(|place| page.get(HEAD_BYTES + place * ELEMENT_BYTES..)) {

@@ -9,7 +9,7 @@ use crate::PeerName;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
     /// It ends in the middle.
-    #[error("the message ends too early")]
+    #[error("the message is truncated")]
     TooShort,
     /// Its kind is none of ours.
     #[error("the message is of unknown kind {0}")]
@@ -18,10 +18,10 @@ pub enum CompactError {
     #[error("the message holds a number that is too large")]
     TooLarge,
     /// A text is not UTF-8.
-    #[error("the message holds a text that is none")]
+    #[error("the message holds an invalid string")]
     NotText,
     /// Bytes are left over.
-    #[error("the message goes on after its end")]
+    #[error("the message has trailing data")]
     TooLong,
 }
 

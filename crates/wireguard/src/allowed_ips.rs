@@ -15,7 +15,7 @@ pub struct Prefix {
 
 /// A text is no prefix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no address with the length of a prefix")]
+#[error("{0:?} is not an address with a prefix length")]
 pub struct ParsePrefixError(String);
 
 impl Prefix {

@@ -43,12 +43,14 @@ pub enum Output {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Notice {
     /// Our clock.
-    #[error("this host's clock was set back by {0:.0?}; peers refuse handshakes of before")]
+    #[error(
+        "this host's clock was set back by {0:.0?}; peers reject handshakes with older timestamps"
+    )]
     ClockSetBack(Duration),
     /// Somebody else's, or a replay.
     #[error(
-        "peer {peer} begins a handshake that is {by:?} older than its last: its clock was set back, or somebody \
-         replays it"
+        "peer {peer} sent a handshake that is {by:.0?} older than its previous one: its clock \
+         was set back, or the handshake is a replay"
     )]
     OldHandshake {
         /// Whose.
@@ -57,9 +59,9 @@ pub enum Notice {
         by: Duration,
     },
     /// Nobody answered.
-    #[error("peer {0} does not answer; it is tried again when there is something to send")]
+    #[error("peer {0} is not responding; will retry when there is traffic to send")]
     GaveUp(PublicKey),
     /// It is not known where a peer is.
-    #[error("peer {0} has no endpoint, and has not called")]
+    #[error("peer {0} has no endpoint and has not initiated a handshake")]
     NoEndpoint(PublicKey),
 }

@@ -116,13 +116,13 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
     claim(&directory(&testbed))?;
     if !wish.remove && directory(&testbed).join(KEPT).exists() {
         return Err(format!(
-            "another demo was kept here; remove it, or run one beside it with --name WORD:\n    {}",
+            "a previous demo was kept; remove it, or run a second one with --name WORD:\n    {}",
             wish.removal()
         ));
     }
     remove(&testbed, None)?;
     if wish.remove {
-        say("Nothing of the demo is left.");
+        say("The demo has been removed.");
         return Ok(ExitCode::SUCCESS);
     }
     install(is_interrupted)?;
@@ -138,11 +138,11 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
         // At once, so that it does not talk on.
         let _ = player.kill();
         let _ = player.wait();
-        say("Interrupted. Removing what was made for this.");
+        say("Interrupted. Cleaning up.");
     }
     if is_interrupted() || !has_worked || !wish.keep {
         remove(&testbed, Some(player.id()))?;
-        say("All daemons are stopped and everything made for this has been removed.");
+        say("All daemons are stopped, and everything that the demo created has been removed.");
     }
     if has_worked {
         say(&format!("Everything worked, in {watch}."));
@@ -168,8 +168,8 @@ fn lock(testbed: &str) -> Outcome<UnixListener> {
     testbed::lock(testbed).map_err(|error| {
         if error.kind() == io::ErrorKind::AddrInUse {
             format!(
-                "another demo is running in the namespaces {testbed}-*; wait for its end, or run one \
-                 beside it with --name WORD"
+                "another demo is running in the namespaces {testbed}-*; wait for it to finish, \
+                 or run a second one with --name WORD"
             )
         } else {
             format!("the lock of {testbed}: {error}")
@@ -229,8 +229,8 @@ fn play(wish: &Wish) -> Outcome<ExitCode> {
 
 fn build_for_demo() -> Outcome<PathBuf> {
     say(
-        "Building weft without optimisation, which is quickest. So no time below says how fast Weft \
-         is; `cargo xtask bench throughput` measures that.",
+        "Building weft without optimisation, to save time. The timings below are therefore not \
+         representative; `cargo xtask bench throughput` measures performance.",
     );
     lab::cargo::build_weft("demo")
 }

@@ -54,10 +54,10 @@ pub enum AddressError {
     #[error("cancelled")]
     Cancelled,
     /// Somebody waits for an address of the same holder.
-    #[error("another request for the same container waits for an address")]
+    #[error("another request for the same container is waiting for an address")]
     Busy,
     /// The holder has the address with another prefix length.
-    #[error("cannot give it {wanted}: it has that address as {had}")]
+    #[error("cannot assign {wanted}: the address is already assigned as {had}")]
     OtherPrefix {
         /// What it has.
         had: Ipv4Cidr,
@@ -246,7 +246,7 @@ impl Allocator {
                 // It may never have been allocated.
                 Ok(()) | Err(AddressError::NotEnabled) => {}
                 Err(AddressError::Refused(refusal)) if !refusal.is_passing() => {}
-                Err(error) => tracing::warn!(ident, %cidr, %error, "address not given back"),
+                Err(error) => tracing::warn!(ident, %cidr, %error, "cannot release address"),
             }
         }
     }

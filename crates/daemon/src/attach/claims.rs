@@ -122,7 +122,7 @@ impl Present {
                 let label = known.unwrap_or_else(|| plug::label_of(&attachment));
                 // Also where an engine that is away would know it better: by its label a holder is seen to live.
                 if let Err(error) = plug::set_label(&attachment, &label) {
-                    tracing::warn!(%label, %error, "container interface not labelled");
+                    tracing::warn!(%label, %error, "cannot label container interface");
                 }
                 labelled.push((attachment, label));
             } else {
@@ -226,7 +226,7 @@ impl Present {
             match self.in_use().await {
                 Ok(in_use) => claims.handle_look(&in_use),
                 Err(error) => {
-                    tracing::warn!(%error, "containers not looked at");
+                    tracing::warn!(%error, "cannot inspect containers");
                     tokio::time::sleep(PAUSE).await;
                 }
             }

@@ -446,7 +446,7 @@ impl Shell {
                 Err(error) if error.is_death() => {}
                 Err(error) => {
                     let who = &occupant.label;
-                    tracing::warn!(%who, %error, "interface not made yet");
+                    tracing::warn!(%who, %error, "cannot create interface yet");
                 }
             }
             pause = ANNOUNCED_AGAIN;

@@ -76,7 +76,7 @@ impl Follow {
         // Those who were labelled only now are not in that look.
         there.iter().for_each(|ident| life.handle_attached(ident));
         if let Err(error) = self.prune(&life).await {
-            tracing::warn!(%error, "addresses of ended containers not given back");
+            tracing::warn!(%error, "cannot release the addresses of stopped containers");
         }
         let (tasks, docker) = (self.tasks.clone(), self.docker.clone());
         let mut kept = Vec::new();

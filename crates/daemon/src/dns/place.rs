@@ -87,7 +87,7 @@ impl Lookout {
         tasks.thread("dns place", move || {
             loop {
                 let news = watch.wait(LOOK_EVERY).unwrap_or_else(|error| {
-                    tracing::warn!(%error, "changes of addresses are not told");
+                    tracing::warn!(%error, "cannot monitor address changes");
                     std::thread::sleep(LOOK_EVERY);
                     netlink::News {
                         here: true,
@@ -133,7 +133,9 @@ impl Lookout {
             match Sockets::bind(*wanted) {
                 Ok(sockets) => self.listen(sockets),
                 Err(error) => {
-                    troubles.push(format!("names are not answered at {wanted}: {error:#}"));
+                    troubles.push(format!(
+                        "the DNS server cannot listen on {wanted}: {error:#}"
+                    ));
                 }
             }
         }
@@ -171,7 +173,7 @@ impl Lookout {
         let Sockets { datagrams, streams } = sockets;
         self.feed.tell_news(News::Listen(datagrams));
         if self.places.try_send(StreamPlace::Open(streams)).is_err() {
-            tracing::warn!("names are answered on UDP alone");
+            tracing::warn!("the DNS server listens on UDP only");
         }
         tracing::info!("Listening for DNS queries on {address}");
         self.open.push(Open {
@@ -258,7 +260,7 @@ impl Lookout {
             let path = self.options.resolv_conf.display();
             let cause = self.list_trouble.clone();
             let cause = cause.unwrap_or_else(|| format!("{path} lists no other name server"));
-            format!("containers cannot resolve outside names: {cause}")
+            format!("containers cannot resolve external names: {cause}")
         });
         change_shown(&self.shown, |shown| shown.no_upstream = no_upstream);
     }
@@ -275,9 +277,10 @@ impl Lookout {
             return;
         }
         for server in own {
-            tracing::info!(%server, "the list of other resolvers names this one");
+            tracing::info!(%server, "ignoring upstream resolver: it is Weft's own DNS server");
         }
-        tracing::info!(?servers, "upstream resolvers");
+        let shown: Vec<String> = servers.iter().map(ToString::to_string).collect();
+        tracing::info!(servers = shown.join(","), "upstream resolvers");
         self.servers.clone_from(&servers);
         self.feed.tell_news(News::Servers(servers));
     }

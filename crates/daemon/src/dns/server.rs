@@ -246,7 +246,7 @@ impl Server {
         let number = self.places_made;
         let source = epoll::EventData::new_u64(Source::Place(number).number());
         if let Err(error) = epoll::add(&self.poll, &socket, source, epoll::EventFlags::IN) {
-            return tracing::error!(%error, "names are not answered on UDP");
+            return tracing::error!(%error, "cannot serve DNS over UDP");
         }
         self.places.push(Place {
             number,
@@ -478,11 +478,11 @@ impl Place {
 
 fn notice(server: SocketAddr, condition: Condition) {
     match condition {
-        Condition::Answers => tracing::info!(%server, "upstream resolver answers again"),
-        Condition::Silent => tracing::info!(%server, "upstream resolver does not answer"),
+        Condition::Answers => tracing::info!(%server, "upstream resolver is responding again"),
+        Condition::Silent => tracing::info!(%server, "upstream resolver is not responding"),
         Condition::LeadsBack => tracing::warn!(
             %server,
-            "upstream resolver asks this one for what it is asked, and is not used"
+            "upstream resolver forwards queries back to Weft and is not used"
         ),
     }
 }

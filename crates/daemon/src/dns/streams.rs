@@ -89,7 +89,7 @@ impl Streams {
                 Some(place) = places.recv() => match place {
                     StreamPlace::Open(place) => match TcpListener::from_std(place) {
                         Ok(place) => listeners.push(place),
-                        Err(error) => tracing::error!(%error, "names are not answered on TCP"),
+                        Err(error) => tracing::error!(%error, "cannot serve DNS over TCP"),
                     },
                     StreamPlace::Close(address) => listeners
                         .retain(|place| place.local_addr().is_ok_and(|place| place != address)),

@@ -91,9 +91,9 @@ impl Offer {
         });
         let wanted = wanted.to_string().into_bytes();
         match self.docker.create_network(wanted).await {
-            Ok(()) => tracing::info!("Docker has the network {NETWORK:?} now"),
+            Ok(()) => tracing::info!("created the Docker network {NETWORK:?}"),
             Err(error) => {
-                tracing::warn!(%error, "Docker does not get the network {NETWORK:?}");
+                tracing::warn!(%error, "cannot create the Docker network {NETWORK:?}");
             }
         }
     }

@@ -78,7 +78,7 @@ impl Successor {
         match heard {
             Ok(_) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(anyhow!(
-                "the new daemon did not get ready in {} s",
+                "the new daemon was not ready within {} s",
                 patience.as_secs()
             )),
             Err(_) => Err(self.failure().await),
@@ -90,7 +90,10 @@ impl Successor {
         let words = task::aside(move || last_words?.recv_timeout(LAST_WORDS_MAX).ok()).await;
         match words.filter(|words| !words.is_empty()) {
             Some(words) => anyhow!(words),
-            None => anyhow!("the new daemon ended without a word ({})", self.end()),
+            None => anyhow!(
+                "the new daemon exited without an error message ({})",
+                self.end()
+            ),
         }
     }
 

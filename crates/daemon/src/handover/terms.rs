@@ -19,7 +19,7 @@ const FORMAT_WITH_ENGINE_TLS: u32 = 2;
 const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_WITH_ENGINE_TLS];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// What is said of a parcel that is not what its format says.
-pub(crate) const UNREADABLE: &str = "what the daemon that runs has handed over cannot be read";
+pub(crate) const UNREADABLE: &str = "cannot read the state that the running daemon handed over";
 
 /// Of one configuration. Never printed: the passphrase could be guessed by it.
 pub(crate) struct Terms {
@@ -113,7 +113,7 @@ impl Terms {
         let (format, release): (u32, String) = contents.record.take().context(UNREADABLE)?;
         ensure!(
             FORMATS_READ.contains(&format),
-            "weft {RELEASE} cannot go on from weft {release} (format {format}): go release by release, or restart"
+            "weft {RELEASE} cannot take over from weft {release} (format {format}): upgrade one release at a time, or restart"
         );
         let (theirs, opening) = read(contents).context(UNREADABLE)?;
         let differs = |(flag, ours): &&(String, String)| {
@@ -132,7 +132,7 @@ impl Terms {
         );
         ensure!(
             changed.is_empty(),
-            "only a restart changes {}",
+            "a restart is required to change {}",
             changed.join(", ")
         );
         Ok(opening)

@@ -78,7 +78,7 @@ fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [News; 2]
         None => links.wait(at_most).map(|news| [news, News::default()]),
     };
     told.unwrap_or_else(|error| {
-        tracing::warn!(%error, "changes of this host are not told");
+        tracing::warn!(%error, "cannot monitor the host's network configuration");
         std::thread::sleep(at_most);
         [News::default(), News::default()]
     })

@@ -31,7 +31,7 @@ impl Commands {
             .await
             .is_err()
         {
-            tracing::info!("requests that still wait are left to their clients to repeat");
+            tracing::info!("dropping pending requests; their clients must retry");
         }
         paused
     }

@@ -51,7 +51,7 @@ impl Caller {
     /// Asks the kernel. Blocks for a moment.
     pub(super) fn of(connection: &Connection, group: Option<&ControlGroup>) -> Self {
         let user = socket_owner::owner_of(connection).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the kernel does not say who controls us: nobody does by TCP");
+            tracing::warn!(%error, "cannot identify local TCP clients, so control requests over TCP are refused");
             None
         });
         match user {
@@ -71,7 +71,7 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
     if is_open(&request) {
         return counted(next.run(request).await).await;
     }
-    let error = "permission denied: only root of this host may do this";
+    let error = "permission denied: only root on this host may do this";
     let hint = "run it as root, or launch with --control-group";
     if request.uri().path().starts_with("/v1/") {
         let refusal = api::v1::Failure {
@@ -98,7 +98,8 @@ async fn counted(answer: Response) -> Response {
     match UNREAD.try_acquire_many(kib) {
         Ok(room) => Response::from_parts(head, Body::from(unsent(bytes, room))),
         Err(_) => {
-            let words = "others have not read what they asked for: try again later\n";
+            let words =
+                "too many responses are waiting to be read by other clients: try again later\n";
             (StatusCode::SERVICE_UNAVAILABLE, words).into_response()
         }
     }

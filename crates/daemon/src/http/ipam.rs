@@ -404,7 +404,7 @@ mod tests {
                 Refusal::TooManyWaiting { limit: 9 }.into(),
                 503,
                 Some("too-many-waiting"),
-                "9 requests for addresses wait already\n",
+                "9 address requests are already waiting\n",
             ),
             (
                 Refusal::Disabled.into(),

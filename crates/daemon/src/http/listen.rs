@@ -84,7 +84,7 @@ pub async fn bind(address: &str, group: Option<&ControlGroup>) -> io::Result<Lis
     match TcpListener::bind(candidates.as_slice()).await {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && inherited::is_borrowed() => {
             Err(io::Error::other(
-                "the port is in use; if by this daemon, only a restart changes its address",
+                "the port is in use; if this daemon uses it, a restart is required to change the address",
             ))
         }
         bound => bound.map(Listener::Tcp),
@@ -100,7 +100,7 @@ fn bind_unix(path: &Path, group: Option<&ControlGroup>) -> io::Result<Listener> 
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,
-            "another daemon listens there",
+            "another daemon is listening there",
         ));
     }
     match std::fs::remove_file(path) {

@@ -38,7 +38,10 @@ fn objection(
     let is_allowed = (is_scrape || is_served(host, loopback))
         && all(header::ORIGIN).all(|origin| origin.is_ok_and(is_own))
         && all(SEC_FETCH_SITE).all(|site| site.is_ok_and(is_near));
-    (!is_allowed).then_some((StatusCode::FORBIDDEN, "request of another host or origin"))
+    (!is_allowed).then_some((
+        StatusCode::FORBIDDEN,
+        "request for another host or from another origin",
+    ))
 }
 
 const SEC_FETCH_SITE: header::HeaderName = header::HeaderName::from_static("sec-fetch-site");

@@ -32,16 +32,16 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PingError {
     /// Neither a peer nor an address.
-    #[error("no peer is known as {0}")]
+    #[error("unknown peer {0}")]
     Unknown(String),
     /// The word, and those it may mean.
-    #[error("{0} may be any of {1}")]
+    #[error("{0} is ambiguous: it matches {1}")]
     Ambiguous(String, String),
     /// Nobody can be asked for it.
-    #[error("no peer is known at {0}, and containers are asked by their IPv4 address only")]
+    #[error("no known peer has the address {0}, and containers can be pinged only by IPv4 address")]
     NotIpv4(IpAddr),
     /// The kernel refuses.
-    #[error("asking on the bridge: {0}")]
+    #[error("sending ARP probes on the bridge: {0}")]
     Bridge(#[from] io::Error),
     /// The node is gone.
     #[error(transparent)]
@@ -95,10 +95,10 @@ impl Means<'_> {
         ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
         ping.error = (!ping.answered).then(|| match (reason, ways.label(hop)) {
             (Some(reason), hop) if !is_tested => format!(
-                "no answer from {hop} to UDP datagrams ({reason}): is it running, and is its port open?"
+                "no response from {hop} over UDP ({reason}): check that it is running and that its UDP ports (6783-6785 by default) are open"
             ),
-            (Some(reason), hop) => format!("the tunnel to {hop} does not work both ways ({reason})"),
-            (None, hop) => format!("no way to {hop}: no working connections lead there"),
+            (Some(reason), hop) => format!("the tunnel to {hop} does not work in both directions ({reason})"),
+            (None, hop) => format!("no route to {hop}: no working connection leads to it"),
         });
         Ok(ping)
     }
@@ -206,9 +206,9 @@ fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
 fn silence(address: Ipv4Addr, mesh: &MeshStatus) -> Ping {
     let mut targets = mesh.targets.iter();
     let why = if targets.any(|target| target.address.ip() == address) {
-        "there is no link to a peer there, and 'status connections' says why"
+        "the peer at that address is not connected; 'status connections' shows why"
     } else {
-        "no peer is known there, and no container in reach has it"
+        "no known peer or reachable container has that address"
     };
     let seconds = survey::TIME_MAX.as_secs();
     Ping {

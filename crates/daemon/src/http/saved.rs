@@ -43,7 +43,7 @@ pub(super) async fn require(
     match (is_guarded || path == HIDE).then(|| store.ensure_saved()) {
         Some(Err(error)) if !response.status().is_client_error() => refusal(
             path,
-            format!("the change is made, but a restart would lose it: {error}"),
+            format!("the change was applied, but a restart would lose it: {error}"),
         ),
         Some(_) | None => response,
     }

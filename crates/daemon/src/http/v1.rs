@@ -63,7 +63,7 @@ impl Refusal {
 
     /// There is no name service.
     pub(crate) fn no_names() -> Self {
-        Self::new(StatusCode::NOT_FOUND, "names are disabled (--no-dns)")
+        Self::new(StatusCode::NOT_FOUND, "DNS is disabled (--no-dns)")
     }
 
     /// The daemon goes away.
@@ -115,8 +115,7 @@ impl From<AddressError> for Refusal {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
             }
             AddressError::Refused(_) | AddressError::Busy => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
-                    .hint("use --wait to wait until it can be done")
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, text).hint("use --wait to keep waiting")
             }
             AddressError::Cancelled | AddressError::Stopped(_) => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
@@ -155,9 +154,9 @@ impl From<PingError> for Refusal {
         let refusal = |status| Self::new(status, error.to_string());
         match error {
             PingError::Unknown(_) => refusal(StatusCode::BAD_REQUEST).hint(
-                "'weft status peers' lists the peers; a container is asked by its address, as in 10.32.0.5",
+                "'weft status peers' lists the peers; to ping a container, give its address, such as 10.32.0.5",
             ),
-            PingError::Ambiguous(..) => refusal(StatusCode::BAD_REQUEST).hint("give its name"),
+            PingError::Ambiguous(..) => refusal(StatusCode::BAD_REQUEST).hint("use the peer name"),
             PingError::NotIpv4(_) => refusal(StatusCode::BAD_REQUEST),
             PingError::Bridge(_) => refusal(StatusCode::INTERNAL_SERVER_ERROR),
             PingError::Stopped(_) => refusal(StatusCode::SERVICE_UNAVAILABLE),
@@ -179,7 +178,7 @@ impl From<DockerError> for Refusal {
             | DockerError::NoSuchNetwork(_)
             | DockerError::NoSuchImage(_) => refusal(StatusCode::BAD_REQUEST),
             DockerError::Unreachable { .. } => refusal(StatusCode::BAD_GATEWAY)
-                .hint("is Docker running? use --netns or --pid for what is not a Docker container"),
+                .hint("is Docker running? for anything other than a Docker container, use --netns or --pid"),
             DockerError::Address(_) | DockerError::Refused(_) | DockerError::TooOld(_) => {
                 refusal(StatusCode::BAD_GATEWAY)
             }

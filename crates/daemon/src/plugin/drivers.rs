@@ -228,7 +228,7 @@ impl Plugin {
 
     fn default_subnet(&self) -> Result<Ipv4Cidr, Complaint> {
         let off =
-            "IP address allocation is off (--ipalloc-range=): give the network an address driver";
+            "IP address allocation is off (--ipalloc-range=): give the network another IPAM driver";
         self.offer.default.ok_or_else(|| Complaint::refused(off))
     }
 

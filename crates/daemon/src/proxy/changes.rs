@@ -194,7 +194,7 @@ impl Changes {
             rewrite::inspect(body, &address, version)
         };
         changed.unwrap_or_else(|error| {
-            tracing::warn!(id, %error, "description of a container not understood");
+            tracing::warn!(id, %error, "cannot parse container description");
             None
         })
     }

@@ -241,7 +241,7 @@ impl Answer<'_> {
                 .head(|bytes| framing::response(bytes, method))
                 .await;
             let Some((response, head)) = head? else {
-                let words = "Could not make request to target: the engine ended the connection";
+                let words = "Could not make request to target: Docker Engine closed the connection";
                 self.refuse(&Refusal::failed(words), asked.version).await?;
                 return Ok((Body::Length(0), Next::End));
             };

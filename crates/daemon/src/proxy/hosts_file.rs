@@ -19,7 +19,7 @@ const BYTES_MAX: u64 = 1 << 20;
 pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) {
     let name = container.name.clone();
     if let Err(error) = task::aside(move || replace(&container, &addresses)).await {
-        tracing::warn!(name, %error, "/etc/hosts of a container not written");
+        tracing::warn!(name, %error, "cannot write the container's /etc/hosts");
     }
 }
 
@@ -28,7 +28,9 @@ fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     // An engine on another machine names files of that one.
     if !path.is_absolute() || !directory.ends_with(&container.id) {
-        return Err(io::Error::other("it is not where engines keep it"));
+        return Err(io::Error::other(
+            "it is not in a container directory of Docker Engine",
+        ));
     }
     // The container sees this very file, and may write what it likes into it.
     let mut file = OpenOptions::new()
@@ -37,7 +39,7 @@ fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
         .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed())
         .open(path)?;
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is no file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     let mut written = Vec::new();
     (&file).take(BYTES_MAX).read_to_end(&mut written)?;

@@ -39,7 +39,7 @@ const PROCESSES_MAX: usize = 4;
 /// How many containers that ended are remembered.
 const JOINED_KEPT: usize = 512;
 /// Of a container that ended before it had its network, or gave up waiting.
-const ENDED: &str = "the container ended before it had joined the network: its log may say why";
+const ENDED: &str = "the container exited before it joined the network: see the container's log";
 
 /// How far a container is.
 #[derive(Clone, Default)]
@@ -187,7 +187,7 @@ impl Joins {
                     let job = self.jobs().remove(&id, pid);
                     drop(job);
                     if let Err(error) = self.shell.docker.kill(&id).await {
-                        tracing::warn!(id, %error, "container that could not join not ended");
+                        tracing::warn!(id, %error, "cannot stop a container that failed to join the network");
                     }
                     return Err(Refusal::failed(words));
                 }
@@ -356,7 +356,7 @@ async fn is_left_without_interface(
         }
         tokio::time::sleep(LOOK_PERIOD.min(left.max(LOOK_PERIOD_MIN))).await;
     }
-    format!("no interface after {limit:.1?}: the log of weft may say why")
+    format!("no interface after {limit:.1?}: see 'weft log'")
 }
 
 /// Whether a process sees no interface of ours; `None` if it has ended.

@@ -111,10 +111,10 @@ fn variable(pid: u32, name: &str) -> Option<String> {
 fn of_process(pid: u32) -> anyhow::Result<Engine> {
     let id = Pid::from_raw(pid.cast_signed()).context("the process has no ID")?;
     // Opened first, so that the caller notices if the process ends while it is read.
-    let process = Some(pidfd_open(id, PidfdFlags::empty()).context("the engine has ended")?);
+    let process = Some(pidfd_open(id, PidfdFlags::empty()).context("Docker Engine has exited")?);
     let words = strings(pid, "cmdline")?;
     if words.is_empty() {
-        bail!("the engine is ending");
+        bail!("Docker Engine is shutting down");
     }
     // The engine may see other files than we do.
     let our_path = |path: &Path| match path.strip_prefix("/") {
@@ -147,7 +147,8 @@ fn of_process(pid: u32) -> anyhow::Result<Engine> {
         our_path(&path.map_or_else(|| directory.join(usual), PathBuf::from))
     });
     let verifies = tls.as_ref().is_some_and(|tls| tls.authority.is_some());
-    if !verifies && changed_at > started_at(pid).context("the engine has ended")? + START_TIME_ERROR
+    if !verifies
+        && changed_at > started_at(pid).context("Docker Engine has exited")? + START_TIME_ERROR
     {
         bail!(
             "{} has changed since Docker started, and Docker may still verify clients",

@@ -59,7 +59,10 @@ fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let found = found.map_err(failed)?;
     if found.is_empty() {
-        return Err(anyhow!("{}: there is no certificate in it", path.display()));
+        return Err(anyhow!(
+            "{}: the file contains no certificate",
+            path.display()
+        ));
     }
     Ok(found)
 }

@@ -95,7 +95,7 @@ pub(super) async fn initial_peers(
         bail!("{}", fatal.join("\n"));
     }
     for error in errors {
-        tracing::warn!(%error, "peer without an address, trying again");
+        tracing::warn!(%error, "cannot resolve peer, will retry");
         peers.extend(error.later());
     }
     Ok(peers)

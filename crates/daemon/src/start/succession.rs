@@ -62,7 +62,8 @@ pub(super) async fn begin(
         ..
     } = &*config;
     let channel = UnixStream::from(std::io::stdout().as_fd().try_clone_to_owned()?);
-    let mut first = Arrived::receive(&channel).context("hearing the daemon that runs")?;
+    let mut first =
+        Arrived::receive(&channel).context("receiving state from the running daemon")?;
     let mut first = first.contents();
     let Opening {
         name,
@@ -135,7 +136,7 @@ impl Succession {
         let texts = super::peers::updated(&self.former_peers, mesh, store)?;
         let (mut peers, errors) = resolve::resolve_all(&texts).await;
         for error in errors {
-            tracing::warn!(%error, "peer without an address, trying again");
+            tracing::warn!(%error, "cannot resolve peer, will retry");
             peers.extend(error.later());
         }
         Ok((peers, self.client))
@@ -163,7 +164,7 @@ fn ask(channel: &UnixStream) -> anyhow::Result<Arrived> {
     let next = Parcel::default()
         .send(channel)
         .and_then(|()| Arrived::receive(channel));
-    next.context("hearing the daemon that runs")
+    next.context("receiving state from the running daemon")
 }
 
 fn resume(
@@ -188,7 +189,7 @@ fn resume(
         }
     }
     for link in wanted {
-        let error = "it ended during a handover".to_owned();
+        let error = "it exited during a handover".to_owned();
         node.handle_input(node::Input::LinkClosed { link, error }, now);
     }
     Some((
@@ -224,7 +225,7 @@ fn take_place(
     linux::proc::set_output(&nowhere, &log.context(UNREADABLE)?).context("taking over the log")?;
     went_on.context(UNREADABLE)??;
     let plane = successor.take_place(table)?;
-    tracing::info!("went on in the place of the daemon that ran");
+    tracing::info!("took over from the previous daemon");
     Ok((plane, client))
 }
 

@@ -40,7 +40,7 @@ impl Ipam {
         self.cancel_all();
         if self.event.namesake.is_some() {
             // What is ours by name may be in use at the other machine.
-            info!("leaving without handing over: another machine uses our name");
+            info!("leaving without handing over addresses: another machine has our peer name");
             return Answer::Done;
         }
         let Some(heir) = self.heir() else {
@@ -53,7 +53,7 @@ impl Ipam {
         self.space.clear();
         let given = self.ring.leave_to(heir, &self.disputes.blocked());
         for range in self.ring.owned_ranges(self.config.name) {
-            warn!(%range, "not handed over, as it may be another's: run rmpeer on a peer that stays");
+            warn!(%range, "range not handed over, because another peer may own it: run rmpeer on a remaining peer");
             self.space.own(range);
         }
         if given.is_empty() {

@@ -73,7 +73,7 @@ impl Ipam {
             if !self.askers.has_room(&donation, range) {
                 self.askers.wait(to, range, now);
             } else if let Some(block) = self.space.donate(wanted) {
-                info!(%to, %block, "giving space");
+                info!(%to, %block, "donating addresses");
                 owned_before.get_or_insert_with(|| owned_by(&self.ring, to));
                 self.ring.grant(block, to);
                 self.disputes.lose(block);
@@ -158,7 +158,7 @@ impl Ipam {
             let peer = self.label(peer);
             warn!(
                 peer,
-                owned, "half of all addresses went to one peer within a minute"
+                owned, "one peer received half of all addresses within a minute"
             );
         }
     }

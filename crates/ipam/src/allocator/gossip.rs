@@ -278,7 +278,7 @@ impl Ipam {
         let is_rival = !rivalled.is_empty();
         if self.disputes.tell(teller, [contests, rivalled].concat()) {
             let count = self.disputes.contested().len();
-            warn!(%teller, count, "contested ranges changed");
+            warn!(%teller, count, "the set of conflicting ranges changed");
             self.after_blocking_changed();
             if is_rival {
                 debug!(%teller, "who took over the same is awaited too");
@@ -364,7 +364,7 @@ impl Ipam {
                 .filter(|former| is_old || is_there(former))
                 .filter(|former| self.may_object((*former, is_old), teller, gain.range, now));
             if let Some(former) = former {
-                warn!(range = %gain.range, %former, %teller, "range held until its owner agrees");
+                warn!(range = %gain.range, %former, %teller, "range is not used until its previous owner confirms the transfer");
                 self.disputes.fence.push((gain.range, former));
                 is_fence_new = true;
             }

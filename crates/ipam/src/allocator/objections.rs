@@ -163,7 +163,7 @@ impl Ipam {
             return;
         }
         for range in merge_ranges(ranges) {
-            warn!(%range, %former, "giving a range back that its owner did not give");
+            warn!(%range, %former, "returning a range that its owner did not donate");
             self.space.disown(range);
             self.ring.grant(range, former);
             self.disputes.lose(range);

@@ -52,7 +52,7 @@ impl Ipam {
         for (address, user) in std::mem::take(&mut self.occupants) {
             if self.space.is_usable(address) {
                 let block = Range::single(address);
-                info!(to = %user, %block, "giving an address to who uses it");
+                info!(to = %user, %block, "donating an address to the peer that uses it");
                 self.space.disown(block);
                 self.ring.grant(block, user);
                 self.disputes.lose(block);

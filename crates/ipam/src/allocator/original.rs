@@ -22,22 +22,22 @@ pub enum ExportError {
     #[error(transparent)]
     Damaged(#[from] RestoreError),
     /// It would vote anew.
-    #[error("the peers are still agreeing on how to divide the addresses")]
+    #[error("the peers have not yet agreed on how to divide the address range")]
     Election,
     /// It would take the ring for the whole truth.
-    #[error("this peer lost its state once, and has not heard from all others since")]
+    #[error("this peer lost its state and has not heard from all other peers since")]
     Blank,
     /// It would use them at once.
-    #[error("this peer was given addresses that it may not use yet")]
+    #[error("this peer has received addresses whose transfer is not confirmed yet")]
     Fenced,
     /// It would take them for free.
-    #[error("{0} is in a range of this peer, and in use at peer {1}")]
+    #[error("{0} is in a range of this peer, but in use on peer {1}")]
     Occupied(Ipv4Addr, PeerName),
     /// It would forget them.
-    #[error("{0} is in use here, and in a range of another peer")]
+    #[error("{0} is in use on this host, but in a range of another peer")]
     Displaced(Ipv4Cidr),
     /// It would end the links of those who tell it otherwise.
-    #[error("part of the ring is not known to its owner {0} yet")]
+    #[error("peer {0} has not yet learned of a range that it owns")]
     Unheard(PeerName),
 }
 
@@ -59,7 +59,7 @@ pub fn import(
         )
     });
     let universe = range.and_then(|range| Subnet::new(range).ok());
-    let universe = universe.ok_or_else(|| damaged("ring", "its range is no subnet"))?;
+    let universe = universe.ok_or_else(|| damaged("ring", "its range is not a subnet"))?;
     let mut store = Store::default();
     store.put_ring(us, universe, &ring.entries, &ring.seeds);
     for (ident, held) in holders {

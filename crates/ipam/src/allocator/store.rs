@@ -473,7 +473,7 @@ fn read(rows: &BTreeMap<String, Vec<u8>>, header: &HeaderRow) -> Result<Saved, R
     }
     if saved.entries.len() != header.entries {
         let (found, told) = (saved.entries.len(), header.entries);
-        let reason = format!("the ring has {found} rows, not the {told} it tells of");
+        let reason = format!("the ring has {found} rows instead of {told}");
         return Err(damaged(HEADER, reason));
     }
     saved.entries.sort_unstable_by_key(|entry| entry.token);

@@ -35,7 +35,9 @@ impl Ipam {
         if self.mesh.known.contains(&teller) && self.disputes.refuse(teller, error) {
             let peer = teller;
             let teller = self.label(teller);
-            self.warn(format_args!("ring of {teller} refused: {text}"));
+            self.warn(format_args!(
+                "rejected the address ring of {teller}: {text}"
+            ));
             // It has no part in ours, so nobody awaits its word.
             self.disputes.removed(peer);
             self.after_blocking_changed();

@@ -52,7 +52,7 @@ impl Ipam {
                 any = true;
                 let owner = owner.map(|owner| self.mention(owner).to_string());
                 let owner = owner.unwrap_or_default();
-                warn!(ident, %cidr, owner, "address was taken over while we were away");
+                warn!(ident, %cidr, owner, "address was taken over by another peer while this peer was unreachable");
                 let is_container = self.holdings.is_container(&ident);
                 self.holdings.remove(&ident, cidr.address());
                 self.space.free(address);
@@ -144,7 +144,7 @@ impl Ipam {
         for lost in ours.cloned().collect::<Vec<Lost>>() {
             if self.space.mark(lost.cidr.address().to_bits()) {
                 let (ident, cidr) = (&lost.ident, lost.cidr);
-                info!(ident, %cidr, "address in use is ours");
+                info!(ident, %cidr, "address in use now belongs to this peer");
                 self.record(ident, cidr, lost.is_container);
             }
         }
@@ -159,7 +159,7 @@ impl Ipam {
         let text = refusal.to_string();
         if let Some(lost) = self.displaced.clash(claim.cidr.address(), &text, now) {
             let (ident, cidr) = (&lost.ident, lost.cidr);
-            error!(ident, %cidr, text, "address clashes: it is in use at its owner too");
+            error!(ident, %cidr, text, "address conflict: the peer that owns the address also uses it");
         }
     }
 }

@@ -101,7 +101,7 @@ fn about_takeovers() -> Vec<Said> {
         (
             Refusal::UnknownPeer { typed: typed() },
             "unknown-peer",
-            "no peer is known as a",
+            "unknown peer a",
         ),
         (
             Refusal::AmbiguousPeer {
@@ -113,17 +113,17 @@ fn about_takeovers() -> Vec<Said> {
                 }],
             },
             "ambiguous-peer",
-            "several peers are called a: 00:00:00:00:00:01 (4 addresses, out of reach)",
+            "several peers are called a: 00:00:00:00:00:01 (4 addresses, unreachable)",
         ),
         (
             Refusal::PeerInReach(peer(1, "host1")),
             "peer-in-reach",
-            "peer 00:00:00:00:00:01 (host1) is in reach, and may be using its addresses",
+            "peer 00:00:00:00:00:01 (host1) is reachable and may be using its addresses",
         ),
         (
             Refusal::IsUs(peer(1, "host1")),
             "is-us",
-            "peer 00:00:00:00:00:01 (host1) is this one",
+            "peer 00:00:00:00:00:01 (host1) is this host",
         ),
     ]
 }
@@ -136,8 +136,8 @@ fn other_range() -> Said {
             ours: Range::new(256, 512),
         },
         "other-range",
-        "IP allocation ranges differ: that of 00:00:00:00:00:01 (host1) is 0.0.0.0/24, \
-             ours 0.0.1.0/24",
+        "IP allocation ranges differ: 00:00:00:00:00:01 (host1) has 0.0.0.0/24, this peer \
+             has 0.0.1.0/24",
     )
 }
 
@@ -159,7 +159,7 @@ fn passing() -> Vec<Said> {
         (
             Refusal::NotManaged { subnet },
             "not-managed",
-            "no address of 10.32.4.0/24 is managed",
+            "no address of 10.32.4.0/24 is in the allocation range",
         ),
         (
             Dispute::Unconfirmed {
@@ -168,7 +168,7 @@ fn passing() -> Vec<Said> {
             }
             .into(),
             "disputed",
-            "range contested: 0.0.0.0-0.0.0.3 was given to us, but 00:00:00:00:00:01 has not agreed yet",
+            "range contested: 0.0.0.0-0.0.0.3 was transferred to this peer, but 00:00:00:00:00:01 has not confirmed it yet",
         ),
         (
             Refusal::PeersSilent {
@@ -200,7 +200,7 @@ fn passing() -> Vec<Said> {
         (
             Refusal::TooManyWaiting { limit: 9 },
             "too-many-waiting",
-            "9 requests for addresses wait already",
+            "9 address requests are already waiting",
         ),
     ]
 }

@@ -122,7 +122,7 @@ fn what_is_taken_over_among_many_is_usable_without_waiting_for_any_timer() {
 fn who_is_in_reach_is_taken_over_only_by_force() {
     let mut c = Cluster::seeded(3, "10.32.0.0/24");
     c.allocate(1, "a");
-    let text = "peer 02:00:00:00:00:01 (host1) is in reach, and may be using its addresses";
+    let text = "peer 02:00:00:00:00:01 (host1) is reachable and may be using its addresses";
     assert_eq!(refused(&c.get(2, take_over("host1"))), text);
     assert_eq!(c.shares(2), [(1, 128), (2, 64), (3, 64)].into());
     let forced = |peer: &str| {
@@ -131,7 +131,7 @@ fn who_is_in_reach_is_taken_over_only_by_force() {
         Request::TakeOver(TakeOver { peer, is_forced })
     };
     assert_eq!(c.get(2, forced("host1")), Ok(Answer::TakenOver(128)));
-    let ourselves = "peer 02:00:00:00:00:02 (host2) is this one";
+    let ourselves = "peer 02:00:00:00:00:02 (host2) is this host";
     assert_eq!(refused(&c.get(2, forced("host2"))), ourselves);
 }
 
@@ -145,13 +145,12 @@ fn who_is_meant_by_a_nickname_of_several_is_asked() {
     let mut c = Cluster::with(3, named);
     c.gossip();
     c.crash(1);
-    let text = "several peers are called twin: \
-                02:00:00:00:00:01 (128 addresses, out of reach), \
-                02:00:00:00:00:02 (64 addresses, in reach)";
+    let text = "several peers are called twin: 02:00:00:00:00:01 (128 addresses, unreachable), \
+                02:00:00:00:00:02 (64 addresses, reachable)";
     assert_eq!(refused(&c.get(3, take_over("twin"))), text);
     let name = "02:00:00:00:00:01";
     assert_eq!(c.get(3, take_over(name)), Ok(Answer::TakenOver(128)));
-    assert_eq!(refused(&c.get(3, take_over("d"))), "no peer is known as d");
+    assert_eq!(refused(&c.get(3, take_over("d"))), "unknown peer d");
 }
 
 #[test]
@@ -561,7 +560,7 @@ fn a_range_others_say_is_theirs_is_held_until_they_say_otherwise() {
     let ticket = c.ask(2, allocate_soon("c", None));
     c.pass_secs(5);
     let reason = unavailable(c.answer(2, ticket));
-    let start = "range contested: 10.32.0.128-10.32.0.191 is ours, but belongs to";
+    let start = "range contested: 10.32.0.128-10.32.0.191 belongs to this peer, but ";
     assert!(reason.starts_with(start), "{reason}");
     // The conflict goes, and with it the block.
     let sane = ring_of(&[(0, 1, 0), (128, 2, 0), (192, 3, 0)], 3);

@@ -43,8 +43,8 @@ fn who_is_not_served_for_it_is_told_both_ranges() {
     c.allocate(1, "a");
     let waiting = c.ask(2, allocate_soon("b", None));
     c.pass_secs(5);
-    let text = "IP allocation ranges differ: that of 02:00:00:00:00:01 (host1) is 10.32.0.0/24, \
-                ours 10.33.0.0/24";
+    let text = "IP allocation ranges differ: 02:00:00:00:00:01 (host1) has 10.32.0.0/24, this \
+                peer has 10.33.0.0/24";
     assert_eq!(unavailable(c.answer(2, waiting)), text);
     assert_eq!(refused(&c, 2), [SAID_BY_2]);
 }

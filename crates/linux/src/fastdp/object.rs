@@ -13,10 +13,12 @@ use crate::netlink::LinkError;
 #[derive(Debug, thiserror::Error)]
 pub enum FastdpError {
     /// Another program has the UDP port.
-    #[error("UDP port {0} is in use; end what has it, then stop and launch again")]
+    #[error(
+        "UDP port {0} is in use; stop the process that uses it, then stop and launch Weft again"
+    )]
     PortTaken(u16),
     /// A daemon runs whose programs ours cannot take the place of.
-    #[error("the eBPF programs that run are not like ours")]
+    #[error("the loaded eBPF programs are from a different build")]
     Unlike,
     /// The kernel has no VXLAN.
     #[error(transparent)]
@@ -36,10 +38,10 @@ pub enum FastdpError {
         source: Box<ProgramError>,
     },
     /// The system has no more threads or descriptors for us.
-    #[error("keeping shortcuts past the bridge: {0}")]
+    #[error("updating the bridge bypass: {0}")]
     Shortcuts(#[from] std::io::Error),
     /// A table is full or gone.
-    #[error("table {name} of the eBPF programs: {source}")]
+    #[error("BPF map {name}: {source}")]
     Table {
         /// Which.
         name: &'static str,

@@ -14,13 +14,13 @@ use crate::{ipsec, nft, wireguard};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Needed {
     /// Rules may be about them.
-    #[error("they pass the firewall's {0}")]
+    #[error("the firewall's {0} must see bridged traffic")]
     Firewall(String),
     /// Something is set that we did not set.
-    #[error("{0} is captured from, or has settings or filters of others")]
+    #[error("{0} has a packet capture, or settings or filters from another program")]
     Interface(String),
     /// There is no way past it.
-    #[error("shortcuts need Linux 6.6")]
+    #[error("it requires Linux 6.6 or later")]
     OldKernel,
     /// The kernel does not tell.
     #[error(transparent)]

@@ -95,7 +95,7 @@ impl Lender {
                 self.renew([]);
                 self.lent.clear();
                 if self.said.as_ref() != Some(why) {
-                    tracing::info!(why, "all frames take the bridge");
+                    tracing::info!("bridge bypass is off: {why}");
                 }
             }
             self.said = why;

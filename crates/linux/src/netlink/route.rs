@@ -119,7 +119,7 @@ impl Netlink {
         let destination = RouteAttribute::Destination(address(ip));
         message.attributes.push(destination);
         let query = RouteNetlinkMessage::GetRoute(message);
-        let answer = match self.get(query, "find the way to", &ip.to_string()) {
+        let answer = match self.get(query, "find the route to", &ip.to_string()) {
             Ok(answer) => answer,
             Err(LinkError::Refused { .. }) => return Ok(None),
             Err(error) => return Err(error),

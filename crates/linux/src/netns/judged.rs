@@ -74,7 +74,7 @@ fn in_time<T: Send + 'static>(
     patience: Duration,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "the path does not answer");
+    let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "timed out opening the path");
     {
         let silent = silent();
         if silent.contains(path) || silent.len() >= SILENT_MAX {

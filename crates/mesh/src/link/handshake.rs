@@ -77,7 +77,9 @@ pub(crate) enum IntroductionError {
     #[error("peer has the reserved name {0}")]
     ReservedName(wire::PeerName),
     /// Both ends say under seal that they offered more.
-    #[error("both ends speak protocol version 3, but somebody on the way has made it 2")]
+    #[error(
+        "both peers support protocol version 3, but the handshake was downgraded to version 2 in transit"
+    )]
     TalkedDown,
 }
 
@@ -106,11 +108,11 @@ impl IntroductionError {
             return None;
         };
         match (ours.min, theirs.max) {
-            (2, 1) => {
-                Some("--min-protocol-version 1 allows it, and with it names that are not protected")
-            }
+            (2, 1) => Some(
+                "--min-protocol-version 1 allows it, but version 1 does not protect peer names",
+            ),
             (3, 1 | 2) => Some(
-                "it is no Weft, an older one, or has no passphrase; --min-protocol-version 3 keeps those out",
+                "the peer does not support protocol version 3 or has no passphrase, and --min-protocol-version 3 refuses such peers",
             ),
             _ => None,
         }
@@ -208,12 +210,15 @@ impl Handshake {
     /// The reason to log when the link ended with `error`.
     pub(crate) fn cut_short(&self, error: &str) -> String {
         if matches!(&self.stage, Stage::Agreement { agreement, .. } if agreement.has_confirmed()) {
-            return format!("{error} in answer to what we sealed: probably another passphrase");
+            return format!(
+                "{error} during authentication: the two hosts probably have different passphrases"
+            );
         }
         if self.awaits_proof() {
             return format!(
-                "{error} before the other end had proved the passphrase, as Weave Net does at once: it is a Weft \
-                 without protocol version 3 (upgrade it, or have it dial us), or somebody on the way changes the versions"
+                "{error} before the peer authenticated: either it runs a Weft release without \
+                 protocol version 3 (upgrade it, or connect from its side), or the handshake was \
+                 tampered with in transit"
             );
         }
         if !self.awaits_header() {

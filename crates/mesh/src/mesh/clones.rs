@@ -83,7 +83,7 @@ impl Clones {
 
     /// There was no sign of anybody for long.
     pub(super) fn forget(&mut self, name: PeerName) {
-        info!(%name, "nobody else has our peer name any more");
+        info!(%name, "no other machine has our peer name any more");
         *self = Self::default();
     }
 

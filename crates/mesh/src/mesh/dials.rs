@@ -191,7 +191,8 @@ impl Dials {
         let pending = self.pending.iter();
         let needless = pending.filter(|(_, dial)| others.contains(&dial.attempt.address));
         let needless = needless.map(|(id, _)| *id).collect();
-        let error = |address| format!("dial tcp {address}: another address answers");
+        let error =
+            |address| format!("dial tcp {address}: another address of the peer responded first");
         self.end(needless, error, now, rng, outputs);
     }
 

@@ -71,7 +71,7 @@ pub(super) enum Malformed {
     #[error(transparent)]
     Gob(#[from] GobError),
     /// Topology news.
-    #[error("topology news: {0}")]
+    #[error("topology update: {0}")]
     News(#[from] CompactError),
 }
 

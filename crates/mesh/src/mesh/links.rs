@@ -410,7 +410,11 @@ impl Links<'_> {
             return Ok(());
         }
         if !introduced.is_name_proved() {
-            return Err(format!("peer of an old version has our name {}", theirs.name).into());
+            return Err(format!(
+                "a peer with an old protocol version has our name {}",
+                theirs.name
+            )
+            .into());
         }
         let own = self.topology.peers.own();
         if theirs.uid == own.uid {

@@ -95,7 +95,7 @@ fn different_passwords_do_not_connect() {
         net.run(secs(60));
         assert_eq!(net.seen[0].added + net.seen[1].added, 0);
         let error = if version == 3 {
-            "EOF in answer to what we sealed: probably another passphrase"
+            "EOF during authentication: the two hosts probably have different passphrases"
         } else {
             "Unable to decrypt TCP msg: wrong passphrase; both peers need the same one"
         };
@@ -478,10 +478,10 @@ fn wefts_that_have_only_older_versions_in_common_give_up_after_five_seconds_and_
         net.run(secs(2));
         let error = target_error(&net, 0);
         assert!(
-            error.contains("a Weft without protocol version 3"),
+            error.contains("a Weft release without protocol version 3"),
             "{error}"
         );
-        assert!(error.contains("changes the versions"), "{error}");
+        assert!(error.contains("tampered with in transit"), "{error}");
         assert_eq!(net.seen[0].added + net.seen[1].added, 0);
     }
 }

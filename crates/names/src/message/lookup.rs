@@ -19,16 +19,16 @@ pub struct Lookup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
     /// The message replies to something else, or cannot be read.
-    #[error("the answer is not understood")]
+    #[error("invalid DNS response")]
     Unrelated,
     /// The reply is the beginning of one that has to be asked for on a stream.
-    #[error("the answer is cut off")]
+    #[error("truncated DNS response")]
     CutOff,
     /// Nobody has the name.
     #[error("no such name")]
     NoSuchName,
     /// The server could not or would not say.
-    #[error("the server does not know")]
+    #[error("the DNS server failed to resolve the name")]
     Failed,
 }
 

@@ -78,7 +78,7 @@ impl Registry {
         let from = delivery.sender();
         let news = match NamesNews::decode(payload) {
             Ok(news) => news,
-            Err(error) => return warn!(%from, %error, "cannot read what a weft says of names"),
+            Err(error) => return warn!(%from, %error, "cannot decode DNS update from a Weft peer"),
         };
         match (delivery, news) {
             (Delivery::Broadcast(origin), NamesNews::Entries(entries)) => {

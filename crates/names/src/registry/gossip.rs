@@ -73,7 +73,7 @@ impl Registry {
         let sender = delivery.sender();
         let gossip = match nameserver::decode(payload) {
             Ok(gossip) => gossip,
-            Err(error) => return warn!(%sender, %error, "cannot read gossip of names"),
+            Err(error) => return warn!(%sender, %error, "cannot decode DNS gossip"),
         };
         match delivery {
             Delivery::Neighbour(from) => {
@@ -285,7 +285,7 @@ impl Registry {
             return None;
         }
         if told.version > OWN_VERSION_MAX {
-            warn!(hostname = %key.hostname, "somebody tells of our name what we cannot contradict");
+            warn!(hostname = %key.hostname, "cannot override another peer's update to a DNS entry of this host");
             return None;
         }
         let own = self.shelves[&self.us].shelf.get(key).copied();

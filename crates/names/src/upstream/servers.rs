@@ -126,9 +126,9 @@ impl Servers {
             return None;
         }
         Some(if self.0.is_empty() {
-            "there is no upstream resolver to ask"
+            "no upstream resolver is configured"
         } else {
-            "the upstream resolver asks this one for what it is asked"
+            "the upstream resolver forwards queries back to Weft"
         })
     }
 

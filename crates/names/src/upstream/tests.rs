@@ -466,7 +466,7 @@ fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
     scene.drain();
     scene.ask(2, "www.example.org.");
     let reply = String::from_utf8_lossy(&scene.replies[0].1).into_owned();
-    assert!(reply.contains("asks this one"), "{reply}");
+    assert!(reply.contains("forwards queries back"), "{reply}");
     scene.replied();
     // The next name does not come back, but is answered.
     scene.now += Duration::from_secs(5);

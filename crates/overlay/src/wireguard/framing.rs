@@ -76,7 +76,7 @@ pub enum BadPacket {
     #[error("no VXLAN in WireGuard")]
     NoVxlan,
     /// Gossip has not told yet who has a short id.
-    #[error("nobody has the short id {0}")]
+    #[error("no peer has the short id {0}")]
     Nameless(u16),
 }
 

@@ -27,32 +27,32 @@ const OF_HOST: [Family; 15] = [
     (
         "weft_fastdp_frames_total",
         Members::Ways("kernel_frames_in", "kernel_frames_out"),
-        "Frames the kernel took from and sent to other peers.",
+        "Frames the fast datapath received from and sent to other peers.",
     ),
     (
         "weft_fastdp_shortcut_frames_total",
         Members::Ways("kernel_shortcuts_in", "kernel_shortcuts_out"),
-        "Frames that skipped the bridge.",
+        "Frames that bypassed the bridge.",
     ),
     (
         "weft_fastdp_flooded_frames_total",
         Members::One("kernel_floods"),
-        "Frames the kernel sent to all peers.",
+        "Frames the fast datapath flooded to all peers.",
     ),
     (
         "weft_fastdp_deferred_frames_total",
         Members::One("kernel_left_to_threads"),
-        "Frames the kernel left to the daemon.",
+        "Frames the fast datapath passed to the daemon.",
     ),
     (
         "weft_fastdp_arp_answers_total",
         Members::One("kernel_arp_answers"),
-        "ARP questions the kernel answered for other hosts.",
+        "ARP requests the fast datapath answered for containers on other hosts.",
     ),
     (
         "weft_tap_frames_total",
         Members::Ways("frames_in", "frames_injected"),
-        "Frames the daemon read from and wrote to its TAP.",
+        "Frames the daemon read from and wrote to its TAP device.",
     ),
     (
         "weft_sleeve_datagrams_total",
@@ -62,42 +62,42 @@ const OF_HOST: [Family; 15] = [
     (
         "weft_sleeve_bytes_total",
         Members::Ways("bytes_in", "bytes_out"),
-        "UDP payload the daemon received and sent.",
+        "Bytes of UDP payload the daemon received and sent.",
     ),
     (
         "weft_sleeve_receive_buffers_total",
         Members::One("receive_buffers"),
-        "Buffers in which the received datagrams came.",
+        "Receive buffers that held those datagrams; with GRO one buffer holds several.",
     ),
     (
         "weft_sleeve_unmerged_datagrams_total",
         Members::One("datagrams_unmerged"),
-        "Datagrams of a train that came one by one.",
+        "Datagrams that were sent in a batch but not merged by GRO.",
     ),
     (
         "weft_dropped_frames_total",
         Members::DroppedFrames,
-        "Frames that were not passed on, by cause.",
+        "Dropped frames, by cause.",
     ),
     (
         "weft_dropped_datagrams_total",
         Members::DroppedDatagrams,
-        "Datagrams that were not taken or not sent, by cause.",
+        "Datagrams dropped on receipt or not sent, by cause.",
     ),
     (
         "weft_dropped_events_total",
         Members::One(DROPPED_EVENTS),
-        "News of the data plane that the control plane had no room for.",
+        "Data plane events dropped because the control plane's queue was full.",
     ),
     (
         "weft_unsent_probes_total",
         Members::One("probes_unsent"),
-        "Heartbeats and MTU tests that did not leave this host.",
+        "Heartbeats and MTU probes that could not be sent.",
     ),
     (
         "weft_stray_heartbeats_total",
         Members::One("stray_heartbeats"),
-        "Heartbeats of peers to which there is no tunnel yet, or no longer.",
+        "Heartbeats received from peers that have no tunnel to this host.",
     ),
 ];
 
@@ -105,34 +105,34 @@ const OF_HOST: [Family; 15] = [
 const DEPRECATED: Family = (
     "weft_datapath_events_total",
     Members::All,
-    "Deprecated: frames, packets and datagrams by what became of them.",
+    "Deprecated: frames, packets and datagrams, by event.",
 );
 
 const OF_PEER: [Family; 5] = [
     (
         "weft_peer_packets_total",
         Members::Ways("packets_in", "packets_out"),
-        "Packets from and to a neighbour.",
+        "Packets from and to a directly connected peer.",
     ),
     (
         "weft_peer_bytes_total",
         Members::Ways("bytes_in", "bytes_out"),
-        "Bytes of frames from and to a neighbour.",
+        "Bytes of frames from and to a directly connected peer.",
     ),
     (
         "weft_peer_fastdp_buffers_total",
         Members::Ways("buffers_in", "buffers_out"),
-        "Buffers in which the kernel carried packets from and to a neighbour.",
+        "Kernel buffers that the fast datapath forwarded from and to a directly connected peer.",
     ),
     (
         "weft_peer_dropped_frames_total",
         Members::DroppedFrames,
-        "Frames from or for a neighbour that were not passed on, by cause.",
+        "Dropped frames from or for a directly connected peer, by cause.",
     ),
     (
         "weft_peer_dropped_datagrams_total",
         Members::DroppedDatagrams,
-        "Datagrams of a neighbour that were not taken, by cause.",
+        "Dropped datagrams from a directly connected peer, by cause.",
     ),
 ];
 

@@ -65,28 +65,31 @@ fn troubles(text: &mut String, ipam: &Ipam) {
     for contest in &ipam.contested {
         let _ = writeln!(
             text,
-            "contested: {}: ours says {}, {} says {}; not used until they agree",
+            "contested: {}: this peer has owner {}, but {} reports {}; not used until they agree",
             contest.range, contest.ours, contest.teller, contest.theirs
         );
     }
     for range in &ipam.unconfirmed {
         let _ = writeln!(
             text,
-            "unconfirmed: {range}: not used until its former owner agrees or is gone"
+            "unconfirmed: {range}: not used until its previous owner confirms the transfer or is removed"
         );
     }
     for hoarder in &ipam.hoarders {
         let _ = writeln!(
             text,
-            "hoarded: {hoarder} got half of all addresses within a minute; if it does not need them, stop it and \
-             use 'rmpeer'"
+            "hoarded: {hoarder} received half of all addresses within a minute; if it does not \
+             need them, stop it and use 'rmpeer'"
         );
     }
     for displaced in &ipam.displaced {
         let (address, ident) = (&displaced.address, &displaced.ident);
         let _ = match &displaced.clash {
             Some(clash) => writeln!(text, "clash: {address} of {ident}: {clash}"),
-            None => writeln!(text, "displaced: {address} of {ident}: its owner is asked"),
+            None => writeln!(
+                text,
+                "displaced: {address} of {ident}: requested from the peer that owns it"
+            ),
         };
     }
 }
@@ -108,8 +111,8 @@ mod tests {
         };
         assert_eq!(
             super::ipam(&report),
-            "hoarded: 02:00:00:00:00:03(host3) got half of all addresses within a minute; if it does not need \
-             them, stop it and use 'rmpeer'\n"
+            "hoarded: 02:00:00:00:00:03(host3) received half of all addresses within a minute; \
+             if it does not need them, stop it and use 'rmpeer'\n"
         );
     }
 }

@@ -53,7 +53,7 @@ impl<'a> Budget<'a> {
     pub(super) fn spend(&self, bytes: usize) -> Result<(), ExecError> {
         let before = self.left.get();
         let left = before.checked_sub(bytes);
-        let left = left.ok_or_else(|| ExecError::new("template does too much"))?;
+        let left = left.ok_or_else(|| ExecError::new("template exceeds the execution limit"))?;
         if left / LOOK_BYTES != before / LOOK_BYTES && !(self.in_time)() {
             return Err(ExecError::new("template takes too long"));
         }
@@ -77,7 +77,7 @@ impl<'a> Text<'a> {
     /// Adds a piece.
     pub(super) fn push(&mut self, piece: &str) -> Result<(), ExecError> {
         if self.text.len() + piece.len() > TEXT_BYTES_MAX {
-            return Err(ExecError::new("template makes a text of more than 1 MiB"));
+            return Err(ExecError::new("template output exceeds 1 MiB"));
         }
         self.budget.spend(piece.len())?;
         self.text.push_str(piece);

@@ -218,8 +218,8 @@ fn a_template_that_has_no_more_time_is_stopped() {
 /// Some template for every way to do much by few words, and how each is stopped.
 #[test]
 fn a_template_that_does_much_by_few_words_is_stopped() {
-    const WORK: &str = "template does too much";
-    const TEXT: &str = "template makes a text of more than 1 MiB";
+    const WORK: &str = "template exceeds the execution limit";
+    const TEXT: &str = "template output exceeds 1 MiB";
     let nested = |depth, inside: &str| {
         let (open, close) = ("{{range $.Router.Peers}}", "{{end}}");
         open.repeat(depth) + inside + &close.repeat(depth)

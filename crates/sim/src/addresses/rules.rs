@@ -13,7 +13,7 @@ use tracing_subscriber::layer::Context;
 
 /// What allocators log when they follow a rule, and which one that is.
 const RULES: [(&str, &str); 58] = [
-    ("giving space", "space is given to who asks for it"),
+    ("donating addresses", "space is given to who asks for it"),
     (
         "an owner is told of a cut that it never heard of",
         "who hears of an unheard cut tells its owner at once",
@@ -71,7 +71,7 @@ const RULES: [(&str, &str); 58] = [
         "a ring is left out where it takes addresses in use",
     ),
     (
-        "contested ranges changed",
+        "the set of conflicting ranges changed",
         "contested ranges are held, or free again",
     ),
     (
@@ -79,11 +79,11 @@ const RULES: [(&str, &str); 58] = [
         "an unused range is given up to who owns it by another ring",
     ),
     (
-        "range held until its owner agrees",
+        "range is not used until its previous owner confirms the transfer",
         "a range somebody else says is ours waits for its owner",
     ),
     (
-        "giving a range back that its owner did not give",
+        "returning a range that its owner did not donate",
         "a former owner objects",
     ),
     (
@@ -187,12 +187,15 @@ const RULES: [(&str, &str); 58] = [
         "it uses that when nobody objects",
     ),
     (
-        "address was taken over while we were away",
+        "address was taken over by another peer while this peer was unreachable",
         "who returns gives up addresses in use",
     ),
-    ("address in use is ours", "and gets them back"),
     (
-        "address clashes: it is in use at its owner too",
+        "address in use now belongs to this peer",
+        "and gets them back",
+    ),
+    (
+        "address conflict: the peer that owns the address also uses it",
         "or says what clashes",
     ),
     (
@@ -201,7 +204,7 @@ const RULES: [(&str, &str); 58] = [
     ),
     ("handing ranges over", "who leaves has an heir"),
     (
-        "not handed over, as it may be another's: run rmpeer on a peer that stays",
+        "range not handed over, because another peer may own it: run rmpeer on a remaining peer",
         "but not for what it holds back",
     ),
     (

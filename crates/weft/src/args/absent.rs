@@ -69,7 +69,7 @@ impl Flag {
         let dashes = if name.len() == 1 { "-" } else { "--" };
         let says = |why: &str| format!("WARNING: {dashes}{name} has no effect: {why}");
         match absence {
-            Absence::Gone => is_asked.map(|_| says("the service is gone")),
+            Absence::Gone => is_asked.map(|_| says("the service no longer exists")),
             Absence::Service(what) if is_asked? => Some(says(&format!("{what} is not enabled"))),
             Absence::Service(_) | Absence::Unnoticed => None,
         }

@@ -22,10 +22,10 @@ pub(crate) struct LaunchArgs {
 /// How a daemon is launched.
 #[derive(Args)]
 pub(crate) struct LaunchFlags {
-    /// Do not start the daemon again when it dies.
+    /// Do not restart the daemon if it dies.
     #[arg(long)]
     pub(crate) no_restart: bool,
-    /// Stay in the foreground.
+    /// Run in the foreground instead of in the background.
     #[arg(long)]
     pub(crate) foreground: bool,
 }
@@ -33,10 +33,10 @@ pub(crate) struct LaunchFlags {
 /// Words of `daemon`.
 #[derive(Args)]
 pub(crate) struct DaemonArgs {
-    /// Host names or addresses, with a port if it is not 6783.
+    /// Peers to connect to, as HOST or HOST:PORT; the default port is 6783.
     #[arg(value_name = "PEER")]
     pub(crate) peers: Vec<String>,
-    /// Settings under the names of these flags, which win over them; empty for none [default: /etc/weft/weft.toml, or weft.toml in the state directory if WEFT_STATE_DIR or WEFT_RUN_DIR is changed].
+    /// Settings file, whose keys are named after these flags; flags override it; empty for none [default: /etc/weft/weft.toml, or weft.toml in the state directory if WEFT_STATE_DIR or WEFT_RUN_DIR is changed].
     #[arg(long, value_name = "FILE", env = "WEFT_CONFIG")]
     pub(crate) config: Option<String>,
     #[command(flatten, next_help_heading = "Mesh")]
@@ -45,7 +45,7 @@ pub(crate) struct DaemonArgs {
     pub(crate) encryption: EncryptionFlags,
     #[command(flatten, next_help_heading = "Addresses")]
     pub(crate) addresses: AddressFlags,
-    #[command(flatten, next_help_heading = "Names")]
+    #[command(flatten, next_help_heading = "DNS")]
     pub(crate) names: NameFlags,
     #[command(flatten, next_help_heading = "Host")]
     pub(crate) host: HostFlags,
@@ -55,7 +55,7 @@ pub(crate) struct DaemonArgs {
     pub(crate) plugin: PluginFlags,
     #[command(flatten, next_help_heading = "API")]
     pub(crate) api: ApiFlags,
-    #[command(flatten, next_help_heading = "Instead of running")]
+    #[command(flatten, next_help_heading = "Print and exit")]
     pub(crate) instead: InsteadFlags,
     #[command(flatten)]
     pub(crate) absent: AbsentFlags,
@@ -64,37 +64,37 @@ pub(crate) struct DaemonArgs {
 /// Us among our peers.
 #[derive(Args)]
 pub(crate) struct MeshFlags {
-    /// Listen on this address only.
+    /// IP address on which to listen for peers [default: all addresses].
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<String>,
-    /// Mesh port, TCP and UDP.
+    /// TCP and UDP port for peers; tunnels also use the next two UDP ports.
     #[arg(long, env = "WEAVE_PORT", default_value_t = u32::from(DEFAULT_PORT))]
     pub(crate) port: u32,
-    /// Refuse peers that speak only older versions: 1 does not protect names, 3 is for Wefts with a passphrase alone.
+    /// Lowest protocol version to accept: 1 does not protect peer names; 3 admits only Weft peers and needs a passphrase.
     #[arg(long, value_name = "VERSION", default_value_t = 2)]
     pub(crate) min_protocol_version: u32,
-    /// Renew the keys of connections to other Wefts at least so often, 10s to 15m [default: 10m].
+    /// Interval between key rotations on connections to Weft peers, 10s to 15m [default: 10m].
     #[arg(long, value_name = "DURATION")]
     pub(crate) rotate_keys_every: Option<String>,
-    /// What carries encrypted frames to other Wefts while it works; auto takes what costs least.
+    /// Preferred tunnel for encrypted traffic to Weft peers; auto picks the one with the lowest CPU cost.
     #[arg(long, value_name = "PATH", default_value = "auto", value_parser = ["auto", "wireguard", "sleeve"])]
     pub(crate) encrypted_path: String,
-    /// Addresses inside WireGuard: a /20 that no host has a route to, the same on all [default: 169.254.208.0/20].
+    /// Addresses used inside the WireGuard tunnel: a /20 that no host has a route to, the same on all hosts [default: 169.254.208.0/20].
     #[arg(long, value_name = "CIDR")]
     pub(crate) tunnel_range: Option<String>,
-    /// Name of this peer, written like a MAC address.
+    /// Unique name of this peer, in the form of a MAC address [default: the stored name, or one derived from the machine's ID].
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Nickname of this peer instead of the host name.
+    /// Human-readable name of this peer [default: the host name].
     #[arg(long, value_name = "TEXT")]
     pub(crate) nickname: Option<String>,
-    /// Connect only to the peers given.
+    /// Connect only to the peers that are given, not to those learned from other peers.
     #[arg(long)]
     pub(crate) no_discovery: bool,
-    /// Most connections, 0 for no limit.
+    /// Maximum number of peer connections; 0 for no limit.
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) conn_limit: u32,
-    /// Connect to the peers remembered from the last run.
+    /// Connect to the peers saved by the previous run.
     #[arg(long)]
     pub(crate) resume: bool,
 }
@@ -102,16 +102,16 @@ pub(crate) struct MeshFlags {
 /// What is encrypted, by which passphrase.
 #[derive(Args)]
 pub(crate) struct EncryptionFlags {
-    /// Encrypt; all peers need the same passphrase. Better in a file or in the environment.
+    /// Encrypt traffic with this passphrase, the same on all hosts; prefer --password-file or the environment variable [default: no encryption].
     #[arg(long, value_name = "PASSPHRASE", env = variables::PASSWORD)]
     pub(crate) password: Option<String>,
-    /// Read the passphrase from a file, - for input.
+    /// Encrypt traffic with the passphrase in this file; - reads standard input [default: no encryption].
     #[arg(long, value_name = "PATH")]
     pub(crate) password_file: Option<String>,
-    /// Run without a passphrase, even if this host had one before.
+    /// Run without encryption, even if this host used a passphrase before.
     #[arg(long)]
     pub(crate) no_encryption: bool,
-    /// Do not encrypt between addresses in these subnets.
+    /// Do not encrypt traffic to peers in these subnets, if they trust this host too [default: none].
     #[arg(
         long,
         value_name = "CIDR,...",
@@ -125,16 +125,16 @@ pub(crate) struct EncryptionFlags {
 #[derive(Args)]
 pub(crate) struct AddressFlags {
     #[arg(long, value_name = "CIDR", alias = "iprange", help = format!(
-        "Addresses to allocate, the same on all hosts; empty for none [default: {DEFAULT_RANGE}]"
+        "Range of addresses to allocate, the same on all hosts; empty turns allocation off [default: {DEFAULT_RANGE}]"
     ))]
     pub(crate) ipalloc_range: Option<String>,
-    /// Where to allocate when no subnet is asked for, instead of the whole range.
+    /// Subnet to allocate from when a request names none [default: the whole range].
     #[arg(long, value_name = "CIDR")]
     pub(crate) ipalloc_default_subnet: Option<String>,
-    /// How the first addresses are divided: consensus[=PEERS], seed=NAME,... or observer.
+    /// How a new network first divides the range: consensus[=PEERS], seed=NAME,... or observer [default: consensus].
     #[arg(long, value_name = "MODE")]
     pub(crate) ipalloc_init: Option<String>,
-    /// Take the addresses of a peer gone for so long, by majority: 90s, 10m, 12h, 7d or never.
+    /// Reclaim the addresses of a peer that has been unreachable for this long, if a majority agrees; for example 90s, 10m, 12h or 7d [default: never].
     #[arg(long, value_name = "DURATION", env = "WEFT_RECLAIM_AFTER")]
     pub(crate) reclaim_after: Option<String>,
 }
@@ -142,22 +142,22 @@ pub(crate) struct AddressFlags {
 /// Names of containers.
 #[derive(Args)]
 pub(crate) struct NameFlags {
-    /// Without names.
+    /// Disable the DNS server.
     #[arg(long)]
     pub(crate) no_dns: bool,
-    /// The domain of containers, the same on all hosts.
+    /// DNS domain of containers, the same on all hosts.
     #[arg(long, value_name = "DOMAIN", default_value = "weave.local.")]
     pub(crate) dns_domain: String,
-    /// Where to answer, instead of where containers of this host are.
+    /// Address on which the DNS server listens [default: port 53 on the Docker bridge and on exposed addresses].
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) dns_listen_address: Option<String>,
-    /// How long clients may remember an answer, at most 30.
+    /// TTL of DNS responses for container names, at most 30.
     #[arg(long, value_name = "SECONDS", default_value_t = 1)]
     pub(crate) dns_ttl: u32,
-    /// How long resolvers of this host may take with what is no name of ours.
+    /// Timeout for DNS queries that are forwarded to upstream resolvers.
     #[arg(long, value_name = "DURATION", default_value = "5s")]
     pub(crate) dns_fallback_timeout: String,
-    /// The list of those resolvers instead of /etc/resolv.conf.
+    /// File that lists the upstream DNS resolvers [default: /etc/resolv.conf].
     #[arg(long, value_name = "PATH")]
     pub(crate) resolv_conf: Option<String>,
 }
@@ -165,7 +165,7 @@ pub(crate) struct NameFlags {
 /// What we use of this host, and how.
 #[derive(Args)]
 pub(crate) struct HostFlags {
-    /// Name of the bridge.
+    /// Name of the Linux bridge that containers are attached to.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_BRIDGE)]
     pub(crate) weave_bridge: String,
     /// Name of Docker's bridge.
@@ -176,25 +176,25 @@ pub(crate) struct HostFlags {
         default_value = "docker0"
     )]
     pub(crate) docker_bridge: String,
-    /// Docker engine; empty for none.
+    /// Address of Docker Engine; empty to run without Docker.
     #[arg(long, value_name = "ADDRESS", env = "DOCKER_HOST", default_value = daemon::docker::DEFAULT_ADDRESS)]
     pub(crate) docker_api: String,
-    /// MTU of the network instead of 1376; 0 for that.
+    /// MTU of the container network; 0 selects the default [default: 1376].
     #[arg(long, value_name = "BYTES", env = "WEAVE_MTU")]
     pub(crate) mtu: Option<String>,
-    /// Without the fast datapath; MTU 65535 unless given.
+    /// Disable the fast datapath (forwarding in the kernel); the default MTU becomes 65535.
     #[arg(long, env = "WEAVE_NO_FASTDP")]
     pub(crate) no_fastdp: bool,
-    /// The fast datapath sends every ARP request and neighbour solicitation on.
+    /// Forward every ARP request and neighbour solicitation, instead of answering it locally in the fast datapath.
     #[arg(long)]
     pub(crate) no_arp_answers: bool,
-    /// Where the host's file system is mounted.
+    /// Mount point of the host's root file system, if the daemon runs in a container.
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) host_root: String,
-    /// What to log: debug, info, warning or error.
+    /// Log level: debug, info, warning or error [default: info].
     #[arg(long, value_name = "LEVEL", env = "WEFT_LOG")]
     pub(crate) log_level: Option<String>,
-    /// Use the routers of a cloud.
+    /// Weave Net's AWS VPC mode; not supported.
     #[arg(long, hide = true)]
     pub(crate) awsvpc: bool,
 }
@@ -202,39 +202,39 @@ pub(crate) struct HostFlags {
 /// What joins containers that are started through us.
 #[derive(Args)]
 pub(crate) struct ProxyFlags {
-    /// Have containers join by themselves; on unless --proxy=false.
+    /// Run the Docker API proxy, which attaches the containers started through it; --proxy=false disables it [default: true].
     #[arg(long)]
     pub(crate) proxy: bool,
-    /// Where Docker clients find us, unix://PATH or tcp://ADDRESS:PORT; may be given again.
+    /// Address on which the Docker proxy listens, unix://PATH or tcp://ADDRESS:PORT; can be repeated [default: unix:///var/run/weave/weave.sock].
     #[arg(short = 'H', value_name = "ADDRESS")]
     pub(crate) docker_hosts: Vec<String>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
-    /// Call a container as this label of it says, instead of by its name.
+    /// Take a container's host name from this label [default: use the container's name].
     #[arg(long, value_name = "LABEL")]
     pub(crate) hostname_from_label: Option<String>,
-    /// What of that name is replaced.
+    /// Regular expression that is matched against a container's name to derive its host name.
     #[arg(long, value_name = "REGEXP", default_value = "(.*)")]
     pub(crate) hostname_match: String,
-    /// What it is replaced with.
+    /// Replacement for the text that --hostname-match matches.
     #[arg(long, value_name = "TEXT", default_value = "$1")]
     pub(crate) hostname_replacement: String,
-    /// Leave containers alone that ask for no address with WEAVE_CIDR.
+    /// Have the Docker proxy attach only containers that set WEAVE_CIDR.
     #[arg(long)]
     pub(crate) no_default_ipalloc: bool,
-    /// Do not route multicast of containers into the network.
+    /// Do not add a multicast route through the network to containers that the Docker proxy attaches.
     #[arg(long)]
     pub(crate) no_multicast_route: bool,
-    /// Leave /etc/hosts of containers as it is.
+    /// Do not rewrite /etc/hosts in containers that the Docker proxy attaches.
     #[arg(long)]
     pub(crate) no_rewrite_hosts: bool,
-    /// Show addresses in the network where Docker shows its own.
+    /// Show a container's Weft address instead of Docker's in `docker inspect` through the proxy.
     #[arg(long)]
     pub(crate) rewrite_inspect: bool,
-    /// Give containers no names.
+    /// Do not set up DNS for containers that the Docker proxy attaches.
     #[arg(long)]
     pub(crate) without_dns: bool,
-    /// How long a container waits for its interface, 0 for ever, instead of 20.
+    /// Time that a container started through the Docker proxy waits for its interface; 0 for no limit [default: 20].
     #[arg(long, value_name = "SECONDS")]
     pub(crate) wait_timeout: Option<u32>,
 }
@@ -243,22 +243,22 @@ pub(crate) struct ProxyFlags {
 /// `docs/docker.md`: beside those of the mesh they would look like something it needs.
 #[derive(Args)]
 pub(crate) struct TlsFlags {
-    /// Talk TLS with clients that come by TCP.
+    /// Use TLS on the Docker proxy's TCP port.
     #[arg(long, hide = true)]
     pub(crate) tls: bool,
-    /// And only with those that have a certificate.
+    /// Use TLS on the Docker proxy's TCP port, and require client certificates.
     #[arg(long, hide = true)]
     pub(crate) tlsverify: bool,
-    /// Who signs those, instead of ca.pem in DOCKER_CERT_PATH.
+    /// CA certificate for verifying the Docker proxy's clients [default: ca.pem in DOCKER_CERT_PATH].
     #[arg(long, hide = true, value_name = "PATH")]
     pub(crate) tlscacert: Option<String>,
-    /// Our certificate, instead of cert.pem there.
+    /// TLS certificate of the Docker proxy [default: cert.pem in DOCKER_CERT_PATH].
     #[arg(long, hide = true, value_name = "PATH")]
     pub(crate) tlscert: Option<String>,
-    /// Its key, instead of key.pem there.
+    /// TLS private key of the Docker proxy [default: key.pem in DOCKER_CERT_PATH].
     #[arg(long, hide = true, value_name = "PATH")]
     pub(crate) tlskey: Option<String>,
-    /// Do not take these flags from a Docker engine that runs here.
+    /// Do not copy the Docker proxy's TLS settings from the local Docker Engine.
     #[arg(long, hide = true)]
     pub(crate) no_detect_tls: bool,
 }
@@ -266,19 +266,19 @@ pub(crate) struct TlsFlags {
 /// Drivers for networks and addresses of Docker.
 #[derive(Args)]
 pub(crate) struct PluginFlags {
-    /// Have Docker networks with the driver weavemesh; on unless --plugin=false.
+    /// Provide the Docker network driver weavemesh; --plugin=false disables it [default: true].
     #[arg(long)]
     pub(crate) plugin: bool,
-    /// Where Docker finds that driver, which is called like the file; empty for off.
+    /// Socket of the weavemesh network driver; Docker names the driver after the file; empty disables it [default: /run/docker/plugins/weavemesh.sock].
     #[arg(long, value_name = "PATH")]
     pub(crate) plugin_mesh_socket: Option<String>,
-    /// The same for the driver weave, for networks of a Docker cluster; empty for off.
+    /// Socket of the weave network driver, for networks that span a Docker cluster; empty disables it [default: /run/docker/plugins/weave.sock].
     #[arg(long, value_name = "PATH")]
     pub(crate) plugin_socket: Option<String>,
-    /// Be a plugin that Docker manages.
+    /// Run as a Docker managed (v2) plugin.
     #[arg(long, hide = true)]
     pub(crate) plugin_v2: bool,
-    /// Then with multicast in all networks.
+    /// With --plugin-v2, enable multicast on all networks.
     #[arg(long, hide = true)]
     pub(crate) plugin_v2_multicast: bool,
 }
@@ -286,10 +286,10 @@ pub(crate) struct PluginFlags {
 /// Who can ask us, and where. An absolute path is a socket.
 #[derive(Args)]
 pub(crate) struct ApiFlags {
-    /// Control API; empty for off.
+    /// Address of the HTTP control API, HOST:PORT or a socket path; empty disables it.
     #[arg(long, value_name = "ADDRESS", env = variables::HTTP_ADDR, default_value = api::DEFAULT_HTTP_ADDR)]
     pub(crate) http_addr: String,
-    /// Group of this host whose members may control the daemon as root may.
+    /// Unix group whose members may control the daemon like root [default: none].
     #[arg(
         long,
         value_name = "GROUP",
@@ -297,10 +297,10 @@ pub(crate) struct ApiFlags {
         hide_default_value = true
     )]
     pub(crate) control_group: String,
-    /// Status and metrics; empty for off.
+    /// Address that serves status and metrics, HOST:PORT or a socket path; empty disables it.
     #[arg(long, value_name = "ADDRESS", env = variables::STATUS_ADDR, default_value = api::DEFAULT_STATUS_ADDR)]
     pub(crate) status_addr: String,
-    /// Metrics only.
+    /// Additional address that serves only metrics [default: none].
     #[arg(
         long,
         value_name = "ADDRESS",
@@ -313,10 +313,10 @@ pub(crate) struct ApiFlags {
 /// Words that want an answer instead of a daemon.
 #[derive(Args)]
 pub(crate) struct InsteadFlags {
-    /// Print the version.
+    /// Print the version and exit.
     #[arg(long)]
     pub(crate) version: bool,
-    /// Print the name this peer would have.
+    /// Print the name that this peer would have, and exit.
     #[arg(long)]
     pub(crate) print_peer_name: bool,
 }

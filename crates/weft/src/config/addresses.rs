@@ -121,7 +121,7 @@ pub(crate) fn check_routes(
     if flags.ipalloc_range.is_some() {
         return Ok(Some(format!(
             "WARNING: Specified --ipalloc-range {universe} overlaps with existing route on host: \
-             {first}{more}.\nContainers and whatever that route leads to may not reach each other."
+             {first}{more}.\nContainers may be unable to reach hosts on that route."
         )));
     }
     let free = overlap::free_range(universe.prefix_len(), bridge)

@@ -49,8 +49,8 @@ pub(crate) fn warning(flags: &NameFlags) -> Option<String> {
     let ttl = flags.dns_ttl;
     (ttl > TTL_SECS_MAX && !flags.no_dns).then(|| {
         format!(
-            "WARNING: --dns-ttl {ttl} is taken for {TTL_SECS_MAX}: clients would go on using the \
-             addresses of dead containers"
+            "WARNING: --dns-ttl {ttl} is reduced to {TTL_SECS_MAX}: with a longer TTL, clients \
+             keep using the addresses of stopped containers"
         )
     })
 }

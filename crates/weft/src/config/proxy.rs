@@ -116,9 +116,9 @@ pub(crate) fn refuse_tls_engine(address: &str) -> Outcome {
     Err(Failure::exit(
         1,
         format!(
-            "the Docker engine at {address} is behind TLS ({TLS_VERIFY} is set), which is not spoken to engines: \
-             use --docker-api=unix:///var/run/docker.sock, or --docker-api= for none, or unset {TLS_VERIFY} if this \
-             one speaks plain TCP"
+            "Docker Engine at {address} uses TLS ({TLS_VERIFY} is set), which Weft does not \
+             support: use --docker-api=unix:///var/run/docker.sock, or --docker-api= to run \
+             without Docker, or unset {TLS_VERIFY} if that address accepts plain TCP"
         ),
     ))
 }

@@ -38,7 +38,7 @@ impl Options<'_> {
         }
         if bits(password.expose()) < BITS_ENOUGH {
             warnings.push(format!(
-                "the passphrase could be guessed; '{program} passphrase' makes one that cannot"
+                "the passphrase could be guessed; generate a strong one with '{program} passphrase'"
             ));
         }
         warnings
@@ -71,8 +71,9 @@ impl Options<'_> {
 pub(crate) fn conflicting_variables() -> Option<String> {
     let [first, second] = PASSWORDS.map(|name| variables::read(name).and_then(Password::new));
     let [first_name, second_name] = PASSWORDS;
-    (first?.expose() != second?.expose())
-        .then(|| format!("{second_name} is ignored, because {first_name} has another passphrase"))
+    (first?.expose() != second?.expose()).then(|| {
+        format!("{second_name} is ignored, because {first_name} has a different passphrase")
+    })
 }
 
 fn is_world_readable(path: &str) -> bool {

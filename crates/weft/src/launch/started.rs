@@ -43,15 +43,15 @@ pub(super) fn wait(
         if let Some(pid) = daemon.filter(|pid| absence::is_stopped(*pid)) {
             let (why, hint) = absence::held_up(program, pid);
             let message = format!(
-                "{program}: the daemon does not start: {why}\n{}",
+                "{program}: the daemon failed to start: {why}\n{}",
                 hints::line(&hint)
             );
             return Err(Failure::exit(called::DAEMON.unreachable, message));
         }
         let how = daemon.map(|pid| absence::held_up(program, pid));
         let (how, hint) = how.unzip();
-        let how = how.unwrap_or_else(|| "it has not begun".to_owned());
-        let words = format!("{how}, and last said: {}", last.unwrap_or("nothing"));
+        let how = how.unwrap_or_else(|| "it has not started".to_owned());
+        let words = format!("{how}; last log line: {}", last.unwrap_or("nothing"));
         if words != told {
             eprintln!("waiting for the daemon: {words}");
             (told, is_advised) = (words, false);

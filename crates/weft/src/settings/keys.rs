@@ -89,12 +89,12 @@ pub(super) fn find<'k>(all: &'k [Key], name: &str) -> Result<&'k Key, String> {
     match all.iter().find(|key| bare(&key.name) == bare(name)) {
         Some(key) if key.name == name => Ok(key),
         Some(key) => Err(format!("no such setting; did you mean {}?", key.name)),
-        None if name == "password" => {
-            Err("keep it in a file of its own, and name that by password-file".to_owned())
-        }
-        None => {
-            Err("no such setting; they are called like the flags in 'weft help daemon'".to_owned())
-        }
+        None if name == "password" => Err(
+            "store the passphrase in a separate file, and set password-file to its path".to_owned(),
+        ),
+        None => Err(
+            "no such setting; settings are named after the flags in 'weft help daemon'".to_owned(),
+        ),
     }
 }
 
@@ -149,20 +149,20 @@ impl Key {
             ),
             Kind::Number => (
                 number().map(|number| vec![number.to_string()]),
-                "a number that is not negative, without quotes",
+                "a non-negative integer, without quotes",
             ),
             Kind::Text => (
                 value.as_str().map(|text| vec![text.to_owned()]),
-                "a text in quotes",
+                "a string in quotes",
             ),
             Kind::Path => (
                 value.as_str().map(|text| vec![path(text)]),
                 "a path in quotes",
             ),
-            Kind::List => (list(), "a list of texts: [\"a\", \"b\"]"),
+            Kind::List => (list(), "a list of strings: [\"a\", \"b\"]"),
             Kind::Joined => (
                 list().map(|list| vec![list.join(",")]),
-                "a list of texts: [\"a\", \"b\"]",
+                "a list of strings: [\"a\", \"b\"]",
             ),
         };
         values.ok_or_else(|| format!("expected {expected}"))

@@ -19,8 +19,11 @@ fn checked(text: &str) -> Result<usize, String> {
 fn what_is_wrong_is_named_by_file_line_and_key() {
     for (text, said) in [
         ("port = 7000\n\nmtu = 20", "3: mtu: invalid MTU"),
-        ("port = \"7000\"", "1: port: expected a number"),
-        ("port = -1", "1: port: expected a number"),
+        (
+            "port = \"7000\"",
+            "1: port: expected a non-negative integer",
+        ),
+        ("port = -1", "1: port: expected a non-negative integer"),
         (
             "# a comment\nno_dns = true",
             "2: no_dns: no such setting; did you mean no-dns?",

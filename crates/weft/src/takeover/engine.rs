@@ -40,11 +40,11 @@ pub(super) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<V
     let is_name = container
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter));
-    anyhow::ensure!(is_name, "{container:?} is no name of a container");
+    anyhow::ensure!(is_name, "{container:?} is not a valid container name");
     match call(engine, "GET", &format!("{container}/json"), None) {
         Err(error) if is_absent(&error) => Ok(None),
         body => body?
-            .map(|body| serde_json::from_str(&body).context("Docker is not understood"))
+            .map(|body| serde_json::from_str(&body).context("invalid response from Docker"))
             .transpose(),
     }
 }
@@ -89,7 +89,7 @@ fn call(
     let body = body.as_deref().map(|body| ("application/json", body));
     let answer = endpoint
         .request(method, &format!("/containers/{path}"), None, body)
-        .context("asking Docker")?;
+        .context("querying Docker")?;
     match answer.status {
         // Or it is so already.
         200..300 | 304 => Ok(Some(answer.body)),

@@ -138,7 +138,7 @@ impl Plan {
             keeper.name
         );
         bail!(
-            "the container that kept the database of Weave Net is gone\n{}",
+            "the container that held Weave Net's database no longer exists\n{}",
             crate::hints::line(&hint)
         )
     }
@@ -189,7 +189,7 @@ pub(super) fn read_database(
         let file = std::fs::metadata(path)?;
         anyhow::ensure!(
             file.is_file() && file.len() <= DATABASE_BYTES_MAX,
-            "it is no file, or far too large"
+            "it is not a regular file, or is too large"
         );
         let mut database = Database::decode(&std::fs::read(path)?)?;
         if !allocates {
@@ -200,12 +200,7 @@ pub(super) fn read_database(
         }
         daemon::original::check(&database).map(|range| (database, range))
     };
-    read().with_context(|| {
-        format!(
-            "{} is not taken for the database of Weave Net",
-            path.display()
-        )
-    })
+    read().with_context(|| format!("cannot use {} as Weave Net's database", path.display()))
 }
 
 /// Has a file be the old one or the new one, whole, at any moment and after any crash.

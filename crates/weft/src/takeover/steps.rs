@@ -62,36 +62,40 @@ impl Step {
                         "write the settings to {settings}{}",
                         passphrase.unwrap_or_default()
                     ),
-                    "lay what was written beside".to_owned(),
+                    "move those files aside".to_owned(),
                 )
             }
             (Self::RestartPolicy, _) => both(
-                "keep Docker from starting Weave Net again",
-                "give its container the restart policy it had",
+                "disable the restart policy of Weave Net's container",
+                "restore the container's restart policy",
             ),
             (Self::Stop, Some(container)) => (
                 format!("stop the container {}", container.name),
-                "start it".to_owned(),
+                "start the Weave Net container".to_owned(),
             ),
             (Self::Stop, None) => both(
-                "stop its router, if it runs",
-                "nothing: it is for you to start it",
+                "stop the Weave Net router, if it is running",
+                "nothing: start the Weave Net router yourself",
             ),
             (Self::State, _) => (
-                format!("take name, peers, ring and addresses from {database}"),
-                format!("write them to {database} as they are by then"),
+                format!(
+                    "import the peer name, peers, address ranges and allocations from {database}"
+                ),
+                format!(
+                    "export the current peer name, peers, address ranges and allocations to {database}"
+                ),
             ),
             (Self::Leftovers, _) if plan.is_unbridged => both(
-                "replace its datapath by a bridge with the same ports; remove its IPsec, firewall rules and sockets",
-                "remove our firewall rules, and make a datapath behind the bridge: Weave Net starts on no datapath without one",
+                "replace Weave Net's Open vSwitch datapath with a bridge that has the same ports; remove its IPsec state, firewall rules and sockets",
+                "remove Weft's firewall rules, and create the Open vSwitch datapath that Weave Net needs behind the bridge",
             ),
             (Self::Leftovers, _) => both(
-                "remove its datapath, IPsec, firewall rules and sockets; bridge and containers stay as they are",
-                "remove our firewall rules; make an empty datapath if it had one, else end checksum offload in containers",
+                "remove Weave Net's Open vSwitch datapath, IPsec state, firewall rules and sockets; the bridge and containers are not changed",
+                "remove Weft's firewall rules; create an empty datapath if Weave Net had one, otherwise turn off checksum offload in containers",
             ),
             (Self::WaitProgram, _) => both(
-                "put our wait program where its containers find /w/w",
-                "put its own back",
+                "install Weft's wait program as the containers' /w/w",
+                "restore Weave Net's wait program",
             ),
             (Self::Start, _) => both("start Weft", "stop Weft"),
         }
@@ -134,7 +138,7 @@ impl Step {
                 router::processes()
                     .into_iter()
                     .try_for_each(daemon::supervise::end_process)
-                    .context("stopping its router")
+                    .context("stopping the Weave Net router")
             }
             Self::State => take_state(journal),
             Self::Leftovers => {
@@ -149,7 +153,7 @@ impl Step {
                     let (program, kept) = (directory.join("w"), directory.join(KEPT_PROGRAM));
                     if program.exists() && !kept.exists() {
                         std::fs::hard_link(&program, &kept)
-                            .with_context(|| format!("keeping {}", program.display()))?;
+                            .with_context(|| format!("backing up {}", program.display()))?;
                     }
                     daemon::proxy::install_program(directory, name, plan.multicast_route)
                 }),
@@ -184,12 +188,12 @@ impl Step {
 /// An error if the original could not go on from what Weft knows.
 pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
     changed(journal)?;
-    let advice = "let all peers reach each other, and try again when 'weft status' shows no trouble with addresses";
+    let advice = "make sure that all peers can reach each other, and try again when 'weft status' shows no address problems";
     daemon::original::export(&state_dir())
         .map(drop)
         .map_err(|error| {
             anyhow::anyhow!(
-                "Weave Net would give out addresses twice: {error:#}\n{}",
+                "Weave Net would allocate addresses twice: {error:#}\n{}",
                 crate::hints::line(advice)
             )
         })
@@ -198,11 +202,11 @@ pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
 /// An error if neither our state nor its database knows all.
 fn changed(journal: &Journal) -> anyhow::Result<Changed> {
     let advice = crate::hints::line(
-        "run 'weft reset --force' and 'weave reset' here, 'rmpeer' for this peer elsewhere, and launch anew",
+        "run 'weft reset --force' and 'weave reset' on this host and 'rmpeer' for this peer on another, then launch again",
     );
     ensure!(
         !journal.has_state || daemon::reset::has_state(&state_dir()),
-        "the state of Weft is gone, and the database of Weave Net is outdated\n{advice}"
+        "Weft's state is missing, and Weave Net's database is outdated\n{advice}"
     );
     let changed =
         daemon::original::changed(&state_dir(), journal.plan.read_database().ok().as_ref())?;
@@ -249,7 +253,7 @@ fn retire(journal: &mut Journal) -> anyhow::Result<()> {
 fn refuse_beside_router() -> anyhow::Result<()> {
     ensure!(
         router::processes().is_empty(),
-        "something has started Weave Net again: stop and disable that"
+        "something has restarted Weave Net: stop it and disable whatever started it"
     );
     Ok(())
 }
@@ -258,7 +262,7 @@ fn start(plan: &Plan) -> anyhow::Result<()> {
     if systemd::has_service() {
         return systemd::enable_service(plan.has_drivers);
     }
-    let mut launch = Command::new(std::env::current_exe().context("finding this program")?);
+    let mut launch = Command::new(std::env::current_exe().context("locating the weft binary")?);
     launch
         .arg("launch")
         .arg("--config")

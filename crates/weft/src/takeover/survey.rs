@@ -124,7 +124,7 @@ fn find_router(args: &TakeoverArgs) -> anyhow::Result<Option<Router>> {
     let container = router.as_ref().and_then(|router| router.container.as_ref());
     ensure!(
         running.is_empty() || container.is_none_or(|of| of.was_running),
-        "the container {} is stopped, and another router runs: name that one's by --container, or remove this one",
+        "the container {} is stopped, but another router is running: name its container with --container, or remove the stopped one",
         args.container
     );
     Ok(router)
@@ -150,7 +150,7 @@ fn password(
         .find_map(variables::read)
         .and_then(Password::new);
     if password.is_none() && args.yes && !args.no_password {
-        return Err(anyhow!("no router tells whether the network has a passphrase: give --password-file, or --no-password").into());
+        return Err(anyhow!("cannot tell whether the network has a passphrase, because no router is running: give --password-file or --no-password").into());
     }
     Ok(password)
 }
@@ -168,7 +168,7 @@ fn refuse_proxy(listeners: &[String]) -> anyhow::Result<()> {
     };
     ensure!(
         !engine.ends_with("/weave.sock") && !listeners.iter().any(is_there),
-        "DOCKER_HOST is the proxy of Weave Net: unset it, or name Docker itself"
+        "DOCKER_HOST points to Weave Net's proxy: unset it, or point it to Docker Engine"
     );
     Ok(())
 }
@@ -198,7 +198,7 @@ fn refuse_to_overwrite(path: &Path, text: &str) -> anyhow::Result<()> {
     };
     ensure!(
         may_be_written,
-        "{} is there already, and says something else: move it away",
+        "{} already exists with different contents: move it away",
         path.display()
     );
     Ok(())
@@ -223,7 +223,7 @@ fn refuse_beside_weft() -> anyhow::Result<()> {
     let directory = state_dir();
     ensure!(
         Lock::holder(&directory).is_none(),
-        "Weft runs on this host already"
+        "Weft is already running on this host"
     );
     let state = directory.join(FILE_NAME);
     ensure!(
@@ -244,15 +244,15 @@ fn refuse_unsupported(router: &Router) -> anyhow::Result<()> {
     if router.variable("KUBERNETES_SERVICE_HOST").is_some()
         || router.words.iter().any(|word| word.ends_with("/weave-net"))
     {
-        return Err(kubernetes("its router is a pod"));
+        return Err(kubernetes("the router runs in a pod"));
     }
     ensure!(
         !has("awsvpc"),
-        "Weave Net runs with --awsvpc, and Weft does not manage the routes of a cloud"
+        "Weave Net runs with --awsvpc, and Weft does not manage VPC routes"
     );
     ensure!(
         !has("plugin-v2"),
-        "Weave Net runs as a managed plugin of Docker (--plugin-v2), which Weft cannot replace in place"
+        "Weave Net runs as a Docker managed plugin (--plugin-v2), which Weft cannot replace in place"
     );
     Ok(())
 }
@@ -268,9 +268,9 @@ fn flags_of(router: &Router) -> anyhow::Result<Given> {
     let words = [&["daemon".to_owned()], &router.words[..]].concat();
     match parse(CalledAs::Weave, &Zeroizing::new(words), &|_| None) {
         Ok(parsed) if matches!(parsed.verb, Verb::Daemon(_)) => Ok(parsed.given),
-        Ok(_) => bail!("the router of Weave Net was not started as one"),
+        Ok(_) => bail!("the Weave Net process was not started as a router"),
         Err(wrong) => bail!(
-            "the flags of Weave Net are not understood: {}",
+            "cannot parse Weave Net's flags: {}",
             wrong.mistake.message(CalledAs::Weave)
         ),
     }
@@ -286,7 +286,7 @@ fn database_path(
         (Some(prefix), _) => Ok(std::path::absolute(file(prefix))?),
         (None, Some(router)) => router.our_path(&file(its_prefix)).with_context(|| {
             format!(
-                "{} is in no volume of the container {}: copy it out, and give --db-prefix",
+                "{} is not in a volume of the container {}: copy it out, and give --db-prefix",
                 file(its_prefix),
                 args.container
             )
@@ -299,7 +299,7 @@ fn database_path(
                 .into_iter()
                 .chain([file(DB_PREFIX_ON_HOST).into()]);
             paths.find(|path| path.exists()).with_context(|| {
-                format!("Weave Net is not found here: no container {}, no process, no database; see --db-prefix", args.container)
+                format!("Weave Net was not found on this host: no container {}, no process, no database; see --db-prefix", args.container)
             })
         }
     }
@@ -314,7 +314,7 @@ fn name(database: &Database, switch: Option<&Switch>, flag: &[String]) -> anyhow
         .zip(stored)
         .filter(|(running, stored)| running != stored)
     {
-        bail!("the database is that of peer {stored}, and this host is {running}");
+        bail!("the database belongs to peer {stored}, but this host is {running}");
     }
     running.or(stored).context(
         "Weave Net has left nothing here to take over: no bridge, no addresses; use 'weft launch'",
@@ -323,7 +323,7 @@ fn name(database: &Database, switch: Option<&Switch>, flag: &[String]) -> anyhow
 
 /// The file that says what its flags did, and what was `found` to be so.
 fn settings_of(router: Option<&Router>, given: &Given, found: &[(&str, String)]) -> String {
-    let mut text = "# Made by 'weft takeover' of how Weave Net ran.\n".to_owned();
+    let mut text = "# Generated by 'weft takeover' from Weave Net's configuration.\n".to_owned();
     let is_contained = router.is_some_and(|router| router.container.is_some());
     for key in settings::all_keys() {
         let (flag, said) = (key.flag.as_str(), given.values(&key.flag));
@@ -403,11 +403,11 @@ fn left(router: Option<&Router>, switch: Option<&Switch>, has_password: bool) ->
             .filter(|file| Path::new(file).exists()),
     );
     let all = [
-        (true, "Names that were added by hand ('weave dns-add') are in no database: add them again.".to_owned()),
-        (router.is_some(), "Whatever else starts Weave Net, such as a unit of systemd, is not disabled.".to_owned()),
+        (true, "Names added with 'weave dns-add' are not stored in the database: add them again.".to_owned()),
+        (router.is_some(), "Anything else that starts Weave Net, such as a systemd unit, is not disabled.".to_owned()),
         (
             router.is_none(),
-            "No router tells how it was launched: all settings that are not listed have their defaults.".to_owned(),
+            "The router's launch flags are unknown: settings that are not listed have their defaults.".to_owned(),
         ),
         (
             router.is_none() && !has_password,
@@ -415,12 +415,13 @@ fn left(router: Option<&Router>, switch: Option<&Switch>, has_password: bool) ->
         ),
         (
             switch.is_some_and(Switch::is_datapath),
-            "Without a bridge, containers are plugged into a new one: they lose frames meanwhile, also among each other, and \
-             routes that were added to its interface by hand are gone."
+            "Weave Net has no bridge here, so containers are moved to a new one. They briefly \
+             lose packets, even among each other, and routes that were added to Weave Net's \
+             interface by hand are lost."
                 .to_owned(),
         ),
-        (!cni.is_empty(), format!("The files of CNI stay, and Weft does not serve them yet: {}.", cni.join(", "))),
-        (!systemd::has_service(), "Weft is not started at boot: there is no weft.service (docs/operations.md).".to_owned()),
+        (!cni.is_empty(), format!("The CNI files stay in place, but Weft has no CNI plugin: {}.", cni.join(", "))),
+        (!systemd::has_service(), "Weft will not start at boot, because weft.service is not installed (docs/operations.md).".to_owned()),
     ];
     all.into_iter()
         .filter_map(|(holds, words)| holds.then_some(words))

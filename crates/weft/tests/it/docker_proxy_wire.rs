@@ -127,7 +127,7 @@ fn clients_are_told_the_way_and_find_nobody_where_nobody_is() {
         .host
         .try_launch(&["--docker-api=tcp://127.0.0.1:2376"]);
     assert!(
-        by_tls.code == 1 && by_tls.err.contains("behind TLS"),
+        by_tls.code == 1 && by_tls.err.contains("uses TLS"),
         "{by_tls:?}"
     );
     place.host.set_environment("DOCKER_TLS_VERIFY", "");

@@ -322,7 +322,7 @@ fn what_cannot_be_taken_over_or_given_back_is_refused_by_name_and_nothing_change
         assert!(answer.code == 1 && answer.err.contains(why), "{answer:?}");
     };
     for (options, flag, why) in [
-        ("", "", "is stopped, and another router runs"),
+        ("", "", "is stopped, but another router is running"),
         ("", "--awsvpc", "--awsvpc"),
         ("", "--plugin-v2", "managed plugin"),
         ("-e KUBERNETES_SERVICE_HOST=a", "", "Kubernetes"),
@@ -345,11 +345,11 @@ fn what_cannot_be_taken_over_or_given_back_is_refused_by_name_and_nothing_change
     for (bytes, why) in [
         (
             &DATABASE[..9000],
-            "xdata.db is not taken for the database of Weave Net: it is cut short",
+            "xdata.db as Weave Net's database: it is truncated",
         ),
         (&damaged, "it is damaged"),
-        (b"text", "no database of bbolt"),
-        (&foreign.encode(), "that of peer 00:00:00:00:00:02"),
+        (b"text", "not a bbolt database"),
+        (&foreign.encode(), "belongs to peer 00:00:00:00:00:02"),
     ] {
         std::fs::write(place.host.path("xdata.db"), bytes).expect("written");
         refuses(
@@ -362,7 +362,7 @@ fn what_cannot_be_taken_over_or_given_back_is_refused_by_name_and_nothing_change
         .host
         .shell("echo other >$WEFT_STATE_DIR/weft.passphrase")
         .ok();
-    refuses("", "weft.passphrase is there already");
+    refuses("", "weft.passphrase already exists");
     place.host.shell("rm $WEFT_STATE_DIR/weft.passphrase").ok();
     place.assert_is_original();
 
@@ -378,6 +378,6 @@ fn what_cannot_be_taken_over_or_given_back_is_refused_by_name_and_nothing_change
         .host
         .shell("weft stop; rm $WEFT_STATE_DIR/weft.redb")
         .ok();
-    refuses("--undo", "the database of Weave Net is outdated");
+    refuses("--undo", "Weave Net's database is outdated");
     assert_eq!(place.router(), "false no");
 }

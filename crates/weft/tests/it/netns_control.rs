@@ -96,7 +96,7 @@ fn another_host_may_look_and_nothing_else() {
     let address = "192.168.77.1:6784";
     let answer = hosts[0].try_launch(&["--http-addr", address]);
     assert_eq!(answer.code, 0, "{answer:?}");
-    assert!(answer.err.contains("only look"), "{answer:?}");
+    assert!(answer.err.contains("read-only access"), "{answer:?}");
     hosts[1].namespace.within(|| assert_may_only_look(address));
     let root = || ask(address, "POST", "/connect", None);
     assert_eq!(hosts[0].namespace.within(root), 200);

@@ -299,7 +299,7 @@ fn a_list_that_leads_back_is_noticed_and_named() {
         &["www.example.org"],
     );
     assert!(
-        answer.contains("status: SERVFAIL") && answer.contains("asks this one"),
+        answer.contains("status: SERVFAIL") && answer.contains("forwards queries back"),
         "{answer}"
     );
     assert!(stub.log().lines().count() < before + 10, "{}", stub.log());
@@ -392,7 +392,7 @@ fn a_port_that_is_taken_is_named_and_used_when_it_is_free() {
     host.launch(&[]);
     let shown = wait_trouble(&host, "names-not-answered");
     assert!(
-        shown.contains("names are not answered at 127.0.0.1:53"),
+        shown.contains("the DNS server cannot listen on 127.0.0.1:53"),
         "{shown}"
     );
     drop(other);

@@ -280,7 +280,7 @@ fn a_host_whose_third_port_is_taken_says_so_and_is_reached_by_sleeve() {
     let _containers = pair(&lab, &hosts, BY_WIREGUARD, " reason=wireguard-unusable ");
     let status = hosts[0].weft(&["status"]).out;
     assert!(
-        status.contains("no WireGuard: UDP 0.0.0.0:6785"),
+        status.contains("WireGuard is not available: UDP 0.0.0.0:6785"),
         "{status}"
     );
 }

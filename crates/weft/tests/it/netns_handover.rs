@@ -161,14 +161,17 @@ fn a_successor_that_fails_at_any_stage_leaves_the_daemon_as_it_was() {
     let (before, daemon) = (settled(&b, " wireguard "), a.daemon_pid());
     let elsewhere = a.path("no-such-directory/state");
     let cases = [
-        ("exit 3".to_owned(), "ended without a word (exit code 3)"),
+        (
+            "exit 3".to_owned(),
+            "exited without an error message (exit code 3)",
+        ),
         (
             "echo 'wrong architecture' >&2; exit 1".to_owned(),
             "wrong architecture",
         ),
         (
             format!("WEAVE_PORT=7000 WEAVE_MTU=1400 exec {THIS} \"$@\""),
-            "only a restart changes port, mtu",
+            "a restart is required to change port, mtu",
         ),
         // Once the daemon stands still.
         (
@@ -237,8 +240,11 @@ fn a_reload_takes_all_of_the_file_or_nothing_and_names_what_needs_a_restart() {
     let second = "no-discovery = true\npeers = [\"192.168.77.2\", \"192.168.77.3\"]\nstatus-addr = \"127.0.0.1:7782\"\n";
     let answers = |port: u16| a.shell(&format!("curl -sf 127.0.0.1:{port}/status")).code == 0;
     for (more, why) in [
-        ("mtu = 1300", "only a restart changes mtu"),
-        ("mtu = true", "weft.toml:4: mtu: expected a number"),
+        ("mtu = 1300", "a restart is required to change mtu"),
+        (
+            "mtu = true",
+            "weft.toml:4: mtu: expected a non-negative integer",
+        ),
     ] {
         write(&format!("{second}{more}"));
         let answer = a.weft(&["reload"]);

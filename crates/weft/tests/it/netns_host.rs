@@ -269,7 +269,7 @@ fn addresses_a_container_gave_itself_cost_few_claims_and_one_line() {
     let count = count.expect("it answers").ok().matches("10.33.").count();
     assert!((200..=256).contains(&count), "{count} claimed");
     let log = std::fs::read_to_string(host.path("run/weft.log")).unwrap_or_default();
-    assert!(log.matches("these are not claimed").count() <= 1);
+    assert!(log.matches("addresses are not claimed").count() <= 1);
 }
 
 #[test]

@@ -248,8 +248,8 @@ fn the_share_of_a_dead_host_can_be_taken_over() {
     assert_eq!(share(&hosts[1], &hosts[0]), 65_536);
     let answer = hosts[1].weft(&["rmpeer", "a"]);
     assert_eq!(answer.code, 1, "{answer:?}");
-    assert!(answer.err.contains("(a) is in reach"), "{answer:?}");
-    assert!(answer.err.contains("noticed within 65 s"), "{answer:?}");
+    assert!(answer.err.contains("(a) is reachable"), "{answer:?}");
+    assert!(answer.err.contains("detected within 65 s"), "{answer:?}");
     hosts[0].kill_everything();
     hosts[1].wait_peers(2);
     let container = lab.container(&hosts[1], "c");
@@ -266,10 +266,7 @@ fn the_share_of_a_dead_host_can_be_taken_over() {
     assert!(watch.elapsed() < PROMPT, "{:?}", watch.elapsed());
     let answer = hosts[2].weft(&["rmpeer", "nobody"]);
     assert_eq!(answer.code, 1, "{answer:?}");
-    assert!(
-        answer.err.contains("no peer is known as nobody"),
-        "{answer:?}"
-    );
+    assert!(answer.err.contains("no peer named nobody"), "{answer:?}");
     // What a peer in reach uses is taken only by force.
     let said = hosts[1].weft(&["rmpeer", "--force", "c"]).ok();
     assert!(said.ends_with(" IPs taken over from c\n"), "{said}");
@@ -379,8 +376,7 @@ fn hosts_with_different_ranges_both_say_so() {
     attach(&lab.container(&hosts[0], "c"));
     let answer = lab.container(&hosts[1], "c").weft("attach", &[]);
     assert_eq!(answer.code, 1, "{answer:?}");
-    let told =
-        "(a) is 10.2.0.0/16, ours 10.3.0.0/16; launch all peers with the same --ipalloc-range";
+    let told = "(a) has 10.2.0.0/16, this peer has 10.3.0.0/16; launch all peers with the same --ipalloc-range";
     assert!(answer.err.contains(told), "{answer:?}");
     assert!(!answer.err.contains("--wait"), "{answer:?}");
     for (host, told) in [

@@ -210,7 +210,7 @@ fn connect_adds_peers_and_forget_removes_them() {
     hosts.iter().for_each(|host| host.wait_established(1));
     assert_eq!(targets(), address);
     let said = hosts[1].weft(&["forget", &address, "nobody"]).ok();
-    assert_eq!(said, "no peer was given as nobody\n");
+    assert_eq!(said, "nobody is not a connection target\n");
     assert_eq!(targets(), "");
     hosts[1].wait_established(1);
     // Nobody knows the way back once the connection has ended.

@@ -24,9 +24,9 @@ fn both_ends_say_that_their_passphrases_differ() {
     b.join(&[&a]);
     wait_logged(&a, "Unable to decrypt TCP msg: wrong passphrase");
     assert!(value(&metrics(&a), "weft_wrong_passphrases_total") > 0);
-    wait_logged(&b, "probably another passphrase");
+    wait_logged(&b, "probably have different passphrases");
     b.wait_status("connections", |status| {
-        status.contains("probably another passphrase")
+        status.contains("probably have different passphrases")
     });
 
     b.weft(&["stop"]).ok();
@@ -73,7 +73,7 @@ fn a_taken_port_is_named_with_what_to_do() {
     ];
     let assert_told = |port: u16, flag: &str| {
         let answer = host.try_launch(&flags);
-        let is_told = answer.err.contains(&format!("port {port} is taken"))
+        let is_told = answer.err.contains(&format!("port {port} is in use"))
             && answer.err.contains(&format!("launch with another {flag}"));
         assert!(answer.code == 1 && is_told, "{answer:?}");
     };
@@ -168,7 +168,7 @@ fn an_address_keeps_its_prefix_and_another_one_is_refused() {
         let container = lab.container(&host, "c");
         let assert_refused = |answer: Answer, had: &str| {
             let said = format!("{}{}", answer.out, answer.err);
-            let is_told = said.contains(&format!("it has that address as {had}"));
+            let is_told = said.contains(&format!("the address is already assigned as {had}"));
             assert!(answer.code == 1 && is_told, "{answer:?}");
         };
         let attach = |cidr| container.weft("attach", &["--json", cidr]);

@@ -108,7 +108,7 @@ fn no_verb_waits_for_a_daemon_that_is_stopped_and_each_says_what_hangs() {
     ];
     for said in verbs.map(|words| behind(&host, words)).map(answer) {
         let why = format!(
-            "for 5 s: process {daemon} is stopped\nhint: 'kill -CONT {daemon}' lets it go on\n"
+            "for 5 s: process {daemon} is stopped\nhint: resume it with 'kill -CONT {daemon}'\n"
         );
         assert!(said.code == 7 && said.err.ends_with(&why), "{said:?}");
     }
@@ -276,7 +276,7 @@ fn an_address_without_a_prefix_length_is_refused_with_the_one_to_add() {
         (host.weft(&["expose", "192.168.5.1"]), " 192.168.5.1/24\n"),
         (
             container.weft("attach", &["ip:fd00::1"]),
-            "only IPv4 addresses are given out\n",
+            "only IPv4 addresses are supported\n",
         ),
     ] {
         assert!(said.code == 1 && said.err.ends_with(advice), "{said:?}");
@@ -320,7 +320,7 @@ fn the_log_is_followed_and_narrowed_to_a_peer_by_any_of_its_names() {
     b.join(&[&a]);
     a.wait_established(1);
     let mut follower = behind(&a, &["log", "--follow", "--peer", &c.peer_name()]);
-    assert!(lines_of(follower.stderr.take())().contains("no line is about"));
+    assert!(lines_of(follower.stderr.take())().contains("no log line mentions"));
     c.join(&[&a]);
     let first = lines_of(follower.stdout.take())();
     assert!(first.contains(&c.peer_name()), "{first}");

@@ -29,7 +29,7 @@ fn a_host_that_had_a_passphrase_starts_without_one_only_on_request() {
     host.weft(&["stop"]).ok();
     let both = host.try_launch(&["--no-encryption"]);
     assert!(
-        both.code == 1 && both.err.contains("exclude each other"),
+        both.code == 1 && both.err.contains("conflicts with a passphrase"),
         "{both:?}"
     );
 
@@ -82,7 +82,7 @@ fn a_passphrase_that_did_not_arrive_gets_a_warning_that_names_its_source() {
     std::fs::write(&settings, "no-encryption = true").expect("written");
     let intended = host.weft(&["config", "check", &settings]);
     assert!(
-        intended.out.contains("nothing wrong") && intended.err.is_empty(),
+        intended.out.contains("no problems found") && intended.err.is_empty(),
         "{intended:?}"
     );
 }
@@ -145,7 +145,7 @@ fn a_passphrase_file_that_other_users_can_read_gets_a_warning() {
             "{answer:?}"
         );
         assert_eq!(
-            answer.out.contains("nothing wrong"),
+            answer.out.contains("no problems found"),
             !is_exposed,
             "{answer:?}"
         );

@@ -135,7 +135,7 @@ fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
         answer if answer.code == 1 => Ok(answer),
         answer => Err(format!("{answer:?}")),
     });
-    assert!(answer.err.contains("(b) to UDP datagrams"), "{answer:?}");
+    assert!(answer.err.contains("(b) over UDP"), "{answer:?}");
     assert!(answer.out.contains("\nlink "), "{answer:?}");
     let answer = a.weft(&["ping", "--json", "b"]);
     let ping: Value = serde_json::from_str(&answer.out).expect("one object");
@@ -151,8 +151,8 @@ fn each_way_to_fail_has_its_status_and_its_reason() {
     assert_eq!(a.weft(&["ping", "b"]).code, 3);
     a.launch(&[]);
     for (word, reason) in [
-        ("b", "no peer is known as b"),
-        ("fd00::1", "by their IPv4 address only"),
+        ("b", "unknown peer b"),
+        ("fd00::1", "only by IPv4 address"),
         ("10.40.0.9", "no answer from 10.40.0.9"),
     ] {
         let answer = a.weft(&["ping", word]);

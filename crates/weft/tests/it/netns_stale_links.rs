@@ -27,7 +27,7 @@ fn a_link_whose_ends_are_out_of_step_is_named_and_made_anew() {
     });
     wait_ping(&ends[0].namespace, "10.32.0.2");
     let logs = hosts.each_ref().map(|host| host.weft(&["log"]).ok());
-    assert!(logs.concat().contains("are out of step"), "{logs:?}");
+    assert!(logs.concat().contains("is out of sync"), "{logs:?}");
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn assert_comes_of(host: &Host, victim: Victim, how: Signal, outcome: Outcome) {
         Nothing => {
             wait_until("both to be gone", || host.processes().is_empty());
             let log = std::fs::read_to_string(host.path("run/weft.log")).expect("a log");
-            let is_told = log.contains("), and is not started again");
+            let is_told = log.contains(") and will not be restarted");
             assert_eq!(is_told, matches!(victim, Daemon), "{log}");
             host.launch(&[]);
         }
@@ -97,7 +97,7 @@ fn a_daemon_is_started_again_unless_it_or_its_supervisor_was_told_otherwise() {
 fn a_daemon_that_lost_its_supervisor_is_watched_again_as_it_was_launched() {
     let Some(lab) = Lab::plain() else { return };
     for (arguments, outcome) in [
-        (&[][..], Again("how is not known")),
+        (&[][..], Again("cause unknown")),
         (&["--no-restart"], Nothing),
     ] {
         let host = lab.host(if outcome == Nothing { "once" } else { "again" });
@@ -108,7 +108,7 @@ fn a_daemon_that_lost_its_supervisor_is_watched_again_as_it_was_launched() {
         });
         let found = host.try_launch(&[]);
         assert_eq!(found.code, 3, "{found:?}");
-        assert!(found.err.contains("It is watched again"), "{found:?}");
+        assert!(found.err.contains("It is supervised again"), "{found:?}");
         assert_comes_of(&host, Daemon, Signal::KILL, outcome);
     }
 }
@@ -132,9 +132,9 @@ fn a_daemon_whose_supervisor_died_is_watched_again_by_its_own_passphrase_alone()
         let again = host.try_launch(&[]);
         assert_eq!(again.code, 3, "{again:?}");
         let words = if is_watched {
-            "It is watched again"
+            "It is supervised again"
         } else {
-            "takes its own passphrase"
+            "uses a different passphrase"
         };
         assert!(again.err.contains(words), "{again:?}");
         assert_eq!(host.supervisor_pid().is_some(), is_watched);

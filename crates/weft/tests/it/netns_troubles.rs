@@ -120,7 +120,7 @@ fn a_peer_whose_name_has_no_address_is_named_until_it_is_forgotten() {
     host.launch(&["nobody.invalid", "192.168.77.9"]);
     let status = wait_trouble(&host, "peers-unresolved");
     assert!(
-        status.contains("peer nobody.invalid has no address"),
+        status.contains("cannot resolve peer nobody.invalid"),
         "{status}"
     );
     host.weft(&["forget", "nobody.invalid"]).ok();

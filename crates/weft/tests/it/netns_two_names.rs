@@ -66,7 +66,7 @@ fn running_twice_and_not_running_have_the_words_of_the_name() {
         ),
         (
             weft(&host, &["reset"]),
-            "weft is not running: nobody can be given its addresses.\n",
+            "weft is not running, so it cannot hand its addresses to another peer.\n",
         ),
     ] {
         let (code, out, err) = answer;

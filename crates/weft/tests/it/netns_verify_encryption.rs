@@ -33,7 +33,10 @@ fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
         }
         let _containers = talking(&lab, [&a, &b]);
         for (here, there) in [(&a, &b), (&b, &a)] {
-            let line = format!("sealed    {} by {path}; floods and unicast\n", label(there));
+            let line = format!(
+                "encrypted  {} by {path}; broadcast and unicast\n",
+                label(there)
+            );
             assert_eq!(said(here, "").out, line);
         }
     }
@@ -41,7 +44,10 @@ fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
 
 #[test]
 fn a_sleeve_that_is_full_passes_if_it_seals_and_is_seen_in_clear_if_not() {
-    for (lab, error) in [(Lab::encrypted(), ""), (Lab::plain(), "went in clear")] {
+    for (lab, error) in [
+        (Lab::encrypted(), ""),
+        (Lab::plain(), "were sent in plaintext"),
+    ] {
         let Some(lab) = lab else { return };
         let [a, b] = lab.hosts(["a", "b"]);
         a.launch(&["--no-fastdp"]);
@@ -64,8 +70,11 @@ fn without_a_passphrase_it_is_loud_by_either_tunnel() {
         a.wait_status("connections", |status| status.contains(kind));
         let _containers = talking(&lab, [&a, &b]);
         let Answer { out, err, .. } = said(&a, "NOT ENCRYPTED");
-        assert!(out.starts_with(&format!("IN CLEAR  {} by {kind};", label(&b))));
-        assert!(err.contains("in clear to 192.168.77.2 by eth0\n"), "{err}");
+        assert!(out.starts_with(&format!("PLAINTEXT  {} by {kind};", label(&b))));
+        assert!(
+            err.contains("in plaintext to 192.168.77.2 by eth0\n"),
+            "{err}"
+        );
         assert!(err.contains("only with a passphrase"), "{err}");
     }
 }
@@ -114,9 +123,9 @@ fn a_tunnel_of_somebody_elses_on_the_bridge_is_found_wherever_it_leads() {
         let to = to.address(0);
         let add = format!("link add leak up master weave type vxlan id 9 remote {to} dstport 4789");
         a.namespace.ip(&add.split(' ').collect::<Vec<_>>());
-        let Answer { out, err, .. } = said(&a, &format!("in clear to {to} by eth0\n"));
-        assert_eq!(out.starts_with("IN CLEAR"), is_neighbour, "{out}");
-        assert!(err.contains("Weft means to encrypt"), "{err}");
+        let Answer { out, err, .. } = said(&a, &format!("in plaintext to {to} by eth0\n"));
+        assert_eq!(out.starts_with("PLAINTEXT"), is_neighbour, "{out}");
+        assert!(err.contains("this traffic should be encrypted"), "{err}");
         assert!(a.status("connections").contains(" established encrypted "));
         a.namespace.ip(&["link", "delete", "leak"]);
     }
@@ -135,7 +144,7 @@ fn a_network_card_on_the_bridge_is_found() {
     ] {
         a.namespace.ip(&words.split(' ').collect::<Vec<_>>());
     }
-    said(&a, "in clear out of card\n");
+    said(&a, "in plaintext out of card\n");
 }
 
 #[test]
@@ -147,7 +156,10 @@ fn frames_that_never_leave_are_not_taken_for_sealed() {
     let rules = "add table ip lab { chain out { type filter hook output priority 0; \
         meta l4proto udp ip length 240-640 drop; }; }";
     a.namespace.run("nft", &[rules]);
-    let Answer { out, .. } = said(&a, &format!("not seen to leave for {}\n", label(&b)));
+    let Answer { out, .. } = said(
+        &a,
+        &format!("no marked frames were seen leaving for {}\n", label(&b)),
+    );
     assert!(out.starts_with("NOT SEEN"), "{out}");
 }
 

@@ -11,13 +11,13 @@ const BRIDGES: [&str; 2] = ["172.21.1.1/24", "172.21.2.1/24"];
 
 /// Shows it on hosts a and c, or says why not.
 pub(super) fn show(hosts: [&Host; 2], shell: &Shell) -> Outcome<()> {
-    say("Second act: a and c get a Docker engine each.");
+    say("Next, Docker Engine is started on a and on c.");
     let programs = ["dockerd", "docker", "busybox", "nsenter"];
     if let Some(missing) = programs
         .iter()
         .find(|name| lab::program::find(name).is_none())
     {
-        say(&format!("Left out: there is no {missing} here."));
+        say(&format!("Skipped: {missing} is not installed."));
         return Ok(());
     }
     for (host, bridge) in hosts.into_iter().zip(BRIDGES) {
@@ -25,14 +25,16 @@ pub(super) fn show(hosts: [&Host; 2], shell: &Shell) -> Outcome<()> {
             // It runs on until the testbed is swept.
             Ok(engine) => std::mem::forget(engine),
             Err(error) => {
-                say(&format!("Left out: no engine starts here: {error}"));
+                say(&format!(
+                    "Skipped: Docker Engine does not start here: {error}"
+                ));
                 return Ok(());
             }
         }
     }
     say(
-        "Containers that are started through Weft's proxy have address and name before their first \
-         instruction. One on a waits; one on c does nothing but ping it by its name.",
+        "A container that is started through Weft's Docker proxy has its address and DNS name \
+         before its command runs. One container sleeps on a, and one on c pings it by name.",
     );
     let docker = |host: &str| format!("on {host} docker $(on {host} weft config)");
     let (on_a, on_c) = (docker("a"), docker("c"));

@@ -38,8 +38,9 @@ impl Shell {
             format!("export WEAVE_PASSWORD={PASSWORD}"),
         ];
         say(
-            "Every command below is run as it is shown, and after `--keep` you can paste it into a \
-             shell of root. `on PLACE COMMAND` runs one on a host or in a container. These come first:",
+            "Every command below is run as shown. With `--keep`, you can paste it into a root \
+             shell afterwards. `on PLACE COMMAND` runs a command on a host or in a container. \
+             First, the environment:",
         );
         exports.iter().for_each(|export| show_command(export));
         Ok(Self { exports })

@@ -45,7 +45,7 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
     move_data((containers[0], containers[2]), &shell)?;
     record.tell()?;
     say(
-        "Weft can show that by itself: it sends marked frames, and watches how they leave the host.",
+        "Weft can verify this itself: it sends marked frames and checks that they leave the host encrypted.",
     );
     shell.show_when("on b weft verify-encryption", |_| true)?;
     find_by_name(&testbed, &shell)?;
@@ -74,9 +74,9 @@ fn leave(wish: &Wish, testbed: &Testbed, shell: &Shell) -> Outcome<()> {
     )?;
     fs::write(testbed.directory().join(KEPT), "").map_err(|error| format!("{KEPT}: {error}"))?;
     say(
-        "Everything is left running, and there is a new cache. Paste the two `export` lines from the \
-         top, then any command; `on a bash` gives you a shell on a host. To launch the daemons \
-         yourself, stop them first:",
+        "Everything is left running, and the container cache has been recreated. Paste the two \
+         `export` lines from the top, then any command; `on a bash` gives you a shell on a host. \
+         To launch the daemons yourself, stop them first:",
     );
     show_command("for host in a b c; do on $host weft stop; done");
     say("To remove it all:");
@@ -86,23 +86,25 @@ fn leave(wish: &Wish, testbed: &Testbed, shell: &Shell) -> Outcome<()> {
 
 fn lay_cables(testbed: &Testbed, shell: &Shell) -> Outcome<[&'static Host; 3]> {
     say(
-        "Three hosts, a, b and c, each a network namespace of this machine. Cables go from a to b and \
-         from b to c. There is none from a to c, and b does not forward packets between its cables.",
+        "Three hosts, a, b and c, are network namespaces on this machine. Virtual cables connect \
+         a to b and b to c. There is none from a to c, and b does not route between its \
+         interfaces.",
     );
     let host = |name, number| testbed.host(name, number).map(keep);
     let [a, b, c] = [host("a", 0xa)?, host("b", 0xb)?, host("c", 0xc)?];
     cable((a, "192.0.2.1/24"), (b, "192.0.2.2/24"))?;
     cable((b, "198.51.100.1/24"), (c, "198.51.100.2/24"))?;
     ping_in_vain(shell, "a", "198.51.100.2")?;
-    confirm("a does not reach c.");
+    confirm("a cannot reach c.");
     Ok([a, b, c])
 }
 
 fn launch(shell: &Shell) -> Outcome<()> {
     say(
-        "On each host a Weft daemon is launched, all with that password. a and c are told of b. A \
-         peer's name comes from its machine, which is the same for all three here, so they are given one. \
-         a asks for WireGuard; b and c measure which encrypted path costs them less.",
+        "A Weft daemon is launched on each host, all with the same passphrase. a and c are given \
+         b's address. Peer names are normally derived from the machine, which all three share \
+         here, so they are set explicitly. a asks for WireGuard; b and c choose the encrypted \
+         path that costs them less CPU time.",
     );
     for (host, peer) in [
         ("b", ""),
@@ -118,7 +120,9 @@ fn launch(shell: &Shell) -> Outcome<()> {
 
 /// Returns the namespaces in the order of [`CONTAINERS`].
 fn attach(testbed: &Testbed, shell: &Shell) -> Outcome<Vec<&'static Namespace>> {
-    say("Four containers, here bare namespaces, are attached with addresses of one subnet.");
+    say(
+        "Four containers, here plain network namespaces, are attached with addresses in one subnet.",
+    );
     let mut containers = Vec::new();
     for (host, container, address) in CONTAINERS {
         let container = keep(testbed.namespace(container)?);
@@ -132,12 +136,12 @@ fn attach(testbed: &Testbed, shell: &Shell) -> Outcome<Vec<&'static Namespace>> 
 fn tell_status(shell: &Shell) -> Outcome<()> {
     say("b has an encrypted connection to each of the others.");
     shell.show_when("on b weft status connections", has_both_connections)?;
-    say("a knows all three peers and who is connected to whom, though it is connected to b only.");
+    say("a knows all three peers and their connections, although it is connected only to b.");
     shell.show_when("on a weft status peers", |peers| {
         peers.matches("established").count() == 4
     })?;
     say(
-        "So a knows its routes: the peer on the right is where frames for the one on the left go next.",
+        "From this topology a computes its routes. Each line shows a destination peer and the next hop.",
     );
     shell.show_when(
         r#"on a weft report -f '{{range .Router.UnicastRoutes}}{{.Dest}} via {{.Via}}{{"\n"}}{{end}}'"#,
@@ -173,10 +177,10 @@ fn move_data((web, db): (&Namespace, &Namespace), shell: &Shell) -> Outcome<()> 
     if sent != received {
         return Err(format!("sent {sent}, but received {received}"));
     }
-    confirm(&format!("Both say: {sent}"));
+    confirm(&format!("Both report: {sent}"));
     confirm(&format!(
-        "That was {megabits:.0} Mbit/s, sealed and opened twice by a binary that is not optimised, while it was \
-         recorded. docs/performance.md has what a release does."
+        "That was {megabits:.0} Mbit/s, encrypted and decrypted twice by an unoptimised binary \
+         during a packet capture. See docs/performance.md for a release build."
     ));
     Ok(())
 }
@@ -190,28 +194,28 @@ fn find_by_name(testbed: &Testbed, shell: &Shell) -> Outcome<()> {
         ))
     };
     say(
-        "Containers find each other by name. middle on b and cache on c both get the name shop; which \
-         of them comes first in an answer is left to chance.",
+        "Containers find each other through DNS. middle on b and cache on c both get the name \
+         shop; responses list them in random order.",
     );
     name("b", &middle)?;
     name("c", &cache)?;
     shell.show_when(LOOK_UP, |answer| answer.lines().count() == 2)?;
-    say("cache dies: its namespace is deleted. Nobody tells Weft.");
+    say("cache dies: its namespace is deleted. Weft detects this by itself.");
     shell.show(&format!("ip netns delete {cache}"))?;
     shell.show_when(LOOK_UP, |answer| answer.trim() == "10.32.0.2")
 }
 
 fn cut(shell: &Shell) -> Outcome<()> {
     say(
-        "Last act: the cable between b and c is cut. web does not reach db any more; middle, on b, it does.",
+        "Finally, the cable between b and c is cut. web can no longer reach db, but it still reaches middle on b.",
     );
     let watch = Stopwatch::start();
     shell.show("on b ip link set eth1 down")?;
     ping_in_vain(shell, "web", "10.32.0.3")?;
     ping(shell, "web", "10.32.0.2")?;
     say(
-        "A cut cable is only silent, so b and c hold on to their link for a minute before they give it \
-         up. The cable stays cut until both have.",
+        "A cut cable produces no error, so b and c keep their connection until it times out \
+         after a minute. The demo waits for that.",
     );
     shell.show_when("on b weft status connections", |status| {
         !status.contains("(c)")
@@ -221,17 +225,17 @@ fn cut(shell: &Shell) -> Outcome<()> {
     })?;
     shell.show_when("on a weft status peers", |peers| !peers.contains("(c)"))?;
     confirm(&format!(
-        "The link is broken, {watch} after the cut, and a has forgotten c."
+        "The connection timed out {watch} after the cut, and a has removed c from its peers."
     ));
     ping_in_vain(shell, "web", "10.32.0.3")
 }
 
 fn heal(shell: &Shell) -> Outcome<()> {
-    say("The cable is mended. Nobody tells Weft.");
+    say("The cable is reconnected. Weft detects this by itself.");
     shell.show("on b ip link set eth1 up")?;
     shell.show_when("on b weft status connections", has_both_connections)?;
     ping(shell, "web", "10.32.0.3")?;
-    confirm("c has made a new link, and web reaches db again.");
+    confirm("c has reconnected, and web reaches db again.");
     Ok(())
 }
 
@@ -298,10 +302,10 @@ impl Record {
         let _ = self.tcpdump.wait();
         let bytes = fs::read(&self.file).map_err(|e| format!("{}: {e}", self.file.display()))?;
         if String::from_utf8_lossy(&bytes).contains(&*String::from_utf8_lossy(generator::TEXT)) {
-            return Err("container bytes were on a cable in clear".to_owned());
+            return Err("container traffic was captured in plaintext".to_owned());
         }
         confirm(&format!(
-            "Meanwhile {} megabytes were recorded on b's cables. The text that web sent is not in them.",
+            "Meanwhile {} megabytes were captured on b's interfaces. The text that web sent does not appear in the capture.",
             bytes.len() / 1_000_000
         ));
         Ok(())

@@ -218,8 +218,8 @@ works "the kernel goes on while a daemon is killed and started again"
 # Before Linux 6.6 the programs go with the discipline.
 on a tc qdisc replace dev vethwe-bridge clsact && on a tc qdisc del dev vethwe-bridge clsact || fail "tc"
 try "traffic after programs were detached" answers one 10.32.0.2
-[ "$(cat "$HERE/"?/run/*.log | grep -c -e 'attached again' -e 'not looked after')" -le 2 ] || fail "programs do not stay"
-weft a status | grep -q queueing && fail "a trouble that is none: $(weft a status)"
+[ "$(cat "$HERE/"?/run/*.log | grep -c -e 'reattached an eBPF program' -e 'cannot check the')" -le 2 ] || fail "programs do not stay"
+weft a status | grep -q qdisc && fail "a trouble that is none: $(weft a status)"
 works "programs outlive a foreign tc qdisc del, or are attached again"
 
 # The first question of a machine always travels.
@@ -251,8 +251,8 @@ if [ "${ALONE:-}" = yes ]; then
 	rmmod vxlan && echo /bin/false >/proc/sys/kernel/modprobe || fail "VXLAN cannot be taken out of the kernel"
 	for host in a b; do weft $host launch --resume >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"; done
 	try "traffic without VXLAN" answers one 10.32.0.2
-	works "a kernel without VXLAN is named, and sleeve carries: $(weft a status | grep -o 'no fast datapath.*')"
-	weft a status | grep -q 'no fast datapath' || fail "status does not say that VXLAN is missing"
+	works "a kernel without VXLAN is named, and sleeve carries: $(weft a status | grep -o 'the fast datapath is not available.*')"
+	weft a status | grep -q 'fast datapath is not available' || fail "status does not say that VXLAN is missing"
 	echo /sbin/modprobe >/proc/sys/kernel/modprobe
 fi
 

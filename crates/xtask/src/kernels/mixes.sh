@@ -142,7 +142,7 @@ try_blocked() {
 # with the address of x, in clear.
 try_faults() {
 	try "marked frames leave by IPsec" weft y verify-encryption
-	[ "$(grep -c '^sealed .* by fastdp; floods and unicast' "$HERE/said")" = 2 ] || fail "verify-encryption: $(cat "$HERE/said")"
+	[ "$(grep -c '^encrypted .* by fastdp; broadcast and unicast' "$HERE/said")" = 2 ] || fail "verify-encryption: $(cat "$HERE/said")"
 	echo "ok verify-encryption sees IPsec"
 	on in-y ping -q -b -i 0.1 10.32.0.255 >/dev/null 2>&1 &
 	ip netns add stranger

@@ -234,14 +234,14 @@ must weft y reset --force
 must ip -n x route add 169.254.210.0/24 dev to-y
 must weft x launch --nickname x --name 00:00:00:00:00:02
 must weft x status
-said 'WireGuard runs in user space: .*169.254.210.0/24'
+said 'using userspace WireGuard: .*169.254.210.0/24'
 must weft x stop
 must ip -n x route delete 169.254.210.0/24
 must weft x launch --nickname x --name 00:00:00:00:00:02
 must key x
 must ip -n x route add default via 192.168.2.2 table 52
 must ip -n x rule add lookup 52 priority 5270
-is_diverted() { weft x status | grep -q 'WireGuard runs in user space: a rule of routing'; }
+is_diverted() { weft x status | grep -q 'using userspace WireGuard: a policy routing rule'; }
 try "a rule that comes later is noticed" is_diverted
 echo "ok stop, reset and a failed start leave nothing; a route or rule in the way is named, and our engine stands in"
 echo PASS

@@ -16,7 +16,7 @@ const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
 /// Inherited by all that a demo starts, but for what runs in Docker's containers.
 const MARK: &str = "DEMO_UNDER_TEST";
 /// Said when the cable is cut and the link not yet given up.
-const WAITING: &str = "A cut cable is only silent";
+const WAITING: &str = "A cut cable produces no error";
 
 #[test]
 fn signals_leave_nothing_behind_also_while_docker_containers_run() {
@@ -58,7 +58,7 @@ fn a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name() {
     beside.signal("KILL");
     beside.finish();
     assert_eq!(leftovers(&other, &[]), [""; 0], "after KILL");
-    first.read_until(&["Both say"]);
+    first.read_until(&["Both report"]);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     assert_eq!(demo.finish(), Some(0), "{}", demo.said.join("\n"));
     // The demo goes on without Docker if the engine does not start; this test must not.
     assert!(
-        !demo.said.join("\n").contains("Left out"),
+        !demo.said.join("\n").contains("Skipped"),
         "{:#?}",
         demo.said
     );
@@ -110,7 +110,7 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     }
     let mut second = Demo::start(&name, &[]);
     assert_eq!(second.finish(), Some(1));
-    assert!(second.said[0].contains("another demo was kept"));
+    assert!(second.said[0].contains("a previous demo was kept"));
 
     let steps = steps(&demo.said);
     let [_, _, story @ .., stop, removal] = &steps[..] else {
@@ -165,7 +165,7 @@ impl Demo {
     fn read_until(&mut self, any: &[&str]) {
         for line in self.lines.by_ref().map_while(Result::ok) {
             let is_there = any.iter().any(|words| line.contains(words));
-            assert!(!line.contains("Left out"), "{line}");
+            assert!(!line.contains("Skipped"), "{line}");
             self.said.push(line);
             if is_there {
                 return;

@@ -125,7 +125,7 @@ fn a_stripped_public_key_ends_the_connection() {
 #[test]
 fn wefts_that_are_talked_down_to_version_2_do_not_link_and_say_why() {
     let lower = |_: Way, carried: usize, bytes: &mut [u8]| replace(VERSION, &[2], carried, bytes);
-    assert_refused(lower, ["somebody on the way changes the versions"; 2]);
+    assert_refused(lower, ["the handshake was tampered with in transit"; 2]);
 }
 
 /// F26: one changed bit in what a link carries ends it; the peers connect again.
