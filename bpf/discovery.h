@@ -1,5 +1,5 @@
 /* Address resolution, ARP (RFC 826) and neighbour discovery (RFC 4861), overheard and answered so that a question need not
- * go to every host (RFC 9161). Whatever is in doubt travels: docs/internals/datapath.md, "Questions for addresses".
+ * go to every host (RFC 9161). Whatever is in doubt travels: docs/internals/datapath.md, "ARP and neighbour discovery".
  *
  * Addresses of IPv4 are kept as those of IPv6 that stand for them, ::ffff:a.b.c.d. */
 

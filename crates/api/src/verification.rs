@@ -1,4 +1,4 @@
-//! `POST /v1/verify-encryption`: how marked frames left this host just now (docs/security.md, "Seeing it").
+//! `POST /v1/verify-encryption`: how marked frames left this host just now (docs/security.md, "Verifying encryption").
 //!
 //! The answer comes within four seconds.
 

@@ -1,4 +1,4 @@
-//! Marked frames, and what the packets that leave the host say of them (docs/security.md, "Seeing it"). Pure:
+//! Marked frames, and what the packets that leave the host say of them (docs/security.md, "Verifying encryption"). Pure:
 //! `http::verification` sends and captures.
 //!
 //! That the mark is in no packet shows nothing while no frame was looked at. So each has a length drawn by chance, and

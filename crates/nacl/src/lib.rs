@@ -2,7 +2,7 @@
 //! (XSalsa20-Poly1305) sealed and opened in place; and what Wefts use among themselves: another
 //! key agreement ([`hybrid`]), keys that are renewed ([`pair`]), and another cipher for datagrams. The only crate that names a cipher library.
 //!
-//! Formats: docs/protocol/mesh.md 4.2-4.3, docs/protocol/sleeve.md 3, docs/protocol/extensions.md, docs/protocol/extensions.md. Nothing here allocates per packet or panics on
+//! Formats: docs/protocol/mesh.md 4.2-4.3, docs/protocol/sleeve.md 3, docs/protocol/extensions.md. Nothing here allocates per packet or panics on
 //! input from the network.
 //!
 //! Secretbox is dryoc's, the fastest maintained one that builds on stable. It must have its `std`

@@ -1,5 +1,5 @@
 //! Whether an answer that the kernel's programs gave for an owner elsewhere was right: an address may have moved without a word
-//! (docs/internals/datapath.md, "Questions for addresses").
+//! (docs/internals/datapath.md, "ARP and neighbour discovery").
 //!
 //! ```text
 //!  answered ── the question, to that owner alone ──► it answers: done

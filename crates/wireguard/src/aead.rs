@@ -1,7 +1,7 @@
 //! ChaCha20-Poly1305 (RFC 8439), by the library that is faster for a text of that length on this processor.
 //!
 //! `ring` starts sooner and has nothing wider than AVX2; `dryoc` has AVX-512. The bytes are the same. Figures:
-//! docs/performance.md, "ChaCha20-Poly1305".
+//! docs/internals/datapath.md, "ChaCha20-Poly1305".
 
 use dryoc::classic::crypto_aead_chacha20poly1305_ietf::{
     crypto_aead_chacha20poly1305_ietf_decrypt_detached_inplace as open_wide,

@@ -1,5 +1,5 @@
 //! Networks of Docker's that are ours: containers on them have addresses and names of the whole network, without a
-//! proxy (docs/protocol/docker.md D; T and a number: `docs/weave-tests.md`).
+//! proxy (docs/protocol/docker.md D; T and a number: `crates/xtask/src/tidy/claims/weave-tests.tsv`).
 //!
 //! Engines of one machine look for plugins in one directory, so each host's driver has a name of its own.
 

@@ -1,5 +1,5 @@
 //! Containers that join by themselves, with a real engine behind the proxy (docs/protocol/docker.md A; T and a
-//! number: `docs/weave-tests.md`).
+//! number: `crates/xtask/src/tidy/claims/weave-tests.tsv`).
 
 use lab::docker::{Engine, IMAGE, Place};
 use lab::namespace::{run, text};

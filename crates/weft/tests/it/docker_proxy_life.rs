@@ -1,4 +1,4 @@
-//! Containers that join again whenever they start, whoever starts them (T and a number: `docs/weave-tests.md`).
+//! Containers that join again whenever they start, whoever starts them (T and a number: `crates/xtask/src/tidy/claims/weave-tests.tsv`).
 
 use lab::docker::{IMAGE, Place};
 use lab::namespace::{run, signal, text};

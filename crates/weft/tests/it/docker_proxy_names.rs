@@ -1,4 +1,4 @@
-//! Names of containers that join by themselves (T and a number: `docs/weave-tests.md`).
+//! Names of containers that join by themselves (T and a number: `crates/xtask/src/tidy/claims/weave-tests.tsv`).
 
 use lab::docker::Place;
 

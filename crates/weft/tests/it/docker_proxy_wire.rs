@@ -1,4 +1,4 @@
-//! What goes through the proxy as it came, and the ways there (T and a number: `docs/weave-tests.md`).
+//! What goes through the proxy as it came, and the ways there (T and a number: `crates/xtask/src/tidy/claims/weave-tests.tsv`).
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;

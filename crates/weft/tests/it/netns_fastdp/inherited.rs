@@ -1,4 +1,4 @@
-//! What Weave Net's own tests asserted of its data path (docs/weave-tests.md), as far as the kind of tunnel matters.
+//! What Weave Net's own tests asserted of its data path (crates/xtask/src/tidy/claims/weave-tests.tsv), as far as the kind of tunnel matters.
 
 use super::meddling::shell;
 use super::{MEGABYTE, pair, switch_off, wait_by};
