@@ -127,7 +127,7 @@ fn a_word_that_is_no_text_is_refused_and_not_repeated() {
     let (code, out, err) = answer(command.arg("launch").arg(secret));
     assert_eq!((code, out.as_str()), (1, ""));
     assert!(
-        err.starts_with("weft: word 2 is not valid UTF-8\n"),
+        err.starts_with("weft: argument 2 is not valid UTF-8\n"),
         "{err}"
     );
     assert!(!err.contains("cret"), "{err}");
