@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use redb::backends::InMemoryBackend;
 use redb::{
@@ -12,9 +13,10 @@ use redb::{
 };
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
-use super::lock::{ENDING_TRIES, LOCK_PAUSE};
-
 const RECORDS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("records");
+/// How often, and how far apart, a file is tried that another process has open.
+const OPEN_TRIES: u32 = 100;
+const OPEN_PAUSE: Duration = Duration::from_millis(20);
 /// The store has all records in memory, so redb needs a cache only for the pages that a write passes through.
 const CACHE_BYTES: usize = 4 << 20;
 /// Largest file that is read into memory when it cannot be opened for writing.
@@ -45,11 +47,11 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
     let open = || Database::builder().set_cache_size(CACHE_BYTES).create(path);
     let mut database = open();
     // A daemon that ends releases the directory a moment before the file.
-    for _ in 0..ENDING_TRIES {
+    for _ in 0..OPEN_TRIES {
         if !matches!(database, Err(DatabaseError::DatabaseAlreadyOpen)) {
             break;
         }
-        std::thread::sleep(LOCK_PAUSE);
+        std::thread::sleep(OPEN_PAUSE);
         database = open();
     }
     let mut database = database?;

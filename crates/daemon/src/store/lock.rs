@@ -18,7 +18,7 @@ pub(super) const LOCK_NAME: &str = "weft.lock";
 const LOCK_TRIES: u32 = 5;
 pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// How often a lock is looked at whose holder is ending.
-pub(super) const ENDING_TRIES: u32 = 100;
+const ENDING_TRIES: u32 = 100;
 
 /// Exclusive use of a directory; ends when dropped.
 #[derive(Debug)]

@@ -101,7 +101,7 @@ impl Site {
 
     /// Replaces the addresses, paths and names of the guides with those of this site.
     fn translate(&self, host: usize, text: &str) -> String {
-        let settings = |host: usize| self.hosts[host].path("etc").display().to_string();
+        let settings = |host: usize| self.hosts[host].path("settings").display().to_string();
         // The hosts share a file system, a machine ID and a host name.
         let launch = format!("weft launch --name {}", self.hosts[host].peer_name());
         text.replace("scp ", "cp ")
