@@ -284,7 +284,7 @@ fn a_list_that_leads_back_is_noticed_and_named() {
         // Somebody has to ask before it is looked at again.
         scene.short("www.example.com");
         let shown = scene.host.weft(&["status"]).ok();
-        if shown.contains("resolver 127.0.0.53 of") {
+        if shown.contains("resolver 127.0.0.53 in") {
             Ok(shown)
         } else {
             Err(shown)
