@@ -83,7 +83,7 @@ fn while_a_table_is_full_sleeve_carries_and_afterwards_the_kernel_again() {
         hosts[2].join(&[&hosts[0]]);
         let _c = lab.attached(&hosts[2], "c", &["10.32.0.3/24"]);
         let status = wait_trouble(&hosts[0], "fastdp-hindered");
-        assert!(status.contains("table neighbours "), "{status}");
+        assert!(status.contains("map neighbours: "), "{status}");
         wait_by(&hosts[0], "sleeve", 2);
         wait_ping(&a.namespace, "10.32.0.3");
         neighbours.remove(&[0, 0, 1, 0]).expect("it is there");
