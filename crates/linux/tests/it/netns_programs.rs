@@ -287,7 +287,7 @@ fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_
 fn a_full_table_is_named_and_the_next_that_fits_is_taken() {
     with_rig(|rig| {
         let error = rig.fastdp.program(tables(0, &crowd(9000))).unwrap_err();
-        assert!(error.to_string().starts_with("table ways "), "{error}");
+        assert!(error.to_string().starts_with("BPF map ways: "), "{error}");
         rig.fastdp.program(tables(0, &crowd(1))).unwrap();
         rig.machine.send(&frame(1, 2));
         assert_eq!(rig.cable.next()[OUTER_BYTES..], frame(1, 2));

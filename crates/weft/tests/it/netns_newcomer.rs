@@ -171,7 +171,7 @@ fn a_launch_that_takes_long_says_how_far_the_daemon_is_and_ends_when_that_is_sto
     while !next().starts_with("waiting for the daemon: process ") {}
     while !next().starts_with("hint: ") {}
     signal(host.daemon_pid().expect("it runs"), Signal::STOP);
-    while !next().starts_with("hint: 'kill -CONT ") {}
+    while !next().starts_with("hint: resume it with 'kill -CONT ") {}
     assert_eq!(answer(launch).code, 7);
 }
 

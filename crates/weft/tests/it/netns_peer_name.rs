@@ -195,7 +195,7 @@ fn the_port_is_called_as_the_originals_unless_that_is_there() {
     leave_bridge_of_original(&host, &host.peer_name());
     let answer = host.try_launch(&[]);
     assert_eq!(answer.code, 0, "{answer:?}");
-    assert!(answer.err.contains("called weft-tap"), "{answer:?}");
+    assert!(answer.err.contains("named weft-tap"), "{answer:?}");
     assert_eq!(host.namespace.interfaces("weft-tap").len(), 1);
     host.weft(&["reset"]).ok();
     assert_eq!(host.namespace.interfaces(""), links);
