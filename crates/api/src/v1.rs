@@ -1,22 +1,4 @@
-//! Weft's own JSON API under `/v1/`.
-//!
-//! | request | body | answer |
-//! |---|---|---|
-//! | `GET /v1/status` | | `Status` |
-//! | `GET /v1/pulse` | | `Pulse` |
-//! | `GET /v1/ps` | | list of `Attachment` |
-//! | `POST /v1/attach` | `AttachRequest` | `Addresses` |
-//! | `POST /v1/detach` | `DetachRequest` | `Addresses` |
-//! | `POST /v1/claim` | `ClaimRequest` | `Addresses` |
-//! | `POST /v1/expose` | `ExposeRequest` | `Addresses` |
-//! | `POST /v1/hide` | `HideRequest` | `Addresses` |
-//! | `POST /v1/ping` | `ping::PingRequest` | `ping::Ping` |
-//! | `POST /v1/rotate-keys` | | `Rotation` |
-//! | `POST /v1/verify-encryption` | | `verification::Verification` |
-//! | `POST /v1/names/add` | `NameRequest` | `Names` |
-//! | `POST /v1/names/remove` | `NameRequest` | `Names` |
-//! | `GET /v1/names/server` | | `NameServer` |
-//! | `GET /v1/passphrase?salt=…&proof=…` | | `PassphraseFound` |
+//! The types of Weft's own JSON API under `/v1/`. `docs/reference/http-api.md` lists the routes.
 //!
 //! An address is `10.32.1.5/12` or `ip:10.32.1.5/12` for exactly that one, `net:10.32.1.0/24` for any
 //! in a subnet, `net:default` for any in the default subnet.

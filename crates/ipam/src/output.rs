@@ -7,8 +7,7 @@ use crate::rows::RowWrite;
 
 /// The gossip channel of address allocation (docs/protocol/ipam.md 9).
 pub const CHANNEL: &str = "IPallocation";
-/// The gossip channel of what only Wefts say to each other about allocation: votes on ranges of
-/// peers that are gone. Originals do not know it and pass it on untouched.
+/// The gossip channel of Weft's extensions, such as votes on the ranges of absent peers (docs/protocol/ipam.md 13.3).
 pub const WEFT_CHANNEL: &str = "weft-ipam";
 
 /// What must be done, in this order.

@@ -1,6 +1,6 @@
 //! Reads files with a size limit, because a path from a user may name a disk image or `/dev/zero`.
 //!
-//! `docs/operations.md` lists the limits.
+//! The limits are in docs/reference/settings.md, "File size limits".
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};

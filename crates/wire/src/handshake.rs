@@ -300,8 +300,8 @@ impl Features {
     }
 }
 
-/// Value of the `Weft` feature: `1` followed by blank-separated capability words, for example
-/// `1 ipv6 pmtu-low`. Format version 1 is frozen; later versions only append words; unknown words
+/// Value of the `Weft` feature: `1` followed by blank-separated capability words
+/// (docs/protocol/extensions.md). Format version 1 is frozen; later versions only append words; unknown words
 /// are kept and ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WeftFeature {

@@ -109,7 +109,7 @@ mod tests {
         })
     }
 
-    /// W9: the example of RFC 8439, 2.8.2.
+    /// The example of RFC 8439, 2.8.2.
     #[test]
     fn packets_are_sealed_as_rfc_8439_says() {
         let nonce = *b"\x07\0\0\0@ABCDEFG";

@@ -55,7 +55,7 @@ pub(crate) mod cookie {
     pub(crate) const COOKIE: Range<usize> = 32..64;
 }
 
-/// Says what a datagram is; `None`: of a type or length that we do not know (W13).
+/// Classifies a datagram. Returns `None` for an unknown type or length.
 #[inline]
 pub fn kind(datagram: &[u8]) -> Option<Kind> {
     let word = u32::from_le_bytes(*datagram.first_chunk()?);
@@ -85,7 +85,6 @@ pub(crate) fn array_at<const N: usize>(message: &[u8], at: usize) -> [u8; N] {
 mod tests {
     use super::*;
 
-    /// W13.
     #[test]
     fn messages_of_types_and_versions_we_do_not_know_are_none() {
         let lengths = [INITIATION_BYTES, RESPONSE_BYTES, COOKIE_BYTES, 32, 33, 1500];

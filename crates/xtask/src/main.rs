@@ -37,9 +37,9 @@ usage: cargo xtask <command>
   test --vm [--kernel VERSION]... [--script NAME] [--asleep SECONDS] [--weft PATH]
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
-                       sleep (for 30 s), snapshots; or on these versions only. If WEFT_PEER_WEAVER names the
-                       original router's daemon, also both in one network by the kernel alone, on 6.1. There
-                       the kernel's WireGuard is also a peer of `weft wg`, and originals are taken over. --script: only
+                       sleep (for 30 s), snapshots; or on these versions only. If WEFT_PEER_WEAVER names
+                       Weave Net's router, the scripts also mix both in one network (on 6.1) and migrate Weave Net
+                       peers. The kernel's WireGuard is also a peer of `weft wg`. --script: only
                        that one of crates/xtask/src/kernels
   bench NAME [OPTION]...
                        a benchmark or a long trial; without a name it lists them, and

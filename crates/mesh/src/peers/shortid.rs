@@ -1,4 +1,4 @@
-//! Who owns which 12-bit short id (docs/protocol/mesh.md 9). Only fastdp tunnel ids use them.
+//! Assigns the 12-bit short ids of peers (docs/protocol/mesh.md 9), which VXLAN and WireGuard tunnels use.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -138,7 +138,6 @@ fn pair(lab: &Lab, hosts: &[Rc<Host>; 2], endpoint: &str) -> [Interface; 2] {
     both
 }
 
-/// W1.
 #[test]
 fn an_interface_configured_by_wg_and_ip_carries_what_programs_send_over_both_protocols() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
@@ -188,7 +187,6 @@ fn an_interface_configured_by_wg_and_ip_carries_what_programs_send_over_both_pro
     assert_no_pings(a, "10.9.0.2");
 }
 
-/// W2 and W3.
 #[test]
 fn an_interface_that_was_moved_into_a_container_is_its_only_way_out() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
@@ -409,7 +407,6 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
     });
 }
 
-/// W7, W4 and W5 on the wire.
 #[test]
 fn a_packet_costs_sixty_bytes_and_who_only_hears_answers_once_after_ten_seconds() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
@@ -446,7 +443,6 @@ fn a_packet_costs_sixty_bytes_and_who_only_hears_answers_once_after_ten_seconds(
     assert!((times[1] - times[0]).rem_euclid(86_400.0) > 9.9, "{all}");
 }
 
-/// W4 on the wire, for longer than any timer but that of new keys.
 #[test]
 fn nothing_else_is_sent_in_a_minute_in_which_both_talk() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {

@@ -10,7 +10,6 @@ use wireguard::limits::{
 use wireguard::message::{INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES};
 use wireguard::output::Notice;
 
-/// W4.
 #[test]
 fn the_first_packet_makes_a_session_and_nothing_else_is_sent_while_both_talk() {
     let mut scene = Scene::pair();
@@ -29,7 +28,7 @@ fn the_first_packet_makes_a_session_and_nothing_else_is_sent_while_both_talk() {
     assert_eq!(scene.wire.len(), 60, "{:?}", scene.kinds());
 }
 
-/// W5, and "two idle peers keeping each other awake".
+/// Two idle peers must not keep each other awake.
 #[test]
 fn who_only_hears_sends_one_keepalive_after_ten_seconds_and_then_both_are_silent() {
     let mut scene = Scene::pair();

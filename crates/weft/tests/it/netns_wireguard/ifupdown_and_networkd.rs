@@ -1,4 +1,4 @@
-//! W12: programs that manage interfaces take ours for an ordinary one.
+//! Programs that manage interfaces take ours for an ordinary one.
 
 use std::process::Stdio;
 

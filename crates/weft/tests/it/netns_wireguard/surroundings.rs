@@ -11,7 +11,7 @@ use lab::namespace::run;
 use lab::patience::{LONG, wait_until};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
-/// W2: in a container it may well be called as one of the host's.
+/// In a container, the interface may have the same name as one of the host's.
 #[test]
 fn an_interface_that_was_moved_does_not_follow_a_namesake_where_it_was_made() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
