@@ -45,15 +45,20 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 10] = [
+const GUIDES: [&str; 15] = [
     "addresses.md",
     "concepts.md",
     "dns.md",
     "docker.md",
     "getting-started.md",
     "install.md",
+    "limits-and-comparison.md",
     "migrating-from-weave.md",
     "operations.md",
+    "reference/cli.md",
+    "reference/http-api.md",
+    "reference/metrics.md",
+    "reference/settings.md",
     "security.md",
     "troubleshooting.md",
 ];
