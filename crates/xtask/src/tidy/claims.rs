@@ -2,7 +2,7 @@
 //!
 //! Each promise has exactly one row. The row lists tests that exist and name the promise, or documents that exist.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::finding::Finding;
 
@@ -39,7 +39,42 @@ const WEAVE_TESTS: [u32; 69] = [
 /// Checks the indexes of a workspace.
 pub(super) fn check(root: &Path) -> Vec<Finding> {
     let read = |path: &str| std::fs::read_to_string(root.join(path)).ok();
-    INDEXES.iter().flat_map(|index| index.check(read)).collect()
+    let mut findings: Vec<Finding> = INDEXES.iter().flat_map(|index| index.check(read)).collect();
+    let tests = sources(&root.join("crates/ipam/tests/it"));
+    findings.extend(check_ipam_rules(
+        &read(IPAM_RULES).unwrap_or_default(),
+        &tests,
+    ));
+    findings
+}
+
+/// The index from the allocator's rules to its tests. Its third and fourth columns name them.
+const IPAM_RULES: &str = "crates/xtask/src/tidy/claims/ipam-rules.tsv";
+
+/// Reports the tests that the index names and that `tests`, their source code, does not declare.
+fn check_ipam_rules(index: &str, tests: &str) -> Vec<Finding> {
+    let rows = (1..).zip(index.lines());
+    let rows = rows.filter(|(_, row)| !row.starts_with('#')).skip(1);
+    let mut findings = Vec::new();
+    for (number, row) in rows {
+        let names = row
+            .split('\t')
+            .skip(2)
+            .take(2)
+            .flat_map(str::split_whitespace);
+        for name in names.filter(|name| !tests.contains(&format!("fn {name}("))) {
+            let rule = format!("ipam has no test {name}");
+            findings.push(Finding::new(Path::new(IPAM_RULES), number, rule));
+        }
+    }
+    findings
+}
+
+/// Returns the text of all files below a directory.
+fn sources(directory: &Path) -> String {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let text = |path: PathBuf| std::fs::read_to_string(&path).unwrap_or_else(|_| sources(&path));
+    entries.map(|entry| text(entry.path())).collect()
 }
 
 impl Index {
@@ -162,6 +197,13 @@ fn is_heading(line: &str, anchor: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rule_of_the_allocator_must_name_existing_tests() {
+        let index = "topic\trule\tstories\tproperties\na\tA rule.\tkept\trenamed\tscene\n";
+        assert_eq!(check_ipam_rules(index, "fn kept() {}").len(), 1);
+        assert!(check_ipam_rules(index, "fn kept() {} fn renamed() {}").is_empty());
+    }
 
     fn row(evidence: &str) -> Vec<String> {
         let code = "/// F33: kept out.\n#[test]\nfn kept_out() {}\nfn no_test() {}\n#[test]\nfn silent() {}\n";

@@ -1,4 +1,4 @@
-//! Scenes for one rule each (the table is in crates/sim/testdata/ipam-rules.tsv).
+//! Scenes for one rule each (the table is in crates/xtask/src/tidy/claims/ipam-rules.tsv).
 //!
 //! Most rules matter only after a dozen steps in just the wrong order, which is deeper than a search gets. So
 //! these steps are dictated, as an *opening*, and everything is tried from there.
