@@ -416,7 +416,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
         warnings: Vec::new(),
     };
     let Some(name) = request.hostname.as_ref().or(holder.hostname.as_ref()) else {
-        let warning = "it has no fully qualified host name; give one with -h";
+        let warning = "no name was added: it has no fully qualified host name; give one with -h";
         answer.warnings.push(warning.to_owned());
         return Ok(Json(answer));
     };

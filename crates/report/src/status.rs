@@ -268,7 +268,7 @@ fn versions(router: &Router) -> String {
         low.to_string()
     } else if router.protocol_may_be_raised {
         format!(
-            "{low}..{high} (all peers support version 3: require it with --min-protocol-version 3, and change the passphrase if an older version was ever used)"
+            "{low}..{high} (all peers support version 3: require it with --min-protocol-version 3)"
         )
     } else {
         format!("{low}..{high}")

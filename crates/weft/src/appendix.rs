@@ -65,10 +65,10 @@ fn exit_statuses() -> List {
         ("3", "launch: a daemon is already running"),
         ("4", "not found, or the feature is disabled"),
         ("7", "the daemon cannot be reached"),
-        ("125", "launch, daemon: invalid flag"),
+        ("125", "launch, daemon: unknown or malformed flag"),
         (
-            "claim log ping man ...",
-            "commands that Weave Net lacks: 1 failed or not found, 2 invalid arguments, 3 the daemon cannot be reached",
+            "1, 2, 3",
+            "claim, completion, log, man, ping, reload, rotate-keys, takeover, upgrade and verify-encryption use 1 for failed or not found, 2 for invalid arguments, and 3 if the daemon cannot be reached",
         ),
     ];
     List {

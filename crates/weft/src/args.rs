@@ -28,7 +28,7 @@ Examples:
   weft launch --password-file=key first.example.com
   weft launch --resume               reconnect to the peers of the previous run
 
-Weave Net's other flags are also accepted; a warning names those that have no effect.";
+Weave Net's other flags are accepted and ignored; --expect-npc and its discovery flags cause a warning.";
 const UPGRADE: &str = "\
 Connections, keys and sockets are handed to the new daemon. If that fails, the old daemon keeps
 running. You can upgrade or downgrade by one release at a time.";

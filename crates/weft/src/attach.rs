@@ -18,7 +18,7 @@ use crate::output::is_terminal;
 pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
     if args.names.rewrite_hosts || !args.names.add_host.is_empty() {
         let program = client.program;
-        let message = format!("{program}: rewriting hosts files is not enabled");
+        let message = format!("{program}: rewriting hosts files is not supported");
         return Err(Failure::exit(1, message));
     }
     let (target, addresses) = target_and_addresses(&args.target, args.words)?;

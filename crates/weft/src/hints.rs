@@ -68,7 +68,7 @@ pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> St
             "the DNS server listens on {address}: attached namespaces cannot reach it\n{advice}"
         )
     } else {
-        format!("attached namespaces can use {network_address}")
+        format!("DNS server for attached namespaces: {network_address}")
     }
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn has_died(program: CalledAs, log_path: &Path) -> String {
             "The weave container has died. Consult the container logs for further details.\n{}",
             line(&format!("the log is {log}"))
         ),
-        CalledAs::Weft => format!("The weft daemon has died. See {log} for further details."),
+        CalledAs::Weft => format!("The daemon did not start. See {log} for details."),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::mistake::Mistake;
 /// What standard error says about a mistake in the words of a verb, and the exit status.
 pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &Mistake) -> (String, u8) {
     if let Mistake::Verb { word, .. } = mistake
-        && let Some(text) = absent::verb(word)
+        && let Some(text) = absent::verb(program, word)
     {
         return (format!("{text}\n"), 1);
     }

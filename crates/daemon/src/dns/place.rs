@@ -134,7 +134,8 @@ impl Lookout {
                 Ok(sockets) => self.listen(sockets),
                 Err(error) => {
                     troubles.push(format!(
-                        "the DNS server cannot listen on {wanted}: {error:#}"
+                        "the DNS server cannot listen on {wanted}: {}",
+                        error.root_cause()
                     ));
                 }
             }

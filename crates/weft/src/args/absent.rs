@@ -3,6 +3,8 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
+use crate::called::CalledAs;
+
 /// Why a flag has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Absence {
@@ -70,7 +72,7 @@ impl Flag {
         let says = |why: &str| format!("WARNING: {dashes}{name} has no effect: {why}");
         match absence {
             Absence::Gone => is_asked.map(|_| says("the service no longer exists")),
-            Absence::Service(what) if is_asked? => Some(says(&format!("{what} is not enabled"))),
+            Absence::Service(what) if is_asked? => Some(says(&format!("{what} is not supported"))),
             Absence::Service(_) | Absence::Unnoticed => None,
         }
     }
@@ -100,11 +102,15 @@ impl clap::Args for AbsentFlags {
     }
 }
 
-/// What to say about a verb of the original that is not part of this version.
-pub(crate) fn verb(name: &str) -> Option<String> {
+/// Returns the error for a verb of Weave Net that Weft does not have.
+pub(crate) fn verb(program: CalledAs, name: &str) -> Option<String> {
     let missing = match name {
-        "setup" | "setup-cni" => "the CNI plugin is not enabled",
-        "attach-bridge" | "bridge-type" | "docker-bridge-ip" => "this command is not enabled",
+        "setup" | "setup-cni" => "the CNI plugin is not supported",
+        "attach-bridge" | "bridge-type" | "docker-bridge-ip" => "this command is not supported",
+        "start" if program == CalledAs::Weft => "no such command; use 'weft launch'",
+        "restart" if program == CalledAs::Weft => {
+            "no such command; use 'weft reload', 'systemctl restart weft', or 'weft stop' and 'weft launch'"
+        }
         "run" | "start" | "restart" | "launch-router" | "stop-router" | "launch-proxy"
         | "stop-proxy" | "launch-plugin" | "stop-plugin" => {
             return Some(format!(

@@ -92,9 +92,22 @@ pub(super) fn find<'k>(all: &'k [Key], name: &str) -> Result<&'k Key, String> {
         None if name == "password" => Err(
             "store the passphrase in a separate file, and set password-file to its path".to_owned(),
         ),
-        None => Err(
-            "no such setting; settings are named after the flags in 'weft help daemon'".to_owned(),
-        ),
+        None => {
+            let distance = |key: &&Key| strsim::damerau_levenshtein(&key.name, name);
+            Err(
+                match all
+                    .iter()
+                    .min_by_key(distance)
+                    .filter(|key| distance(key) == 1)
+                {
+                    Some(key) => format!("no such setting; did you mean {}?", key.name),
+                    None => {
+                        "no such setting; settings are named after the flags in 'weft help daemon'"
+                            .to_owned()
+                    }
+                },
+            )
+        }
     }
 }
 

@@ -28,6 +28,10 @@ fn what_is_wrong_is_named_by_file_line_and_key() {
             "# a comment\nno_dns = true",
             "2: no_dns: no such setting; did you mean no-dns?",
         ),
+        (
+            "log-levl = 1",
+            "1: log-levl: no such setting; did you mean log-level?",
+        ),
         ("[mesh]\nport = 1", "1: mesh: no such setting"),
         ("port = 1\nport = 2", "2: port: duplicate key"),
         ("nickname = \"open", "1: nickname: invalid basic string"),

@@ -57,7 +57,7 @@ fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
     hosts.iter().for_each(|host| host.wait_established(1));
     protocol(
         &hosts[0],
-        "2..3 (all peers support version 3: require it with --min-protocol-version 3, and change the passphrase if an older version was ever used)",
+        "2..3 (all peers support version 3: require it with --min-protocol-version 3)",
     );
     protocol(&hosts[1], "3");
     let log = log_of(&hosts[0]);
