@@ -1,5 +1,6 @@
 //! What a daemon is told at start: validated, complete, and never changed.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,8 +43,21 @@ pub struct Config {
     pub proxy: Option<ProxyOptions>,
     /// Docker's network and address drivers, unless they are off.
     pub plugin: Option<PluginOptions>,
-    /// The command line as a log line may show it: without secrets.
+    /// The flags that were given or read from the settings file, without secrets.
+    pub flags: BTreeMap<String, String>,
+    /// The same, formatted for the log.
     pub shown_options: String,
+}
+
+impl Config {
+    /// Returns the flags and the peers, for `GET /v1/settings`.
+    pub(crate) fn settings(&self) -> BTreeMap<String, String> {
+        let mut settings = self.flags.clone();
+        if !self.mesh.peers.is_empty() {
+            settings.insert("peers".to_owned(), self.mesh.peers.join(","));
+        }
+        settings
+    }
 }
 
 /// Options of the mesh.

@@ -514,7 +514,7 @@ fn bring_up(
     let mut host_side = Host::new(host_config(config, name), store.clone())?;
     let (plane, events) = data_plane::start(mesh, host, name, &mut node_config)?;
     encrypted_paths::offer(&mut node_config, mesh, &plane, store);
-    let station = Station::new(mesh, host, node_config.mtu_bytes);
+    let station = Station::new(config, node_config.mtu_bytes);
     let originals;
     (originals, node_config.mesh.former_neighbours) = Originals::open(&host.run_dir);
     let offer = node_config.offer;

@@ -110,6 +110,7 @@ impl<'a> Options<'a> {
             proxy: self.proxy()?,
             plugin: self.plugin()?,
             shown_options: self.given.shown(),
+            flags: self.given.redacted(),
         })
     }
 

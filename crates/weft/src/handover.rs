@@ -1,40 +1,98 @@
 //! `upgrade` and `reload`: another process takes the daemon's place (docs/internals/upgrade.md).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
+use api::v1::Status;
 use daemon::store::Lock;
 use serde_json::json;
+use wire::quote::printable;
 
 use crate::client::Client;
 use crate::failure::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables::{run_dir, state_dir};
 
+/// The flags and peers of a daemon, by name.
+type Settings = BTreeMap<String, String>;
+
 pub(crate) fn upgrade(client: &Client) -> Outcome {
     let program = std::env::current_exe().context("locating the weft binary")?;
     let (path, version) = (program.display(), env!("CARGO_PKG_VERSION"));
-    let done = format!("upgraded: the daemon now runs {path}, version {version}");
-    hand_over(client, Some(&program), &done)
+    let before = client.get_json::<Status>("/v1/status").ok();
+    hand_over(client, Some(&program))?;
+    let done = match before.filter(|before| before.version != version) {
+        Some(before) => format!(
+            "upgraded from {} to {version}: the daemon now runs {path}",
+            before.version
+        ),
+        None => format!("upgraded: the daemon now runs {path}, version {version}"),
+    };
+    confirm(client, &done)
 }
 
 pub(crate) fn reload(client: &Client) -> Outcome {
-    let done = "reloaded: the daemon now runs with the current settings";
-    hand_over(client, None, done)
+    let settings = || client.get_json::<Settings>("/v1/settings").ok();
+    let before = settings();
+    hand_over(client, None)?;
+    let changed = before
+        .zip(settings())
+        .map(|(before, now)| changes(&before, &now));
+    let done = match changed {
+        Some(changed) if changed.is_empty() => {
+            let hint = format!(
+                "the arguments of '{} launch' override the settings file, and a new passphrase needs a restart",
+                client.program
+            );
+            format!(
+                "reloaded: no setting changed\n{}",
+                crate::hints::line(&hint)
+            )
+        }
+        Some(changed) => format!("reloaded: {}", changed.join(", ")),
+        // Release 0.1.0 does not report its settings.
+        None => "reloaded: the daemon now runs with the current settings".to_owned(),
+    };
+    confirm(client, &done)
 }
 
-fn hand_over(client: &Client, to: Option<&Path>, done: &str) -> Outcome {
+/// Describes each setting that differs, such as `dns-ttl 1 -> 5`.
+fn changes(before: &Settings, now: &Settings) -> Vec<String> {
+    let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
+    let show = |value: Option<&String>| match value.map(String::as_str) {
+        None => "(default)".to_owned(),
+        Some("") => "(empty)".to_owned(),
+        Some(value) => printable(value),
+    };
+    let changed = names
+        .into_iter()
+        .filter(|name| before.get(*name) != now.get(*name));
+    changed
+        .map(|name| {
+            format!(
+                "{name} {} -> {}",
+                show(before.get(name)),
+                show(now.get(name))
+            )
+        })
+        .collect()
+}
+
+fn confirm(client: &Client, done: &str) -> Outcome {
+    if !client.json {
+        eprintln!("{} {done}", client.program);
+    }
+    client.say(&json!({ "pid": Lock::holder(&state_dir()) }), "")
+}
+
+fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
     let (program, unreachable) = (client.program, client.codes.unreachable);
     need_root(program)?;
     let daemon = || Lock::holder(&state_dir());
     let (code, why, hint) = match daemon::handover::request(&run_dir(), to) {
-        Ok(Ok(())) => {
-            if !client.json {
-                eprintln!("{program} {done}");
-            }
-            return client.say(&json!({ "pid": daemon() }), "");
-        }
+        Ok(Ok(())) => return Ok(()),
         Ok(Err(why)) => (
             1,
             why.trim_start_matches("weft: ").to_owned(),

@@ -22,7 +22,7 @@ use report::troubles::Kind;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::unsent::unsent;
-use crate::config::{HostOptions, MeshOptions};
+use crate::config::Config;
 use crate::dns::Dns;
 use crate::docker::Offer;
 use crate::driver::{Handle, Stopped};
@@ -66,12 +66,15 @@ pub struct Station {
     mtu_bytes: u32,
     /// What is suspicious about the passphrase.
     stray_characters: Vec<String>,
+    settings: BTreeMap<String, String>,
 }
 
 impl Station {
     /// Of a daemon with these options, whose bridge takes packets of `mtu_bytes`.
-    pub fn new(mesh: &MeshOptions, host: &HostOptions, mtu_bytes: usize) -> Self {
+    pub fn new(config: &Config, mtu_bytes: usize) -> Self {
+        let Config { mesh, host, .. } = config;
         Self {
+            settings: config.settings(),
             port: mesh.port,
             state_dir: host.state_dir.clone(),
             mtu_bytes: mtu_bytes.try_into().unwrap_or(host.mtu_bytes),
@@ -154,6 +157,10 @@ impl Reading {
             template_turn: Arc::new(Semaphore::new(1)),
             ledger: Mutex::default(),
         })
+    }
+
+    pub(super) fn settings(&self) -> BTreeMap<String, String> {
+        self.station.settings.clone()
     }
 
     /// What is made of the report as of now.

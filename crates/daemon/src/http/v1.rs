@@ -194,6 +194,10 @@ pub(super) fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/status", get(status))
         .route("/pulse", get(pulse))
+        .route(
+            "/settings",
+            get(async |State(app): Shared| Json(app.reading.settings())),
+        )
         .route("/ps", get(ps))
         .route("/ping", post(ping))
         .route("/rotate-keys", post(rotate_keys))

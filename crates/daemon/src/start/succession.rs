@@ -81,7 +81,7 @@ pub(super) async fn begin(
     offer
         .into_iter()
         .for_each(|offer| encrypted_paths::make(&mut node_config, offer));
-    let station = Station::new(mesh, host, node_config.mtu_bytes);
+    let station = Station::new(config, node_config.mtu_bytes);
 
     let mut second = ask(&channel)?;
     let store = Arc::new(Store::open(&host.state_dir)?);

@@ -50,17 +50,22 @@ impl Given {
         self.flags.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// As the original's first log line shows flags, secrets blotted out.
+    /// Returns the flags with their values, and without secrets.
+    pub(crate) fn redacted(&self) -> BTreeMap<String, String> {
+        let flags = self.flags.iter().map(|(name, values)| match name.as_str() {
+            "password" | "token" => (name.clone(), "<redacted>".to_owned()),
+            _ => (name.clone(), values.join(",")),
+        });
+        flags.collect()
+    }
+
+    /// Formats them as the first line of Weave Net's log does.
     pub(crate) fn shown(&self) -> String {
-        let shown: Vec<String> = self
-            .flags
-            .iter()
-            .map(|(name, values)| match name.as_str() {
-                "password" | "token" => format!("{name}:<redacted>"),
-                _ => format!("{name}:{}", values.join(",")),
-            })
-            .collect();
-        format!("map[{}]", shown.join(" "))
+        let flags = self
+            .redacted()
+            .into_iter()
+            .map(|(name, value)| format!("{name}:{value}"));
+        format!("map[{}]", Vec::from_iter(flags).join(" "))
     }
 
     /// The command line again, without the flags named, and without what the file says: that is read anew.

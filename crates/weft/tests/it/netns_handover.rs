@@ -257,7 +257,17 @@ fn a_reload_takes_all_of_the_file_or_nothing_and_names_what_needs_a_restart() {
     }
     assert_eq!(settled(&b, " wireguard "), before);
     write(second);
-    a.weft(&["reload"]).ok();
+    let changes =
+        "peers 192.168.77.2 -> 192.168.77.2,192.168.77.3, status-addr (default) -> 127.0.0.1:7782";
+    assert_eq!(
+        a.weft(&["reload"]).err.trim(),
+        format!("weft reloaded: {changes}")
+    );
+    assert!(
+        a.weft(&["reload"])
+            .err
+            .starts_with("weft reloaded: no setting changed")
+    );
     assert_eq!((answers(6782), answers(7782)), (false, true));
     a.wait_established(2);
     write(first);
