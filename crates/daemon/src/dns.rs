@@ -28,12 +28,12 @@ use report::metrics::Questions;
 use report::troubles::Kind;
 use tokio::sync::mpsc;
 
-use crate::config::{DnsOptions, HostOptions};
-use crate::driver::NamesReader;
-use crate::random;
-use crate::snapshot::NameService;
-use crate::task::{Task, Tasks};
-use crate::troubles::Found;
+use crate::base::config::{DnsOptions, HostOptions};
+use crate::base::random;
+use crate::base::task::{Task, Tasks};
+use crate::cluster::driver::NamesReader;
+use crate::status::report::NameService;
+use crate::status::troubles::Found;
 use feed::Feed;
 
 /// Addresses to listen on that wait for the task that serves streams.
@@ -50,7 +50,8 @@ impl Sockets {
     /// Binds those of an address.
     fn bind(address: SocketAddr) -> anyhow::Result<Self> {
         let remedy = "another --dns-listen-address, or --no-dns";
-        let unbound = |error: anyhow::Error| crate::advice::unbound(error, address.port(), remedy);
+        let unbound =
+            |error: anyhow::Error| crate::status::advice::unbound(error, address.port(), remedy);
         let datagrams = ServerSocket::bind(address).map_err(|error| unbound(error.into()))?;
         let streams = listener(datagrams.local_address()).map_err(unbound)?;
         Ok(Self { datagrams, streams })

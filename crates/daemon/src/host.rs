@@ -23,10 +23,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
 use wire::Cidr;
 
-use crate::clock;
-use crate::store::{Store, StoreError};
-use crate::task::Tasks;
-use crate::troubles::{self, Found};
+use crate::base::clock;
+use crate::base::store::{Store, StoreError};
+use crate::base::task::Tasks;
+use crate::status::troubles::{self, Found};
 
 pub use surroundings::follow;
 use watch::Heard;

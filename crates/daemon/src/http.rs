@@ -9,20 +9,19 @@ mod control;
 mod impatient;
 mod ipam;
 pub mod listen;
+pub(crate) mod names;
 mod origin;
-mod ping;
-mod reading;
 mod rotation;
 mod saved;
-mod unsent;
+pub(crate) mod unsent;
 mod v1;
-mod verification;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ::names::NamesSnapshot;
 use api::report::Report;
 use axum::Router;
 use axum::body::Bytes;
@@ -33,21 +32,20 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http_body_util::LengthLimitError;
 use mesh::Password;
-use names::NamesSnapshot;
 use node::{Connect, Forget};
 use plane::Plane;
 use report::{metrics, status};
 use wire::Cidr;
 
-use crate::attach::Attachments;
+use crate::base::store::Store;
+use crate::cluster::driver::Handle;
+use crate::cluster::resolve;
 use crate::dns::Dns;
-use crate::driver::Handle;
+use crate::endpoint::Attachments;
 use crate::host::HostHandle;
-use crate::resolve;
-use crate::store::Store;
+use crate::status::reading::{NotRendered, Reading};
+pub use crate::status::reading::{Services, Station};
 pub(crate) use commands::Commands;
-use reading::{NotRendered, Reading};
-pub use reading::{Services, Station};
 pub(crate) use v1::{Answer, Body, Refusal};
 
 /// Largest request body, bytes: thousands of peers fit.

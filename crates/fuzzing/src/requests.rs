@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use api::report::Report;
 use api::v1;
-use daemon::resolve::split;
+use daemon::cluster::resolve::split;
 use host::Label;
 use linux::netlink::check_name;
 use report::template::Template;
@@ -52,7 +52,7 @@ fn read_addresses(text: &str) {
     if check_name(text).is_ok() {
         assert!(text.is_ascii() && (1..=15).contains(&text.len()));
     }
-    let _ = daemon::log::check(text);
+    let _ = daemon::base::log::check(text);
 }
 
 fn read_json(bytes: &[u8]) {

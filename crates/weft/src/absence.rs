@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use daemon::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
-use daemon::store::Lock;
-use daemon::supervise::{LOG_NAME, SUPERVISOR_LOCK};
+use daemon::base::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
+use daemon::base::store::Lock;
+use daemon::lifecycle::supervise::{LOG_NAME, SUPERVISOR_LOCK};
 use wire::quote::printable;
 
 use crate::called::CalledAs;

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use daemon::config::{
+use daemon::base::config::{
     Config, ControlGroup, EncryptedPath, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES,
     MeshOptions, PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
     TunnelRange,

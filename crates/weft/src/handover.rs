@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use api::v1::Status;
-use daemon::store::Lock;
+use daemon::base::store::Lock;
 use serde_json::json;
 use wire::quote::printable;
 
@@ -91,7 +91,7 @@ fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
     let (program, unreachable) = (client.program, client.codes.unreachable);
     need_root(program)?;
     let daemon = || Lock::holder(&state_dir());
-    let (code, why, hint) = match daemon::handover::request(&run_dir(), to) {
+    let (code, why, hint) = match daemon::lifecycle::handover::request(&run_dir(), to) {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(why)) => (
             1,

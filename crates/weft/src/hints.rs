@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use api::v1::NameServer;
-use daemon::supervise::Orphan;
+use daemon::lifecycle::supervise::Orphan;
 
 use crate::called::CalledAs;
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use api::client::{Endpoint, encode_form};
 use api::v1::PassphraseFound;
-use daemon::store::{self, Lock};
-use daemon::supervise::{self, Orphan, Plan, SUPERVISOR_LOCK};
+use daemon::base::store::{self, Lock};
+use daemon::lifecycle::supervise::{self, Orphan, Plan, SUPERVISOR_LOCK};
 use mesh::Password;
 use rustix::rand::{GetRandomFlags, getrandom};
 
@@ -86,12 +86,12 @@ pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outco
     }
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
-    daemon::restart::forget_launch(&run_dir);
+    daemon::base::restart::forget_launch(&run_dir);
     if args.launch.foreground {
         return run_daemon(&options, config);
     }
     drop(config);
-    if let Some(notice) = daemon::start::notice() {
+    if let Some(notice) = daemon::lifecycle::start::notice() {
         eprintln!("WARNING: {notice}");
     }
     start_supervisor(program, args, given, password.as_ref(), &run_dir)?;
@@ -101,9 +101,9 @@ pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outco
 /// What is wrong with the command line alone is said before anybody is asked anything, or started.
 pub(crate) fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Outcome {
     options.config_without_password()?;
-    daemon::log::check(&options.log_filter()).map_err(anyhow::Error::from)?;
+    daemon::base::log::check(&options.log_filter()).map_err(anyhow::Error::from)?;
     for peer in &args.peers {
-        daemon::resolve::split(peer).map_err(anyhow::Error::from)?;
+        daemon::cluster::resolve::split(peer).map_err(anyhow::Error::from)?;
     }
     let api = &args.api;
     for (flag, address) in [
@@ -125,7 +125,7 @@ fn warn(args: &DaemonArgs) {
     for warning in args.absent.warnings() {
         eprintln!("{warning}");
     }
-    if daemon::config::is_beyond_loopback(&args.api.http_addr) {
+    if daemon::base::config::is_beyond_loopback(&args.api.http_addr) {
         eprintln!(
             "WARNING: --http-addr {}: other hosts have read-only access; only root on this host can make changes",
             args.api.http_addr
@@ -237,7 +237,7 @@ fn answers_at_once(
     }
     if args.instead.print_peer_name {
         let config = options.config_without_password()?;
-        let name = daemon::peer_name::derive(&config)?.to_string();
+        let name = daemon::lifecycle::peer_name::derive(&config)?.to_string();
         client.say(&serde_json::json!({ "name": name }), &format!("{name}\n"))?;
         return Ok(true);
     }
@@ -373,15 +373,15 @@ pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outco
     run_daemon(&options, config)
 }
 
-fn run_daemon(options: &Options<'_>, config: daemon::config::Config) -> Outcome {
-    daemon::log::init(&options.log_filter()).map_err(anyhow::Error::from)?;
-    match daemon::start::run(config) {
+fn run_daemon(options: &Options<'_>, config: daemon::base::config::Config) -> Outcome {
+    daemon::base::log::init(&options.log_filter()).map_err(anyhow::Error::from)?;
+    match daemon::lifecycle::start::run(config) {
         Ok(()) => Ok(()),
         Err(error) => {
-            if let Some((kind, what)) = daemon::troubles::of_state(&state_dir()) {
-                daemon::troubles::log(&kind.trouble(what));
+            if let Some((kind, what)) = daemon::status::troubles::of_state(&state_dir()) {
+                daemon::status::troubles::log(&kind.trouble(what));
             }
-            daemon::log::fatal(&format!("{error:#}"));
+            daemon::base::log::fatal(&format!("{error:#}"));
             Err(Failure::exit(1, ""))
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use api::v1::Status;
-use daemon::supervise::LOG_NAME;
+use daemon::lifecycle::supervise::LOG_NAME;
 use serde_json::json;
 
 use crate::args::LogArgs;

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use api::v1::Pulse;
-use daemon::clock;
+use daemon::base::clock;
 
 /// How long a daemon may be silent.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use api::report::Report;
 use api::v1::Guests;
-use daemon::store::Lock;
-use daemon::supervise::{SUPERVISOR_LOCK, end_process};
+use daemon::base::store::Lock;
+use daemon::lifecycle::supervise::{SUPERVISOR_LOCK, end_process};
 use serde_json::json;
 
 use crate::args::ResetArgs;
@@ -28,8 +28,8 @@ pub(crate) fn stop(client: &Client) -> Outcome {
         eprintln!("{}", hints::nothing_to_stop(client.program));
     }
     // Only now, because a daemon that is still starting would remove the mark.
-    if daemon::reset::has_state(&state_dir())
-        && let Err(error) = daemon::restart::mark_user_stop(&state_dir())
+    if daemon::lifecycle::reset::has_state(&state_dir())
+        && let Err(error) = daemon::base::restart::mark_user_stop(&state_dir())
     {
         hints::warn([format!(
             "the stop cannot be recorded in {}: {error}; the next start keeps the peers and names that were added by command",
@@ -37,7 +37,7 @@ pub(crate) fn stop(client: &Client) -> Outcome {
         )]);
     }
     // A daemon that was killed could not.
-    daemon::start::end_forwarding()?;
+    daemon::lifecycle::start::end_forwarding()?;
     client.say(&json!({ "stopped": stopped }), "")
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     if !running {
         refuse_beside_another(client)?;
     }
-    if !running && daemon::reset::has_state(&state_dir()) && !args.force {
+    if !running && daemon::lifecycle::reset::has_state(&state_dir()) && !args.force {
         let message = hints::reset_needs_force(client.program);
         return Err(Failure::exit(1, message));
     }
@@ -84,7 +84,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
     }
     end_daemon()?;
-    let failures = daemon::reset::reset(&state_dir(), &run_dir());
+    let failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
     if failures.is_empty() {
         return client.say(&json!({ "stopped": running }), "");
     }
@@ -129,7 +129,7 @@ pub(crate) fn end_daemon() -> Result<bool, Failure> {
         found = true;
         end_process(pid).map_err(anyhow::Error::from)?;
     }
-    daemon::restart::forget_launch(&run_dir());
+    daemon::base::restart::forget_launch(&run_dir());
     plugin::remove_stale_sockets();
     proxy::remove_stale_socket();
     Ok(found)

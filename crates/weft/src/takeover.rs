@@ -16,7 +16,7 @@ mod survey;
 use std::fmt::Write as _;
 
 use anyhow::anyhow;
-use daemon::store::Lock;
+use daemon::base::store::Lock;
 use mesh::Password;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use daemon::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
+use daemon::base::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 
 /// A variable and what it means.
 pub(crate) struct Variable {

@@ -143,7 +143,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
 
 /// A daemon does not live on that cannot write its state, so it cannot say so itself.
 fn with_trouble(client: &Client, failure: Failure) -> Failure {
-    let Some((kind, what)) = daemon::troubles::of_state(&state_dir()) else {
+    let Some((kind, what)) = daemon::status::troubles::of_state(&state_dir()) else {
         return failure;
     };
     let troubles = [kind.trouble(what)];

@@ -26,7 +26,7 @@ pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
     }
     let is_talkative = variables::DEBUG.read().is_some();
     let filter = if is_talkative { "debug" } else { "info" };
-    daemon::log::init(filter).map_err(anyhow::Error::from)?;
+    daemon::base::log::init(filter).map_err(anyhow::Error::from)?;
     let ready = || {
         if args.announce
             && let Err(error) = announce()

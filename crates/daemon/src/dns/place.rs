@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use super::feed::{Feed, News};
 use super::streams::StreamPlace;
 use super::{Dns, DnsOptions, Shared, Sockets, change_shown};
-use crate::clock;
-use crate::task::Tasks;
+use crate::base::clock;
+use crate::base::task::Tasks;
 
 /// Port of name servers.
 const PORT: u16 = 53;

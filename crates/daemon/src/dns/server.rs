@@ -25,8 +25,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::feed::{Feed, News};
 use super::streams::Exchange;
 use super::{Dns, Shared, Tally, change_shown};
-use crate::clock;
-use crate::task::Tasks;
+use crate::base::clock;
+use crate::base::task::Tasks;
 
 /// Questions taken by one call.
 const BATCH: usize = 64;

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::feed::{Feed, News};
-use crate::task::pass_panic_on;
+use crate::base::task::pass_panic_on;
 
 /// Most exchanges with other resolvers at once.
 pub(super) const EXCHANGES_MAX: usize = 256;

@@ -8,10 +8,10 @@ use linux::kernel::Surroundings;
 use tokio::sync::watch;
 
 use super::{HostError, HostHandle};
-use crate::clock;
-use crate::docker::Docker;
-use crate::driver::Handle;
-use crate::task::Tasks;
+use crate::base::clock;
+use crate::base::task::Tasks;
+use crate::cluster::driver::Handle;
+use crate::runtime::docker::client::Docker;
 
 /// How often others are looked at.
 const PERIOD: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ use linux::netlink::{News, Watch};
 use plane::Plane;
 
 use super::{Host, HostError, HostHandle};
-use crate::clock;
-use crate::task::Tasks;
+use crate::base::clock;
+use crate::base::task::Tasks;
 
 /// How long news are gathered that others make: thousands of addresses in a container come one by one.
 const GATHER: Duration = Duration::from_millis(20);

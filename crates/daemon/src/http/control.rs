@@ -12,7 +12,7 @@ use linux::socket_owner::{self, Connection};
 use tokio::sync::Semaphore;
 
 use super::unsent::unsent;
-use crate::control_group::ControlGroup;
+use crate::base::control_group::ControlGroup;
 
 /// What anybody may `GET`: none of it changes anything, opens a file the caller names, or renders what the caller wrote.
 const OPEN: [&str; 18] = [

@@ -19,7 +19,7 @@ use serde::Serialize;
 use wire::Ipv4Cidr;
 
 use super::{App, BadForm, Shared, failure, form, not_found, text};
-use crate::attach::AddressError;
+use crate::endpoint::AddressError;
 
 /// Routes relative to the root.
 pub(super) fn routes() -> Router<Arc<App>> {

@@ -31,8 +31,8 @@ use tokio::task::JoinSet;
 
 use super::control::Caller;
 use super::impatient::{Impatient, Patience};
-use crate::control_group::ControlGroup;
-use crate::task::{self, Task, Tasks, pass_panic_on};
+use crate::base::control_group::ControlGroup;
+use crate::base::task::{self, Task, Tasks, pass_panic_on};
 
 /// Most connections of one listener. Requests for addresses may wait for long, and whoever comes to
 /// help them has to be let in.
@@ -244,7 +244,7 @@ mod tests {
 
     use super::super::unsent::unsent;
     use super::*;
-    use crate::scratch::Scratch;
+    use crate::base::scratch::Scratch;
 
     /// Also where new files are everybody's, and without a moment at which somebody else could connect: its mode is
     /// never changed.

@@ -8,9 +8,10 @@ use node::RotateKeys;
 use overlay::kind::Kind;
 use plane::Plane;
 
-use crate::driver::{Handle, Stopped};
-use crate::snapshot::ways::Ways;
-use crate::{clock, task};
+use crate::base::clock;
+use crate::base::task;
+use crate::cluster::driver::{Handle, Stopped};
+use crate::status::ways::Ways;
 
 /// After so long nothing is waited for any more: clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(4);

@@ -12,7 +12,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use report::troubles::Kind;
 
-use crate::store::Store;
+use crate::base::store::Store;
 
 const ROUTES: [(Method, &str); 8] = [
     (Method::POST, "/connect"),

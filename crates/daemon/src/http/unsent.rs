@@ -14,7 +14,7 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Unsent<T, R> {
 }
 
 /// The bytes of an answer, which give back their room when they are gone.
-pub(super) fn unsent<T, R>(content: T, room: R) -> Bytes
+pub(crate) fn unsent<T, R>(content: T, room: R) -> Bytes
 where
     T: AsRef<[u8]> + Send + 'static,
     R: Send + 'static,

@@ -19,13 +19,15 @@ use host::{DEFAULT_INTERFACE, Ident, Label};
 use ipam::Patience;
 use wire::Cidr;
 
-use super::ping::{Means, PingError};
 use super::{App, Shared};
-use crate::attach::{AddressError, AttachError, Attachments, Done, Found, ResolveError, Wanted};
-use crate::docker::{DEFAULT_ADDRESS, DockerError};
-use crate::driver::Stopped;
+use crate::base::clock;
+use crate::base::task;
+use crate::cluster::driver::Stopped;
+use crate::endpoint::{AddressError, AttachError, Attachments, Done, Found, ResolveError, Wanted};
 use crate::host::{Host, HostError};
-use crate::{advice, clock, snapshot, task};
+use crate::runtime::docker::client::{DEFAULT_ADDRESS, DockerError};
+use crate::status::advice;
+use crate::status::ping::{Means, PingError};
 
 /// Characters of a container id that are shown.
 const SHORT_ID_CHARS: usize = 12;
@@ -214,7 +216,7 @@ pub(super) fn routes() -> Router<Arc<App>> {
 async fn status(State(app): Shared) -> Answer<Status> {
     let made = app
         .reading
-        .report(|node, report| snapshot::status(&node.mesh, report));
+        .report(|node, report| crate::status::v1::status(&node.mesh, report));
     made.await
         .map(Json)
         .map_err(|error| Refusal::stopping(&error))
@@ -249,7 +251,7 @@ async fn verify_encryption(State(app): Shared) -> Answer<Verification> {
     let snapshot = snapshot.map_err(|error| Refusal::stopping(&error))?;
     let verify = move || {
         let node = snapshot.status(clock::now());
-        super::verification::verify(&node, &app.reading.plane, app.host.bridge())
+        crate::status::verification::verify(&node, &app.reading.plane, app.host.bridge())
     };
     task::aside(verify).await.map(Json).map_err(|error| {
         let error = format!("sending and capturing marked frames: {error}");

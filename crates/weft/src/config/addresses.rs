@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use daemon::config::IpamOptions;
+use daemon::base::config::IpamOptions;
 use ipam::Init;
 use ipam::address::Subnet;
 use linux::overlap;

@@ -74,7 +74,7 @@ mod tests {
         let longest = "x".repeat(65_534);
         for text in ["x", "x\n", "x\r", "x\r\n", "x\n\r", &longest] {
             let password = from_text(text.to_owned()).unwrap().expect("not empty");
-            let pipe = daemon::supervise::hand_over(&password).expect("it fits");
+            let pipe = daemon::lifecycle::supervise::hand_over(&password).expect("it fits");
             let path = format!("/proc/self/fd/{}", pipe.as_raw_fd());
             let read = read_file(&path).ok().flatten().expect("there is one");
             assert_eq!(read.expose(), text);

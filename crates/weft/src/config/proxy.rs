@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use daemon::config::{DEFAULT_RUN_DIR, ProxyOptions, ProxyTls, TlsOptions};
+use daemon::base::config::{DEFAULT_RUN_DIR, ProxyOptions, ProxyTls, TlsOptions};
 use docker::naming::Naming;
 
 use crate::args::daemon::{ProxyFlags, TlsFlags};
@@ -58,7 +58,7 @@ fn usual_socket(run_dir: &Path) -> PathBuf {
 
 /// Removes the socket that an ended daemon left.
 pub(crate) fn remove_stale_socket() {
-    daemon::plugin::remove_stale(&[usual_socket(&run_dir())]);
+    daemon::runtime::docker::plugin::remove_stale(&[usual_socket(&run_dir())]);
 }
 
 /// An absolute path, or `host:port`.

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use daemon::passphrase::stray_characters;
+use daemon::base::passphrase::stray_characters;
 use mesh::Password;
 
 use super::Options;

@@ -8,7 +8,7 @@ use std::sync::mpsc::channel;
 use anyhow::Context;
 use api::client::Endpoint;
 use api::v1::Status;
-use daemon::store::Lock;
+use daemon::base::store::Lock;
 
 use crate::called::{self, CalledAs};
 use crate::client::Client;

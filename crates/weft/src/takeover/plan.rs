@@ -198,7 +198,7 @@ pub(super) fn read_database(
                 ..Database::default()
             };
         }
-        daemon::original::check(&database).map(|range| (database, range))
+        daemon::lifecycle::original::check(&database).map(|range| (database, range))
     };
     read().with_context(|| format!("cannot use {} as Weave Net's database", path.display()))
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
-use daemon::original::Changed;
-use daemon::store::Lock;
+use daemon::base::store::Lock;
+use daemon::lifecycle::original::Changed;
 use linux::original::{self, DEFAULT_DATAPATH, Switch};
 use mesh::Password;
 use serde_json::json;
@@ -137,7 +137,7 @@ impl Step {
                     .try_for_each(|of| of.stop().map(drop))?;
                 router::processes()
                     .into_iter()
-                    .try_for_each(daemon::supervise::end_process)
+                    .try_for_each(daemon::lifecycle::supervise::end_process)
                     .context("stopping the Weave Net router")
             }
             Self::State => take_state(journal),
@@ -155,7 +155,11 @@ impl Step {
                         std::fs::hard_link(&program, &kept)
                             .with_context(|| format!("backing up {}", program.display()))?;
                     }
-                    daemon::proxy::install_program(directory, name, plan.multicast_route)
+                    daemon::runtime::docker::proxy::install_program(
+                        directory,
+                        name,
+                        plan.multicast_route,
+                    )
                 }),
             Self::Start => refuse_beside_router().and_then(|()| start(plan)),
         }
@@ -189,7 +193,7 @@ impl Step {
 pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
     changed(journal)?;
     let advice = "make sure that all peers can reach each other, and try again when 'weft status' shows no address problems";
-    daemon::original::export(&state_dir())
+    daemon::lifecycle::original::export(&state_dir())
         .map(drop)
         .map_err(|error| {
             anyhow::anyhow!(
@@ -205,11 +209,13 @@ fn changed(journal: &Journal) -> anyhow::Result<Changed> {
         "run 'weft reset --force' and 'weave reset' on this host and 'rmpeer' for this peer on another, then launch again",
     );
     ensure!(
-        !journal.has_state || daemon::reset::has_state(&state_dir()),
+        !journal.has_state || daemon::lifecycle::reset::has_state(&state_dir()),
         "Weft's state is missing, and Weave Net's database is outdated\n{advice}"
     );
-    let changed =
-        daemon::original::changed(&state_dir(), journal.plan.read_database().ok().as_ref())?;
+    let changed = daemon::lifecycle::original::changed(
+        &state_dir(),
+        journal.plan.read_database().ok().as_ref(),
+    )?;
     ensure!(
         !(changed.by_original && changed.by_us),
         "both Weft and Weave Net have run as this peer since the takeover, and neither knows all addresses\n{advice}"
@@ -223,7 +229,7 @@ fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
         retire(journal)?;
     }
     let plan = &journal.plan;
-    daemon::original::import(
+    daemon::lifecycle::original::import(
         &state_dir(),
         plan.name.parse()?,
         &plan.read_database()?,
@@ -236,7 +242,8 @@ fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
 fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
     let changed = changed(journal)?;
     let goes_on = changed.by_original || !changed.by_us && !router::processes().is_empty();
-    if let Some(database) = daemon::original::export(&state_dir())?.filter(|_| !goes_on) {
+    if let Some(database) = daemon::lifecycle::original::export(&state_dir())?.filter(|_| !goes_on)
+    {
         refuse_beside_router()?;
         replace(&journal.plan.database, &database.encode(), 0o660)?;
     }
@@ -246,7 +253,7 @@ fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
 fn retire(journal: &mut Journal) -> anyhow::Result<()> {
     journal.has_state = false;
     journal.write(journal.done)?;
-    daemon::original::retire(&state_dir())
+    daemon::lifecycle::original::retire(&state_dir())
 }
 
 /// Two that allocate as one peer give out addresses twice.
@@ -299,7 +306,7 @@ fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
         return Err(refusal);
     }
     systemd::disable_service()?;
-    daemon::start::end_forwarding()
+    daemon::lifecycle::start::end_forwarding()
 }
 
 fn start_original(journal: &mut Journal) -> anyhow::Result<()> {

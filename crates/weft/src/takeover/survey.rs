@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use daemon::store::{FILE_NAME, Lock};
+use daemon::base::store::{FILE_NAME, Lock};
 use linux::bridge::DEFAULT_BRIDGE;
 use linux::original::{DEFAULT_DATAPATH, Switch};
 use mesh::Password;
@@ -360,7 +360,7 @@ fn settings_of(router: Option<&Router>, given: &Given, found: &[(&str, String)])
 fn wait_directories(router: &Router) -> Vec<(PathBuf, String)> {
     let directory = |(theirs, ours): &(PathBuf, PathBuf)| {
         let name = theirs.strip_prefix("/").ok()?.as_os_str();
-        daemon::proxy::is_program_directory(name)
+        daemon::runtime::docker::proxy::is_program_directory(name)
             .then(|| (ours.clone(), name.to_string_lossy().into_owned()))
     };
     router.mounts.iter().filter_map(directory).collect()

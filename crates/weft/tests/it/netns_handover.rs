@@ -189,8 +189,8 @@ fn a_successor_that_fails_at_any_stage_leaves_the_daemon_as_it_was() {
                 std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).expect("written");
                 std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700))
                     .expect("ours");
-                let answer =
-                    daemon::handover::request(&a.path("run"), Some(&program)).expect("it answers");
+                let answer = daemon::lifecycle::handover::request(&a.path("run"), Some(&program))
+                    .expect("it answers");
                 assert!(
                     answer.as_ref().is_err_and(|said| said.contains(why)),
                     "{answer:?}"

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use api::client::Endpoint;
-use daemon::config::SleeveCipher;
+use daemon::base::config::SleeveCipher;
 use lab::host::Host;
 use lab::namespace::run;
 use lab::patience::{during, holds_for, wait_until};

@@ -149,7 +149,10 @@ fn an_empty_variable_is_absent_but_for_the_one_that_means_off() {
     assert_eq!(args.api.status_addr, "");
     assert_eq!(args.encryption.password, None);
     assert!(!args.host.no_fastdp);
-    assert_eq!(args.host.docker_api, daemon::docker::DEFAULT_ADDRESS);
+    assert_eq!(
+        args.host.docker_api,
+        daemon::runtime::docker::client::DEFAULT_ADDRESS
+    );
     assert_eq!(args.host.docker_bridge, "docker0");
     assert_eq!(args.host.log_level, None);
 }

@@ -1,0 +1,122 @@
+//! Files that tell a daemon how the previous one ended.
+//!
+//! Those in the run directory are for a start after a crash, and do not outlast a reboot. The one in the state directory says
+//! that the user ran `weft stop`.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use overlay::table::ForwardingTable;
+
+/// In the state directory, from `weft stop` until the next start. It is not a record, because the command line must not open
+/// the database: that may be damaged, or belong to another release.
+const STOPPED: &str = "weft.stopped";
+/// Exists while a launch has not been stopped.
+const LAUNCHED: &str = "launched";
+/// The addresses of [`Originals`], one in each line.
+const ORIGINALS: &str = "originals";
+/// These tell of the others.
+const ORIGINALS_MAX: usize = 64;
+
+/// Makes the next start discard the effect of `connect`, `forget` and `dns-add`.
+pub fn mark_user_stop(state_dir: &Path) -> io::Result<()> {
+    File::create(state_dir.join(STOPPED))?;
+    File::open(state_dir)?.sync_all()
+}
+
+pub(crate) fn is_stopped_by_user(state_dir: &Path) -> bool {
+    state_dir.join(STOPPED).exists()
+}
+
+pub(crate) fn forget_user_stop(state_dir: &Path) -> io::Result<()> {
+    if !is_stopped_by_user(state_dir) {
+        return Ok(());
+    }
+    std::fs::remove_file(state_dir.join(STOPPED))?;
+    File::open(state_dir)?.sync_all()
+}
+
+/// Has the next start count as a restart.
+pub(crate) fn mark_launch(run_dir: &Path) -> io::Result<()> {
+    std::fs::write(run_dir.join(LAUNCHED), "")
+}
+
+/// Whether the daemon before us was not stopped.
+pub(crate) fn is_restart(run_dir: &Path) -> bool {
+    run_dir.join(LAUNCHED).exists()
+}
+
+/// Removes what makes the next start count as a restart.
+pub fn forget_launch(run_dir: &Path) {
+    for name in [LAUNCHED, ORIGINALS] {
+        // Nothing to forget is the normal case.
+        let _ = std::fs::remove_file(run_dir.join(name));
+    }
+}
+
+/// The neighbours that are originals with a fast datapath. The next daemon dials them: they forget us with the connection, and
+/// try again the later the longer we are away (docs/internals/datapath.md, "While there is no daemon").
+pub struct Originals {
+    path: PathBuf,
+    written: BTreeSet<IpAddr>,
+}
+
+impl Originals {
+    /// Begins anew. Also returns those of a daemon that has crashed.
+    pub(crate) fn open(run_dir: &Path) -> (Self, Vec<IpAddr>) {
+        if !is_restart(run_dir) {
+            forget_launch(run_dir);
+        }
+        let path = run_dir.join(ORIGINALS);
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let former = text.lines().filter_map(|line| line.parse().ok());
+        let written = BTreeSet::new();
+        (Self { path, written }, former.take(ORIGINALS_MAX).collect())
+    }
+
+    /// Notes those of a snapshot.
+    pub(crate) fn follow(&mut self, table: &ForwardingTable) {
+        let lanes = table.neighbours.values().filter_map(|n| n.lanes.fastdp());
+        let lanes = lanes.filter(|lane| !lane.has_checksums).take(ORIGINALS_MAX);
+        self.write(lanes.map(|lane| lane.remote_address.ip()).collect());
+    }
+
+    fn write(&mut self, next: BTreeSet<IpAddr>) {
+        if next == self.written {
+            return;
+        }
+        let lines: Vec<String> = next.iter().map(IpAddr::to_string).collect();
+        if let Err(error) = std::fs::write(&self.path, lines.join("\n")) {
+            tracing::debug!(%error, "after a crash originals have to dial us");
+        }
+        self.written = next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::scratch::Scratch;
+
+    #[test]
+    fn originals_are_known_after_crashes_and_not_after_a_stop() {
+        let scratch = Scratch::new("originals");
+        let run_dir = scratch.path();
+        let one = IpAddr::from([192, 0, 2, 1]);
+        let (mut originals, _) = Originals::open(run_dir);
+        mark_launch(run_dir).expect("marked");
+        originals.write([one].into());
+        for _ in 0..2 {
+            let (mut next, former) = Originals::open(run_dir);
+            assert_eq!(former, [one]);
+            next.write(BTreeSet::new());
+        }
+        forget_launch(run_dir);
+        // Connections end after the stop was noted.
+        originals.write([IpAddr::from([192, 0, 2, 2])].into());
+        assert!(Originals::open(run_dir).1.is_empty());
+    }
+}

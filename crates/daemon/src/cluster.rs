@@ -1,0 +1,8 @@
+//! The cluster: the driver that owns the node, its TCP links to other peers, and its data plane.
+
+pub(crate) mod data_plane;
+pub mod driver;
+pub mod encrypted_paths;
+pub(crate) mod given_names;
+pub mod links;
+pub mod resolve;

@@ -1,0 +1,112 @@
+//! Starts the data plane that options and kernel allow, and tells the node which tunnels that makes.
+
+use anyhow::Context;
+use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
+use linux::parcel::Contents;
+use overlay::capabilities::{Capabilities, Capability};
+use overlay::kind::Kind;
+use plane::{Events, Plane, Successor};
+use wire::PeerName;
+
+use crate::base::config::{HostOptions, MeshOptions};
+use crate::cluster::encrypted_paths;
+use crate::status::advice;
+
+/// For the bridge, which is there.
+pub(crate) fn start(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    name: PeerName,
+    node_config: &mut node::Config,
+) -> anyhow::Result<(Plane, Events)> {
+    let (plane_config, has_vxlan) = config(mesh, host, name, node_config)?;
+    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
+    let (plane, events) = started.context("starting the data plane (UDP)")?;
+    node_config.mesh.short_id = plane.short_id();
+    offer_fastdp(node_config, plane.has_fastdp() && has_vxlan);
+    Ok((plane, events))
+}
+
+/// The same out of what a daemon that runs has sent of its own.
+pub(crate) fn succeed(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    node_config: &mut node::Config,
+    contents: &mut Contents<'_>,
+) -> anyhow::Result<(Successor, Events)> {
+    let (plane_config, has_vxlan) = config(mesh, host, node_config.mesh.name, node_config)?;
+    let (successor, events) = Successor::prepare(plane_config, contents)?;
+    offer_fastdp(node_config, successor.plane.has_fastdp() && has_vxlan);
+    Ok((successor, events))
+}
+
+/// Also whether any connection can go by VXLAN.
+fn config(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    name: PeerName,
+    node_config: &mut node::Config,
+) -> anyhow::Result<(plane::Config, bool)> {
+    let no_ipsec = probe_ipsec(mesh, host);
+    node_config.has_ipsec = host.fastdp && mesh.password.is_some() && no_ipsec.is_none();
+    let has_vxlan =
+        node_config.has_ipsec || mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
+    let wireguard = encrypted_paths::wireguard(mesh, host);
+    let carries = has_vxlan || wireguard.as_ref().is_some_and(|of| of.prefers_kernel);
+    let fastdp = host.fastdp.then(|| plane::FastdpConfig {
+        gso_max_bytes: gso_max_bytes(mesh, host),
+        has_arp_answers: host.arp_answers,
+        carries,
+        guarded_outside: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
+    });
+    let plane_config = plane::Config {
+        bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
+        listen: mesh.listen,
+        port: mesh.port,
+        name,
+        queues: host.queues,
+        fastdp,
+        no_ipsec,
+        wireguard,
+    };
+    node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
+    Ok((plane_config, has_vxlan))
+}
+
+/// How large containers build segments: as suits what carries them as a rule.
+pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32 {
+    if host.fastdp && mesh.password.is_none() {
+        KERNEL_GSO_MAX_BYTES
+    } else {
+        GSO_MAX_BYTES
+    }
+}
+
+/// Why the kernel cannot seal, where it should.
+fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
+    let why = (host.fastdp && mesh.password.is_some())
+        .then(linux::ipsec::probe)?
+        .err()?;
+    // Only Weave Net peers need IPsec; once one connects, its absence is reported as a trouble.
+    tracing::debug!(%why, "IPsec is not available");
+    Some(why.to_string())
+}
+
+/// Has peers know whether the kernel forwards.
+fn offer_fastdp(config: &mut node::Config, is_there: bool) {
+    if is_there {
+        config.tunnels.insert(0, Kind::Fastdp);
+        let more = Capabilities::from_iter([Capability::Fastdp]);
+        config.capabilities = config.capabilities.with(&more);
+        tracing::info!("Bridge type is bridged_fastdp");
+    } else {
+        tracing::info!("Bridge type is bridge");
+    }
+}
+
+/// Largest IP packet the bridge takes.
+fn bridge_mtu_bytes(bridge: &str) -> anyhow::Result<usize> {
+    let state = linux::bridge::bridge_state(bridge)?;
+    let mtu_bytes = state.and_then(|state| usize::try_from(state.link.mtu_bytes).ok());
+    Ok(mtu_bytes.unwrap_or(usize::MAX))
+}

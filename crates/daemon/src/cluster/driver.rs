@@ -1,0 +1,520 @@
+//! The only loop: owns the node, feeds it what happens and does what it says, in order.
+//!
+//! Inputs come over bounded channels from links, data plane and requests; time comes from `clock`.
+//! Nothing else touches the node.
+//!
+//! A turn takes everything that waits, then makes what the node wants kept durable in one
+//! transaction, then does the rest of what it says, in order. So many clients that ask for addresses
+//! at once share one wait for the disk. A failed write ends nothing: see [`Node::end_turn`]. Those who only want to look are shown a view of the node
+//! (`published`), made at the end of the turn under way, so they wait for that turn and its disk at
+//! most, and no request waits for them.
+
+#[cfg(test)]
+pub(crate) mod fake;
+mod handle;
+mod published;
+#[cfg(test)]
+mod tests;
+mod tunnels;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Instant;
+
+use mesh::LinkSeed;
+use names::Change;
+use node::{Input, Node, NodeCounts, NodeSnapshot, Output, Record, Reply, RequestId};
+use overlay::kind::TunnelEvent;
+use overlay::table::PlaneEvent;
+use plane::Ended;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot, watch};
+use wire::{LinkId, canonical};
+
+use crate::base::clock::{self, Course, sleep_until};
+use crate::base::log::{self, Cause};
+use crate::base::random;
+use crate::base::store::{RETRY_PAUSE, Store, StoreError};
+use crate::cluster::given_names;
+use crate::cluster::links::{LinkEvent, Links};
+use handle::{Freeze, Request, Shared};
+use published::{Publisher, published};
+
+pub use handle::{Frozen, Handle, Stopped};
+pub use tunnels::{DataPlane, HostPlane};
+
+/// Name of the record with the direct peers.
+pub const DIRECT_PEERS: &str = "direct_peers";
+/// Requests waiting for the driver, and most it takes in one turn.
+const REQUESTS_MAX: usize = 256;
+/// Link events handled in one turn, and tunnel events.
+const EVENTS_PER_TURN: usize = 64;
+
+/// Hears of every name that comes or goes, in order and before the reply to what caused it. It must not
+/// wait for anything.
+pub type NamesReader = Box<dyn FnMut(Vec<Change>) + Send>;
+
+/// Owns the node and everything it acts through.
+pub struct Driver {
+    node: Node,
+    links: Links,
+    link_events: mpsc::Receiver<LinkEvent>,
+    plane: Box<dyn DataPlane>,
+    names: NamesReader,
+    /// Of the time of day.
+    course: Course,
+    /// When the node is next given fresh bytes, if it is awake then.
+    stir_at: Instant,
+    requests: mpsc::Receiver<Request>,
+    shared: Arc<Shared>,
+    replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
+    snapshots: Publisher<NodeSnapshot>,
+    counts: Publisher<NodeCounts>,
+    store: Arc<Store>,
+    store_failure: watch::Receiver<Option<String>>,
+    /// Whether the store has records of the node that it could not write.
+    has_unsaved: bool,
+    /// Names that were stored for a request which may still be refused.
+    written_ahead: BTreeMap<RequestId, names::Add>,
+    /// To be done at the end of this turn.
+    freeze: Option<Freeze>,
+}
+
+/// What woke the loop.
+enum Wake {
+    Link(LinkEvent),
+    Plane(Result<PlaneEvent, Ended>),
+    Request(Request),
+    Cancelled,
+    ViewWanted,
+    Timeout,
+    Closed,
+}
+
+impl Driver {
+    /// A driver that has done nothing yet, and the way to ask it.
+    pub fn new(
+        node: Node,
+        links: (Links, mpsc::Receiver<LinkEvent>),
+        plane: Box<dyn DataPlane>,
+        names: NamesReader,
+        store: Arc<Store>,
+    ) -> (Self, Handle) {
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let (links, link_events) = links;
+        let (snapshots, snapshot_reader) = published();
+        let (counts, counts_reader) = published();
+        let handle = Handle::new(sender, snapshot_reader, counts_reader);
+        let driver = Self {
+            has_unsaved: node.ipam().is_some_and(ipam::Ipam::is_unsaved),
+            node,
+            links,
+            link_events,
+            plane,
+            names,
+            course: Course::new(clock::unix_time(), clock::now()),
+            stir_at: clock::now(),
+            requests,
+            shared: handle.shared(),
+            replies: BTreeMap::new(),
+            snapshots,
+            counts,
+            store_failure: store.failure(),
+            store,
+            written_ahead: BTreeMap::new(),
+            freeze: None,
+        };
+        (driver, handle)
+    }
+
+    /// Runs until the data plane ends or a channel is closed. Dropping it
+    /// closes all links. Whoever still waits for a reply is told why there is none.
+    pub async fn run(mut self) -> Result<(), Ended> {
+        let result = self.turn_for_ever().await;
+        if let Err(error) = &result {
+            self.shared.stop(&error.to_string());
+        }
+        result
+    }
+
+    async fn turn_for_ever(&mut self) -> Result<(), Ended> {
+        self.carry_out();
+        while self.turn().await?.is_continue() {}
+        Ok(())
+    }
+
+    /// Waits for something to happen, and does what comes of it and of all that waits with it.
+    async fn turn(&mut self) -> Result<ControlFlow<()>, Ended> {
+        let wake = self.wait().await;
+        self.stir();
+        self.recover_store();
+        match wake {
+            Wake::Link(event) => self.handle_link(event),
+            Wake::Plane(event) => self.handle_plane(event?),
+            Wake::Request(request) => self.handle_request(request),
+            Wake::Cancelled | Wake::ViewWanted | Wake::Timeout => {}
+            Wake::Closed => return Ok(ControlFlow::Break(())),
+        }
+        self.take_what_waits();
+        self.do_what_is_due();
+        self.carry_out();
+        self.publish();
+        if let Some(freeze) = self.freeze.take() {
+            self.stand_still(freeze).await;
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Feeds the node all that was read from links, shows what it is then, and waits until that is of no more interest.
+    async fn stand_still(&mut self, Freeze { insists, reply }: Freeze) {
+        let _pause = self.links.pause();
+        while let Ok(event) = self.link_events.try_recv() {
+            self.handle_link(event);
+        }
+        self.carry_out();
+        if !insists && !self.node.is_at_rest() {
+            return;
+        }
+        let (record, links) = self.node.hand_over(clock::now());
+        let with_socket = |link| {
+            self.links
+                .hand_over(link)
+                .map(|(stream, unsent)| (link, stream, unsent))
+        };
+        let links = links.into_iter().filter_map(with_socket).collect();
+        let (_thaw, thawed) = oneshot::channel();
+        // Either ends by the other side being dropped.
+        drop(reply.send(Frozen {
+            record,
+            links,
+            _thaw,
+        }));
+        let _ = thawed.await;
+    }
+
+    async fn wait(&mut self) -> Wake {
+        let timeout = self.node.poll_timeout().map(|(at, _)| at);
+        let is_failing = self.store_failure.borrow_and_update().is_some();
+        let retry = (is_failing || self.has_unsaved).then(|| clock::now() + RETRY_PAUSE);
+        let timeout = timeout.into_iter().chain(retry).min();
+        tokio::select! {
+            _ = self.store_failure.changed() => Wake::Timeout,
+            event = self.link_events.recv() => event.map_or(Wake::Closed, Wake::Link),
+            event = poll_fn(|context| self.plane.poll_event(context)) => Wake::Plane(event),
+            request = self.requests.recv() => request.map_or(Wake::Closed, Wake::Request),
+            () = self.shared.cancelled() => Wake::Cancelled,
+            () = self.shared.view_wanted() => Wake::ViewWanted,
+            () = sleep_until(timeout) => Wake::Timeout,
+        }
+    }
+
+    /// Repeats a failed write, and tells the node when its records are durable again.
+    fn recover_store(&mut self) {
+        if self.store_failure.borrow().is_some() {
+            self.store.recover();
+        }
+        if self.has_unsaved && self.store_failure.borrow().is_none() {
+            self.has_unsaved = false;
+            self.feed(Input::Saved);
+        }
+    }
+
+    /// So whatever the node draws comes of bytes that the system gave within the last second.
+    fn stir(&mut self) {
+        let now = clock::now();
+        if self.stir_at <= now
+            && let Ok(fresh) = random::link_seed()
+        {
+            self.node.stir(&fresh);
+            self.stir_at = now + std::time::Duration::from_secs(1);
+        }
+    }
+
+    /// Feeds the node what came while it was busy, within limits.
+    fn take_what_waits(&mut self) {
+        for id in self.shared.take_cancelled() {
+            // Unknown ones were answered in the meantime, or are skipped when they come.
+            if self.replies.remove(&id).is_some() {
+                self.feed(Input::Cancelled(id));
+            }
+        }
+        for _ in 1..REQUESTS_MAX {
+            let Ok(request) = self.requests.try_recv() else {
+                break;
+            };
+            self.handle_request(request);
+        }
+        for _ in 1..EVENTS_PER_TURN {
+            let Ok(event) = self.link_events.try_recv() else {
+                break;
+            };
+            self.handle_link(event);
+        }
+        for _ in 1..EVENTS_PER_TURN {
+            // The end of the data plane is met at the next wait.
+            let Ok(Some(event)) = self.plane.try_event() else {
+                break;
+            };
+            self.handle_plane(event);
+        }
+    }
+
+    /// However much comes in, time is not forgotten.
+    fn do_what_is_due(&mut self) {
+        let (now, unix_time) = (clock::now(), clock::unix_time());
+        if self.course.is_left(unix_time, now) {
+            self.feed(Input::Clock(unix_time));
+        }
+        if self.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
+            self.shared.note_change();
+            log::because_of(Cause::Time, || self.node.handle_timeout(now));
+        }
+        log::write_due_counts();
+    }
+
+    fn handle_request(&mut self, request: Request) {
+        match request {
+            Request::Ask { reply, .. } if reply.is_closed() => {}
+            Request::Ask { id, command, reply } => {
+                if matches!(
+                    command,
+                    node::Command::Connect(_) | node::Command::Forget(_)
+                ) {
+                    self.links.forget_silence();
+                }
+                if let Err(error) = self.write_ahead(id, &command) {
+                    let refusal = names::Refusal::NotSaved(error.to_string());
+                    // Who asked may have gone away.
+                    return drop(reply.send(Reply::Names(Err(refusal))));
+                }
+                self.replies.insert(id, reply);
+                self.feed(Input::Command { id, command });
+            }
+            Request::Path(link, reply) => {
+                // Who asked may have gone away.
+                let _ = reply.send(self.links.path(link));
+            }
+            Request::Freeze(freeze) => self.freeze = Some(freeze),
+            // Otherwise it was answered in the meantime.
+            Request::TakeBack(id) => {
+                if self.replies.contains_key(&id) {
+                    self.feed(Input::Cancelled(id));
+                }
+            }
+        }
+    }
+
+    /// Stores the name of a command before the node announces it.
+    fn write_ahead(&mut self, id: RequestId, command: &node::Command) -> Result<(), StoreError> {
+        if let node::Command::AddName(name) | node::Command::Register(name) = command
+            && name.is_given
+            && given_names::write_ahead(&self.store, name)?
+        {
+            self.written_ahead.insert(id, name.clone());
+        }
+        Ok(())
+    }
+
+    fn handle_plane(&mut self, event: PlaneEvent) {
+        self.feed(match event {
+            PlaneEvent::Tunnel(event) => Input::Tunnel(event),
+            PlaneEvent::Learned(sightings) => Input::Learned(sightings),
+        });
+    }
+
+    fn handle_link(&mut self, event: LinkEvent) {
+        let input = match event {
+            LinkEvent::Accepted(stream, remote) => {
+                // Without our own address the connection is gone already.
+                let (Ok(local), Ok(seed)) = (stream.local_addr(), random::link_seed()) else {
+                    return;
+                };
+                let link = self.links.adopt(stream);
+                let (local, remote) = (canonical(local), canonical(remote));
+                Input::LinkAccepted {
+                    link,
+                    local,
+                    remote,
+                    seed,
+                }
+            }
+            LinkEvent::Dialled(link, _) if !self.links.contains(link) => return,
+            LinkEvent::Dialled(link, Ok(stream)) => match start_of(&stream) {
+                Ok((local, remote, seed)) => {
+                    self.links.run(link, stream);
+                    Input::LinkConnected {
+                        link,
+                        local,
+                        remote,
+                        seed,
+                    }
+                }
+                Err(error) => {
+                    self.links.close(link);
+                    Input::DialFailed {
+                        link,
+                        error: crate::cluster::links::words(&error),
+                    }
+                }
+            },
+            LinkEvent::Dialled(link, Err(error)) => {
+                self.links.fail(link, &error);
+                Input::DialFailed { link, error }
+            }
+            LinkEvent::Bytes(link, bytes) if self.links.contains(link) => {
+                Input::LinkBytes { link, bytes }
+            }
+            LinkEvent::Written(link, messages) => {
+                // What this turn has for it comes behind, and will be reported in its turn.
+                if !self.links.written(link, messages) || self.node.turn().sends_on(link) {
+                    return;
+                }
+                Input::LinkFlushed { link }
+            }
+            LinkEvent::Ended(link, error) if self.links.contains(link) => {
+                self.links.close(link);
+                Input::LinkClosed { link, error }
+            }
+            LinkEvent::Stale(link, error) if self.links.contains(link) => {
+                self.links.close(link);
+                Input::LinkStale { link, error }
+            }
+            LinkEvent::Bytes(..) | LinkEvent::Ended(..) | LinkEvent::Stale(..) => return,
+        };
+        self.feed(input);
+    }
+
+    fn feed(&mut self, input: Input) {
+        self.shared.note_change();
+        let (cause, now) = (self.cause(&input), clock::now());
+        match cause {
+            Some(cause) => log::because_of(cause, || self.node.handle_input(input, now)),
+            None => self.node.handle_input(input, now),
+        }
+    }
+
+    /// Whom an input comes from, unless that is an operator or this host.
+    fn cause(&self, input: &Input) -> Option<Cause> {
+        let link = match input {
+            Input::LinkAccepted { link, .. }
+            | Input::LinkConnected { link, .. }
+            | Input::DialFailed { link, .. }
+            | Input::LinkBytes { link, .. }
+            | Input::LinkFlushed { link }
+            | Input::LinkClosed { link, .. }
+            | Input::LinkStale { link, .. }
+            | Input::Tunnel(TunnelEvent { link, .. }) => *link,
+            Input::Learned(_)
+            | Input::Command { .. }
+            | Input::Clock(_)
+            | Input::Saved
+            | Input::Cancelled(_) => {
+                return None;
+            }
+        };
+        // Of a link that the node does not know yet, or no more, nothing is said but lines that name it.
+        let remote = Cause::of_link(&self.node.mesh().log_label(link));
+        Some(remote.unwrap_or(Cause::Time))
+    }
+
+    /// Does what the node said in this turn. Links whose queue is full end here, which may make the
+    /// node say more.
+    fn carry_out(&mut self) {
+        while !self.node.turn().is_empty() {
+            let outputs = self.node.end_turn(|records| {
+                let kept = keep(&self.store, records);
+                self.shared.note_commits(self.store.commits());
+                self.has_unsaved |= kept.is_err();
+                kept.map_err(|error| error.to_string())
+            });
+            self.carry_out_all(outputs);
+        }
+    }
+
+    fn carry_out_all(&mut self, outputs: impl IntoIterator<Item = Output>) {
+        let mut broken = BTreeSet::new();
+        for output in outputs {
+            broken.extend(self.carry_out_one(output));
+        }
+        for link in broken {
+            if self.links.contains(link) {
+                self.links.close(link);
+                let error = crate::cluster::links::QueueFull.to_string();
+                self.feed(Input::LinkClosed { link, error });
+            }
+        }
+    }
+
+    /// Shows readers the node as it is, if they want to know.
+    fn publish(&self) {
+        let changes = self.shared.changes();
+        self.snapshots.refresh(changes, || self.node.snapshot());
+        self.counts.refresh(changes, || self.node.counts());
+    }
+
+    /// Does one output; a link that cannot take it is returned.
+    fn carry_out_one(&mut self, output: Output) -> Option<LinkId> {
+        match output {
+            Output::Dial { link, remote } => self.links.dial(link, remote),
+            Output::Send { link, bytes } => {
+                return self.links.send(link, bytes).is_err().then_some(link);
+            }
+            Output::Close { link } => self.links.part(link),
+            Output::Program(table) => self.plane.program(table),
+            Output::Correct(correction) => self.plane.correct(&correction),
+            Output::Probe(probe) => self.plane.probe(probe),
+            Output::Names(changes) => (self.names)(changes),
+            Output::Reply { id, reply } => {
+                let name = self.written_ahead.remove(&id);
+                if let Some(name) = name.filter(|_| !matches!(reply, Reply::Names(Ok(1..)))) {
+                    // The store has logged a failure.
+                    let _ = keep(
+                        &self.store,
+                        vec![Record::Name {
+                            name,
+                            is_live: false,
+                        }],
+                    );
+                }
+                if let Some(sender) = self.replies.remove(&id) {
+                    // Who asked may have gone away.
+                    let _ = sender.send(reply);
+                }
+            }
+        }
+        None
+    }
+}
+
+impl Drop for Driver {
+    /// Whoever waits for an answer hears why there is none; behind this the reply slots go.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.shared.stop("the driver panicked");
+        }
+    }
+}
+
+/// Makes records durable, all or none. After an error the store writes them when it can.
+fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
+    let mut batch = store.batch();
+    for record in records {
+        match record {
+            Record::DirectPeers(peers) => batch.put(DIRECT_PEERS, &peers),
+            Record::Rows(writes) => batch.apply(writes),
+            Record::Name { name, is_live } => given_names::keep(&mut batch, &name, is_live),
+        }
+    }
+    // This blocks the worker: handing its other tasks to another would cost each reply two wake-ups.
+    store.commit_eventually(&batch)
+}
+
+/// What the node is told of a dial that succeeded: both addresses, ours first, and fresh bytes.
+fn start_of(stream: &TcpStream) -> io::Result<(SocketAddr, SocketAddr, LinkSeed)> {
+    let (local, remote) = (stream.local_addr()?, stream.peer_addr()?);
+    Ok((canonical(local), canonical(remote), random::link_seed()?))
+}

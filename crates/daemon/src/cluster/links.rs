@@ -1,0 +1,678 @@
+//! Links as TCP connections: listening, dialling, reading, writing (docs/protocol/mesh.md 3, 11).
+//!
+//! The driver owns `Links` and receives `LinkEvent`s over one bounded channel, so a driver that is
+//! busy slows the readers and through them the peers. A link of ours that we end says first what it was
+//! given to say: who is refused shall know by whom. Every other end discards what is queued: sockets
+//! have linger 0 and are dropped whole.
+
+mod lobby;
+mod stale;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::task::Poll;
+use std::time::Duration;
+use wire::LinkId;
+
+use linux::inherited;
+use linux::path::TcpPath;
+use mesh::TokenBucket;
+use mesh::status::no_answer;
+use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Notify, mpsc, watch};
+
+use crate::base::clock::{self, sleep_until};
+use crate::base::task::{Pause, Task, Tasks, wait_to_be_stopped};
+use lobby::Lobby;
+pub(crate) use lobby::source_of;
+
+/// Events waiting for the driver; with `READ_BYTES` each, 4 MiB at most.
+const EVENTS_MAX: usize = 256;
+/// Largest piece read at once, bytes.
+const READ_BYTES: usize = 16 << 10;
+/// Messages waiting on one link. The node coalesces gossip until a link is flushed, so a link that
+/// is this far behind does not read.
+const QUEUE_MESSAGES_MAX: usize = 1024;
+/// Bytes waiting on one link.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// How long a dial may take; the system's own limit is two minutes.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a dial may take unless the one before it got no answer: the operator hears soon of a port that is blocked, and
+/// a path that is only slow has its time in the next one. An address that nobody on a link has is refused after 3 s.
+const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Most addresses of which it is remembered that they did not answer; dials to others then have all their time.
+const UNANSWERED_MAX: usize = 4096;
+/// Pause after a connection could not be accepted.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+/// After so long without a word from the other end it is looked whether the address of ours that a link uses is still
+/// there. Nobody else tells: the kernel goes on trying for a quarter of an hour.
+const SILENCE: Duration = Duration::from_secs(4);
+/// Why a link ends whose answers TCP refuses.
+const OUT_OF_STEP: &str =
+    "TCP state is out of sync with the peer, for example after a restore from a snapshot";
+/// How long the last words of a link may take.
+const PARTING: Duration = Duration::from_secs(2);
+/// Segment sizes of links, bytes: they fit any path (576 for IPv4, 1280 for IPv6, less 64 and 80 of
+/// headers and options), so that no link stalls where larger packets vanish. The answers to path MTU
+/// tests come by link.
+const SEGMENT_BYTES: (u32, u32) = (512, 1200);
+/// Connections the kernel holds for us before we accept them.
+const BACKLOG: i32 = 1024;
+
+/// Descriptors of which links take only the lower ones. The kernel gives the lowest that is free, so the upper ones are
+/// left for whoever else needs some: the operator, containers, files.
+#[derive(Debug, Clone, Copy)]
+pub struct Descriptors {
+    limit: u64,
+}
+
+impl Descriptors {
+    /// Those this process may have, by its limit.
+    pub fn allowed() -> Self {
+        let limit = getrlimit(Resource::Nofile).current;
+        Self {
+            limit: limit.unwrap_or(u64::MAX),
+        }
+    }
+
+    /// How many connections may be in the making at once.
+    pub fn attempts_max(self) -> usize {
+        usize::try_from(self.limit / 3).unwrap_or(usize::MAX)
+    }
+
+    /// Whether a link may have this one. Known peers may have some that strangers may not.
+    fn are_left(self, socket: &impl AsRawFd, is_peer: bool) -> bool {
+        let kept = (self.limit / 8).clamp(8, 64);
+        let kept = if is_peer { kept / 2 } else { kept };
+        let taken = u64::try_from(socket.as_raw_fd()).unwrap_or_default();
+        taken < self.limit.saturating_sub(kept)
+    }
+}
+
+/// What happens to links.
+#[derive(Debug)]
+pub enum LinkEvent {
+    /// A listener accepted a connection; hand it to `Links::adopt`.
+    Accepted(TcpStream, SocketAddr),
+    /// A dial ended.
+    Dialled(LinkId, Result<TcpStream, String>),
+    /// Bytes arrived.
+    Bytes(LinkId, Vec<u8>),
+    /// So many queued messages were written.
+    Written(LinkId, usize),
+    /// The link ended.
+    Ended(LinkId, String),
+    /// It did so as the answer to a write (`stale`).
+    Stale(LinkId, String),
+}
+
+/// All links of this peer.
+#[derive(Debug)]
+pub struct Links {
+    events: mpsc::Sender<LinkEvent>,
+    entries: BTreeMap<LinkId, Entry>,
+    bind: Option<IpAddr>,
+    tasks: Tasks,
+    accepted: u64,
+    /// Addresses from which nothing came since they were last dialled.
+    unanswered: BTreeSet<SocketAddr>,
+}
+
+/// One link: being dialled while it has no queue.
+#[derive(Debug)]
+struct Entry {
+    /// Where to, while it is being dialled.
+    dialled: Option<SocketAddr>,
+    queue: Option<mpsc::Sender<Arc<Vec<u8>>>>,
+    /// What is in that or was, until it is reported as written.
+    queued: VecDeque<Arc<Vec<u8>>>,
+    queued_bytes: usize,
+    /// So many of those bytes the kernel has.
+    written_bytes: Arc<AtomicUsize>,
+    /// The dial, or who reads.
+    _task: Task,
+    writer: Option<Task>,
+    stream: Weak<TcpStream>,
+}
+
+/// The link cannot take more.
+#[derive(Debug, thiserror::Error)]
+#[error("peer is not reading: send queue full")]
+pub struct QueueFull;
+
+impl Links {
+    /// No links yet. Dials leave from `bind` if given.
+    pub fn new(bind: Option<IpAddr>, tasks: Tasks) -> (Self, mpsc::Receiver<LinkEvent>) {
+        let (events, receiver) = mpsc::channel(EVENTS_MAX);
+        (
+            Self {
+                events,
+                entries: BTreeMap::new(),
+                bind,
+                tasks,
+                accepted: 0,
+                unanswered: BTreeSet::new(),
+            },
+            receiver,
+        )
+    }
+
+    /// Where listeners send what they accept.
+    pub fn events(&self) -> mpsc::Sender<LinkEvent> {
+        self.events.clone()
+    }
+
+    /// Starts dialling.
+    pub fn dial(&mut self, link: LinkId, remote: SocketAddr) {
+        let events = self.events.clone();
+        let bind = self.bind;
+        let is_first = self.unanswered.len() < UNANSWERED_MAX && self.unanswered.insert(remote);
+        let timeout = if is_first {
+            FIRST_DIAL_TIMEOUT
+        } else {
+            DIAL_TIMEOUT
+        };
+        let task = self.tasks.spawn("dial", async move {
+            let result = dial(remote, bind, timeout).await;
+            let _ = events.send(LinkEvent::Dialled(link, result)).await;
+        });
+        self.entries.insert(link, Entry::dialling(remote, task));
+    }
+
+    /// Forgets a link whose dial ended with this error.
+    pub fn fail(&mut self, link: LinkId, error: &str) {
+        let dialled = self.entries.remove(&link).and_then(|entry| entry.dialled);
+        if let Some(remote) = dialled.filter(|remote| error != no_answer(*remote)) {
+            self.unanswered.remove(&remote);
+        }
+    }
+
+    /// Has the next dial to any address be a first one.
+    pub fn forget_silence(&mut self) {
+        self.unanswered.clear();
+    }
+
+    /// Whether a link is still wanted; events of others are to be ignored.
+    pub fn contains(&self, link: LinkId) -> bool {
+        self.entries.contains_key(&link)
+    }
+
+    /// What the kernel has measured on a link.
+    pub fn path(&self, link: LinkId) -> Option<TcpPath> {
+        TcpPath::of(self.entries.get(&link)?.stream.upgrade()?)
+    }
+
+    /// Starts reading and writing an accepted connection and numbers it.
+    pub fn adopt(&mut self, stream: TcpStream) -> LinkId {
+        let link = LinkId::inbound(self.accepted);
+        self.accepted += 1;
+        self.run(link, stream);
+        link
+    }
+
+    /// Starts reading and writing a link.
+    pub fn run(&mut self, link: LinkId, stream: TcpStream) {
+        let stream = Arc::new(stream);
+        let (queue, receiver) = mpsc::channel(QUEUE_MESSAGES_MAX);
+        let reader = self.tasks.spawn(
+            "link reader",
+            read(link, stream.clone(), self.events.clone()),
+        );
+        let written_bytes = Arc::<AtomicUsize>::default();
+        let writer = self.tasks.spawn(
+            "link writer",
+            write(
+                link,
+                stream.clone(),
+                (receiver, written_bytes.clone()),
+                self.events.clone(),
+            ),
+        );
+        let entry = Entry {
+            dialled: None,
+            queue: Some(queue),
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+            written_bytes,
+            _task: reader,
+            writer: Some(writer),
+            stream: Arc::downgrade(&stream),
+        };
+        let before = self.entries.insert(link, entry);
+        if let Some(remote) = before.and_then(|entry| entry.dialled) {
+            self.unanswered.remove(&remote);
+        }
+    }
+
+    /// Queues bytes. On an error the caller must treat the link as ended.
+    pub fn send(&mut self, link: LinkId, bytes: Vec<u8>) -> Result<(), QueueFull> {
+        let Some(entry) = self.entries.get_mut(&link) else {
+            return Ok(());
+        };
+        let Some(queue) = &entry.queue else {
+            return Ok(());
+        };
+        let (size, bytes) = (bytes.len(), Arc::new(bytes));
+        if entry.queued_bytes + size > QUEUE_BYTES_MAX || queue.try_send(bytes.clone()).is_err() {
+            return Err(QueueFull);
+        }
+        entry.queued_bytes += size;
+        entry.queued.push_back(bytes);
+        Ok(())
+    }
+
+    /// Notes that messages were written. Whether nothing is queued any more.
+    pub fn written(&mut self, link: LinkId, messages: usize) -> bool {
+        let Some(entry) = self.entries.get_mut(&link) else {
+            return false;
+        };
+        for message in entry.queued.drain(..messages) {
+            entry.queued_bytes -= message.len();
+            entry.written_bytes.fetch_sub(message.len(), Relaxed);
+        }
+        entry.queued.is_empty()
+    }
+
+    /// Has nothing read or written, and all other tasks stand still too. What was read is among the events by now.
+    pub fn pause(&self) -> Pause {
+        self.tasks.pause()
+    }
+
+    /// During that: the socket of a link, and what is still to be written to it.
+    pub fn hand_over(&self, link: LinkId) -> Option<(Arc<TcpStream>, Vec<u8>)> {
+        let entry = self.entries.get(&link)?;
+        let queued = entry
+            .queued
+            .iter()
+            .flat_map(|message| message.iter().copied());
+        let unsent = queued.skip(entry.written_bytes.load(Relaxed)).collect();
+        Some((entry.stream.upgrade()?, unsent))
+    }
+
+    /// Goes on with such a link of another process.
+    pub fn resume(
+        &mut self,
+        link: LinkId,
+        stream: TcpStream,
+        unsent: Vec<u8>,
+    ) -> Result<(), QueueFull> {
+        self.accepted = self.accepted.max(link.next());
+        self.run(link, stream);
+        self.send(link, unsent)
+    }
+
+    /// Forgets a link. What was queued is still said, as far as the other end takes it in time.
+    pub fn part(&mut self, link: LinkId) {
+        let entry = self.entries.remove(&link);
+        // Without the queue the writer comes to its end.
+        if let Some(writer) = entry.and_then(|entry| entry.writer) {
+            self.tasks.detach("last words", async move {
+                tokio::time::sleep(PARTING).await;
+                drop(writer);
+            });
+        }
+    }
+
+    /// Ends a link at once.
+    pub fn close(&mut self, link: LinkId) {
+        self.entries.remove(&link);
+    }
+}
+
+impl Entry {
+    fn dialling(remote: SocketAddr, task: Task) -> Self {
+        Self {
+            dialled: Some(remote),
+            queue: None,
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+            written_bytes: Arc::default(),
+            _task: task,
+            writer: None,
+            stream: Weak::new(),
+        }
+    }
+}
+
+async fn dial(
+    remote: SocketAddr,
+    bind: Option<IpAddr>,
+    timeout: Duration,
+) -> Result<TcpStream, String> {
+    let connect = async {
+        let socket = if remote.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        if !Descriptors::allowed().are_left(&socket, true) {
+            return Err(Errno::MFILE.into());
+        }
+        SockRef::from(&socket).set_tcp_mss(segment_bytes(remote))?;
+        if let Some(ip) = bind.filter(|ip| ip.is_ipv4() == remote.is_ipv4()) {
+            socket.bind(SocketAddr::new(ip, 0))?;
+        }
+        let stream = socket.connect(remote).await?;
+        configure(&stream)?;
+        Ok::<_, io::Error>(stream)
+    };
+    let from = bind.map_or_else(String::new, |ip| ip.to_string());
+    match tokio::time::timeout(timeout, connect).await {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err(error)) => Err(format!(
+            "dial tcp {from}:0->{remote}: connect: {}",
+            words(&error)
+        )),
+        Err(_) => Err(no_answer(remote)),
+    }
+}
+
+/// The system's words for an error, as the original prints them: lower case, without the number.
+pub fn words(error: &io::Error) -> String {
+    let text = error.to_string();
+    let text = text.split(" (os error").next().unwrap_or_default();
+    let mut chars = text.chars();
+    match chars.next() {
+        Some(first) => first.to_lowercase().chain(chars).collect(),
+        None => String::new(),
+    }
+}
+
+const fn segment_bytes(address: SocketAddr) -> u32 {
+    if address.is_ipv4() {
+        SEGMENT_BYTES.0
+    } else {
+        SEGMENT_BYTES.1
+    }
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    SockRef::from(stream).set_linger(Some(Duration::ZERO))
+}
+
+/// Whether this host has the address no more that a connection leaves from.
+fn is_address_gone(stream: &TcpStream) -> bool {
+    let Ok(mut own) = stream.local_addr() else {
+        return false;
+    };
+    own.set_port(0);
+    let bound = std::net::UdpSocket::bind(own);
+    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+}
+
+async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEvent>) {
+    let ends = Ends::of(&stream);
+    let error = loop {
+        match tokio::time::timeout(SILENCE, stream.readable()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => break ends.describe("read", &error),
+            Err(_) if is_address_gone(&stream) => {
+                break ends.describe("read", &Errno::ADDRNOTAVAIL.into());
+            }
+            Err(_) => continue,
+        }
+        // First: nothing that was read may be held while we wait.
+        let Ok(room) = events.reserve().await else {
+            return;
+        };
+        let mut bytes = vec![0; READ_BYTES];
+        match stream.try_read(&mut bytes) {
+            Ok(0) => break "EOF".to_owned(),
+            Ok(length) => {
+                bytes.truncate(length);
+                bytes.shrink_to_fit();
+                room.send(LinkEvent::Bytes(link, bytes));
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => break ends.describe("read", &error),
+        }
+    };
+    let _ = events.send(end_of(link, &stream, error)).await;
+}
+
+fn end_of(link: LinkId, stream: &TcpStream, error: String) -> LinkEvent {
+    if stale::was_given_up(stream) {
+        LinkEvent::Stale(link, error)
+    } else {
+        LinkEvent::Ended(link, error)
+    }
+}
+
+async fn write(
+    link: LinkId,
+    stream: Arc<TcpStream>,
+    (mut queue, written_bytes): (mpsc::Receiver<Arc<Vec<u8>>>, Arc<AtomicUsize>),
+    events: mpsc::Sender<LinkEvent>,
+) {
+    let ends = Ends::of(&stream);
+    let written = Notify::new();
+    let writing = async {
+        while let Some(message) = queue.recv().await {
+            written.notify_one();
+            write_all(&stream, &message, &written_bytes).await?;
+            if events.send(LinkEvent::Written(link, 1)).await.is_err() {
+                return Ok(());
+            }
+        }
+        hear_out(&stream).await;
+        Ok(())
+    };
+    let end = tokio::select! {
+        result = writing => match result {
+            Ok(()) => return,
+            Err(error) => end_of(link, &stream, ends.describe("write", &error)),
+        },
+        () = stale::out_of_step(&stream, &written) => {
+            LinkEvent::Stale(link, format!("write tcp{}: {OUT_OF_STEP}", ends.0))
+        }
+    };
+    let _ = events.send(end).await;
+}
+
+/// Says that nothing more comes, and waits until the other end has read that: a socket that is dropped takes with it
+/// what is not sent yet.
+async fn hear_out(stream: &TcpStream) {
+    if SockRef::from(stream).shutdown(Shutdown::Write).is_err() {
+        return;
+    }
+    let mut bytes = vec![0; READ_BYTES];
+    while stream.readable().await.is_ok() {
+        match stream.try_read(&mut bytes) {
+            Ok(0) => return,
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(_) => return,
+        }
+    }
+}
+
+async fn write_all(stream: &TcpStream, mut bytes: &[u8], written: &AtomicUsize) -> io::Result<()> {
+    while !bytes.is_empty() {
+        stream.writable().await?;
+        match stream.try_write(bytes) {
+            Ok(length) => {
+                written.fetch_add(length, Relaxed);
+                bytes = &bytes[length..];
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Both ends of a connection as text, taken while they are known.
+struct Ends(String);
+
+impl Ends {
+    fn of(stream: &TcpStream) -> Self {
+        match (stream.local_addr(), stream.peer_addr()) {
+            (Ok(local), Ok(peer)) => Self(format!(" {local}->{peer}")),
+            _ => Self(String::new()),
+        }
+    }
+
+    /// `read tcp 10.0.0.1:6783->10.0.0.2:4000: read: connection reset by peer`.
+    fn describe(&self, verb: &str, error: &io::Error) -> String {
+        format!("{verb} tcp{}: {verb}: {}", self.0, words(error))
+    }
+}
+
+/// Opens the listening sockets: on one address, or on all of IPv4 and, where it exists, IPv6.
+pub fn listen(host: Option<IpAddr>, port: u16) -> io::Result<Vec<TcpListener>> {
+    match host {
+        Some(ip) => Ok(vec![open_listener(SocketAddr::new(ip, port))?]),
+        None => {
+            let mut listeners = vec![open_listener((Ipv4Addr::UNSPECIFIED, port).into())?];
+            match open_listener((Ipv6Addr::UNSPECIFIED, port).into()) {
+                Ok(listener) => listeners.push(listener),
+                Err(error) => tracing::debug!(%error, "not listening on IPv6"),
+            }
+            Ok(listeners)
+        }
+    }
+}
+
+fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
+    if let Some(socket) = inherited::take_tcp(address) {
+        socket.set_nonblocking(true)?;
+        return TcpListener::from_std(socket.into());
+    }
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.set_tcp_mss(segment_bytes(address))?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Accepts for ever and lets connections in at the limiter's pace, their sources in turn.
+pub fn accept(
+    listeners: Vec<TcpListener>,
+    events: mpsc::Sender<LinkEvent>,
+    peers: KnownPeers,
+    tasks: &Tasks,
+) -> Task {
+    tasks.keep("accept", let_in(listeners, events, peers))
+}
+
+/// Addresses at which peers are known, now and later.
+pub type KnownPeers = watch::Receiver<BTreeSet<IpAddr>>;
+
+async fn let_in(
+    listeners: Vec<TcpListener>,
+    events: mpsc::Sender<LinkEvent>,
+    peers: KnownPeers,
+) -> Result<(), Infallible> {
+    let mut bucket = TokenBucket::new(clock::now());
+    let mut lobby = Lobby::new();
+    let (mut turned_away, mut failures) = (0_u64, 0_u64);
+    let mut rounds = 0;
+    loop {
+        let next_token = if lobby.is_empty() {
+            None
+        } else if let Err(at) = bucket.take(clock::now()) {
+            Some(at)
+        } else {
+            let Some((stream, remote)) = lobby.leave(clock::now()) else {
+                continue;
+            };
+            if events
+                .send(LinkEvent::Accepted(stream, remote))
+                .await
+                .is_err()
+            {
+                return wait_to_be_stopped().await;
+            }
+            continue;
+        };
+        rounds += 1;
+        tokio::select! {
+            accepted = accept_any(&listeners, rounds) => match accepted {
+                Ok((stream, remote)) => {
+                    let more = receive(&mut lobby, &peers, stream, remote);
+                    note_turned_away(turned_away, more);
+                    turned_away += more;
+                }
+                Err(error) => {
+                    failures += 1;
+                    if failures.is_power_of_two() {
+                        tracing::error!(%error, failures, "accepting connections");
+                    }
+                    // It may be descriptors that are missing, which takes time to change.
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                }
+            },
+            () = sleep_until(next_token) => {}
+        }
+    }
+}
+
+/// Tells the operator, ever more rarely.
+fn note_turned_away(before: u64, more: u64) {
+    let count = before + more;
+    if count.checked_ilog2() != before.checked_ilog2() {
+        tracing::info!(count, "connections rejected: too many are pending or open");
+    }
+}
+
+/// Lets a new connection wait. Returns how many were turned away.
+fn receive(
+    lobby: &mut Lobby<(TcpStream, SocketAddr)>,
+    peers: &KnownPeers,
+    stream: TcpStream,
+    remote: SocketAddr,
+) -> u64 {
+    let is_peer = peers.borrow().contains(&remote.ip().to_canonical());
+    if !Descriptors::allowed().are_left(&stream, is_peer) {
+        return 1;
+    }
+    if let Err(error) = configure(&stream) {
+        tracing::debug!(conn = %remote, %error, "connection not usable");
+        return 0;
+    }
+    // Dropping a connection resets it.
+    let turned_away = lobby.enter(remote.ip(), is_peer, (stream, remote), clock::now());
+    u64::try_from(turned_away).unwrap_or(u64::MAX)
+}
+
+/// The next connection on any of these; `rounds` says which to look at first.
+async fn accept_any(
+    listeners: &[TcpListener],
+    rounds: usize,
+) -> io::Result<(TcpStream, SocketAddr)> {
+    std::future::poll_fn(|cx| {
+        for step in 0..listeners.len() {
+            let listener = &listeners[(rounds + step) % listeners.len()];
+            if let Poll::Ready(accepted) = listener.poll_accept(cx) {
+                return Poll::Ready(accepted);
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+#[cfg(test)]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "tests name the events they expect"
+)]
+mod tests;

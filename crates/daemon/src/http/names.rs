@@ -1,0 +1,480 @@
+//! The HTTP API of names: the original's routes (docs/protocol/dns.md 7) and our own, which know containers and
+//! namespaces. Part of the control API, which does not know it.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use api::v1::{NameRequest, NameServer, Names};
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post, put};
+use axum::{Json, Router};
+use host::Ident;
+use names::{Add, Entry, Hostname, Remove};
+use node::Register;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use wire::Cidr;
+
+use crate::base::store::Store;
+use crate::cluster::given_names::{self, EXTERN};
+use crate::dns::Dns;
+use crate::endpoint::{Done, Found, Resident};
+use crate::host::Host;
+use crate::http::{Answer, App, Body, Refusal, Shared, failure, form, not_found, text};
+
+/// Most addresses in one request.
+const ADDRESSES_MAX: usize = 256;
+
+/// All of them, relative to the root.
+pub(crate) fn routes() -> Router<Arc<App>> {
+    Router::new()
+        .route("/v1/names/add", post(add_names))
+        .route("/v1/names/remove", post(remove_names))
+        .route("/v1/names/server", get(server))
+        .route("/domain", get(domain))
+        .route("/dns-address", get(address))
+        .route("/dns-address-port", get(address_and_port))
+        .route("/name", get(list).delete(delete_all))
+        .route("/name/{container}", axum::routing::delete(delete_container))
+        .route("/name/{container}/{ip}", put(add).delete(delete_address))
+}
+
+/// Answers from the name service, or that there is none.
+async fn from_dns(app: &App, make: impl FnOnce(&Dns) -> String) -> Response {
+    match &app.dns {
+        Some(dns) => text(StatusCode::OK, make(dns)),
+        None => not_found().await,
+    }
+}
+
+async fn domain(State(app): Shared) -> Response {
+    from_dns(&app, |dns| dns.domain().to_string()).await
+}
+
+async fn address(State(app): Shared) -> Response {
+    let ip = |dns: &Dns| dns.address().map(|address| address.ip().to_string());
+    from_dns(&app, |dns| ip(dns).unwrap_or_default()).await
+}
+
+async fn address_and_port(State(app): Shared) -> Response {
+    let address = |dns: &Dns| dns.address().map(|address| address.to_string());
+    from_dns(&app, |dns| address(dns).unwrap_or_default()).await
+}
+
+async fn server(State(app): Shared) -> Response {
+    let Some(dns) = &app.dns else {
+        return not_found().await;
+    };
+    let attached = app.attachments.list().await.unwrap_or_default();
+    let is_bare = |found: &&Found| {
+        !matches!(
+            Ident::parse(found.label.ident()),
+            Ident::Container(_) | Ident::Endpoint(_)
+        )
+    };
+    let text = |address: Option<IpAddr>| address.map(|ip| ip.to_string()).unwrap_or_default();
+    let server = NameServer {
+        address: text(dns.address().map(|address| address.ip())),
+        network_address: text(dns.network_address()),
+        is_fixed: dns.is_fixed(),
+        namespaces: attached.iter().filter(is_bare).count(),
+    };
+    Json(server).into_response()
+}
+
+/// An entry as the original writes it.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listed {
+    #[serde(rename = "ContainerID")]
+    container_id: String,
+    origin: u64,
+    addr: Ipv4Addr,
+    hostname: String,
+    version: u64,
+    tombstone: i64,
+}
+
+impl From<Entry> for Listed {
+    fn from(entry: Entry) -> Self {
+        Self {
+            container_id: entry.container.to_string(),
+            origin: entry.origin.to_u64(),
+            addr: entry.address,
+            hostname: entry.hostname.to_string(),
+            version: entry.version,
+            tombstone: entry.tombstone,
+        }
+    }
+}
+
+async fn list(State(app): Shared, headers: HeaderMap) -> Response {
+    let accept = headers.get(header::ACCEPT);
+    let is_json = accept.is_some_and(|accept| accept == "application/json");
+    if app.dns.is_some() && !is_json {
+        return StatusCode::METHOD_NOT_ALLOWED.into_response();
+    }
+    let made = app.read_names(|names| {
+        let entries: Vec<Listed> = names.entries().into_iter().map(Listed::from).collect();
+        // The original has nothing where there is none.
+        let entries = (!entries.is_empty()).then_some(entries);
+        api::json::compact(&entries) + "\n"
+    });
+    match made.await {
+        Ok(made) => text(StatusCode::OK, made),
+        Err(refusal) => refusal,
+    }
+}
+
+async fn add(
+    State(app): Shared,
+    Path((container, ip)): Path<(String, String)>,
+    uri: Uri,
+    body: Bytes,
+) -> Response {
+    if app.dns.is_none() {
+        return not_found().await;
+    }
+    let form = match form(&uri, &body) {
+        Ok(form) => form,
+        Err(error) => return failure(400, &error),
+    };
+    let field = |name: &str| form.get(name).and_then(|values| values.first());
+    let Ok(address) = ip.parse::<Ipv4Addr>() else {
+        return failure(400, &format!("invalid IP Address: {ip}"));
+    };
+    let fqdn = field("fqdn").map(String::as_str).unwrap_or_default();
+    let Ok(hostname) = Hostname::parse(fqdn) else {
+        tracing::info!("Ignoring registration {fqdn} {address} {container} (not a domain name)");
+        return StatusCode::NO_CONTENT.into_response();
+    };
+    let check_alive = field("check-alive").is_some_and(|value| value == "true");
+    let add = Add {
+        hostname: hostname.clone(),
+        container: container.clone(),
+        address,
+        is_given: true,
+    };
+    match app.driver.ask(add).await {
+        Ok(Ok(()) | Err(names::Refusal::OutsideDomain { .. })) => {}
+        Ok(Err(names::Refusal::NotSaved(reason))) => return failure(503, &reason),
+        Ok(Err(refusal)) => return failure(400, &refusal),
+        Err(error) => return failure(503, &error),
+    }
+    if check_alive && app.attachments.has_ended(&container).await {
+        tracing::info!("container '{container}' is not running: removing");
+        let remove = Remove {
+            hostname: Some(hostname),
+            container: Some(container),
+            address: Some(address),
+        };
+        return delete(&app, remove).await;
+    }
+    StatusCode::NO_CONTENT.into_response()
+}
+
+async fn delete_all(State(app): Shared, uri: Uri) -> Response {
+    delete_some(&app, &uri, None, None).await
+}
+
+async fn delete_container(State(app): Shared, Path(container): Path<String>, uri: Uri) -> Response {
+    delete_some(&app, &uri, Some(container), None).await
+}
+
+async fn delete_address(
+    State(app): Shared,
+    Path((container, ip)): Path<(String, String)>,
+    uri: Uri,
+) -> Response {
+    delete_some(&app, &uri, Some(container), Some(ip)).await
+}
+
+async fn delete_some(
+    app: &App,
+    uri: &Uri,
+    container: Option<String>,
+    ip: Option<String>,
+) -> Response {
+    if app.dns.is_none() {
+        return not_found().await;
+    }
+    let form = match form(uri, b"") {
+        Ok(form) => form,
+        Err(error) => return failure(400, &error),
+    };
+    let address = match ip.as_deref().map(str::parse::<Ipv4Addr>).transpose() {
+        Ok(address) => address,
+        Err(_) => {
+            let ip = ip.unwrap_or_default();
+            return failure(400, &format!("invalid IP Address: {ip}"));
+        }
+    };
+    let fqdn = form.get("fqdn").and_then(|values| values.first());
+    let fqdn = fqdn.filter(|fqdn| !fqdn.is_empty());
+    let Ok(hostname) = fqdn.map(|fqdn| Hostname::parse(fqdn)).transpose() else {
+        // Nobody has such a name.
+        return StatusCode::NO_CONTENT.into_response();
+    };
+    let remove = Remove {
+        hostname,
+        container,
+        address,
+    };
+    delete(app, remove).await
+}
+
+async fn delete(app: &App, remove: Remove) -> Response {
+    match app.driver.ask(remove).await {
+        Ok(_) => StatusCode::NO_CONTENT.into_response(),
+        Err(error) => failure(503, &error),
+    }
+}
+
+/// Whose names are meant: their holder, its addresses in the network, and its own name.
+struct Holder {
+    ident: String,
+    addresses: Vec<Ipv4Addr>,
+    hostname: Option<String>,
+}
+
+async fn holder(app: &App, request: &NameRequest) -> Result<Holder, Refusal> {
+    let Some(target) = &request.target else {
+        return Ok(Holder {
+            ident: EXTERN.to_owned(),
+            addresses: Vec::new(),
+            hostname: None,
+        });
+    };
+    let Resident {
+        ident,
+        pid,
+        addresses,
+    } = app.attachments.resident(target).await?;
+    let v4 = |cidr: Cidr| match cidr.address() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    };
+    let hostname = match pid {
+        Some(pid) if request.hostname.is_none() => own_name(pid).await,
+        Some(_) | None => None,
+    };
+    Ok(Holder {
+        ident,
+        addresses: addresses.into_iter().filter_map(v4).collect(),
+        hostname,
+    })
+}
+
+impl App {
+    /// Registers a name for addresses that were plugged in: the one given, or else the holder's own if it has
+    /// one in the domain of containers. Returns what the user should know.
+    pub(crate) async fn register(&self, done: &Done, given: Option<&str>) -> Vec<String> {
+        if self.dns.is_none() {
+            return given
+                .map(|name| format!("{name} was not registered: DNS is disabled"))
+                .into_iter()
+                .collect();
+        }
+        let own = match done.pid {
+            Some(pid) if given.is_none() => own_name(pid).await,
+            Some(_) | None => None,
+        };
+        let Some(name) = given.or(own.as_deref()) else {
+            return Vec::new();
+        };
+        let Ok(hostname) = Hostname::parse(name) else {
+            return vec![format!(
+                "{name:?} was not registered: it is not a valid domain name"
+            )];
+        };
+        for cidr in &done.cidrs {
+            let add = Add {
+                hostname: hostname.clone(),
+                container: done.ident.clone(),
+                address: cidr.address(),
+                is_given: given.is_some(),
+            };
+            match self.driver.ask(Register(add)).await {
+                Ok(Ok(())) => {}
+                // Of its own name nobody said that it belongs there.
+                Ok(Err(names::Refusal::OutsideDomain { .. })) if given.is_none() => break,
+                Ok(Err(refusal)) => return vec![format!("{refusal}, so it was not registered")],
+                Err(error) => return vec![error.to_string()],
+            }
+        }
+        Vec::new()
+    }
+
+    /// At start: containers that are attached already have their own names again (docs/protocol/dns.md 4), and those
+    /// that somebody gave them. Names of nobody in particular last until the user stops this peer.
+    pub(crate) async fn register_present(&self, store: &Store, is_continuation: bool) {
+        if self.dns.is_none() {
+            return;
+        }
+        let exposed = |host: &mut Host| Ok(host.exposed());
+        let exposed = self.host.call(exposed).await.unwrap_or_default();
+        let exposed = exposed.into_iter().filter_map(Cidr::ipv4);
+        let bridge = Ident::Bridge.to_string();
+        let mut there: BTreeSet<(String, Ipv4Addr)> = exposed
+            .map(|cidr| (bridge.clone(), cidr.address()))
+            .collect();
+        let is_endpoint = |found: &Found| {
+            let ident = Ident::parse(found.label.ident());
+            matches!(ident, Ident::Endpoint(_))
+        };
+        for found in self.attachments.list().await.unwrap_or_default() {
+            let is_endpoint = is_endpoint(&found);
+            let done = Done {
+                ident: found.label.ident().to_owned(),
+                pid: found.pid,
+                cidrs: (found.addresses.into_iter().filter_map(Cidr::ipv4))
+                    .take(ADDRESSES_MAX)
+                    .collect(),
+                warnings: Vec::new(),
+            };
+            let addresses = done.cidrs.iter().map(|cidr| cidr.address());
+            there.extend(addresses.map(|address| (done.ident.clone(), address)));
+            // Their engine knows how those are called.
+            if is_endpoint {
+                continue;
+            }
+            for warning in self.register(&done, None).await {
+                tracing::warn!(ident = done.ident, "{warning}");
+            }
+        }
+        match given_names::restore(store, &there, is_continuation) {
+            Ok(names) => {
+                // All at once, so that the driver takes many in each turn.
+                let mut requests = JoinSet::new();
+                for name in names {
+                    let driver = self.driver.clone();
+                    // A name is refused only if the domain has changed.
+                    requests.spawn(async move { drop(driver.ask(name).await) });
+                }
+                requests.join_all().await;
+            }
+            Err(error) => tracing::warn!(%error, "cannot load the saved DNS names"),
+        }
+    }
+
+    /// Removes all names of addresses that were taken away.
+    pub(crate) async fn unregister(&self, done: &Done) {
+        if self.dns.is_none() {
+            return;
+        }
+        for cidr in &done.cidrs {
+            let remove = Remove {
+                hostname: None,
+                container: Some(done.ident.clone()),
+                address: Some(cidr.address()),
+            };
+            if let Err(error) = self.driver.ask(remove).await {
+                tracing::debug!(%error, "names not removed");
+            }
+        }
+    }
+}
+
+/// What a process is told when it asks for its host's name, if that is a whole one.
+async fn own_name(pid: u32) -> Option<String> {
+    let name = tokio::task::spawn_blocking(move || linux::uts::name_of(pid)).await;
+    let name = name.ok()?.ok()?;
+    name.trim_end_matches('.').contains('.').then_some(name)
+}
+
+fn addresses(request: &NameRequest, holder: &Holder) -> Result<Vec<Ipv4Addr>, Refusal> {
+    if request.addresses.is_empty() {
+        return Ok(holder.addresses.clone());
+    }
+    if request.addresses.len() > ADDRESSES_MAX {
+        return Err(Refusal::bad(format!("more than {ADDRESSES_MAX} addresses")));
+    }
+    let parse = |text: &String| {
+        let address = text.parse();
+        address.map_err(|_| Refusal::bad(format!("invalid IP Address: {text}")))
+    };
+    request.addresses.iter().map(parse).collect()
+}
+
+fn hostname(text: &str) -> Result<Hostname, Refusal> {
+    Hostname::parse(text).map_err(|error| Refusal::bad(error.to_string()))
+}
+
+async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names> {
+    let Json(request) = body?;
+    if app.dns.is_none() {
+        return Err(Refusal::no_names());
+    }
+    let holder = holder(&app, &request).await?;
+    let addresses = addresses(&request, &holder)?;
+    let mut answer = Names {
+        count: 0,
+        warnings: Vec::new(),
+    };
+    let Some(name) = request.hostname.as_ref().or(holder.hostname.as_ref()) else {
+        let warning = "no name was added: it has no fully qualified host name; give one with -h";
+        answer.warnings.push(warning.to_owned());
+        return Ok(Json(answer));
+    };
+    let hostname = hostname(name)?;
+    if addresses.is_empty() {
+        let warning = "it has no address in the network, so nothing was registered";
+        answer.warnings.push(warning.to_owned());
+    }
+    for address in addresses {
+        let add = Add {
+            hostname: hostname.clone(),
+            container: holder.ident.clone(),
+            address,
+            is_given: request.hostname.is_some(),
+        };
+        let is_own = holder.addresses.contains(&address);
+        let added = if is_own {
+            app.driver.ask(Register(add)).await
+        } else {
+            app.driver.ask(add).await
+        };
+        match added {
+            Ok(Ok(())) => answer.count += 1,
+            Ok(Err(refusal @ names::Refusal::OutsideDomain { .. })) => {
+                answer
+                    .warnings
+                    .push(format!("{refusal}, so it was not registered"));
+                break;
+            }
+            Ok(Err(names::Refusal::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
+            Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),
+            Err(error) => return Err(Refusal::stopping(&error)),
+        }
+    }
+    Ok(Json(answer))
+}
+
+async fn remove_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names> {
+    let Json(request) = body?;
+    if app.dns.is_none() {
+        return Err(Refusal::no_names());
+    }
+    let holder = holder(&app, &request).await?;
+    let hostname = request.hostname.as_deref().map(hostname).transpose()?;
+    let mut count = 0;
+    for address in addresses(&request, &holder)? {
+        let remove = Remove {
+            hostname: hostname.clone(),
+            container: Some(holder.ident.clone()),
+            address: Some(address),
+        };
+        match app.driver.ask(remove).await {
+            Ok(Ok(removed)) => count += removed,
+            Ok(Err(names::Refusal::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
+            Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),
+            Err(error) => return Err(Refusal::stopping(&error)),
+        }
+    }
+    let warnings = Vec::new();
+    Ok(Json(Names { count, warnings }))
+}

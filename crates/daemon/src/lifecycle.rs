@@ -1,0 +1,9 @@
+//! The life cycle of the daemon: start, handover, supervision, reset and migration.
+
+pub(crate) mod directories;
+pub mod handover;
+pub mod original;
+pub mod peer_name;
+pub mod reset;
+pub mod start;
+pub mod supervise;

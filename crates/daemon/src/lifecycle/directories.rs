@@ -1,0 +1,173 @@
+//! Directories of a daemon, for state and for what runs: what in them is ours, and who may enter them.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
+
+use crate::base::config::ProxyOptions;
+use crate::base::control_group::ControlGroup;
+use crate::runtime::docker::proxy;
+
+/// Prefixes of the names of files we make in them.
+const OWN_FILES: [&str; 6] = [
+    "weft.",
+    "supervisor.lock",
+    "notify.sock",
+    "launched",
+    "originals",
+    "weave.sock",
+];
+/// Rights of everybody but the owner.
+const OTHERS: u32 = 0o077;
+/// Of those, the ones to pass through to what one knows of, without seeing what there is.
+const PASSING: u32 = 0o011;
+/// On a directory that is for everybody's files.
+const STICKY: u32 = 0o1000;
+
+/// Whether something in such a directory is of our making.
+pub(crate) fn is_ours(name: &OsStr) -> bool {
+    let is_file = |name: &str| OWN_FILES.iter().any(|own| name.starts_with(own));
+    proxy::is_program_directory(name) || name.to_str().is_some_and(is_file)
+}
+
+/// Lets nobody else into a directory, but the group through to the socket that is for it, and whoever could pass
+/// before through to the proxy if that listens there. A directory with files of others may be for them, too: it stays
+/// as it is. So does one of a file system that has no rights to change. The log says so.
+pub(crate) fn shut(directory: &Path, group: Option<&ControlGroup>, proxy: Option<&ProxyOptions>) {
+    if let Err(error) = try_shut(directory, group, proxy) {
+        let directory = directory.display();
+        tracing::warn!(%directory, %error, "cannot change the permissions of this directory");
+    }
+}
+
+fn try_shut(
+    directory: &Path,
+    group: Option<&ControlGroup>,
+    proxy: Option<&ProxyOptions>,
+) -> io::Result<()> {
+    let mode = std::fs::metadata(directory)?.permissions().mode() & 0o7777;
+    let mut files = std::fs::read_dir(directory)?;
+    if mode & STICKY != 0 || !files.all(|file| file.is_ok_and(|file| is_ours(&file.file_name()))) {
+        let directory = directory.display();
+        if mode & OTHERS != 0 {
+            tracing::warn!(%directory, "other users can access this directory, which also holds other files: use a dedicated directory for Weft");
+        } else if group.is_some() {
+            tracing::warn!(%directory, "the control group cannot access this directory, which also holds other files");
+        }
+        return Ok(());
+    }
+    let mut wanted = 0o700;
+    if proxy.is_some_and(|proxy| listens_in(proxy, directory)) {
+        wanted |= mode & PASSING;
+    }
+    if let Some(group) = group {
+        chown(directory, None, Some(group.id()))?;
+        wanted |= 0o010;
+    }
+    if wanted != mode {
+        std::fs::set_permissions(directory, std::fs::Permissions::from_mode(wanted))?;
+    }
+    Ok(())
+}
+
+fn listens_in(proxy: &ProxyOptions, directory: &Path) -> bool {
+    let sockets = proxy.listen.iter().map(Path::new);
+    let mut parents = sockets
+        .filter(|path| path.is_absolute())
+        .filter_map(Path::parent);
+    let directory = directory.canonicalize().ok();
+    directory.is_some() && parents.any(|parent| parent.canonicalize().ok() == directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::base::scratch::Scratch;
+
+    fn set_mode(directory: &Scratch, mode: u32) {
+        let mode = std::fs::Permissions::from_mode(mode);
+        std::fs::set_permissions(directory.path(), mode).expect("it is ours");
+    }
+
+    fn mode(directory: &Scratch) -> u32 {
+        let now = std::fs::metadata(directory.path()).expect("it is there");
+        now.permissions().mode() & 0o7777
+    }
+
+    fn mode_after(directory: &Scratch, before: u32) -> u32 {
+        set_mode(directory, before);
+        shut(directory.path(), None, None);
+        mode(directory)
+    }
+
+    #[test]
+    fn others_are_shut_out_of_directories_that_are_ours_alone() {
+        let directory = Scratch::new("shut");
+        assert_eq!(mode_after(&directory, 0o755), 0o700);
+        for ours in ["weft.redb", "weft.lock", "launched", "w-noop", "weave.sock"] {
+            std::fs::write(directory.path().join(ours), "").expect("written");
+        }
+        assert_eq!(mode_after(&directory, 0o755), 0o700);
+        assert_eq!(mode_after(&directory, 0o710), 0o700);
+        assert_eq!(mode_after(&directory, 0o1777), 0o1777);
+        std::fs::write(directory.path().join("another.pid"), "").expect("written");
+        assert_eq!(mode_after(&directory, 0o755), 0o755);
+    }
+
+    #[test]
+    fn the_control_group_gets_through_a_directory_that_is_ours_alone_and_changes_no_other() {
+        let directory = Scratch::new("control-group");
+        let own = std::fs::metadata(directory.path())
+            .expect("it is there")
+            .gid();
+        let accounts = Scratch::new("control-group-accounts");
+        let groups = accounts.path().join("group");
+        std::fs::write(groups, format!("ops:x:{own}:\n")).expect("written");
+        let group = ControlGroup::find("ops", accounts.path()).expect("it is there");
+        for before in [0o700, 0o755] {
+            set_mode(&directory, before);
+            shut(directory.path(), Some(&group), None);
+            assert_eq!(mode(&directory), 0o710);
+        }
+        std::fs::write(directory.path().join("another.pid"), "").expect("written");
+        for before in [0o700, 0o755] {
+            set_mode(&directory, before);
+            shut(directory.path(), Some(&group), None);
+            assert_eq!(mode(&directory), before);
+        }
+    }
+
+    /// Its clients are those of the engine, often a group.
+    #[test]
+    fn who_could_reach_the_proxy_still_can() {
+        let directory = Scratch::new("proxy");
+        let listening_at = |directory: &Path| ProxyOptions {
+            listen: vec![
+                "127.0.0.1:1".to_owned(),
+                directory.join("a.sock").display().to_string(),
+            ],
+            tls: crate::base::config::ProxyTls::Off,
+            names: None,
+            gives_unasked: false,
+            multicast_route: false,
+            rewrite_hosts: false,
+            rewrite_inspect: false,
+            wait_secs: None,
+        };
+        let here = listening_at(directory.path());
+        let elsewhere = listening_at(Path::new("/"));
+        for (proxy, before, after) in [
+            (&here, 0o755, 0o711),
+            (&here, 0o750, 0o710),
+            (&here, 0o700, 0o700),
+            (&elsewhere, 0o755, 0o700),
+        ] {
+            set_mode(&directory, before);
+            shut(directory.path(), None, Some(proxy));
+            assert_eq!(mode(&directory), after, "{before:o}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The process that is to take our place. Until it has, what it logs passes through us, so we can say why it did not.
+
+use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use linux::parcel::{Arrived, Parcel};
+
+use crate::base::task;
+use crate::lifecycle::supervise;
+
+/// Set for it.
+const VARIABLE: &str = "WEFT_SUCCESSOR";
+/// Most of its words that are listened to, bytes.
+const WORDS_BYTES_MAX: u64 = 16 << 20;
+/// How long one that has closed the channel may take with its last words.
+const LAST_WORDS_MAX: Duration = Duration::from_secs(2);
+
+/// Whether this process is one.
+pub(crate) fn is_successor() -> bool {
+    std::env::var_os(VARIABLE).is_some()
+}
+
+/// It is killed when this is dropped.
+pub(super) struct Successor {
+    process: Child,
+    channel: UnixStream,
+    last_words: Option<Receiver<String>>,
+}
+
+impl Successor {
+    /// Runs a program with our own arguments, and perhaps the passphrase as its input.
+    pub(super) fn start(program: &Path, input: Option<PipeReader>) -> anyhow::Result<Self> {
+        let ((near, far), (words, errors)) = (UnixStream::pair()?, io::pipe()?);
+        let (tell, last_words) = channel();
+        let listener = std::thread::Builder::new().name("successor's log".to_owned());
+        listener.spawn(move || tell.send(pass_on(words)))?;
+        let process = Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .env(VARIABLE, "1")
+            .stdin(input.map_or_else(Stdio::null, Stdio::from))
+            .stdout(OwnedFd::from(far))
+            .stderr(errors)
+            .spawn()
+            .with_context(|| format!("starting {}", program.display()))?;
+        Ok(Self {
+            process,
+            channel: near,
+            last_words: Some(last_words),
+        })
+    }
+
+    pub(super) fn id(&self) -> u32 {
+        self.process.id()
+    }
+
+    pub(super) fn send(&self, parcel: &Parcel<'_>) -> io::Result<()> {
+        parcel.send(&self.channel)
+    }
+
+    /// Sends a parcel, and waits until it wants the next.
+    pub(super) async fn exchange(
+        &mut self,
+        parcel: &Parcel<'_>,
+        patience: Duration,
+    ) -> anyhow::Result<()> {
+        let channel = self.channel.try_clone()?;
+        channel.set_read_timeout(Some(patience))?;
+        channel.set_write_timeout(Some(patience))?;
+        let heard = match self.send(parcel) {
+            Ok(()) => task::aside(move || Arrived::receive(&channel)).await,
+            Err(error) => Err(error),
+        };
+        match heard {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(anyhow!(
+                "the new daemon was not ready within {} s",
+                patience.as_secs()
+            )),
+            Err(_) => Err(self.failure().await),
+        }
+    }
+
+    async fn failure(&mut self) -> anyhow::Error {
+        let last_words = self.last_words.take();
+        let words = task::aside(move || last_words?.recv_timeout(LAST_WORDS_MAX).ok()).await;
+        match words.filter(|words| !words.is_empty()) {
+            Some(words) => anyhow!(words),
+            None => anyhow!(
+                "the new daemon exited without an error message ({})",
+                self.end()
+            ),
+        }
+    }
+
+    /// How it ended, now or before.
+    fn end(&mut self) -> String {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        supervise::in_words(self.process.wait().ok())
+    }
+}
+
+impl Drop for Successor {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// Copies lines to our log until they end. Returns those that are no usual lines of a log.
+fn pass_on(words: PipeReader) -> String {
+    let mut last = Vec::new();
+    for line in BufReader::new(words.take(WORDS_BYTES_MAX))
+        .lines()
+        .map_while(Result::ok)
+    {
+        // Nobody can be told of a log that takes nothing.
+        let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
+        match line.split_once(": ") {
+            Some(("DEBU" | "INFO" | "WARN" | "ERRO" | "WARNING", _)) => last.clear(),
+            // Behind the date and the time.
+            Some(("FATA", rest)) => {
+                last = Vec::from_iter(rest.splitn(3, ' ').nth(2).map(str::to_owned))
+            }
+            Some(_) | None => last.push(line),
+        }
+    }
+    last.join("\n")
+}

@@ -1,0 +1,70 @@
+//! Removing everything a daemon made on this host; the daemon must not run.
+
+use std::path::Path;
+
+use crate::base::config::DEFAULT_RUN_DIR;
+use crate::base::store::{Lock, Store};
+use crate::lifecycle::directories;
+use crate::runtime::docker::proxy;
+
+/// Name of the record with the name of the bridge, so that `reset` finds one of another name.
+pub const BRIDGE: &str = "bridge";
+
+/// Whether a daemon has ever run on this state.
+pub fn has_state(state_dir: &Path) -> bool {
+    state_dir.join(crate::base::store::FILE_NAME).exists()
+}
+
+/// Removes bridge, interfaces, firewall rules, state and run files. Returns what could not be
+/// removed; nothing stops it half-way.
+pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
+    let mut failures = Vec::new();
+    let bridge = remembered_bridge(state_dir);
+    let own_links = [plane::TAP_NAME, plane::TAP_NAME_BESIDE, plane::SLEEVE_NAME];
+    for error in linux::reset::reset(&bridge, &own_links) {
+        failures.push(error.to_string());
+    }
+    if run_dir == Path::new(DEFAULT_RUN_DIR) {
+        // Only a daemon that was killed leaves it.
+        let _ = std::fs::remove_file(plane::usual_socket());
+    }
+    for directory in [state_dir, run_dir] {
+        remove_files(directory, &mut failures);
+    }
+    failures
+}
+
+fn remembered_bridge(state_dir: &Path) -> String {
+    let read = || -> Option<String> {
+        if !has_state(state_dir) {
+            return None;
+        }
+        let _lock = Lock::take(state_dir).ok()?;
+        Store::open(state_dir).ok()?.get(BRIDGE).ok()?
+    };
+    read().unwrap_or_else(|| linux::bridge::DEFAULT_BRIDGE.to_owned())
+}
+
+/// Removes our files, and the directory if nothing else is in it.
+fn remove_files(directory: &Path, failures: &mut Vec<String>) {
+    let Ok(entries) = std::fs::read_dir(directory) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        let name = entry.file_name();
+        if !directories::is_ours(&name) {
+            continue;
+        }
+        let path = entry.path();
+        let removed = if proxy::is_program_directory(&name) {
+            std::fs::remove_dir_all(&path)
+        } else {
+            std::fs::remove_file(&path)
+        };
+        if let Err(error) = removed {
+            failures.push(format!("{}: {error}", path.display()));
+        }
+    }
+    // Something of the user's may be in it.
+    let _ = std::fs::remove_dir(directory);
+}

@@ -1,0 +1,102 @@
+//! Decides which peers a daemon connects to when it starts.
+//!
+//! After `weft stop` these are the configured peers. After any other end (a signal, a crash, a reboot, a handover) they are
+//! the remembered ones, which include the effect of `connect` and `forget`, with the changes to the configuration since.
+
+use anyhow::bail;
+use mesh::DirectPeer;
+
+use crate::base::config::{HostOptions, MeshOptions};
+use crate::base::restart::{is_restart, is_stopped_by_user};
+use crate::base::store::{CONFIGURED_PEERS, Store, StoreError};
+use crate::base::task::{Task, Tasks};
+use crate::cluster::driver::{DIRECT_PEERS, Handle};
+use crate::cluster::resolve;
+
+/// Whether a daemon ran on this state before and the user has not stopped it.
+fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
+    // Release 0.1.0 has no such record, and leaves a file in the run directory when it crashes.
+    let has_run = configured(store)?.is_some() || is_restart(&host.run_dir);
+    Ok(has_run && !is_stopped_by_user(&host.state_dir))
+}
+
+/// The remembered peers, without those removed from the configuration since it was `former`, and with those added.
+pub(super) fn updated(
+    former: &[String],
+    mesh: &MeshOptions,
+    store: &Store,
+) -> Result<Vec<String>, StoreError> {
+    let mut peers: Vec<String> = store.get(DIRECT_PEERS)?.unwrap_or_default();
+    if !mesh.resume {
+        peers.retain(|peer| !former.contains(peer) || mesh.peers.contains(peer));
+        let is_new = |peer: &&String| !former.contains(peer) && !peers.contains(peer);
+        peers.append(&mut mesh.peers.iter().filter(is_new).cloned().collect());
+    }
+    Ok(peers)
+}
+
+/// Has the node connect to the first peers, which also stores them.
+pub(super) async fn connect(
+    peers: Vec<DirectPeer>,
+    handle: &Handle,
+    store: &Store,
+    tasks: &Tasks,
+) -> anyhow::Result<Task> {
+    // A new node stores its list only when that changes, and it begins with an empty one.
+    if peers.is_empty() {
+        store.put_eventually(DIRECT_PEERS, &[""; 0]);
+    }
+    Ok(resolve::connect(peers, handle, tasks).await?)
+}
+
+/// Records the configured peers for the next start. Call it after [`connect`].
+pub(super) fn remember_configured(mesh: &MeshOptions, store: &Store) -> Result<(), StoreError> {
+    // With `--resume` no peers can be configured, and none count as removed.
+    let kept = configured(store)?.filter(|_| mesh.resume);
+    store.put_eventually(CONFIGURED_PEERS, kept.as_ref().unwrap_or(&mesh.peers));
+    Ok(())
+}
+
+fn configured(store: &Store) -> Result<Option<Vec<String>>, StoreError> {
+    store.get(CONFIGURED_PEERS)
+}
+
+/// The peers of a daemon that does not take over from a running one.
+pub(super) async fn initial_peers(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    store: &Store,
+) -> anyhow::Result<Vec<DirectPeer>> {
+    if mesh.resume && !mesh.peers.is_empty() {
+        bail!("You must not specify an initial peer list in conjunction with --resume");
+    }
+    let resumes = mesh.resume || is_continuation(host, store)?;
+    let texts = if resumes {
+        let former = configured(store)?.unwrap_or_else(|| mesh.peers.clone());
+        let remembered = updated(&former, mesh, store)?;
+        let list = remembered.join(" ");
+        tracing::info!("Restart/resume detected - using persisted peer list: [{list}]");
+        remembered
+    } else {
+        let list = mesh.peers.join(" ");
+        tracing::info!("Launch detected - using supplied peer list: [{list}]");
+        mesh.peers.clone()
+    };
+    let (mut peers, errors) = resolve::resolve_all(&texts).await;
+    // A name that does not exist is a typing error if there is nobody else to ask. No resolver must keep a daemon down.
+    let is_alone = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_passing);
+    let is_fatal = |error: &&resolve::PeerError| is_alone || error.later().is_none();
+    let fatal: Vec<String> = errors
+        .iter()
+        .filter(is_fatal)
+        .map(ToString::to_string)
+        .collect();
+    if !resumes && !fatal.is_empty() {
+        bail!("{}", fatal.join("\n"));
+    }
+    for error in errors {
+        tracing::warn!(%error, "cannot resolve peer, will retry");
+        peers.extend(error.later());
+    }
+    Ok(peers)
+}

@@ -1,0 +1,563 @@
+//! The small parent of a launched daemon: starts it again when it dies, until told to stop.
+//!
+//! It speaks to `launch` by one word on standard output, to the daemon by the service manager's
+//! notification protocol, and holds a lock so that `stop` finds it. It knows nothing of the network. A daemon
+//! whose supervisor was killed goes on; the next one takes it over. One that makes way for a successor says so, and that is
+//! watched and started again from then on.
+
+use std::io::{self, PipeReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixDatagram as StdDatagram;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use mesh::Password;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::ioctl_fionbio;
+use rustix::net::{RecvFlags, recv};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+use tokio::net::UnixDatagram;
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
+use tokio::sync::watch::{Receiver, channel};
+
+use crate::base::clock;
+use crate::base::store::Lock;
+
+/// Name of the supervisor's lock in the run directory.
+pub const SUPERVISOR_LOCK: &str = "supervisor.lock";
+/// Name of the log in the run directory.
+pub const LOG_NAME: &str = "weft.log";
+/// What `launch` is told when the daemon is ready.
+pub const READY_WORD: &str = "ready";
+/// Name of the notification socket in the run directory.
+const NOTIFY_NAME: &str = "notify.sock";
+/// Set for a daemon that is not to be started again, so that whoever watches it next knows.
+const NO_RESTART: &str = "WEFT_NO_RESTART";
+/// How long a daemon may take to stop (the original's limit).
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a process may take that has to stop others first.
+const END_TIMEOUT: Duration = Duration::from_secs(15);
+/// First and longest wait before a dead daemon is started again.
+const WAIT_MIN: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// A daemon that lived this long starts again at the first wait: it had connections by then, so it
+/// does not die of its start, and every second of waiting is one without the other hosts.
+const HEALTHY: Duration = Duration::from_secs(5);
+/// How often the size of the log is looked at.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+/// Size above which the log is put aside, bytes.
+const LOG_BYTES_MAX: u64 = 16 << 20;
+
+/// What to keep running.
+pub struct Plan {
+    /// The program.
+    pub program: PathBuf,
+    /// Its arguments.
+    pub arguments: Vec<String>,
+    /// Written to its standard input.
+    pub password: Option<Password>,
+    /// The run directory.
+    pub run_dir: PathBuf,
+    /// The directory whose lock a daemon holds.
+    pub state_dir: PathBuf,
+    /// Whether to start it again.
+    pub restart: bool,
+}
+
+/// A daemon that lost its supervisor.
+pub struct Orphan {
+    /// Its process.
+    pub id: u32,
+    /// Whether it is to be started again.
+    pub restart: bool,
+}
+
+impl Orphan {
+    /// What it was started with, behind its own name.
+    pub fn arguments(&self) -> Option<Vec<String>> {
+        let words = std::fs::read(format!("/proc/{}/cmdline", self.id)).ok()?;
+        let words = String::from_utf8(words).ok()?;
+        let words = words.trim_end_matches('\0').split('\0').skip(1);
+        Some(words.map(str::to_owned).collect())
+    }
+}
+
+/// Signals that tell a supervisor to end, with its daemon.
+struct Endings {
+    signals: [SignalStream; 3],
+    /// Of a daemon it asks for a report (`killall -QUIT`); here it means nothing.
+    _quit: SignalStream,
+}
+
+impl Endings {
+    fn listen() -> io::Result<Self> {
+        let signals = [
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::hangup())?,
+        ];
+        let _quit = signal(SignalKind::quit())?;
+        Ok(Self { signals, _quit })
+    }
+
+    async fn recv(&mut self) {
+        let [terminate, interrupt, hangup] = &mut self.signals;
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    }
+}
+
+/// How one daemon ended.
+enum End {
+    /// We were told to stop.
+    Stopped,
+    /// By itself, with this status if it was our child.
+    Died(Option<ExitStatus>),
+}
+
+/// A daemon that runs.
+enum Running {
+    /// We started it.
+    Child(Child),
+    /// Another supervisor did, which is gone. Whether it ended is told by a thread of its own.
+    Orphan(Arc<OwnedFd>, Receiver<bool>),
+}
+
+impl Running {
+    async fn wait(&mut self) -> io::Result<Option<ExitStatus>> {
+        match self {
+            Self::Child(child) => child.wait().await.map(Some),
+            Self::Orphan(_, ended) => {
+                let ended = ended.wait_for(|ended| *ended).await;
+                ended.map(|_| None).map_err(io::Error::other)
+            }
+        }
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        let sent = match self {
+            Self::Child(child) => {
+                let id = child.id().and_then(|id| i32::try_from(id).ok());
+                id.and_then(Pid::from_raw)
+                    .map_or(Ok(()), |id| kill_process(id, signal))
+            }
+            Self::Orphan(process, _) => pidfd_send_signal(process, signal),
+        };
+        match sent {
+            // It may have ended by itself this very moment.
+            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// How long to wait before a daemon is started again: the longer the more often it dies of its start.
+struct Restarts {
+    wait: Duration,
+}
+
+impl Restarts {
+    /// The wait after a daemon that lived so long.
+    fn after(&mut self, lived: Duration) -> Duration {
+        if lived >= HEALTHY {
+            self.wait = WAIT_MIN;
+        }
+        let wait = self.wait;
+        self.wait = (wait * 2).min(WAIT_MAX);
+        wait
+    }
+}
+
+/// Runs until told to stop, or until the daemon ends for good. Returns the exit status. Blocks.
+pub fn run(plan: Plan) -> anyhow::Result<u8> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("starting the runtime")?
+        .block_on(keep_running(plan))
+}
+
+async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
+    let _lock = Lock::take_named(&plan.run_dir, SUPERVISOR_LOCK)?;
+    let mut endings = Endings::listen()?;
+    let notify_path = plan.run_dir.join(NOTIFY_NAME);
+    let notify = bind_notify(&notify_path).context("opening the notification socket")?;
+    let mut restarts = Restarts { wait: WAIT_MIN };
+    let mut orphan = match orphan(&plan.state_dir, &plan.run_dir) {
+        Some(orphan) => take_over(orphan.id).context("taking over the running daemon")?,
+        None => None,
+    };
+    let mut was_ready = orphan.is_some();
+    if was_ready {
+        say_ready();
+    }
+    loop {
+        let started = clock::now();
+        let daemon = match orphan.take() {
+            Some(orphan) => Ok(orphan),
+            None => start(&plan, &notify_path).await.map(Running::Child),
+        };
+        let status = match daemon {
+            Ok(mut daemon) => {
+                let end = watch(
+                    &mut plan,
+                    &mut daemon,
+                    &notify,
+                    &mut endings,
+                    &mut was_ready,
+                );
+                match end.await? {
+                    End::Stopped => break,
+                    End::Died(status) => status,
+                }
+            }
+            // There may be no memory for it at the moment.
+            Err(error) if was_ready && plan.restart => {
+                crate::base::log::warn_line(&format!("the daemon failed to start: {error}"));
+                None
+            }
+            Err(error) => return Err(error).context("starting the daemon"),
+        };
+        // One that never was ready would not be the next time. Who wants it to end tells us.
+        if !was_ready || !plan.restart {
+            let _ = std::fs::remove_file(&notify_path);
+            let code = status.and_then(|status| status.code());
+            // One that gave up by itself at its start has said why, and that stays the last word.
+            if was_ready || code.is_none() {
+                let how = in_words(status);
+                crate::base::log::warn_line(&format!(
+                    "the daemon exited ({how}) and will not be restarted"
+                ));
+            }
+            return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
+        }
+        crate::base::log::warn_line(&format!(
+            "the daemon ended without being told to ({}), starting it again",
+            in_words(status)
+        ));
+        tokio::select! {
+            () = tokio::time::sleep(restarts.after(clock::now() - started)) => {}
+            () = endings.recv() => break,
+        }
+    }
+    let _ = std::fs::remove_file(&notify_path);
+    Ok(0)
+}
+
+/// How a process ended.
+pub(crate) fn in_words(status: Option<ExitStatus>) -> String {
+    let Some(status) = status else {
+        return "cause unknown".to_owned();
+    };
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => status.to_string(),
+    }
+}
+
+/// The daemon that runs on these directories, if a supervisor started it; whoever asks knows that there is none (any
+/// more). One that a service manager or a terminal started is theirs.
+pub fn orphan(state_dir: &Path, run_dir: &Path) -> Option<Orphan> {
+    let id = Lock::holder(state_dir)?;
+    let environment = std::fs::read(format!("/proc/{id}/environ")).ok()?;
+    let ours = [
+        b"NOTIFY_SOCKET=",
+        run_dir.join(NOTIFY_NAME).as_os_str().as_bytes(),
+    ]
+    .concat();
+    let has = |wanted: &[u8]| environment.split(|byte| *byte == 0).any(|v| v == wanted);
+    let restart = !has([NO_RESTART, "=1"].concat().as_bytes());
+    has(&ours).then_some(Orphan { id, restart })
+}
+
+/// A process to watch that is not our child; `None` if it is gone.
+fn take_over(id: u32) -> io::Result<Option<Running>> {
+    let Some(id) = i32::try_from(id).ok().and_then(Pid::from_raw) else {
+        return Ok(None);
+    };
+    let process = match pidfd_open(id, PidfdFlags::empty()) {
+        Ok(process) => Arc::new(process),
+        Err(rustix::io::Errno::SRCH) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let (tell, ended) = channel(false);
+    let watched = Arc::clone(&process);
+    std::thread::Builder::new().spawn(move || {
+        while poll(&mut [PollFd::new(&watched, PollFlags::IN)], None) != Ok(1) {}
+        // Nobody waits for it any more if we end too.
+        let _ = tell.send(true);
+    })?;
+    Ok(Some(Running::Orphan(process, ended)))
+}
+
+/// Tells `launch`, which may have been interrupted; the daemon runs nevertheless.
+fn say_ready() {
+    let mut out = io::stdout();
+    let _ = writeln!(out, "{READY_WORD}").and_then(|()| out.flush());
+}
+
+fn bind_notify(path: &Path) -> io::Result<UnixDatagram> {
+    let _ = std::fs::remove_file(path);
+    let socket = StdDatagram::bind(path)?;
+    socket.set_nonblocking(true)?;
+    UnixDatagram::from_std(socket)
+}
+
+async fn start(plan: &Plan, notify_path: &Path) -> io::Result<Child> {
+    let input = match &plan.password {
+        Some(password) => hand_over(password)?.into(),
+        None => Stdio::null(),
+    };
+    let mut command = Command::new(&plan.program);
+    if plan.restart {
+        command.env_remove(NO_RESTART);
+    } else {
+        command.env(NO_RESTART, "1");
+    }
+    command
+        .args(&plan.arguments)
+        .env("NOTIFY_SOCKET", notify_path)
+        .stdin(input)
+        .stdout(Stdio::null())
+        .spawn()
+}
+
+/// The passphrase as the standard input of a daemon that has `--password-file=-`. No other copy of it is made.
+pub fn hand_over(password: &Password) -> io::Result<PipeReader> {
+    let (output, mut input) = io::pipe()?;
+    // Nobody reads before all is written. A pipe takes more than any passphrase has.
+    ioctl_fionbio(&input, true)?;
+    input.write_all(password.expose().as_bytes())?;
+    // What reads it takes one end of a line away, of either kind.
+    input.write_all(b"\r\n")?;
+    Ok(output)
+}
+
+/// Waits until the daemon ends or we are told to stop it.
+async fn watch(
+    plan: &mut Plan,
+    daemon: &mut Running,
+    notify: &UnixDatagram,
+    endings: &mut Endings,
+    was_ready: &mut bool,
+) -> anyhow::Result<End> {
+    let mut log_period = tokio::time::interval(LOG_PERIOD);
+    let (mut message, mut heard) = (vec![0; 8192], Heard::default());
+    loop {
+        tokio::select! {
+            status = daemon.wait() => {
+                let status = status.context("waiting for the daemon")?;
+                match heard.successor(notify, plan)? {
+                    Some(successor) => *daemon = successor,
+                    None => return Ok(End::Died(status)),
+                }
+            }
+            received = notify.recv(&mut message) => {
+                let message = &message[..received.unwrap_or(0)];
+                heard.hear(message, plan);
+                if message.starts_with(b"READY=1") && !*was_ready {
+                    *was_ready = true;
+                    say_ready();
+                }
+            }
+            _ = log_period.tick() => limit_log(&plan.run_dir.join(LOG_NAME)),
+            () = endings.recv() => {
+                stop(daemon).await?;
+                if let Some(mut successor) = heard.successor(notify, plan)? {
+                    stop(&mut successor).await?;
+                }
+                return Ok(End::Stopped);
+            }
+        }
+    }
+}
+
+/// What a daemon has said of its successor.
+#[derive(Default)]
+struct Heard {
+    id: Option<u32>,
+    /// It is the one to be started again once it has been ready.
+    program: Option<PathBuf>,
+}
+
+impl Heard {
+    fn hear(&mut self, message: &[u8], plan: &mut Plan) {
+        if let Some((id, program)) = read_successor(message) {
+            (self.id, self.program) = (Some(id), Some(program));
+        } else if let Some(program) = self.program.take_if(|_| message.starts_with(b"READY=1")) {
+            plan.program = program;
+        }
+    }
+
+    /// Of a daemon that has ended, whose last word may not have been heard yet.
+    fn successor(
+        &mut self,
+        notify: &UnixDatagram,
+        plan: &mut Plan,
+    ) -> anyhow::Result<Option<Running>> {
+        let mut message = vec![0; 8192];
+        while let Ok((length, _)) = recv(notify, &mut message[..], RecvFlags::DONTWAIT) {
+            self.hear(&message[..length], plan);
+        }
+        self.id
+            .take()
+            .map_or(Ok(None), take_over)
+            .context("supervising the new daemon")
+    }
+}
+
+/// What a daemon says that makes way for this process of this program. A service manager understands the first line.
+pub(crate) fn successor_notice(id: u32, program: &Path) -> String {
+    format!("MAINPID={id}\nX_PROGRAM={}", program.display())
+}
+
+fn read_successor(notice: &[u8]) -> Option<(u32, PathBuf)> {
+    let (id, program) = str::from_utf8(notice)
+        .ok()?
+        .strip_prefix("MAINPID=")?
+        .split_once("\nX_PROGRAM=")?;
+    Some((id.parse().ok()?, program.into()))
+}
+
+/// What asks a process to end, also one that is stopped.
+const POLITELY: [Signal; 2] = [Signal::TERM, Signal::CONT];
+
+async fn stop(daemon: &mut Running) -> anyhow::Result<()> {
+    for signal in POLITELY {
+        daemon.signal(signal).context("stopping the daemon")?;
+    }
+    if tokio::time::timeout(STOP_TIMEOUT, daemon.wait())
+        .await
+        .is_err()
+    {
+        daemon.signal(Signal::KILL).context("killing the daemon")?;
+        daemon.wait().await.context("waiting for the daemon")?;
+    }
+    Ok(())
+}
+
+/// Puts a large log aside. Writers append, so truncating it is safe.
+fn limit_log(path: &Path) {
+    if std::fs::metadata(path).is_ok_and(|log| log.len() > LOG_BYTES_MAX)
+        && std::fs::copy(path, path.with_extension("log.1")).is_ok()
+        && let Ok(log) = std::fs::OpenOptions::new().write(true).open(path)
+    {
+        // A full disk shows elsewhere soon enough.
+        let _ = log.set_len(0);
+    }
+}
+
+/// Ends a process: politely, then by force; returns when it is gone.
+pub fn end_process(pid: u32) -> io::Result<()> {
+    let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
+        return Ok(());
+    };
+    let process = match pidfd_open(pid, PidfdFlags::empty()) {
+        Ok(process) => process,
+        Err(rustix::io::Errno::SRCH) => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+    for signals in [&POLITELY[..], &[Signal::KILL]] {
+        for &signal in signals {
+            match pidfd_send_signal(&process, signal) {
+                Ok(()) | Err(rustix::io::Errno::SRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let timeout = Timespec {
+            tv_sec: i64::try_from(END_TIMEOUT.as_secs()).expect("a few seconds"),
+            tv_nsec: 0,
+        };
+        let mut ended = [PollFd::new(&process, PollFlags::IN)];
+        if poll(&mut ended, Some(&timeout))? > 0 {
+            return Ok(());
+        }
+    }
+    Err(io::Error::new(
+        io::ErrorKind::TimedOut,
+        "the daemon does not exit",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::scratch::Scratch;
+
+    fn plan(run_dir: &Path, script: &str) -> Plan {
+        Plan {
+            program: "/bin/sh".into(),
+            arguments: vec!["-c".to_owned(), script.to_owned()],
+            password: Password::new("secret"),
+            run_dir: run_dir.to_owned(),
+            state_dir: run_dir.join("state"),
+            restart: true,
+        }
+    }
+
+    #[test]
+    fn the_log_says_in_words_how_a_daemon_ended() {
+        let ended = |script: &str| {
+            let mut shell = std::process::Command::new("/bin/sh");
+            let status = shell.args(["-c", script]).status();
+            in_words(Some(status.expect("it ran")))
+        };
+        assert_eq!(ended("exit 3"), "exit code 3");
+        assert_eq!(ended("kill -9 $$"), "signal 9");
+    }
+
+    #[test]
+    fn a_daemon_that_dies_of_its_start_is_started_again_ever_more_seldom() {
+        let mut restarts = Restarts { wait: WAIT_MIN };
+        let waits: Vec<Duration> = (0..9).map(|_| restarts.after(Duration::ZERO)).collect();
+        assert_eq!(waits[0], WAIT_MIN);
+        assert!(waits.windows(2).all(|pair| pair[1] >= pair[0]));
+        assert_eq!(waits[8], WAIT_MAX);
+        assert_eq!(restarts.after(HEALTHY), WAIT_MIN, "it was well");
+    }
+
+    #[test]
+    fn a_daemon_that_never_was_ready_is_not_started_again_and_gives_its_exit_status() {
+        let run = Scratch::new("never-ready");
+        let script =
+            "read word; [ \"$word\" = \"$(printf 'secret\\r')\" ] && echo x >> starts; exit 3";
+        let script = format!("cd {} && {script}", run.path().display());
+        assert_eq!(super::run(plan(run.path(), &script)).expect("it ran"), 3);
+        let starts = std::fs::read_to_string(run.path().join("starts"));
+        assert_eq!(starts.expect("it was given the passphrase"), "x\n");
+    }
+
+    #[test]
+    fn a_log_that_grew_too_large_is_put_aside() {
+        let run = Scratch::new("log");
+        let log = run.path().join(LOG_NAME);
+        std::fs::write(&log, "short").expect("written");
+        limit_log(&log);
+        assert_eq!(std::fs::read(&log).expect("there"), b"short");
+        let file = std::fs::File::create(&log).expect("made");
+        file.set_len(LOG_BYTES_MAX + 1).expect("sparse");
+        limit_log(&log);
+        let bytes = |path: &Path| std::fs::metadata(path).expect("there").len();
+        assert_eq!(bytes(&log), 0);
+        assert_eq!(bytes(&log.with_extension("log.1")), LOG_BYTES_MAX + 1);
+    }
+
+    #[test]
+    fn a_process_is_gone_when_it_is_said_to_have_ended() {
+        let child = std::process::Command::new("sleep").arg("600").spawn();
+        let mut child = child.expect("sleep starts");
+        end_process(child.id()).expect("it ends");
+        assert!(child.try_wait().expect("it is ours").is_some());
+        end_process(u32::MAX).expect("nobody");
+    }
+}

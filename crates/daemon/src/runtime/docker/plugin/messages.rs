@@ -1,0 +1,199 @@
+//! What an engine says to its network and address drivers (libnetwork's remote drivers, docs/protocol/docker.md D2).
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use wire::Ipv4Cidr;
+
+use crate::runtime::docker::client::MULTICAST;
+
+/// Where the options are that a user gave for the driver.
+const GENERIC: &str = "com.docker.network.generic";
+/// What an address is for.
+const PURPOSE: &str = "RequestAddressType";
+const GATEWAY: &str = "com.docker.network.gateway";
+/// The pool of Weave Net before 2.0: the default subnet.
+const OLD_POOL: &str = "weavepool";
+
+/// A network is made.
+#[derive(Debug, Deserialize)]
+pub(super) struct CreateNetwork {
+    #[serde(rename = "NetworkID")]
+    pub(super) network: String,
+    #[serde(rename = "Options", default)]
+    options: Option<Map<String, Value>>,
+}
+
+/// A container gets an interface in a network.
+#[derive(Debug, Deserialize)]
+pub(super) struct CreateEndpoint {
+    #[serde(rename = "EndpointID")]
+    pub(super) endpoint: String,
+    #[serde(rename = "Interface", default)]
+    pub(super) interface: Option<Interface>,
+}
+
+/// What the engine has for it already; absent is empty.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Interface {
+    pub(super) address: String,
+    pub(super) mac_address: String,
+}
+
+/// Something about an interface.
+#[derive(Debug, Deserialize)]
+pub(super) struct OfEndpoint {
+    #[serde(rename = "NetworkID", default)]
+    pub(super) network: String,
+    #[serde(rename = "EndpointID")]
+    pub(super) endpoint: String,
+}
+
+/// Addresses for a network are asked for.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct RequestPool {
+    pub(super) pool: String,
+    pub(super) sub_pool: String,
+    pub(super) v6: bool,
+}
+
+/// One of them is asked for, or given back.
+#[derive(Debug, Deserialize)]
+pub(super) struct OfPool {
+    #[serde(rename = "PoolID")]
+    pub(super) pool: String,
+    #[serde(rename = "Address", default)]
+    pub(super) address: String,
+    #[serde(rename = "Options", default)]
+    options: Option<Map<String, Value>>,
+}
+
+impl OfPool {
+    /// Whether the address is to be a router's, which no container has.
+    pub(super) fn is_gateway(&self) -> bool {
+        let purpose = self.options.as_ref().and_then(|all| all.get(PURPOSE));
+        purpose.is_some_and(|purpose| purpose == GATEWAY)
+    }
+}
+
+impl CreateNetwork {
+    /// Whether multicast is to leave by it, and options nobody knows.
+    pub(super) fn multicast(&self) -> Result<(bool, Vec<String>), String> {
+        let given = self.options.as_ref().and_then(|all| all.get(GENERIC));
+        match given.and_then(Value::as_object) {
+            Some(options) => multicast(options),
+            None => Ok((false, Vec::new())),
+        }
+    }
+}
+
+/// The same out of the options as the engine shows them.
+pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<String>), String> {
+    let unknown = options.keys().filter(|name| *name != MULTICAST);
+    let unknown = unknown.cloned().collect();
+    let is_on = match options.get(MULTICAST) {
+        None => false,
+        Some(Value::Bool(is_on)) => *is_on,
+        Some(value) => {
+            let text = value.as_str().unwrap_or_default();
+            // As the original reads it, in Go.
+            match text {
+                "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => true,
+                "0" | "f" | "F" | "false" | "FALSE" | "False" => false,
+                _ => {
+                    return Err(format!(
+                        "unrecognized value {text:?} for option {MULTICAST}"
+                    ));
+                }
+            }
+        }
+    };
+    Ok((is_on, unknown))
+}
+
+/// Addresses of a network: its subnet, and the part that is given out unasked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Pool {
+    pub(super) subnet: Ipv4Cidr,
+    pub(super) range: Ipv4Cidr,
+}
+
+impl fmt::Display for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "weave-{}-{}", self.subnet, self.range)
+    }
+}
+
+impl Pool {
+    /// Reads the name we gave it; `default` is meant by an old one.
+    pub(super) fn parse(text: &str, default: Ipv4Cidr) -> Result<Self, String> {
+        if text == OLD_POOL {
+            let (subnet, range) = (default, default);
+            return Ok(Self { subnet, range });
+        }
+        let read = || {
+            let (subnet, range) = text.strip_prefix("weave-")?.split_once('-')?;
+            Some(Self {
+                subnet: subnet.parse().ok()?,
+                range: range.parse().ok()?,
+            })
+        };
+        read().ok_or_else(|| format!("Unrecognized pool ID: {text}"))
+    }
+
+    /// An address in it, with the prefix of its subnet.
+    pub(super) fn cidr(&self, address: Ipv4Addr) -> Option<Ipv4Cidr> {
+        Ipv4Cidr::new(address, self.subnet.prefix_len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cidr(text: &str) -> Ipv4Cidr {
+        text.parse().expect("a subnet")
+    }
+
+    #[test]
+    fn a_pool_is_read_as_it_was_written() {
+        let pool = Pool {
+            subnet: cidr("10.40.0.0/16"),
+            range: cidr("10.40.2.0/24"),
+        };
+        let default = cidr("10.32.0.0/12");
+        assert_eq!(pool.to_string(), "weave-10.40.0.0/16-10.40.2.0/24");
+        assert_eq!(Pool::parse(&pool.to_string(), default), Ok(pool));
+        let old = Pool::parse("weavepool", default).expect("a pool");
+        assert_eq!((old.subnet, old.range), (default, default));
+        for text in ["bogus", "weave-", "weave-10.1.0.0/16", "weave-a-b"] {
+            let error = Pool::parse(text, default).expect_err(text);
+            assert_eq!(error, format!("Unrecognized pool ID: {text}"));
+        }
+    }
+
+    #[test]
+    fn multicast_is_on_when_it_is_asked_for_and_nonsense_is_refused() {
+        let asked = |value: &str| {
+            let text = format!(
+                r#"{{"NetworkID":"n","Options":{{"{GENERIC}":{{"{MULTICAST}":{value},"x":"y"}}}}}}"#
+            );
+            let request: CreateNetwork = serde_json::from_str(&text).expect("a request");
+            request.multicast()
+        };
+        for (value, expected) in [("\"\"", true), ("true", true), ("\"0\"", false)] {
+            assert_eq!(asked(value), Ok((expected, vec!["x".to_owned()])));
+        }
+        let error = asked("\"zz\"").expect_err("nonsense");
+        assert_eq!(
+            error,
+            "unrecognized value \"zz\" for option works.weave.multicast"
+        );
+        let plain: CreateNetwork = serde_json::from_str(r#"{"NetworkID":"n"}"#).expect("a request");
+        assert_eq!(plain.multicast(), Ok((false, Vec::new())));
+    }
+}

@@ -1,0 +1,299 @@
+//! One client's connection: its requests one after another, each passed on to the engine and answered by it.
+//!
+//! ```text
+//!   request ─► change ─► engine ─► answer ─► client      most requests and answers pass as they came;
+//!                                                         upgrades and hijacked streams end HTTP, and
+//!                                                         both sides talk freely until both have ended
+//! ```
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use docker::call::{self, Asked, Call, Version};
+use docker::framing::{self, Body, Request, Rest, with_length};
+use tokio::io::AsyncWriteExt;
+
+use super::changes::Changes;
+use super::refusal::Refusal;
+use super::streams::{Sink, Source, Talk, relay, speak};
+use crate::runtime::docker::client::Halves;
+
+/// Largest request or answer that we change, bytes.
+const CHANGED_BYTES_MAX: usize = 16 << 20;
+/// How long a client whose connection ends may take to notice.
+const FAREWELL: Duration = Duration::from_secs(2);
+
+/// What becomes of a connection after an exchange.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// Another request may come.
+    Request,
+    /// Nothing.
+    End,
+}
+
+/// A client's connection, and ours to the engine that belongs to it.
+pub(super) struct Connection {
+    changes: Arc<Changes>,
+    client: Source,
+    to_client: Sink,
+    engine: Option<(Source, Sink)>,
+}
+
+impl Connection {
+    pub(super) fn new(changes: Arc<Changes>, (reader, writer): Halves) -> Self {
+        Self {
+            changes,
+            client: Source::new(reader),
+            to_client: writer,
+            engine: None,
+        }
+    }
+
+    /// Serves it to its end.
+    pub(super) async fn run(mut self) {
+        loop {
+            match self.serve().await {
+                Ok(Next::Request) => {}
+                Ok(Next::End) => break,
+                Err(error) => {
+                    tracing::debug!(%error, "connection of a Docker client ended early");
+                    break;
+                }
+            }
+        }
+        // Who closes while the other side still sends takes away what it has not read yet.
+        let farewell = async {
+            if self.to_client.shutdown().await.is_ok() {
+                while let Ok(true) = self.client.fill().await {
+                    self.client.use_up(usize::MAX);
+                }
+            }
+        };
+        // A client that does not notice has had its time.
+        let _ = tokio::time::timeout(FAREWELL, farewell).await;
+    }
+
+    /// The next request; `None` when client or engine have ended the connection.
+    async fn next(&mut self) -> io::Result<Option<(Request, Vec<u8>)>> {
+        let Some((engine, _)) = &mut self.engine else {
+            return self.client.head(framing::request).await;
+        };
+        tokio::select! {
+            biased;
+            request = self.client.head(framing::request) => request,
+            // It has nothing to say unasked, so this is its end.
+            _ = engine.fill() => Ok(None),
+        }
+    }
+
+    async fn serve(&mut self) -> io::Result<Next> {
+        let (request, head) = match self.next().await {
+            Ok(Some(read)) => read,
+            Ok(None) => return Ok(Next::End),
+            Err(error) if error.get_ref().is_some() => {
+                let status = 400;
+                let words = error.to_string();
+                return self
+                    .refuse(&Refusal { status, words }, None, Next::End)
+                    .await;
+            }
+            Err(error) => return Err(error),
+        };
+        let asked = call::asked(&request.method, &request.target);
+        let (message, rest) = if matters(&asked.call, &request) {
+            match self.change(&asked.call, &request, &head).await? {
+                Ok(message) => (message, Rest::new(Body::Length(0))),
+                Err(refusal) => {
+                    let is_whole = refusal.status != 413;
+                    let next = if is_whole { Next::Request } else { Next::End };
+                    return self.refuse(&refusal, asked.version, next).await;
+                }
+            }
+        } else if request.has_odd_host {
+            (with_length(&head, None), Rest::new(request.body))
+        } else {
+            (head, Rest::new(request.body))
+        };
+        self.exchange(&request.method, &asked, &message, rest).await
+    }
+
+    async fn refuse(
+        &mut self,
+        refusal: &Refusal,
+        version: Option<Version>,
+        next: Next,
+    ) -> io::Result<Next> {
+        tracing::debug!(status = refusal.status, "{}", refusal.words);
+        self.to_client.write_all(&refusal.message(version)).await?;
+        self.to_client.flush().await?;
+        Ok(next)
+    }
+
+    /// Reads a request to its end and changes it.
+    async fn change(
+        &mut self,
+        call: &Call,
+        request: &Request,
+        head: &[u8],
+    ) -> io::Result<Result<Vec<u8>, Refusal>> {
+        if request.expects_continue {
+            let go_on = b"HTTP/1.1 100 Continue\r\n\r\n";
+            self.to_client.write_all(go_on).await?;
+            self.to_client.flush().await?;
+        }
+        let body = self.client.body(Rest::new(request.body), CHANGED_BYTES_MAX);
+        let Some(body) = body.await? else {
+            return Ok(Err(Refusal {
+                status: 413,
+                words: format!("a request of more than {CHANGED_BYTES_MAX} bytes"),
+            }));
+        };
+        let changed = self.changes.change(call, &body).await;
+        Ok(changed.map(|changed| {
+            let body = changed.unwrap_or(body);
+            let mut message = with_length(head, Some(body.len()));
+            message.extend_from_slice(&body);
+            message
+        }))
+    }
+
+    /// Sends a request on, and its answer back.
+    async fn exchange(
+        &mut self,
+        method: &str,
+        asked: &Asked,
+        message: &[u8],
+        rest: Rest,
+    ) -> io::Result<Next> {
+        if self.engine.is_none() {
+            match self.changes.docker().connect().await {
+                Ok((reader, writer)) => self.engine = Some((Source::new(reader), writer)),
+                Err(error) => {
+                    let refusal = Refusal::failed(format!("Could not connect to target: {error}"));
+                    return self.refuse(&refusal, asked.version, Next::End).await;
+                }
+            }
+        }
+        let (engine, to_engine) = self.engine.as_mut().expect("it was just made");
+        let talk = Talk::default();
+        let mut answer = Answer {
+            changes: &self.changes,
+            engine,
+            client: &mut self.to_client,
+            talk: &talk,
+        };
+        // What cannot be sent is told by the answer, or by its absence.
+        let speaking = async {
+            if to_engine.write_all(message).await.is_ok() && to_engine.flush().await.is_ok() {
+                speak(&mut self.client, to_engine, rest, &talk).await;
+            }
+        };
+        let (mut speaking, mut answering) = (pin!(speaking), pin!(answer.pass(method, asked)));
+        let mut has_spoken = false;
+        let (body, next) = loop {
+            tokio::select! {
+                biased;
+                answered = &mut answering => break answered?,
+                () = &mut speaking, if !has_spoken => has_spoken = true,
+            }
+        };
+        if body == Body::UntilEnd {
+            // The engine has said all; the client may still have something to say to it.
+            if !has_spoken {
+                speaking.await;
+            }
+            return Ok(Next::End);
+        }
+        // An engine that answers before it has heard all does not want to hear the rest.
+        let is_sent = talk.sent.load(Ordering::Acquire);
+        Ok(if is_sent { next } else { Next::End })
+    }
+}
+
+/// Whether a request may have to be changed.
+fn matters(call: &Call, request: &Request) -> bool {
+    match call {
+        Call::Create(_) | Call::Exec(_) => true,
+        // Only clients of old say anything here.
+        Call::Start(_) | Call::Restart(_) => request.is_json && request.body != Body::Length(0),
+        Call::Inspect(_) | Call::InspectExec(_) | Call::Other => false,
+    }
+}
+
+/// The engine's side of an exchange.
+struct Answer<'a> {
+    changes: &'a Changes,
+    engine: &'a mut Source,
+    client: &'a mut Sink,
+    talk: &'a Talk,
+}
+
+impl Answer<'_> {
+    /// Passes the answer on to its end; returns how that was found, and what comes after.
+    async fn pass(&mut self, method: &str, asked: &Asked) -> io::Result<(Body, Next)> {
+        let (response, head) = loop {
+            let head = self
+                .engine
+                .head(|bytes| framing::response(bytes, method))
+                .await;
+            let Some((response, head)) = head? else {
+                let words = "Could not make request to target: Docker Engine closed the connection";
+                self.refuse(&Refusal::failed(words), asked.version).await?;
+                return Ok((Body::Length(0), Next::End));
+            };
+            if !response.is_interim() {
+                break (response, head);
+            }
+            self.client.write_all(&head).await?;
+            self.client.flush().await?;
+        };
+        if response.is_success() {
+            if let Call::Start(container) | Call::Restart(container) = &asked.call
+                && let Err(refusal) = self.changes.joins().joined(container).await
+            {
+                self.refuse(&refusal, asked.version).await?;
+                return Ok((Body::Length(0), Next::End));
+            }
+            if self.changes.describes(&asked.call) && response.body != Body::UntilEnd {
+                return self.describe(&head, response.body, asked).await;
+            }
+        }
+        self.client.write_all(&head).await?;
+        self.client.flush().await?;
+        if response.body == Body::UntilEnd {
+            self.talk.freed.notify_one();
+        }
+        relay(self.engine, self.client, Rest::new(response.body)).await?;
+        if response.body == Body::UntilEnd {
+            self.client.shutdown().await?;
+        }
+        Ok((response.body, Next::Request))
+    }
+
+    /// Passes a description on with the address in our network.
+    async fn describe(
+        &mut self,
+        head: &[u8],
+        body: Body,
+        asked: &Asked,
+    ) -> io::Result<(Body, Next)> {
+        let read = self.engine.body(Rest::new(body), CHANGED_BYTES_MAX).await?;
+        let body = read.ok_or(io::ErrorKind::FileTooLarge)?;
+        let changed = self.changes.describe(asked, &body).await;
+        let body = changed.unwrap_or(body);
+        let mut message = with_length(head, Some(body.len()));
+        message.extend_from_slice(&body);
+        self.client.write_all(&message).await?;
+        self.client.flush().await?;
+        Ok((Body::Length(0), Next::Request))
+    }
+
+    async fn refuse(&mut self, refusal: &Refusal, version: Option<Version>) -> io::Result<()> {
+        self.client.write_all(&refusal.message(version)).await?;
+        self.client.flush().await
+    }
+}

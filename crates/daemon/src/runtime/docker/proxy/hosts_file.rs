@@ -1,0 +1,125 @@
+//! A container's `/etc/hosts`, which the engine keeps outside of the container.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::Path;
+
+use docker::container::Container;
+use docker::hosts::hosts;
+use rustix::fs::OFlags;
+
+use crate::base::task;
+
+/// Most that is read of the file the engine wrote, bytes.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Writes the file with these addresses. That it cannot be done is no reason to keep a container waiting.
+pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) {
+    let name = container.name.clone();
+    if let Err(error) = task::aside(move || replace(&container, &addresses)).await {
+        tracing::warn!(name, %error, "cannot write the container's /etc/hosts");
+    }
+}
+
+fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
+    let path = Path::new(&container.hosts_path);
+    let directory = path.parent().unwrap_or(path);
+    // An engine on another machine names files of that one.
+    if !path.is_absolute() || !directory.ends_with(&container.id) {
+        return Err(io::Error::other(
+            "it is not in a container directory of Docker Engine",
+        ));
+    }
+    // The container sees this very file, and may write what it likes into it.
+    let mut file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed())
+        .open(path)?;
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut written = Vec::new();
+    (&file).take(BYTES_MAX).read_to_end(&mut written)?;
+    let text = hosts(
+        (&container.host_name, &container.domain),
+        addresses,
+        &container.extra_hosts,
+        &String::from_utf8_lossy(&written),
+    );
+    io::Seek::rewind(&mut file)?;
+    file.set_len(0)?;
+    file.write_all(text.as_bytes())?;
+    part(&file, path, &text)
+}
+
+/// Puts another file in its place, so that what the engine writes from now on does not reach the container.
+fn part(seen: &File, path: &Path, text: &str) -> io::Result<()> {
+    let owner = seen.metadata()?;
+    let aside = path.with_extension("weft");
+    // A leftover of a daemon that was ended here.
+    let _ = fs::remove_file(&aside);
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(owner.mode() & 0o777)
+        .open(&aside)?;
+    fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+    file.write_all(text.as_bytes())?;
+    fs::rename(&aside, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{CWD, Mode};
+
+    use super::*;
+    use crate::base::scratch::Scratch;
+
+    fn container(path: &Path) -> Container {
+        let json = serde_json::json!({
+            "Id": "abc", "HostsPath": path, "Config": {"Hostname": "web"},
+            "HostConfig": {"ExtraHosts": ["gate:host-gateway"]},
+        });
+        Container::parse(json.to_string().as_bytes()).expect("a container")
+    }
+
+    #[test]
+    fn the_container_sees_the_text_and_nothing_the_engine_writes_later() {
+        let scratch = Scratch::new("hosts");
+        let directory = scratch.path().join("abc");
+        fs::create_dir(&directory).expect("a directory of ours");
+        let path = directory.join("hosts");
+        fs::write(&path, "172.17.0.1\tgate\n".repeat(50)).expect("written");
+        let mut seen = File::open(&path).expect("it is there");
+        replace(&container(&path), &[[10, 32, 0, 1].into()]).expect("replaced");
+        fs::write(&path, "later").expect("the engine writes");
+        let mut text = String::new();
+        seen.read_to_string(&mut text).expect("text");
+        assert!(
+            text.contains("10.32.0.1       web\n") && text.ends_with("END\n"),
+            "{text}"
+        );
+        assert!(text.contains("172.17.0.1      gate\n"), "{text}");
+        assert_eq!(fs::read_dir(&directory).expect("a directory").count(), 1);
+    }
+
+    #[test]
+    fn only_the_file_of_this_container_is_touched() {
+        let scratch = Scratch::new("hosts-elsewhere");
+        let path = scratch.path().join("hosts");
+        fs::write(&path, "mine").expect("written");
+        assert!(replace(&container(&path), &[]).is_err());
+        let own = scratch.path().join("abc");
+        fs::create_dir(&own).expect("a directory of ours");
+        std::os::unix::fs::symlink(&path, own.join("hosts")).expect("a link");
+        assert!(replace(&container(&own.join("hosts")), &[]).is_err());
+        fs::remove_file(own.join("hosts")).expect("ours");
+        let mode = Mode::from_raw_mode(0o600);
+        rustix::fs::mkfifoat(CWD, own.join("hosts"), mode).expect("a pipe");
+        assert!(replace(&container(&own.join("hosts")), &[]).is_err());
+        assert_eq!(fs::read_to_string(&path).expect("text"), "mine");
+    }
+}

@@ -1,0 +1,217 @@
+//! Where clients find the proxy: sockets that look like the engine's own, and TCP where that was asked for.
+
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use rustix::net::sockopt::set_socket_keepalive;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+
+use super::changes::Changes;
+use super::exchange::Connection;
+use crate::base::config::ProxyOptions;
+use crate::base::task::pass_panic_on;
+use crate::http::listen::{self, Listener};
+use crate::runtime::docker::client::Halves;
+use crate::runtime::docker::proxy_access::{Access, Follower, RETRY_PAUSE, TcpPorts};
+
+/// Most connections of one listener. Streams of logs and events may last for days.
+const CONNECTIONS_MAX: usize = 4096;
+/// How long a client may take to agree on TLS.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// Pause after a connection could not be accepted, as when there are no descriptors left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// A socket that only root may use.
+const OWN_MODE: u32 = 0o600;
+
+/// All that clients may come by, bound and not served yet.
+pub(super) struct Sockets {
+    /// Each TCP listener has its access.
+    pub(super) listeners: Vec<(Listener, Option<watch::Receiver<Access>>)>,
+    addresses: Vec<String>,
+    pub(super) files: Vec<PathBuf>,
+    /// `None` without a TCP listener.
+    pub(super) access: Option<Follower>,
+}
+
+impl Sockets {
+    /// Binds what is asked for. `engine` is the engine's socket, unless Weft reaches it by TCP.
+    pub(super) async fn bind(
+        options: &ProxyOptions,
+        engine: Option<&Path>,
+    ) -> anyhow::Result<Self> {
+        let mut sockets = Self {
+            listeners: Vec::new(),
+            addresses: Vec::new(),
+            files: Vec::new(),
+            access: None,
+        };
+        if options.has_tcp_port() {
+            let access = Follower::new(&options.tls, engine.map(Path::to_owned)).await;
+            sockets.access = Some(access.context("Could not start proxy")?);
+        }
+        for address in &options.listen {
+            let listener = bind(address)
+                .await
+                .with_context(|| format!("Could not start proxy: unable to listen on {address}"))?;
+            let (shown, access) = match &listener {
+                Listener::Unix(..) => {
+                    sockets.files.push(address.into());
+                    (format!("unix://{address}"), None)
+                }
+                Listener::Tcp(listener) => {
+                    let address = listener.local_addr().context("a bound socket")?;
+                    let access = sockets
+                        .access
+                        .as_ref()
+                        .context("a TCP port without access rules")?;
+                    (format!("tcp://{address}"), Some(access.subscribe()))
+                }
+            };
+            tracing::info!("proxy listening on {shown}");
+            sockets.addresses.push(shown);
+            sockets.listeners.push((listener, access));
+        }
+        // Clients take the first.
+        sockets.addresses.sort();
+        Ok(sockets)
+    }
+
+    pub(super) fn tcp_ports(&self) -> Option<TcpPorts> {
+        let addresses = self
+            .addresses
+            .iter()
+            .filter(|address| address.starts_with("tcp://"));
+        Some(TcpPorts {
+            addresses: addresses.cloned().collect(),
+            access: self.access.as_ref()?.subscribe(),
+        })
+    }
+
+    /// As clients write them, TCP first.
+    pub(super) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+}
+
+async fn bind(address: &str) -> io::Result<Listener> {
+    if let Some(directory) = Path::new(address)
+        .parent()
+        .filter(|_| address.starts_with('/'))
+    {
+        let mut builder = std::fs::DirBuilder::new();
+        builder.recursive(true).mode(0o755).create(directory)?;
+    }
+    listen::bind(address, None).await
+}
+
+/// Gives a socket the owner and the mode of the engine's: whoever may talk to the engine may talk to us, and
+/// nobody else.
+pub(super) fn dress(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
+    let likeness = engine.and_then(|engine| std::fs::metadata(engine).ok());
+    let (owner, mode) = match likeness {
+        Some(engine) => ((engine.uid(), engine.gid()), engine.mode() & 0o777),
+        None => ((0, 0), OWN_MODE),
+    };
+    let now = std::fs::metadata(socket)?;
+    if (now.uid(), now.gid()) != owner {
+        // Never open to one group by the rights of another.
+        std::fs::set_permissions(socket, std::fs::Permissions::from_mode(OWN_MODE))?;
+        chown(socket, Some(owner.0), Some(owner.1))?;
+    }
+    std::fs::set_permissions(socket, std::fs::Permissions::from_mode(mode))
+}
+
+/// Serves a listener. Who comes when there are too many waits in the kernel.
+pub(super) async fn serve(
+    changes: Arc<Changes>,
+    listener: Listener,
+    access: Option<watch::Receiver<Access>>,
+) -> Result<(), Infallible> {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = accept(&listener), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok(halves) => {
+                    connections.spawn(serve_client(Arc::clone(&changes), halves, access.clone()));
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "connection of a Docker client not accepted");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                pass_panic_on(ended);
+            }
+        }
+    }
+}
+
+async fn serve_client(
+    changes: Arc<Changes>,
+    halves: Halves,
+    access: Option<watch::Receiver<Access>>,
+) {
+    let Some(mut access) = access else {
+        return Connection::new(changes, halves).run().await;
+    };
+    // The engine may have started since the last look at it.
+    let opened = tokio::time::timeout(2 * RETRY_PAUSE, access.wait_for(Access::is_open)).await;
+    let tls = match opened.ok().and_then(Result::ok).as_deref() {
+        None | Some(Access::Closed(_)) => return,
+        Some(Access::Plain) => None,
+        Some(Access::Tls { acceptor, .. }) => Some(acceptor.clone()),
+    };
+    let serving = async {
+        if let Some(halves) = secured(halves, tls).await {
+            Connection::new(changes, halves).run().await;
+        }
+    };
+    // The next engine may demand more of its clients, so no connection outlasts this one.
+    tokio::select! {
+        () = serving => {}
+        _ = access.changed() => {}
+    }
+}
+
+async fn accept(listener: &Listener) -> io::Result<Halves> {
+    match listener {
+        Listener::Unix(listener, _) => {
+            let (reader, writer) = listener.accept().await?.0.into_split();
+            Ok((Box::new(reader), Box::new(writer)))
+        }
+        Listener::Tcp(listener) => {
+            let (stream, _) = listener.accept().await?;
+            // Without them a client that vanished is merely kept longer, and an answer comes a little later.
+            let _ = set_socket_keepalive(&stream, true);
+            let _ = stream.set_nodelay(true);
+            let (reader, writer) = stream.into_split();
+            Ok((Box::new(reader), Box::new(writer)))
+        }
+    }
+}
+
+/// The same connection behind TLS, if that is wanted; `None` if the client does not agree.
+async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
+    let Some(tls) = tls else {
+        return Some(halves);
+    };
+    let plain = tokio::io::join(halves.0, halves.1);
+    match tokio::time::timeout(HANDSHAKE_MAX, tls.accept(plain)).await {
+        Ok(Ok(stream)) => {
+            let (reader, writer) = tokio::io::split(stream);
+            Some((Box::new(reader), Box::new(writer)))
+        }
+        Ok(Err(error)) => {
+            tracing::debug!(%error, "no TLS with a Docker client");
+            None
+        }
+        Err(_) => None,
+    }
+}

@@ -1,0 +1,173 @@
+//! Decides who may use the proxy's TCP ports.
+//!
+//! Unless flags decide, the ports use TLS as the Docker Engine does. They are closed while that is unknown, because
+//! whoever reaches the engine through them is root on this host.
+
+mod engine_tls;
+mod tls;
+
+use std::convert::Infallible;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use report::troubles::Kind;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use crate::base::config::{ProxyTls, TlsOptions};
+use crate::base::task;
+use crate::status::troubles::Found;
+
+/// Pause between attempts to inspect the engine.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How soon the end of the engine is noticed. That is far less than the next one needs to start.
+const EXIT_CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+/// What a client of a TCP port meets.
+#[derive(Clone)]
+pub(crate) enum Access {
+    /// Nothing is served, for this reason.
+    Closed(String),
+    Plain,
+    Tls {
+        acceptor: TlsAcceptor,
+        verifies_clients: bool,
+    },
+}
+
+/// Keeps the access equal to that of the engine.
+pub(crate) struct Follower {
+    current: watch::Sender<Access>,
+    /// `None` if the engine is reached by TCP.
+    socket: Option<PathBuf>,
+    /// Whether flags have decided.
+    is_fixed: bool,
+    /// The process that the access was taken from.
+    engine: Option<OwnedFd>,
+}
+
+/// The proxy's TCP ports and who may use them, for `status`.
+#[derive(Clone)]
+pub struct TcpPorts {
+    pub(crate) addresses: Vec<String>,
+    pub(crate) access: watch::Receiver<Access>,
+}
+
+impl Access {
+    fn of(options: Option<&TlsOptions>) -> anyhow::Result<Self> {
+        let Some(options) = options else {
+            return Ok(Self::Plain);
+        };
+        Ok(Self::Tls {
+            acceptor: tls::acceptor(options)?,
+            verifies_clients: options.authority.is_some(),
+        })
+    }
+
+    pub(crate) const fn is_open(&self) -> bool {
+        !matches!(self, Self::Closed(_))
+    }
+}
+
+impl Follower {
+    /// Fails only if files that the user named cannot be used.
+    pub(crate) async fn new(tls: &ProxyTls, socket: Option<PathBuf>) -> anyhow::Result<Self> {
+        let (access, engine) = match tls {
+            ProxyTls::Off => (Access::Plain, None),
+            ProxyTls::On(options) => (Access::of(Some(options))?, None),
+            ProxyTls::LikeEngine => inspect(socket.clone()).await,
+        };
+        let current = watch::Sender::new(access);
+        Ok(Self {
+            is_fixed: *tls != ProxyTls::LikeEngine,
+            current,
+            socket,
+            engine,
+        })
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Access> {
+        self.current.subscribe()
+    }
+
+    /// Runs as long as the proxy. An engine changes its use of TLS only when it restarts.
+    pub(crate) async fn run(mut self) -> Result<(), Infallible> {
+        if self.is_fixed {
+            return std::future::pending().await;
+        }
+        loop {
+            if let Some(process) = self.engine.take() {
+                while !has_ended(&process) {
+                    tokio::time::sleep(EXIT_CHECK_PERIOD).await;
+                }
+                self.current
+                    .send_replace(Access::Closed("Docker Engine has exited".to_owned()));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            let access;
+            (access, self.engine) = inspect(self.socket.clone()).await;
+            // Each change ends the connections of clients.
+            if !matches!(
+                (&*self.current.borrow(), &access),
+                (Access::Plain, Access::Plain)
+            ) {
+                self.current.send_replace(access);
+            }
+        }
+    }
+}
+
+fn has_ended(process: &OwnedFd) -> bool {
+    poll(
+        &mut [PollFd::new(process, PollFlags::IN)],
+        Some(&Timespec::default()),
+    ) == Ok(1)
+}
+
+async fn inspect(socket: Option<PathBuf>) -> (Access, Option<OwnedFd>) {
+    let inspected = async {
+        let engine = engine_tls::inspect(socket).await?;
+        let access = task::aside(move || Access::of(engine.tls.as_ref())).await;
+        anyhow::Ok((
+            access.context("using Docker Engine's certificates")?,
+            engine.process,
+        ))
+    };
+    inspected
+        .await
+        .unwrap_or_else(|error| (Access::Closed(format!("{error:#}")), None))
+}
+
+impl TcpPorts {
+    /// A line for `status`, unless clients are verified.
+    pub fn trouble(&self) -> Option<Found> {
+        let ports = self.addresses.join(", ");
+        let exposed = |lack| {
+            let what = format!(
+                "the Docker proxy at {ports} {lack}: anyone who can connect to it has root access to this host"
+            );
+            Some((Kind::ProxyUnauthenticated, what))
+        };
+        match &*self.access.borrow() {
+            Access::Closed(reason) => {
+                let what = format!(
+                    "the Docker proxy refuses requests at {ports} until it knows Docker Engine's TLS settings: {reason}"
+                );
+                Some((Kind::ProxyPortClosed, what))
+            }
+            Access::Plain => exposed("has no TLS"),
+            Access::Tls {
+                verifies_clients: false,
+                ..
+            } => exposed("does not verify client certificates"),
+            Access::Tls {
+                verifies_clients: true,
+                ..
+            } => None,
+        }
+    }
+}

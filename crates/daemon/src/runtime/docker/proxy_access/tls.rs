@@ -1,0 +1,72 @@
+//! TLS towards clients that come by TCP, with the files of Docker's own flags (docs/protocol/docker.md A2).
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+
+use crate::base::config::TlsOptions;
+
+/// Size limit of a key or a file of certificates. A bundle of all public authorities has about 220 KiB.
+const FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The cryptography we have already.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange, which would take a second library, in C"
+)]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+/// Reads the files once: a client of a daemon that runs already sees no change of them.
+pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
+    let provider = Arc::new(provider());
+    let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .context("TLS")?;
+    let config = match &options.authority {
+        None => config.with_no_client_auth(),
+        Some(path) => {
+            let unread = "Couldn't read CA certificate";
+            let mut roots = RootCertStore::empty();
+            for certificate in certificates(path).context(unread)? {
+                roots.add(certificate).context(unread)?;
+            }
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+            config.with_client_cert_verifier(verifier.build().context(unread)?)
+        }
+    };
+    let pair = || -> anyhow::Result<ServerConfig> {
+        let chain = certificates(&options.certificate)?;
+        let key = PrivateKeyDer::from_pem_slice(&read(&options.key)?);
+        let key = key.map_err(|error| anyhow!("{}: {error}", options.key.display()))?;
+        Ok(config.with_single_cert(chain, key)?)
+    };
+    let mut config = pair().context("Couldn't load X509 key pair")?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let failed = |error| anyhow!("{}: {error}", path.display());
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let found = found.map_err(failed)?;
+    if found.is_empty() {
+        return Err(anyhow!(
+            "{}: the file contains no certificate",
+            path.display()
+        ));
+    }
+    Ok(found)
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    linux::file::read(path, FILE_BYTES_MAX).with_context(|| path.display().to_string())
+}

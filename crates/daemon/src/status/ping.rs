@@ -1,0 +1,219 @@
+//! `POST /v1/ping` (types: `api::ping`): has a tunnel tested, asks the kernel about its link, and asks on the bridge who
+//! has an address. Nothing is kept.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::ping::{Container, Link, Ping, Test, Tunnel};
+use linux::netlink::Netlink;
+use linux::path::Frames;
+use mesh::status::{ConnectionStatus, MeshStatus};
+use node::TestTunnel;
+use overlay::TunnelStatus;
+use overlay::pulse::GIVEN_UP_AFTER;
+use overlay::survey::{self, Found, Survey};
+use plane::Plane;
+use wire::quote::printable;
+use wire::{LinkId, PeerName};
+
+use crate::base::clock;
+use crate::base::task;
+use crate::cluster::driver::{Handle, Stopped};
+use crate::status::report::micros;
+use crate::status::ways::Ways;
+
+/// After so long nothing is waited for any more: clients give up after five seconds.
+const TIME_MAX: Duration = Duration::from_millis(3500);
+/// Between two looks whether a test was answered; it is timed by the node, not by these.
+const LOOK_PAUSE: Duration = Duration::from_millis(20);
+
+/// Why nothing was measured.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PingError {
+    /// Neither a peer nor an address.
+    #[error("unknown peer {0}")]
+    Unknown(String),
+    /// The word, and those it may mean.
+    #[error("{0} is ambiguous: it matches {1}")]
+    Ambiguous(String, String),
+    /// Nobody can be asked for it.
+    #[error("no known peer has the address {0}, and containers can be pinged only by IPv4 address")]
+    NotIpv4(IpAddr),
+    /// The kernel refuses.
+    #[error("sending ARP probes on the bridge: {0}")]
+    Bridge(#[from] io::Error),
+    /// The node is gone.
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+}
+
+/// What a ping goes by.
+pub(crate) struct Means<'a> {
+    pub(crate) driver: &'a Handle,
+    pub(crate) plane: &'a Arc<Plane>,
+    pub(crate) bridge: &'a str,
+}
+
+impl Means<'_> {
+    /// Measures the way to whom `word` means.
+    pub(crate) async fn ping(&self, word: &str) -> Result<Ping, PingError> {
+        let end = clock::now() + TIME_MAX;
+        let snapshot = self.driver.snapshot().await?;
+        let mesh = task::aside(move || snapshot.status(clock::now()).mesh).await;
+        let ways = Ways::new(&mesh);
+        let meant = Vec::from_iter(ways.meant_by(word));
+        let (peer, container) = match (&meant[..], word.parse()) {
+            ([peer], _) => (*peer, None),
+            ([], Ok(IpAddr::V4(address))) => match self.find(address, mesh.name).await? {
+                Some((peer, container)) => (peer, container),
+                None => return Ok(silence(address, &mesh)),
+            },
+            ([], Ok(address)) => return Err(PingError::NotIpv4(address)),
+            ([], Err(_)) => return Err(PingError::Unknown(printable(word))),
+            (several, _) => {
+                let labels: Vec<_> = several.iter().take(8).map(|of| ways.label(*of)).collect();
+                return Err(PingError::Ambiguous(printable(word), labels.join(", ")));
+            }
+        };
+        let mut ping = Ping {
+            peer: Some(ways.named(peer)),
+            local: peer == mesh.name,
+            relay: ways.relay(peer).map(|relay| ways.named(relay)),
+            container,
+            ..Ping::default()
+        };
+        let hop = ways.hop(peer).unwrap_or(peer);
+        let mut connections = mesh.connections.iter();
+        let mut reason = None;
+        if let Some(connection) = connections.find(|connection| connection.remote == hop) {
+            (ping.tunnel, reason) = self.test(connection.link, end).await?.unzip();
+            ping.link = self.link(connection).await;
+        }
+        let is_tested = ping.tunnel.as_ref().is_some_and(|tunnel| tunnel.answered);
+        let has_route = ways.hop(peer).is_some();
+        ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
+        ping.error = (!ping.answered).then(|| match (reason, ways.label(hop)) {
+            (Some(reason), hop) if !is_tested => format!(
+                "no response from {hop} over UDP ({reason}): check that it is running and that its UDP ports (6783-6785 by default) are open"
+            ),
+            (Some(reason), hop) => format!("the tunnel to {hop} does not work in both directions ({reason})"),
+            (None, hop) => format!("no route to {hop}: no working connection leads to it"),
+        });
+        Ok(ping)
+    }
+
+    /// Behind which peer an address is, and who has it there unless that is this host itself.
+    async fn find(
+        &self,
+        address: Ipv4Addr,
+        us: PeerName,
+    ) -> io::Result<Option<(PeerName, Option<Container>)>> {
+        let (bridge, plane) = (self.bridge.to_owned(), Arc::clone(self.plane));
+        let find = move || {
+            let mut netlink = Netlink::open().map_err(io::Error::other)?;
+            let own = netlink.all_addresses().map_err(io::Error::other)?;
+            if own.iter().any(|(_, own)| own.address() == address) {
+                return Ok(Some((us, None)));
+            }
+            let bridge = netlink.need_link(&bridge).map_err(io::Error::other)?;
+            let Some(found) = ask(&bridge, address)? else {
+                return Ok(None);
+            };
+            // An answer from elsewhere has passed the data plane, which has learned from it.
+            let mut macs = plane.macs(clock::now()).into_iter();
+            let place = macs.find(|(mac, ..)| *mac == found.mac);
+            let container = Container {
+                address: address.to_string(),
+                mac: found.mac.to_string(),
+                rtt_us: micros(found.round_trip),
+                mtu_bytes: found.mtu_bytes,
+                mtu_confirmed: found.is_confirmed,
+            };
+            Ok(Some((place.map_or(us, |place| place.1), Some(container))))
+        };
+        task::aside(find).await
+    }
+
+    /// Has a tunnel tested until that is timed or it is too late; with why it is the one in use. `None` if it is gone.
+    async fn test(&self, link: LinkId, end: Instant) -> Result<Option<(Tunnel, String)>, Stopped> {
+        let start = clock::now();
+        let mut due = start;
+        loop {
+            if due <= clock::now() {
+                self.driver.ask(TestTunnel(link)).await?;
+                due = clock::now() + GIVEN_UP_AFTER;
+            }
+            tokio::time::sleep(LOOK_PAUSE).await;
+            let counts = self.driver.counts().await?;
+            let Some(status) = counts.tunnels.iter().find(|tunnel| tunnel.link == link) else {
+                return Ok(None);
+            };
+            let tunnel = tested_since(status, start);
+            if tunnel.test.is_some() || clock::now() >= end {
+                return Ok(Some((tunnel, status.reason.to_string())));
+            }
+        }
+    }
+
+    async fn link(&self, connection: &ConnectionStatus) -> Option<Link> {
+        let path = self.driver.path(connection.link).await?;
+        Some(Link {
+            address: connection.remote_address.to_string(),
+            rtt_min_us: micros(path.least),
+            rtt_smoothed_us: micros(path.smoothed),
+            mtu_bytes: path.mtu_bytes,
+        })
+    }
+}
+
+/// Carries out a survey. Blocks until it is over.
+fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Found>> {
+    let mac = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let frames = Frames::open(bridge.index, survey::NOBODY)?;
+    let mut survey = Survey::new(address, mac, bridge.mtu_bytes as usize, clock::now());
+    while let Some(due) = survey.poll_timeout() {
+        while let Some(frame) = survey.poll_frame() {
+            frames.send(&frame)?;
+        }
+        if let Some(frame) = frames.receive(due.saturating_duration_since(clock::now()))? {
+            survey.handle_frame(&frame, clock::now());
+        }
+        survey.handle_timeout(clock::now());
+    }
+    Ok(survey.found())
+}
+
+/// A tunnel, with nothing that was measured before `start`.
+fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
+    let answered = status.pulse.answered_at >= Some(start);
+    let trip = status.pulse.round_trip.filter(|_| answered);
+    let test = trip.filter(|trip| trip.asked_at >= start).map(|trip| Test {
+        rtt_us: micros(trip.took),
+        packet_bytes: trip.packet_bytes,
+        tested_by: status.tested.to_owned(),
+    });
+    Tunnel {
+        kind: status.name.to_owned(),
+        encrypted: status.cipher.is_some(),
+        mtu_bytes: status.mtu_bytes,
+        answered,
+        test,
+    }
+}
+
+/// Of an address that nobody has.
+fn silence(address: Ipv4Addr, mesh: &MeshStatus) -> Ping {
+    let mut targets = mesh.targets.iter();
+    let why = if targets.any(|target| target.address.ip() == address) {
+        "the peer at that address is not connected; 'status connections' shows why"
+    } else {
+        "no known peer or reachable container has that address"
+    };
+    let seconds = survey::TIME_MAX.as_secs();
+    Ping {
+        error: Some(format!("no answer from {address} in {seconds} s: {why}")),
+        ..Ping::default()
+    }
+}

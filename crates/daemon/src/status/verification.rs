@@ -1,0 +1,157 @@
+//! `POST /v1/verify-encryption` (types: `api::verification`): sends the frames of a `Tripwire` on the bridge, and shows it
+//! what leaves the host meanwhile. Nothing is kept.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use api::verification::{Connection, Leak, Verification};
+use host::LinkKind;
+use linux::capture::{Capture, Sender};
+use linux::netlink::Netlink;
+use mesh::status::ConnectionStatus;
+use node::NodeStatus;
+use plane::Plane;
+use wire::canonical;
+
+use crate::base::clock;
+use crate::base::random;
+use crate::status::tripwire::{ETHERTYPE, Neighbour, PACKET_MAX_BYTES, PACKET_MIN_BYTES, Tripwire};
+use crate::status::ways::Ways;
+
+/// After so long nothing is sent any more: clients give up after five seconds.
+const TIME_MAX: Duration = Duration::from_secs(3);
+/// The first frames get so long to leave, and each next ones a millisecond more, for hosts on which they queue.
+const FIRST_PAUSE: Duration = Duration::from_millis(4);
+/// For a copy that is still in a queue after the last.
+const LAST_PAUSE: Duration = Duration::from_millis(200);
+
+/// Tries all connections that carry frames. Blocks until that is over.
+pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Result<Verification> {
+    let ways = Ways::new(&node.mesh);
+    let is_used = |of: &&ConnectionStatus| ways.hop(of.remote) == Some(of.remote);
+    let used: Vec<_> = node.mesh.connections.iter().filter(is_used).collect();
+    let neighbours = neighbours(&used, &ways, plane);
+    let mut netlink = Netlink::open().map_err(io::Error::other)?;
+    let bridge = netlink.need_link(bridge).map_err(io::Error::other)?;
+    let us = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let mut watch = Watch {
+        tripwire: Tripwire::new(random::bytes()?, us, &neighbours),
+        capture: Capture::open(ETHERTYPE, PACKET_MIN_BYTES, PACKET_MAX_BYTES)?,
+        ports: BTreeSet::new(),
+        sealing: plane.wireguard_index(),
+    };
+    let missed_count = watch.carry_out(&Sender::open(bridge.index, ETHERTYPE)?)?;
+
+    let judged = used.iter().zip(&neighbours).zip(watch.tripwire.verdicts());
+    let connections = judged.map(|((of, neighbour), verdict)| {
+        let tunnel = node.tunnels.iter().find(|tunnel| tunnel.link == of.link);
+        Connection {
+            peer: ways.named(of.remote),
+            verdict,
+            kind: tunnel.map_or("none", |tunnel| tunnel.name).to_owned(),
+            encrypted: of.data_encrypted,
+            unicast: neighbour.machine.is_some(),
+        }
+    });
+    Ok(Verification {
+        connections: connections.collect(),
+        leaks: watch.leaks(&mut netlink)?,
+        missed_count,
+    })
+}
+
+/// The other ends of these connections, each with the machine behind it that was heard last.
+fn neighbours(used: &[&ConnectionStatus], ways: &Ways<'_>, plane: &Plane) -> Vec<Neighbour> {
+    let mut behind = BTreeMap::new();
+    for (mac, peer, age) in plane.macs(clock::now()) {
+        let last = behind.entry(ways.hop(peer)).or_insert((age, mac));
+        *last = (age, mac).min(*last);
+    }
+    let endpoints = plane.endpoints();
+    let neighbour = |of: &&ConnectionStatus| {
+        let sleeve = endpoints.iter().find(|(link, _)| *link == of.link);
+        Neighbour {
+            address: of.remote_address.ip().to_canonical(),
+            sleeve: sleeve.map(|(_, to)| canonical(*to)),
+            machine: behind.get(&Some(of.remote)).map(|(_, mac)| *mac),
+        }
+    };
+    used.iter().map(neighbour).collect()
+}
+
+struct Watch {
+    tripwire: Tripwire,
+    capture: Capture,
+    /// The interfaces that sent marked frames as they are.
+    ports: BTreeSet<u32>,
+    /// The kernel's WireGuard: what it is given leaves sealed, by another interface.
+    sealing: Option<u32>,
+}
+
+impl Watch {
+    /// Sends until the tripwire has enough. Returns how many packets it was not shown.
+    fn carry_out(&mut self, sender: &Sender) -> io::Result<u32> {
+        let (end, mut pause) = (clock::now() + TIME_MAX, FIRST_PAUSE);
+        while let Some(frames) = self.tripwire.next_frames(random::bytes::<1>()?[0])
+            && clock::now() < end
+        {
+            frames.iter().try_for_each(|frame| sender.send(frame))?;
+            self.look_for(pause)?;
+            pause += Duration::from_millis(1);
+        }
+        self.look_for(LAST_PAUSE)?;
+        let missed_count = self.capture.stop()?;
+        while self.look()? {}
+        Ok(missed_count)
+    }
+
+    fn look_for(&mut self, time: Duration) -> io::Result<()> {
+        let end = clock::now() + time;
+        while let Some(left) = end.checked_duration_since(clock::now()) {
+            if !self.look()? {
+                self.capture.wait(left)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the next that was captured; whether there was anything.
+    fn look(&mut self) -> io::Result<bool> {
+        let Some(seen) = self.capture.receive()? else {
+            return Ok(false);
+        };
+        if Some(seen.interface) == self.sealing {
+            return Ok(true);
+        }
+        if seen.ethertype != ETHERTYPE {
+            self.tripwire.handle_packet(seen.payload, seen.interface);
+        } else if self.tripwire.is_marked(seen.payload) {
+            self.ports.insert(seen.interface);
+        }
+        Ok(true)
+    }
+
+    fn leaks(&self, netlink: &mut Netlink) -> io::Result<Vec<Leak>> {
+        let links = netlink.links().map_err(io::Error::other)?;
+        let in_packets = self.tripwire.leaks().iter().map(|(address, &index)| {
+            let link = links.iter().find(|link| link.index == index);
+            Leak {
+                address: Some(address.to_string()),
+                interface: link.map_or_else(|| format!("#{index}"), |link| link.name.clone()),
+            }
+        });
+        // What these are given stays on this host, or leaves in packets that were looked at.
+        let is_inner = |kind: &LinkKind| {
+            use LinkKind::{Bridge, Tun, Veth, Vxlan};
+            matches!(kind, Bridge | Veth | Tun | Vxlan)
+        };
+        let cards = links.iter().filter(|link| !is_inner(&link.kind));
+        let cards = cards.filter(|link| self.ports.contains(&link.index));
+        let as_frames = cards.map(|link| Leak {
+            address: None,
+            interface: link.name.clone(),
+        });
+        Ok(in_packets.chain(as_frames).collect())
+    }
+}
