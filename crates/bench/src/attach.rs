@@ -12,7 +12,7 @@ use clap::Args;
 use lab::control::ADDRESS;
 use lab::host::Host;
 use lab::namespace::Namespace;
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::program::output;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;

@@ -14,7 +14,7 @@ use clap::Args;
 use lab::Outcome;
 use lab::dockerd::{BUSYBOX_IMAGE as IMAGE, Dockerd};
 use lab::host::Host;
-use lab::patience::{Stopwatch, try_for};
+use lab::polling::{Stopwatch, try_for};
 use lab::program::{finish, output, start};
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;

@@ -22,7 +22,7 @@ use lab::Outcome;
 use lab::chance::Chance;
 use lab::generator::probe::{self, Heard};
 use lab::host::count_established;
-use lab::patience::{Stopwatch, try_for};
+use lab::polling::{Stopwatch, try_for};
 use lab::program::{Reporter, Running};
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;

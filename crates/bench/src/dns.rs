@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use clap::Args;
 use lab::host::Host;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::{finish, in_front_of, output, start};
 use lab::setup::{self, Program};
 use lab::testbed::{Testbed, cable};

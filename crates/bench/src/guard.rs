@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use lab::Outcome;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::{Running, own_program};
 use lab::testbed::{self, sweep};
 

@@ -9,7 +9,7 @@ use clap::Args;
 use lab::Outcome;
 use lab::host::Host;
 use lab::namespace::Namespace;
-use lab::patience::{Stopwatch, try_for};
+use lab::polling::{Stopwatch, try_for};
 use lab::program::output;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use lab::control::ADDRESS;
 use lab::host::Host;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::output;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;

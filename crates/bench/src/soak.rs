@@ -23,7 +23,7 @@ use clap::Args;
 use lab::Outcome;
 use lab::chance::Chance;
 use lab::generator::agent::{self, Counts, PEERS};
-use lab::patience::{Stopwatch, try_for};
+use lab::polling::{Stopwatch, try_for};
 use lab::program::Reporter;
 use lab::setup::{self, Program};
 use lab::testbed::{Cable, Testbed};

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::Args;
 use lab::host::Host;
-use lab::patience::{Stopwatch, try_for};
+use lab::polling::{Stopwatch, try_for};
 use lab::program::{finish, output, start};
 use lab::setup::{self, Program};
 use lab::testbed::{Testbed, cable};

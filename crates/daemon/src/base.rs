@@ -1,8 +1,8 @@
 //! Base services that every other part of the daemon uses: settings, clock, tasks, log and store.
 
+pub(crate) mod admin_group;
 pub mod clock;
 pub mod config;
-pub(crate) mod control_group;
 pub mod log;
 pub(crate) mod notify;
 pub mod passphrase;

@@ -11,7 +11,7 @@
 //! control plane.
 
 mod feed;
-mod place;
+mod listen_address;
 mod server;
 mod streams;
 
@@ -181,7 +181,7 @@ impl Dns {
             _streams: Arc::new(streams),
         };
         server::start(server, &dns, exchanges, tasks)?;
-        place::Lookout::new(&dns, bridges, places).start(sockets, tasks)?;
+        listen_address::AddressWatcher::new(&dns, bridges, places).start(sockets, tasks)?;
         Ok(dns)
     }
 

@@ -10,19 +10,19 @@
 //! by one trip to the driver, which writes it to disk once; whose an interface is, the kernel remembers.
 
 mod addresses;
-mod claims;
-mod lanes;
-mod life;
-mod plug;
-mod resolve;
+mod gc;
+mod restore;
+mod sandbox;
+mod veth;
+mod worker;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use api::v1::Target;
-use host::{DEFAULT_INTERFACE, Ident, Job, Label};
-use ipam::{Ask, Patience, Refusal};
+use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag, Job};
+use ipam::{Ask, Refusal, WaitPolicy};
 use linux::netns::Identity;
 use wire::Cidr;
 
@@ -31,17 +31,17 @@ use crate::base::task::{self, Task, Tasks};
 use crate::cluster::driver::Handle;
 use crate::host::{HostError, HostHandle};
 use crate::runtime::docker::client::{Docker, DockerError};
-use addresses::{Allocator, Holder};
-use claims::Present;
-use lanes::{Lanes, Place, Shell, Work};
-use life::{Follow, LifeHandle, LifeNews};
-use plug::Ports;
-use resolve::Occupant;
+use addresses::{Allocator, Owner};
+use gc::{Follow, LifeHandle, LifeNews};
+use restore::Present;
+use sandbox::OpenSandbox;
+use veth::Ports;
+use worker::{Place, Shell, Spec, Workers};
 
 pub use addresses::{AddressError, Wanted};
-pub use lanes::Done;
-pub use plug::Found;
-pub use resolve::ResolveError;
+pub use sandbox::ResolveError;
+pub use veth::Found;
+pub use worker::Done;
 
 /// How often a namespace is entered anew that became another holder's.
 const TRIES_MAX: usize = 3;
@@ -50,7 +50,7 @@ const TRIES_MAX: usize = 3;
 #[derive(Clone)]
 pub struct Attachments {
     allocator: Allocator,
-    lanes: Lanes,
+    workers: Workers,
     ports: Ports,
     host: HostHandle,
     docker: Option<Docker>,
@@ -78,25 +78,25 @@ impl Attachments {
             bridge: host.bridge().to_owned(),
             containers: host.containers().clone(),
         };
-        let (handle, news) = life::news();
+        let (handle, news) = gc::news();
         let shell = Shell::new(
             allocator.clone(),
             host.clone(),
             ports.clone(),
             handle.clone(),
         );
-        let lanes = Lanes::new(shell, tasks.clone());
+        let workers = Workers::new(shell, tasks.clone());
         let follow = Follow {
             driver,
             allocator: allocator.clone(),
-            lanes: lanes.clone(),
+            workers: workers.clone(),
             looks: host.plugged(),
             docker: docker.clone(),
             tasks,
         };
         let attachments = Self {
             allocator,
-            lanes,
+            workers,
             ports,
             host,
             docker,
@@ -162,21 +162,28 @@ impl Attachments {
     /// Names who is in the way as the user does.
     async fn in_words<T>(&self, answer: Result<T, AddressError>) -> Result<T, AddressError> {
         match answer {
-            Err(AddressError::Refused(Refusal::OwnedHere { cidr, holder })) => {
-                let labels = task::aside(plug::labels).await.unwrap_or_default();
-                let label = labels.iter().find(|label| label.ident() == holder);
-                let holder = label.map_or_else(|| holder.clone(), called);
-                Err(Refusal::OwnedHere { cidr, holder }.into())
+            Err(AddressError::Refused(Refusal::OwnedHere {
+                cidr,
+                holder: owner,
+            })) => {
+                let labels = task::aside(veth::labels).await.unwrap_or_default();
+                let label = labels.iter().find(|label| label.ident() == owner);
+                let owner = label.map_or_else(|| owner.clone(), called);
+                Err(Refusal::OwnedHere {
+                    cidr,
+                    holder: owner,
+                }
+                .into())
             }
             other => other,
         }
     }
 
-    async fn enter(&self, target: &Target) -> Result<Arc<Occupant>, ResolveError> {
-        let place = resolve::place(self.docker.as_ref(), target).await?;
+    async fn enter(&self, target: &Target) -> Result<Arc<OpenSandbox>, ResolveError> {
+        let place = sandbox::place(self.docker.as_ref(), target).await?;
         let (ports, interface) = (self.ports.clone(), Arc::clone(&self.interface));
-        let occupant = task::aside(move || place.enter(&ports, &interface)).await?;
-        Ok(Arc::new(occupant))
+        let sandbox = task::aside(move || place.enter(&ports, &interface)).await?;
+        Ok(Arc::new(sandbox))
     }
 
     /// Obtains addresses for a namespace, whose interface is there, and down, until [`attach`](Self::attach)
@@ -186,13 +193,13 @@ impl Attachments {
         &self,
         target: &Target,
         wanted: Vec<Wanted>,
-        patience: Patience,
+        wait: WaitPolicy,
     ) -> Result<Done, AttachError> {
-        let occupant = self.enter(target).await?;
-        let work = Work {
-            holder: holder_of(&occupant.label, true, patience),
+        let sandbox = self.enter(target).await?;
+        let work = Spec {
+            owner: holder_of(&sandbox.label, true, wait),
             wanted,
-            place: Place::Reserved(occupant),
+            place: Place::Reserved(sandbox),
         };
         self.join(work).await
     }
@@ -204,16 +211,16 @@ impl Attachments {
         target: &Target,
         wanted: Vec<Wanted>,
         multicast_route: bool,
-        patience: Patience,
+        wait: WaitPolicy,
     ) -> Result<Done, AttachError> {
         let mut tries = 0..TRIES_MAX;
         loop {
-            let occupant = self.enter(target).await?;
-            let work = Work {
-                holder: holder_of(&occupant.label, true, patience),
+            let sandbox = self.enter(target).await?;
+            let work = Spec {
+                owner: holder_of(&sandbox.label, true, wait),
                 wanted: wanted.clone(),
                 place: Place::Sandbox {
-                    occupant,
+                    sandbox,
                     multicast_route,
                 },
             };
@@ -228,12 +235,12 @@ impl Attachments {
 
     /// Takes addresses away from a namespace and gives them back. Never waits for other peers.
     pub async fn detach(&self, target: &Target, wanted: Vec<Wanted>) -> Result<Done, AttachError> {
-        let occupant = self.enter(target).await?;
-        let work = Work {
-            holder: holder_of(&occupant.label, true, Patience::Short),
+        let sandbox = self.enter(target).await?;
+        let work = Spec {
+            owner: holder_of(&sandbox.label, true, WaitPolicy::Short),
             wanted,
             place: Place::Sandbox {
-                occupant,
+                sandbox,
                 multicast_route: false,
             },
         };
@@ -245,13 +252,13 @@ impl Attachments {
         &self,
         target: &Target,
         wanted: Vec<Wanted>,
-        patience: Patience,
+        wait: WaitPolicy,
     ) -> Result<Done, AttachError> {
-        let occupant = self.enter(target).await?;
+        let sandbox = self.enter(target).await?;
         // Of a namespace without an interface of ours nobody would notice the end.
-        let is_seen = occupant.is_attached || occupant.label.is_container();
-        let work = Work {
-            holder: holder_of(&occupant.label, is_seen, patience),
+        let is_seen = sandbox.is_attached || sandbox.label.is_container();
+        let work = Spec {
+            owner: holder_of(&sandbox.label, is_seen, wait),
             wanted,
             place: Place::Nowhere,
         };
@@ -263,10 +270,10 @@ impl Attachments {
         &self,
         wanted: Vec<Wanted>,
         masquerade: bool,
-        patience: Patience,
+        wait: WaitPolicy,
     ) -> Result<Done, AttachError> {
-        let work = Work {
-            holder: holder(Ident::Bridge.to_string(), false, patience),
+        let work = Spec {
+            owner: owner(EndpointId::Bridge.to_string(), false, wait),
             wanted,
             place: Place::Bridge { masquerade },
         };
@@ -275,8 +282,8 @@ impl Attachments {
 
     /// Takes addresses away from the bridge and gives them back. Never waits for other peers.
     pub async fn hide(&self, wanted: Vec<Wanted>) -> Result<Done, AttachError> {
-        let work = Work {
-            holder: holder(Ident::Bridge.to_string(), false, Patience::Short),
+        let work = Spec {
+            owner: owner(EndpointId::Bridge.to_string(), false, WaitPolicy::Short),
             wanted,
             place: Place::Bridge { masquerade: false },
         };
@@ -289,35 +296,35 @@ impl Attachments {
         ident: String,
         address: Option<Ipv4Addr>,
     ) -> Result<(), AddressError> {
-        let work = Work {
-            holder: holder(ident, false, Patience::Short),
+        let work = Spec {
+            owner: owner(ident, false, WaitPolicy::Short),
             wanted: Vec::new(),
             place: Place::List(address),
         };
-        let done = self.lanes.run(Job::Leave, work).await;
+        let done = self.workers.run(Job::Leave, work).await;
         self.in_words(done).await.map(drop)
     }
 
-    async fn join(&self, work: Work) -> Result<Done, AttachError> {
+    async fn join(&self, work: Spec) -> Result<Done, AttachError> {
         let job = Job::Join {
             count: work.wanted.len(),
         };
-        let done = self.lanes.run(job, work).await;
+        let done = self.workers.run(job, work).await;
         Ok(self.in_words(done).await?)
     }
 
-    async fn leave(&self, work: Work) -> Result<Done, AttachError> {
-        Ok(self.lanes.run(Job::Leave, work).await?)
+    async fn leave(&self, work: Spec) -> Result<Done, AttachError> {
+        Ok(self.workers.run(Job::Leave, work).await?)
     }
 
     /// Who is at a place, and what it has in the network.
     pub async fn resident(&self, target: &Target) -> Result<Resident, ResolveError> {
-        let occupant = self.enter(target).await?;
+        let sandbox = self.enter(target).await?;
         let ports = self.ports.clone();
         let look = move || Resident {
-            ident: occupant.label.ident().to_owned(),
-            pid: occupant.pid,
-            addresses: ports.addresses(&occupant),
+            ident: sandbox.label.ident().to_owned(),
+            pid: sandbox.pid,
+            addresses: ports.addresses(&sandbox),
         };
         Ok(task::aside(look).await)
     }
@@ -330,13 +337,13 @@ impl Attachments {
 
     /// Which namespace a target is, if it still is one.
     pub async fn identity(&self, target: &Target) -> Option<Identity> {
-        let place = resolve::place(self.docker.as_ref(), target).await.ok()?;
+        let place = sandbox::place(self.docker.as_ref(), target).await.ok()?;
         task::aside(move || place.identity().ok()).await
     }
 
     /// Which namespace a target is; `None` for a container that does not run, an error for what nobody knows.
     pub async fn known(&self, target: &Target) -> Result<Option<Identity>, ResolveError> {
-        match resolve::place(self.docker.as_ref(), target).await {
+        match sandbox::place(self.docker.as_ref(), target).await {
             Ok(place) => Ok(Some(task::aside(move || place.identity()).await?)),
             Err(ResolveError::NotRunning(_)) => Ok(None),
             Err(error) => Err(error),
@@ -387,20 +394,20 @@ pub enum AttachError {
     Address(#[from] AddressError),
 }
 
-fn holder_of(label: &Label, is_container: bool, patience: Patience) -> Holder {
-    holder(label.ident().to_owned(), is_container, patience)
+fn holder_of(label: &IfaliasTag, is_container: bool, wait: WaitPolicy) -> Owner {
+    owner(label.ident().to_owned(), is_container, wait)
 }
 
-const fn holder(ident: String, is_container: bool, patience: Patience) -> Holder {
-    Holder {
+const fn owner(ident: String, is_container: bool, wait: WaitPolicy) -> Owner {
+    Owner {
         ident,
         is_container,
-        patience,
+        wait,
     }
 }
 
 /// A holder in the words of messages: a container by its id, a namespace as it was given.
-fn called(label: &Label) -> String {
+fn called(label: &IfaliasTag) -> String {
     if label.is_container() {
         return label.ident().to_owned();
     }

@@ -13,11 +13,11 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use host::{Change, Facts, Keeper, Label, Notice, Thing, Wanted, differences};
+use host::{Change, Desired, IfaliasTag, Notice, Observed, Reconciler, Resource, differences};
 use linux::bridge::BridgeError;
-use linux::inside::Containers;
 use linux::kernel::{ChangeError, Kernel, Ports, Surroundings};
 use linux::netlink::LinkError;
+use linux::sandbox_reconcile::Containers;
 use report::troubles::Kind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
@@ -82,10 +82,10 @@ pub enum HostError {
     #[error(transparent)]
     Bridge(#[from] BridgeError),
     /// Something without which no container reaches another host.
-    #[error("setting up {thing}: {cause}")]
+    #[error("setting up {resource}: {cause}")]
     SetUp {
         /// What.
-        thing: Thing,
+        resource: Resource,
         /// Why not.
         cause: ChangeError,
     },
@@ -144,7 +144,7 @@ impl HostError {
 }
 
 /// A thing that was to be put right, and how that went.
-type Mended = (Thing, Result<(), ChangeError>);
+type Mended = (Resource, Result<(), ChangeError>);
 
 /// What is wrong at the moment, for those who read the status.
 #[derive(Debug, Clone, Default)]
@@ -165,9 +165,9 @@ impl Troubles {
 #[derive(Debug)]
 pub struct Host {
     store: Arc<Store>,
-    wanted: Wanted,
+    desired: Desired,
     kernel: Kernel,
-    keeper: Keeper,
+    reconciler: Reconciler,
     /// When the firewall was last looked at, and whether it changed since.
     firewall: (Option<Instant>, bool),
     /// Whether the kernel tells of changes of the firewall.
@@ -205,14 +205,14 @@ impl Host {
         }
         let mut host = Self {
             store,
-            wanted: Wanted {
+            desired: Desired {
                 bridge,
                 ports: Vec::new(),
                 exposed,
                 containers: BTreeMap::new(),
             },
             kernel: Kernel::new(ports, containers.clone()),
-            keeper: Keeper::new(clock::now()),
+            reconciler: Reconciler::new(clock::now()),
             firewall: (None, true),
             is_told: false,
             is_blind: false,
@@ -229,7 +229,7 @@ impl Host {
 
     /// The addresses that containers were given, as of the last look.
     pub fn attached(&self) -> impl Iterator<Item = IpAddr> {
-        let containers = self.wanted.containers.values();
+        let containers = self.desired.containers.values();
         containers
             .flat_map(|kept| &kept.addresses)
             .map(|cidr| cidr.address())
@@ -237,8 +237,8 @@ impl Host {
 
     /// Plugs these ports into the bridge, and keeps them there.
     pub fn keep_ports(&mut self, ports: Vec<String>) -> Result<(), HostError> {
-        self.wanted.ports = ports;
-        self.keeper = Keeper::new(clock::now());
+        self.desired.ports = ports;
+        self.reconciler = Reconciler::new(clock::now());
         self.set_up()
     }
 
@@ -248,10 +248,10 @@ impl Host {
         for _ in 0..SETUP_LOOKS_MAX {
             let done = self.mend(true)?;
             let is_done = done.is_empty();
-            for (thing, result) in done {
-                let is_needed = matches!(thing, Thing::Bridge(_) | Thing::Port(_));
+            for (resource, result) in done {
+                let is_needed = matches!(resource, Resource::Bridge(_) | Resource::Port(_));
                 if let (true, Err(cause)) = (is_needed, result) {
-                    return Err(HostError::SetUp { thing, cause });
+                    return Err(HostError::SetUp { resource, cause });
                 }
             }
             if is_done {
@@ -264,30 +264,31 @@ impl Host {
 
     /// Looks once, and does what can be done now. Returns what was done, and how it went.
     fn mend(&mut self, firewall: bool) -> Result<Vec<Mended>, LinkError> {
-        self.wanted.containers = self.containers.given();
-        let facts = self.kernel.look(&self.wanted, firewall)?;
-        self.tell_plugged(&facts);
-        self.kernel.pin_docker_mac(&facts);
-        let found = differences(&self.wanted, &facts);
+        self.desired.containers = self.containers.given();
+        let observed = self.kernel.look(&self.desired, firewall)?;
+        self.tell_plugged(&observed);
+        self.kernel.pin_docker_mac(&observed);
+        let found = differences(&self.desired, &observed);
         let mut done = Vec::new();
-        for repair in self.keeper.handle_look(found, clock::now()) {
-            let result = self.kernel.apply(&self.wanted, &repair.change);
-            if result.is_err() && !self.kernel.is_bridge_of(&self.wanted, &facts) {
+        for repair in self.reconciler.handle_look(found, clock::now()) {
+            let result = self.kernel.apply(&self.desired, &repair.change);
+            if result.is_err() && !self.kernel.is_bridge_of(&self.desired, &observed) {
                 // What is left was found for a bridge that is gone again.
-                self.keeper.handle_event(clock::now());
+                self.reconciler.handle_event(clock::now());
                 break;
             }
             let told = result.as_ref().map(|&()| ());
             let told = told.map_err(ToString::to_string);
-            self.keeper.handle_result(&repair, told, clock::now());
-            done.push((repair.thing, result));
+            self.reconciler.handle_result(&repair, told, clock::now());
+            done.push((repair.resource, result));
         }
         Ok(done)
     }
 
-    fn tell_plugged(&self, facts: &Facts) {
-        let labels = facts.links.iter().filter_map(|link| link.label.as_ref());
-        let mut plugged: BTreeSet<String> = labels.map(Label::ident).map(str::to_owned).collect();
+    fn tell_plugged(&self, observed: &Observed) {
+        let labels = observed.links.iter().filter_map(|link| link.label.as_ref());
+        let mut plugged: BTreeSet<String> =
+            labels.map(IfaliasTag::ident).map(str::to_owned).collect();
         // Also those whose interface or label somebody took away.
         plugged.extend(self.containers.holders());
         // Also when it is as before: who came and went since is known to those who attached it.
@@ -303,8 +304,8 @@ impl Host {
     fn hear(&mut self, heard: Heard) -> Instant {
         self.firewall.1 |= heard.rules;
         self.inside.1 |= heard.is_incomplete;
-        self.keeper.handle_event(clock::now());
-        self.keeper.poll_timeout().0
+        self.reconciler.handle_event(clock::now());
+        self.reconciler.poll_timeout().0
     }
 
     /// Looks at the host, and puts right what others changed. Returns when to look again.
@@ -338,29 +339,37 @@ impl Host {
                     tracing::error!(%error, "cannot read the host's network configuration");
                 }
                 self.firewall = (seen_at, is_changed);
-                self.keeper.handle_blindness(now);
+                self.reconciler.handle_blindness(now);
             }
         }
         if self.firewall.1 && !self.is_blind {
             // Too soon after the last time.
-            self.keeper.handle_event(clock::now());
+            self.reconciler.handle_event(clock::now());
         }
         self.tell();
-        self.keeper.poll_timeout().0
+        self.reconciler.poll_timeout().0
     }
 
     /// Logs what happened, and publishes what is wrong.
     fn tell(&mut self) {
-        while let Some(notice) = self.keeper.poll_notice() {
+        while let Some(notice) = self.reconciler.poll_notice() {
             match notice {
-                Notice::SetUp { thing } => tracing::debug!(%thing, "set up"),
-                Notice::Repaired { thing, why, times } => {
-                    tracing::warn!(times, "{thing} {why}; repaired");
+                Notice::SetUp { resource } => tracing::debug!(thing = %resource, "set up"),
+                Notice::Repaired {
+                    resource,
+                    why,
+                    times,
+                } => {
+                    tracing::warn!(times, "{resource} {why}; repaired");
                 }
-                Notice::Failing { thing, why, error } => {
-                    tracing::error!(error, "{thing} {why}, and cannot be repaired");
+                Notice::Failing {
+                    resource,
+                    why,
+                    error,
+                } => {
+                    tracing::error!(error, "{resource} {why}, and cannot be repaired");
                 }
-                Notice::Recovered { thing } => tracing::info!("{thing} has recovered"),
+                Notice::Recovered { resource } => tracing::info!("{resource} has recovered"),
             }
         }
         let blind = || {
@@ -370,7 +379,7 @@ impl Host {
             )
         };
         let blind = self.is_blind.then(blind).into_iter();
-        let wrong = self.keeper.troubles().map(troubles::of_host);
+        let wrong = self.reconciler.troubles().map(troubles::of_host);
         self.troubles.set(blind.chain(wrong).collect());
     }
 
@@ -382,29 +391,29 @@ impl Host {
     /// Gives the host an address in a subnet of the network.
     pub fn expose(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
         // The address may be there already, with another prefix length.
-        let mut known = self.wanted.exposed.keys();
+        let mut known = self.desired.exposed.keys();
         let known = known.find(|known| known.address() == cidr.address());
         let key = *known.unwrap_or(&cidr);
-        let mut exposed = self.wanted.exposed.clone();
+        let mut exposed = self.desired.exposed.clone();
         exposed.insert(key, masquerade);
         self.store.put(EXPOSED, &exposed_records(&exposed))?;
-        if let Err(error) = linux::expose::expose(&self.wanted.bridge.name, cidr) {
+        if let Err(error) = linux::expose::expose(&self.desired.bridge.name, cidr) {
             self.save_exposed();
             return Err(error.into());
         }
-        self.wanted.exposed = exposed;
+        self.desired.exposed = exposed;
         self.update_firewall();
         Ok(())
     }
 
     /// Takes an address of the host away.
     pub fn hide(&mut self, cidr: Cidr) -> Result<(), HostError> {
-        match linux::expose::hide(&self.wanted.bridge.name, cidr) {
+        match linux::expose::hide(&self.desired.bridge.name, cidr) {
             // Without a bridge it is hidden.
             Ok(_) | Err(BridgeError::NoBridge(_)) => {}
             Err(error) => return Err(error.into()),
         }
-        let exposed = &mut self.wanted.exposed;
+        let exposed = &mut self.desired.exposed;
         exposed.retain(|known, _| known.address() != cidr.address());
         self.save_exposed();
         self.update_firewall();
@@ -414,12 +423,12 @@ impl Host {
     /// The firewall follows what is known. What fails is tried again, and told, by the
     /// next look.
     fn update_firewall(&mut self) {
-        let Ok(facts) = self.kernel.look(&self.wanted, true) else {
+        let Ok(observed) = self.kernel.look(&self.desired, true) else {
             return;
         };
-        for repair in differences(&self.wanted, &facts) {
+        for repair in differences(&self.desired, &observed) {
             if matches!(repair.change, Change::LoadTable | Change::OpenForwarding)
-                && let Err(error) = self.kernel.apply(&self.wanted, &repair.change)
+                && let Err(error) = self.kernel.apply(&self.desired, &repair.change)
             {
                 tracing::debug!(%error, "firewall does not follow yet");
             }
@@ -436,17 +445,17 @@ impl Host {
 
     /// The addresses of the host in the network.
     pub fn exposed(&self) -> Vec<Cidr> {
-        self.wanted.exposed.keys().copied().collect()
+        self.desired.exposed.keys().copied().collect()
     }
 
     fn save_exposed(&self) {
         self.store
-            .put_eventually(EXPOSED, &exposed_records(&self.wanted.exposed));
+            .put_eventually(EXPOSED, &exposed_records(&self.desired.exposed));
     }
 
     /// Hardware address of the bridge.
     pub fn bridge_mac(&self) -> Result<Option<String>, HostError> {
-        let state = linux::bridge::bridge_state(&self.wanted.bridge.name)?;
+        let state = linux::bridge::bridge_state(&self.desired.bridge.name)?;
         Ok(state
             .and_then(|state| state.link.mac)
             .map(|mac| mac.to_string()))
@@ -472,7 +481,7 @@ impl HostHandle {
         let handle = Self {
             jobs,
             troubles: host.troubles(),
-            bridge: host.wanted.bridge.name.clone(),
+            bridge: host.desired.bridge.name.clone(),
             containers: host.containers.clone(),
             plugged: host.plugged.subscribe(),
         };

@@ -6,15 +6,15 @@
 
 mod commands;
 mod control;
-mod impatient;
 mod ipam;
 pub mod listen;
 pub(crate) mod names;
 mod origin;
+pub(crate) mod response_budget;
 mod rotation;
 mod saved;
-pub(crate) mod unsent;
 mod v1;
+mod write_timeout;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ use crate::cluster::resolve;
 use crate::dns::Dns;
 use crate::endpoint::Attachments;
 use crate::host::HostHandle;
-use crate::status::reading::{NotRendered, Reading};
-pub use crate::status::reading::{Services, Station};
+use crate::status::collector::{Collector, NotRendered};
+pub use crate::status::collector::{DaemonInfo, Services};
 pub(crate) use commands::Commands;
 pub(crate) use v1::{Answer, Body, Refusal};
 
@@ -68,7 +68,7 @@ pub struct App {
     /// The passphrase of the mesh, to compare others with.
     password: Option<Password>,
     store: Arc<Store>,
-    reading: Arc<Reading>,
+    reading: Arc<Collector>,
 }
 
 pub(crate) type Shared = State<Arc<App>>;
@@ -81,17 +81,17 @@ impl App {
         plane: Arc<Plane>,
         attachments: Attachments,
         services: Services,
-        (station, password): (Station, Option<Password>),
+        (info, password): (DaemonInfo, Option<Password>),
         store: Arc<Store>,
     ) -> Self {
         let dns = services.dns.clone();
         Self {
-            reading: Reading::new(
+            reading: Collector::new(
                 driver.clone(),
                 host.clone(),
                 plane,
                 services,
-                station,
+                info,
                 store.failure(),
             ),
             store,

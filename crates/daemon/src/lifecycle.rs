@@ -2,8 +2,8 @@
 
 pub(crate) mod directories;
 pub mod handover;
-pub mod original;
 pub mod peer_name;
 pub mod reset;
 pub mod start;
 pub mod supervise;
+pub mod weave;

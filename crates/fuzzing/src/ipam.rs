@@ -7,7 +7,7 @@ use arbitrary::{Result, Unstructured};
 use ipam::address::Subnet;
 use ipam::{
     Allocate, Claim, ContainerEvent, Delete, Free, Init, Ipam, IpamConfig, IpamOutput, Keep,
-    Lookup, Patience, Request, TakeOver, Ticket,
+    Lookup, Request, TakeOver, Ticket, WaitPolicy,
 };
 use wire::ipam::{
     AcceptedValue, Entry, GossipState, NodeClaims, NodeId, ProposalId, Ring, Unicast, decode_state,
@@ -256,10 +256,10 @@ impl Scene {
 }
 
 fn any_request(input: &mut Unstructured<'_>) -> Result<Request> {
-    let patience = if input.arbitrary()? {
-        Patience::Short
+    let wait = if input.arbitrary()? {
+        WaitPolicy::Short
     } else {
-        Patience::Forever
+        WaitPolicy::Forever
     };
     let ident = any_ident(input)?;
     let subnet = input
@@ -270,14 +270,14 @@ fn any_request(input: &mut Unstructured<'_>) -> Result<Request> {
             ident,
             subnet,
             is_container: input.arbitrary()?,
-            patience,
+            wait,
         }),
         4 | 5 => Request::Claim(Claim {
             ident,
             cidr: universe().cidr(any_address(input)?),
             is_container: input.arbitrary()?,
             no_error_on_unknown: input.arbitrary()?,
-            patience,
+            wait,
         }),
         6 if input.arbitrary()? => Request::Keep(Keep {
             ident,
@@ -289,7 +289,7 @@ fn any_request(input: &mut Unstructured<'_>) -> Result<Request> {
             ident,
             address: any_address(input)?.into(),
         }),
-        8 => Request::Prime(patience),
+        8 => Request::Prime(wait),
         _ => match input.int_in_range(0..=7_u8)? {
             0 => Request::Leave,
             1 | 2 => Request::TakeOver(TakeOver {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use api::report::Report;
 use api::v1;
 use daemon::cluster::resolve::split;
-use host::Label;
+use host::IfaliasTag;
 use linux::netlink::check_name;
 use report::template::Template;
 use serde::Serialize;
@@ -67,8 +67,8 @@ fn read_json(bytes: &[u8]) {
 
 /// Whoever may change links may write anything there.
 fn read_alias(text: &str) {
-    if let Some(label) = Label::parse(text) {
-        assert_eq!(Label::parse(&label.to_string()), Some(label));
+    if let Some(label) = IfaliasTag::parse(text) {
+        assert_eq!(IfaliasTag::parse(&label.to_string()), Some(label));
     }
 }
 

@@ -5,11 +5,11 @@ use std::fmt;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
-use crate::{Label, Link};
+use crate::{IfaliasTag, Link};
 
 /// A part of the host that can be not as it should.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Thing {
+pub enum Resource {
     /// The bridge.
     Bridge(String),
     /// A port of the bridge that belongs to the data plane.
@@ -26,7 +26,7 @@ pub enum Thing {
     Forwarding,
 }
 
-impl fmt::Display for Thing {
+impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bridge(name) => write!(f, "bridge {name}"),
@@ -44,7 +44,7 @@ impl fmt::Display for Thing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     /// What.
-    pub thing: Thing,
+    pub resource: Resource,
     /// What is wrong with it, as words after its name: "was down". None if nobody took anything away.
     pub why: String,
     /// What puts it right.
@@ -88,7 +88,7 @@ pub enum Property {
     /// Port of the bridge with this index.
     Master(u32),
     /// Whose interface it leads to.
-    Label(Label),
+    IfaliasTag(IfaliasTag),
     /// Frames may leave by the port they came in by.
     Hairpin,
     /// Hardware address.

@@ -4,47 +4,52 @@ use std::fmt::Write as _;
 
 use wire::Cidr;
 
-use crate::change::{Change, Property, Repair, Thing};
-use crate::facts::{Facts, Link, LinkKind, Rules};
-use crate::wanted::{BRIDGE_PORT_PREFIXES, Wanted};
+use crate::change::{Change, Property, Repair, Resource};
+use crate::desired::{BRIDGE_PORT_PREFIXES, Desired};
+use crate::observed::{Link, LinkKind, Observed, Rules};
 
 /// Everything that has to change, in the order in which it can. What depends on something that is not
 /// there yet comes with the next look.
-pub fn differences(wanted: &Wanted, facts: &Facts) -> Vec<Repair> {
+pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
     let mut repairs = Vec::new();
-    let bridge = facts
+    let bridge = observed
         .links
         .iter()
-        .find(|link| link.name == wanted.bridge.name);
+        .find(|link| link.name == desired.bridge.name);
     match bridge {
         Some(bridge) if bridge.kind == LinkKind::Bridge => {
-            repairs.extend(bridge_repair(wanted, facts, bridge));
-            let ports = facts.links.iter();
-            let ports = ports.filter(|port| !facts.changing.contains(&port.name));
+            repairs.extend(bridge_repair(desired, observed, bridge));
+            let ports = observed.links.iter();
+            let ports = ports.filter(|port| !observed.changing.contains(&port.name));
             repairs.extend(ports.flat_map(|port| {
-                let outside = port_repair(wanted, bridge, port);
+                let outside = port_repair(desired, bridge, port);
                 outside
                     .into_iter()
-                    .chain(inside_repair(wanted, facts, port))
+                    .chain(inside_repair(desired, observed, port))
             }));
-            let lost = facts.lost.iter();
-            let lost = lost.filter(|(_, name)| !facts.changing.contains(*name));
+            let lost = observed.lost.iter();
+            let lost = lost.filter(|(_, name)| !observed.changing.contains(*name));
             repairs.extend(lost.map(|(&index, name)| Repair {
-                thing: Thing::Container(name.clone()),
+                resource: Resource::Container(name.clone()),
                 why: "was missing".to_owned(),
                 change: Change::RestoreLink(index),
             }));
-            let is_there = |address| facts.exposed.iter().any(|there| there.address() == address);
-            let missing = wanted.exposed.keys();
+            let is_there = |address| {
+                observed
+                    .exposed
+                    .iter()
+                    .any(|there| there.address() == address)
+            };
+            let missing = desired.exposed.keys();
             let missing = missing.filter(|cidr| !is_there(cidr.address()));
             repairs.extend(missing.map(|&cidr| Repair {
-                thing: Thing::Exposed(cidr),
+                resource: Resource::Exposed(cidr),
                 why: "was missing".to_owned(),
                 change: Change::AddAddress(cidr),
             }));
         }
         other => repairs.push(Repair {
-            thing: Thing::Bridge(wanted.bridge.name.clone()),
+            resource: Resource::Bridge(desired.bridge.name.clone()),
             why: match other {
                 None => "was missing".to_owned(),
                 Some(link) => format!("is a {}", link.kind.as_str()),
@@ -52,18 +57,23 @@ pub fn differences(wanted: &Wanted, facts: &Facts) -> Vec<Repair> {
             change: Change::MakeBridge,
         }),
     }
-    for (rules, thing, why, change) in [
-        (facts.table, Thing::Table, "was modified", Change::LoadTable),
+    for (rules, resource, why, change) in [
         (
-            facts.forwarding,
-            Thing::Forwarding,
+            observed.table,
+            Resource::Table,
+            "was modified",
+            Change::LoadTable,
+        ),
+        (
+            observed.forwarding,
+            Resource::Forwarding,
             "may drop container traffic",
             Change::OpenForwarding,
         ),
     ] {
         if rules == Rules::Missing {
             repairs.push(Repair {
-                thing,
+                resource,
                 why: why.to_owned(),
                 change,
             });
@@ -97,9 +107,9 @@ impl Lacks {
         write!(self.why, "{why}").expect("writing to a string cannot fail");
     }
 
-    fn repair(self, thing: Thing, link: &Link) -> Option<Repair> {
+    fn repair(self, resource: Resource, link: &Link) -> Option<Repair> {
         (!self.properties.is_empty()).then(|| Repair {
-            thing,
+            resource,
             why: self.why,
             change: Change::SetLink {
                 link: link.clone(),
@@ -109,8 +119,8 @@ impl Lacks {
     }
 }
 
-fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair> {
-    let want = &wanted.bridge;
+fn bridge_repair(desired: &Desired, observed: &Observed, bridge: &Link) -> Option<Repair> {
+    let want = &desired.bridge;
     let mut lacks = Lacks::nothing();
     lacks.add(
         bridge.mac != Some(want.mac),
@@ -140,25 +150,25 @@ fn bridge_repair(wanted: &Wanted, facts: &Facts, bridge: &Link) -> Option<Repair
     );
     // By it containers reach a host that is not exposed.
     lacks.add(
-        facts.is_self_addressed,
+        observed.is_self_addressed,
         Property::NoOwnAddress,
         "had an autoconfigured address",
     );
     lacks.add(!bridge.up, Property::Up, "was down");
-    lacks.repair(Thing::Bridge(want.name.clone()), bridge)
+    lacks.repair(Resource::Bridge(want.name.clone()), bridge)
 }
 
-fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
+fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> {
     let is_plugged = port.master == Some(bridge.index);
     let mut lacks = Lacks::nothing();
     let unplugged = "was not attached to the bridge";
-    if wanted.ports.contains(&port.name) {
+    if desired.ports.contains(&port.name) {
         // What the device cannot take it is not asked to: a TAP has 65521 bytes, less than a bridge.
         let limit = match port.max_mtu_bytes {
             0 => u32::MAX,
             bytes => bytes,
         };
-        let mtu_bytes = wanted.bridge.mtu_bytes.min(limit);
+        let mtu_bytes = desired.bridge.mtu_bytes.min(limit);
         lacks.add(!is_plugged, Property::Master(bridge.index), unplugged);
         lacks.add(
             port.mtu_bytes != mtu_bytes,
@@ -166,14 +176,14 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
             "had the wrong MTU",
         );
         lacks.add(
-            port.gso_max_bytes != Some(wanted.bridge.gso_max_bytes),
-            Property::GsoMax(wanted.bridge.gso_max_bytes),
+            port.gso_max_bytes != Some(desired.bridge.gso_max_bytes),
+            Property::GsoMax(desired.bridge.gso_max_bytes),
             "had the wrong GSO size limit",
         );
         lacks.add(!port.up, Property::Up, "was down");
-        return lacks.repair(Thing::Port(port.name.clone()), port);
+        return lacks.repair(Resource::Port(port.name.clone()), port);
     }
-    let kept = wanted.containers.get(&port.index);
+    let kept = desired.containers.get(&port.index);
     let is_container = port.kind == LinkKind::Veth
         && port.peer_netns_id.is_some()
         && (port.label.is_some()
@@ -190,7 +200,7 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
     if let Some(label) = kept.and_then(|kept| kept.label.clone()) {
         lacks.add(
             port.label.is_none(),
-            Property::Label(label),
+            Property::IfaliasTag(label),
             "had lost its label",
         );
     }
@@ -211,19 +221,19 @@ fn port_repair(wanted: &Wanted, bridge: &Link, port: &Link) -> Option<Repair> {
     );
     lacks.add(
         port.gso_max_bytes
-            .is_some_and(|bytes| bytes != wanted.bridge.gso_max_bytes),
-        Property::GsoMax(wanted.bridge.gso_max_bytes),
+            .is_some_and(|bytes| bytes != desired.bridge.gso_max_bytes),
+        Property::GsoMax(desired.bridge.gso_max_bytes),
         "had the wrong GSO size limit",
     );
     lacks.add(!port.up, Property::Up, "was down");
-    lacks.repair(Thing::Container(port.name.clone()), port)
+    lacks.repair(Resource::Container(port.name.clone()), port)
 }
 
 /// What others took from a container. What it does itself is its right: to set its interface down, or
 /// to call it otherwise.
-fn inside_repair(wanted: &Wanted, facts: &Facts, port: &Link) -> Option<Repair> {
-    let given = &wanted.containers.get(&port.index)?.addresses;
-    let inside = facts.containers.get(&port.index)?;
+fn inside_repair(desired: &Desired, observed: &Observed, port: &Link) -> Option<Repair> {
+    let given = &desired.containers.get(&port.index)?.addresses;
+    let inside = observed.containers.get(&port.index)?;
     let has = |cidr: &Cidr| {
         let mut present = inside.addresses.iter();
         present.any(|present| present.address() == cidr.address())
@@ -241,7 +251,7 @@ fn inside_repair(wanted: &Wanted, facts: &Facts, port: &Link) -> Option<Repair> 
         .then(|| "lost its multicast route".to_owned());
     let why: Vec<String> = lost.into_iter().chain(unguarded).chain(unrouted).collect();
     (guard || !why.is_empty()).then(|| Repair {
-        thing: Thing::Inside(port.name.clone()),
+        resource: Resource::Inside(port.name.clone()),
         why: why.join(", "),
         change: Change::MendInside {
             index: port.index,

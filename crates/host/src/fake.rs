@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use wire::ethernet::MacAddr;
 
 use crate::change::{Change, Property};
+use crate::desired::{Bridge, Desired, Kept};
 use crate::difference::differences;
-use crate::facts::{Facts, Inside, Link, LinkKind, Rules};
-use crate::keeper::{Keeper, Notice};
-use crate::wanted::{Bridge, Kept, Wanted};
-use crate::{Ident, Label};
+use crate::observed::{Inside, Link, LinkKind, Observed, Rules};
+use crate::reconciler::{Notice, Reconciler};
+use crate::{EndpointId, IfaliasTag};
 
 pub(crate) const fn secs(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -23,9 +23,9 @@ pub(crate) fn beginning() -> Instant {
 }
 
 pub(crate) struct Host {
-    pub(crate) facts: Facts,
-    pub(crate) wanted: Wanted,
-    pub(crate) keeper: Keeper,
+    pub(crate) observed: Observed,
+    pub(crate) desired: Desired,
+    pub(crate) reconciler: Reconciler,
     now: Instant,
     /// What every change is answered with.
     pub(crate) refusal: Option<&'static str>,
@@ -45,7 +45,7 @@ impl Host {
         let mut container = link(3, "vethwepl7", LinkKind::Veth);
         container.peer_netns_id = Some(0);
         container.mtu_bytes = 1376;
-        let facts = Facts {
+        let observed = Observed {
             is_self_addressed: false,
             links: vec![link(1, "eth0", LinkKind::Device), port, container],
             exposed: Vec::new(),
@@ -57,7 +57,7 @@ impl Host {
         };
         let exposed = "10.32.1.254/24".parse().expect("an address");
         let given = "10.32.1.7/24".parse().expect("an address");
-        let wanted = Wanted {
+        let desired = Desired {
             bridge: Bridge {
                 name: "weave".to_owned(),
                 mac: MacAddr([2, 0, 0, 0, 0, 1]),
@@ -69,15 +69,18 @@ impl Host {
             containers: BTreeMap::from([(
                 3,
                 Kept {
-                    label: Some(Label::new(&Ident::Container("web".to_owned()), "web")),
+                    label: Some(IfaliasTag::new(
+                        &EndpointId::Container("web".to_owned()),
+                        "web",
+                    )),
                     addresses: vec![given],
                 },
             )]),
         };
         let mut host = Self {
-            facts,
-            wanted,
-            keeper: Keeper::new(now),
+            observed,
+            desired,
+            reconciler: Reconciler::new(now),
             now,
             refusal: None,
             looks: 0,
@@ -86,24 +89,24 @@ impl Host {
             cut_off: BTreeMap::new(),
         };
         host.run(secs(1));
-        let things = std::iter::from_fn(|| host.keeper.poll_notice());
+        let things = std::iter::from_fn(|| host.reconciler.poll_notice());
         assert!(
             things
                 .into_iter()
                 .all(|n| matches!(n, Notice::SetUp { .. }))
         );
-        assert_eq!(differences(&host.wanted, &host.facts), []);
+        assert_eq!(differences(&host.desired, &host.observed), []);
         host
     }
 
     /// Looks and repairs whenever the keeper says, for so long.
     pub(crate) fn run(&mut self, time: Duration) {
         let end = self.now + time;
-        while self.keeper.poll_timeout().0 <= end {
-            self.now = self.now.max(self.keeper.poll_timeout().0);
+        while self.reconciler.poll_timeout().0 <= end {
+            self.now = self.now.max(self.reconciler.poll_timeout().0);
             self.looks += 1;
-            let found = differences(&self.wanted, &self.facts);
-            for repair in self.keeper.handle_look(found, self.now) {
+            let found = differences(&self.desired, &self.observed);
+            for repair in self.reconciler.handle_look(found, self.now) {
                 self.tries += 1;
                 let result = match self.refusal {
                     Some(error) => Err(error.to_owned()),
@@ -112,7 +115,7 @@ impl Host {
                         Ok(())
                     }
                 };
-                self.keeper.handle_result(&repair, result, self.now);
+                self.reconciler.handle_result(&repair, result, self.now);
             }
         }
         self.now = end;
@@ -120,34 +123,42 @@ impl Host {
 
     /// The kernel tells that something changed.
     pub(crate) fn notice(&mut self) {
-        self.keeper.handle_event(self.now);
+        self.reconciler.handle_event(self.now);
     }
 
     /// What the operator heard since the last time.
     pub(crate) fn told(&mut self) -> Vec<String> {
-        let notices = std::iter::from_fn(|| self.keeper.poll_notice());
+        let notices = std::iter::from_fn(|| self.reconciler.poll_notice());
         let words = |notice| match notice {
-            Notice::SetUp { thing } => format!("{thing} set up"),
+            Notice::SetUp { resource } => format!("{resource} set up"),
             Notice::Repaired {
-                thing,
+                resource,
                 why,
                 times: 1,
-            } => format!("{thing} {why}"),
-            Notice::Repaired { thing, why, times } => format!("{thing} {why} {times}"),
-            Notice::Failing { thing, why, error } => format!("{thing} {why}: {error}"),
-            Notice::Recovered { thing } => format!("{thing} is well"),
+            } => format!("{resource} {why}"),
+            Notice::Repaired {
+                resource,
+                why,
+                times,
+            } => format!("{resource} {why} {times}"),
+            Notice::Failing {
+                resource,
+                why,
+                error,
+            } => format!("{resource} {why}: {error}"),
+            Notice::Recovered { resource } => format!("{resource} is well"),
         };
         notices.map(words).collect()
     }
 
     pub(crate) fn link(&mut self, name: &str) -> &mut Link {
-        let mut links = self.facts.links.iter_mut();
+        let mut links = self.observed.links.iter_mut();
         links.find(|link| link.name == name).expect("a link")
     }
 
     pub(crate) fn inside(&mut self, port: &str) -> &mut Inside {
         let index = self.link(port).index;
-        let inside = self.facts.containers.get_mut(&index);
+        let inside = self.observed.containers.get_mut(&index);
         inside.expect("a container")
     }
 
@@ -155,20 +166,27 @@ impl Host {
     pub(crate) fn cut_off(&mut self, port: &str) {
         let link = self.link(port).clone();
         let inside = self.inside(port).clone();
-        self.facts.links.retain(|other| other.index != link.index);
-        self.facts.containers.remove(&link.index);
-        self.facts.lost.insert(link.index, port.to_owned());
+        self.observed
+            .links
+            .retain(|other| other.index != link.index);
+        self.observed.containers.remove(&link.index);
+        self.observed.lost.insert(link.index, port.to_owned());
         self.cut_off.insert(link.index, (link, inside));
     }
 
     /// Deletes a bridge, and with it its addresses and the places of its ports.
     pub(crate) fn delete(&mut self, bridge: &str) {
-        let Some(at) = self.facts.links.iter().position(|link| link.name == bridge) else {
+        let Some(at) = self
+            .observed
+            .links
+            .iter()
+            .position(|link| link.name == bridge)
+        else {
             return;
         };
-        let gone = self.facts.links.remove(at);
-        self.facts.exposed.clear();
-        for link in &mut self.facts.links {
+        let gone = self.observed.links.remove(at);
+        self.observed.exposed.clear();
+        for link in &mut self.observed.links {
             if link.master == Some(gone.index) {
                 (link.master, link.hairpin) = (None, None);
             }
@@ -179,53 +197,57 @@ impl Host {
         match change {
             Change::MakeBridge => {
                 self.next_index += 1;
-                let mut bridge = link(self.next_index, &self.wanted.bridge.name, LinkKind::Bridge);
-                bridge.mac = Some(self.wanted.bridge.mac);
-                bridge.mtu_bytes = self.wanted.bridge.mtu_bytes;
-                bridge.gso_max_bytes = Some(self.wanted.bridge.gso_max_bytes);
+                let mut bridge = link(self.next_index, &self.desired.bridge.name, LinkKind::Bridge);
+                bridge.mac = Some(self.desired.bridge.mac);
+                bridge.mtu_bytes = self.desired.bridge.mtu_bytes;
+                bridge.gso_max_bytes = Some(self.desired.bridge.gso_max_bytes);
                 bridge.multicast_snooping = Some(false);
                 bridge.up = true;
-                self.facts.links.push(bridge);
+                self.observed.links.push(bridge);
             }
             Change::SetLink { link, properties } => {
                 if properties.contains(&Property::NoOwnAddress) {
-                    self.facts.is_self_addressed = false;
+                    self.observed.is_self_addressed = false;
                 }
-                let mut links = self.facts.links.iter_mut();
+                let mut links = self.observed.links.iter_mut();
                 let link = links.find(|known| known.index == link.index);
                 let link = link.expect("a link");
                 properties.iter().for_each(|property| set(link, property));
             }
             Change::RestoreLink(index) => {
-                self.facts.lost.remove(index).expect("it was lost");
+                self.observed.lost.remove(index).expect("it was lost");
                 let (link, inside) = self.cut_off.remove(index).expect("it was lost");
-                self.facts.links.push(link);
-                self.facts.containers.insert(*index, inside);
+                self.observed.links.push(link);
+                self.observed.containers.insert(*index, inside);
             }
             Change::MendInside {
                 index, addresses, ..
             } => {
-                let inside = self.facts.containers.get_mut(index).expect("a container");
+                let inside = self
+                    .observed
+                    .containers
+                    .get_mut(index)
+                    .expect("a container");
                 inside.addresses.extend(addresses);
                 inside.guard = Rules::InPlace;
                 inside.lacks_route = false;
             }
-            Change::AddAddress(cidr) => self.facts.exposed.push(*cidr),
-            Change::LoadTable => self.facts.table = Rules::InPlace,
-            Change::OpenForwarding => self.facts.forwarding = Rules::InPlace,
+            Change::AddAddress(cidr) => self.observed.exposed.push(*cidr),
+            Change::LoadTable => self.observed.table = Rules::InPlace,
+            Change::OpenForwarding => self.observed.forwarding = Rules::InPlace,
         }
     }
 
     /// The facts without what a bridge made anew has otherwise: its index.
-    pub(crate) fn normal(&self) -> Facts {
-        Self::normalised(&self.facts)
+    pub(crate) fn normal(&self) -> Observed {
+        Self::normalised(&self.observed)
     }
 
-    pub(crate) fn normalised(facts: &Facts) -> Facts {
-        let mut facts = facts.clone();
-        let mut bridges = facts.links.iter().filter(|link| link.name == "weave");
+    pub(crate) fn normalised(observed: &Observed) -> Observed {
+        let mut observed = observed.clone();
+        let mut bridges = observed.links.iter().filter(|link| link.name == "weave");
         let index = bridges.next().map(|bridge| bridge.index);
-        for link in &mut facts.links {
+        for link in &mut observed.links {
             if link.name == "weave" {
                 link.index = 0;
             }
@@ -233,15 +255,15 @@ impl Host {
                 link.master = index.map(|_| 0);
             }
         }
-        facts.links.sort_by(|a, b| a.name.cmp(&b.name));
-        facts
+        observed.links.sort_by(|a, b| a.name.cmp(&b.name));
+        observed
     }
 }
 
 fn set(link: &mut Link, property: &Property) {
     match *property {
         Property::Master(index) => link.master = Some(index),
-        Property::Label(ref label) => link.label = Some(label.clone()),
+        Property::IfaliasTag(ref label) => link.label = Some(label.clone()),
         Property::Hairpin => link.hairpin = Some(true),
         Property::Mac(mac) => link.mac = Some(mac),
         Property::Mtu(bytes) => link.mtu_bytes = bytes,

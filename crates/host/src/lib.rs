@@ -7,34 +7,34 @@
 //!  Facts  ──┘                                             what the operator hears
 //! ```
 //!
-//! `linux` gathers [`Facts`] and carries [`Change`]s out; the daemon's host thread is the loop between.
+//! `linux` gathers [`Observed`] and carries [`Change`]s out; the daemon's host thread is the loop between.
 //! Start, steady state and recovery after a crash are this one comparison.
 //!
 //! Beside it stand the stories of those who have addresses: what is done for one holder ([`Attachment`]),
-//! who lives ([`Life`]), and what is in use when the daemon starts ([`Claims`]).
+//! who lives ([`Liveness`]), and what is in use when the daemon starts ([`Claims`]).
 
 #![forbid(unsafe_code)]
 
 mod attachment;
 mod change;
 mod claims;
+mod desired;
 mod difference;
-mod facts;
+mod endpoint_id;
 #[cfg(test)]
 mod fake;
-mod ident;
-mod keeper;
-mod label;
-mod life;
-mod wanted;
+mod ifalias;
+mod liveness;
+mod observed;
+mod reconciler;
 
 pub use attachment::{Attachment, End, Grant, Job, JobId, Outcome, Step};
-pub use change::{Change, Property, Repair, Thing};
+pub use change::{Change, Property, Repair, Resource};
 pub use claims::{Claims, InUse, believable};
+pub use desired::{BRIDGE_PORT_PREFIXES, Bridge, Desired, Kept};
 pub use difference::differences;
-pub use facts::{Facts, Inside, Link, LinkKind, Rules};
-pub use ident::{DEFAULT_INTERFACE, Ident, NamespaceId};
-pub use keeper::{Keeper, Notice, Trouble};
-pub use label::Label;
-pub use life::{Life, LifeEvent};
-pub use wanted::{BRIDGE_PORT_PREFIXES, Bridge, Kept, Wanted};
+pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
+pub use ifalias::IfaliasTag;
+pub use liveness::{Liveness, LivenessEvent};
+pub use observed::{Inside, Link, LinkKind, Observed, Rules};
+pub use reconciler::{Notice, Reconciler, Trouble};

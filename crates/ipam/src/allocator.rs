@@ -19,7 +19,6 @@ mod gossip;
 mod holdings;
 mod objections;
 mod occupants;
-mod original;
 mod ranges;
 mod reclaim;
 mod requests;
@@ -29,8 +28,9 @@ mod takeback;
 mod unsaved;
 mod unsettled;
 mod waiting;
+mod weave;
 
-pub use original::{ExportError, export, import};
+pub use weave::{ExportError, export, import};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

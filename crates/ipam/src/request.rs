@@ -22,7 +22,7 @@ pub struct Ticket(pub u64);
 
 /// Whether a request that cannot be served now is answered with the reason or kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum WaitPolicy {
     /// Answered within [`PATIENCE`].
     Short,
     /// Kept until it can be served or is cancelled.
@@ -46,7 +46,7 @@ pub trait Ask {
 
 /// Complete when a ring exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Prime(pub Patience);
+pub struct Prime(pub WaitPolicy);
 
 /// Give out the lowest free address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct Allocate {
     /// Whether `ident` is a container whose death frees the address.
     pub is_container: bool,
     /// How long to wait.
-    pub patience: Patience,
+    pub wait: WaitPolicy,
 }
 
 /// Take exactly this address.
@@ -73,7 +73,7 @@ pub struct Claim {
     /// Answer at once with success while there is no ring, and keep trying.
     pub no_error_on_unknown: bool,
     /// How long to wait.
-    pub patience: Patience,
+    pub wait: WaitPolicy,
 }
 
 /// Note that somebody on this host has an address already, whoever owns it: it is given to nobody else here, and its
@@ -134,7 +134,7 @@ pub struct TakeOver {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// See [`Prime`].
-    Prime(Patience),
+    Prime(WaitPolicy),
     /// See [`Allocate`].
     Allocate(Allocate),
     /// See [`Claim`].

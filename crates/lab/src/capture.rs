@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::namespace::{Namespace, run, signal, text};
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 /// Sixteen bytes that every container payload of the tests is made of.
 pub const MARKER: &[u8; 16] = b"WEFT-TRIPWIRE-01";

@@ -5,7 +5,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::patience::LONG;
+use crate::polling::LONG;
 use crate::program::text;
 
 /// Where it is.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use crate::dockerd::{self, Dockerd};
 use crate::host::{Answer, Host};
 use crate::namespace::{run, text};
-use crate::patience::wait_for;
+use crate::polling::wait_for;
 use crate::program::{find, libraries};
 use crate::{Lab, require};
 

@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 
 use crate::host::Host;
 use crate::netns;
-use crate::patience::{LONG, try_for};
+use crate::polling::{LONG, try_for};
 use crate::program::{command, find, libraries, output, signal, text};
 
 /// The image that [`Dockerd::start_on`] imports.

@@ -36,8 +36,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::Outcome;
-use crate::patience::Stopwatch;
 use crate::payload::{Checksum, marked};
+use crate::polling::Stopwatch;
 pub use runtime::command;
 use runtime::{PATIENCE, percentiles};
 

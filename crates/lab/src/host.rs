@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use std::rc::Rc;
 
 use crate::namespace::{Namespace, run, text};
-use crate::patience::wait_for;
+use crate::polling::wait_for;
 use crate::program::{Outcome, output, search_path};
 
 /// A host; its daemon keeps everything in a directory of its own.

@@ -29,8 +29,8 @@ pub mod generator;
 pub mod host;
 pub mod namespace;
 pub mod netns;
-pub mod patience;
 mod payload;
+pub mod polling;
 pub mod program;
 pub mod require;
 pub mod setup;
@@ -54,8 +54,6 @@ pub mod names;
 #[cfg(feature = "harness")]
 pub mod order;
 #[cfg(feature = "harness")]
-pub mod original;
-#[cfg(feature = "harness")]
 pub mod ring;
 #[cfg(feature = "harness")]
 pub mod service;
@@ -67,6 +65,8 @@ pub mod steady;
 pub mod traffic;
 #[cfg(feature = "harness")]
 pub mod troubles;
+#[cfg(feature = "harness")]
+pub mod weave;
 
 pub use program::Outcome;
 pub use require::say;

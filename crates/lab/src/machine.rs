@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 
 use crate::host::Answer;
 use crate::namespace::{next_id, run};
-use crate::patience::{LONG, try_for, wait_for, wait_until};
+use crate::polling::{LONG, try_for, wait_for, wait_until};
 use crate::program::{command, output, signal};
 use crate::{Lab, require, say};
 

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use crate::Lab;
 use crate::host::Host;
 use crate::namespace::{Namespace, run};
-use crate::original::{Original, find_original, peer_name};
-use crate::patience::wait_for;
+use crate::polling::wait_for;
 use crate::traffic::{Listener, assert_heard_once, assert_pings, transfer, wait_ping};
+use crate::weave::{WeavePeer, find_weaver, peer_name};
 use crate::weaver::DNS_LISTEN;
 use crate::{PASSWORD, host::Container};
 
@@ -20,7 +20,7 @@ const SHOUT_PORT: u16 = 7000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// The original router.
-    Original,
+    WeavePeer,
     /// Ours.
     Weft,
 }
@@ -71,7 +71,7 @@ impl<'a> Recipe<'a> {
 /// One peer with its container.
 pub enum Peer {
     /// An original, and a namespace plugged by hand.
-    Original(Original, Namespace),
+    WeavePeer(WeavePeer, Namespace),
     /// Ours.
     Weft(Rc<Host>, Container),
 }
@@ -80,7 +80,7 @@ impl Peer {
     /// Where it runs.
     pub fn host(&self) -> &Host {
         match self {
-            Self::Original(original, _) => original.host(),
+            Self::WeavePeer(original, _) => original.host(),
             Self::Weft(host, _) => host,
         }
     }
@@ -88,7 +88,7 @@ impl Peer {
     /// The namespace of its container.
     pub fn container(&self) -> &Namespace {
         match self {
-            Self::Original(_, namespace) => namespace,
+            Self::WeavePeer(_, namespace) => namespace,
             Self::Weft(_, container) => &container.namespace,
         }
     }
@@ -96,7 +96,7 @@ impl Peer {
     /// What it says about its connections or peers.
     pub fn status(&self, what: &str) -> String {
         match self {
-            Self::Original(original, _) => original.status(what),
+            Self::WeavePeer(original, _) => original.status(what),
             Self::Weft(host, _) => host.status(what),
         }
     }
@@ -104,7 +104,7 @@ impl Peer {
     /// Ends its daemon the polite way.
     pub fn stop(&self) {
         match self {
-            Self::Original(original, _) => original.stop(),
+            Self::WeavePeer(original, _) => original.stop(),
             Self::Weft(host, _) => drop(host.weft(&["stop"]).ok()),
         }
     }
@@ -133,12 +133,12 @@ impl Mix {
 
     /// Starts all daemons; `None`, loudly, where that cannot be.
     pub fn launched(recipe: Recipe<'_>) -> Option<Self> {
-        let binary = find_original()?;
+        let binary = find_weaver()?;
         let lab = Lab::plain()?;
         let password = recipe.is_encrypted.then(|| PASSWORD.to_owned());
         let hosts = hosts(&lab, recipe);
         let kinds = recipe.kinds.chars().map(|letter| match letter {
-            'O' => Kind::Original,
+            'O' => Kind::WeavePeer,
             _ => Kind::Weft,
         });
         let mut peers = Vec::new();
@@ -147,10 +147,10 @@ impl Mix {
             let container = lab.container(host, "c");
             peers.push(match kind {
                 Kind::Weft => Peer::Weft(Rc::clone(host), container),
-                Kind::Original => {
+                Kind::WeavePeer => {
                     let (host, binary) = (Rc::clone(host), binary.clone());
-                    let original = Original::new(host, binary, number, password.clone());
-                    Peer::Original(original, container.namespace)
+                    let original = WeavePeer::new(host, binary, number, password.clone());
+                    Peer::WeavePeer(original, container.namespace)
                 }
             });
         }
@@ -173,7 +173,7 @@ impl Mix {
     pub fn launch(&self, index: usize) {
         let arguments: Vec<&str> = self.arguments[index].iter().map(String::as_str).collect();
         match &self.peers[index] {
-            Peer::Original(original, _) => original.launch(&arguments),
+            Peer::WeavePeer(original, _) => original.launch(&arguments),
             Peer::Weft(host, _) => {
                 let mut command = host.launcher();
                 command.env("WEFT_MAX_PROTOCOL_VERSION", &self.weft_speaks);
@@ -193,7 +193,7 @@ impl Mix {
         for (index, peer) in self.peers.iter().enumerate() {
             let address = format!("{}/24", address(index));
             match peer {
-                Peer::Original(original, namespace) => original.plug(namespace, &address),
+                Peer::WeavePeer(original, namespace) => original.plug(namespace, &address),
                 Peer::Weft(_, container) => drop(container.attach(&[&address])),
             }
         }
@@ -258,7 +258,7 @@ impl Mix {
             wait_ping(self.peers[from].container(), &address(to));
         }
         for peer in &self.peers {
-            if let Peer::Original(original, _) = peer {
+            if let Peer::WeavePeer(original, _) = peer {
                 original.settled();
             }
         }
@@ -300,7 +300,7 @@ impl Mix {
     pub fn assert_no_complaints(&self, expected: &[&str]) {
         for peer in &self.peers {
             match peer {
-                Peer::Original(original, _) => {
+                Peer::WeavePeer(original, _) => {
                     assert!(
                         original.is_running(),
                         "an original ended:\n{}",
@@ -327,7 +327,7 @@ impl Mix {
     fn story(&self) -> String {
         let stories = self.peers.iter().map(|peer| match peer {
             Peer::Weft(host, _) => host.story(),
-            Peer::Original(original, _) => {
+            Peer::WeavePeer(original, _) => {
                 format!(
                     "\n==== original {}\n{}",
                     original.host().name(),
@@ -373,14 +373,14 @@ fn hosts(lab: &Lab, recipe: Recipe<'_>) -> Vec<Rc<Host>> {
 fn arguments(peers: &[Peer], index: usize, recipe: Recipe<'_>) -> Vec<String> {
     let mut arguments = Vec::new();
     let trusted = match peers[index] {
-        Peer::Original(..) => recipe.trusted.0,
+        Peer::WeavePeer(..) => recipe.trusted.0,
         Peer::Weft(..) => recipe.trusted.1,
     };
     if let Some(subnets) = trusted {
         arguments.extend(["--trusted-subnets".to_owned(), subnets.to_owned()]);
     }
     // Ours find a place that containers can ask at by themselves.
-    if recipe.has_names && matches!(peers[index], Peer::Original(..)) {
+    if recipe.has_names && matches!(peers[index], Peer::WeavePeer(..)) {
         arguments.extend([DNS_LISTEN.to_owned(), "127.0.0.1:53".to_owned()]);
     }
     if let Some(before) = index.checked_sub(1) {

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use crate::Lab;
 use crate::host::{Container, Host};
 use crate::namespace::{Namespace, run, text};
-use crate::patience::wait_for;
+use crate::polling::wait_for;
 
 /// Gives a host an address in the network, and returns where its containers ask for names.
 pub fn expose(host: &Host) -> String {

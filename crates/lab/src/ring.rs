@@ -9,13 +9,13 @@ use crate::Lab;
 use crate::control::{Said, request};
 use crate::host::Host;
 use crate::namespace::Namespace;
-use crate::original::{Original, find_original};
-use crate::patience::wait_for;
+use crate::polling::wait_for;
+use crate::weave::{WeavePeer, find_weaver};
 
 /// One peer of a ring.
 pub struct Member {
     host: Rc<Host>,
-    original: Option<Original>,
+    original: Option<WeavePeer>,
     arguments: Vec<String>,
 }
 
@@ -95,7 +95,7 @@ impl Member {
 
     /// What it said, for the message of a failed test.
     pub fn story(&self) -> String {
-        let log = self.original.as_ref().map(Original::log);
+        let log = self.original.as_ref().map(WeavePeer::log);
         let log = log.unwrap_or_else(|| self.host.story());
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(60)..].join("\n")
@@ -116,7 +116,7 @@ impl Ring {
     /// none started. Each knows the first. `None`, loudly, where that cannot be.
     fn prepare(kinds: &str, range: &str, roles: &[&str]) -> Option<Self> {
         let binary = match kinds.contains('O') {
-            true => Some(find_original()?),
+            true => Some(find_weaver()?),
             false => None,
         };
         let lab = Lab::plain()?;
@@ -212,7 +212,7 @@ pub fn allocate_everywhere(members: &[Member], clients: usize, each: usize) -> V
     })
 }
 
-fn original(host: &Rc<Host>, binary: Option<&PathBuf>, number: usize) -> Original {
+fn original(host: &Rc<Host>, binary: Option<&PathBuf>, number: usize) -> WeavePeer {
     let binary = binary.expect("looked for").clone();
-    Original::new(Rc::clone(host), binary, number, None)
+    WeavePeer::new(Rc::clone(host), binary, number, None)
 }

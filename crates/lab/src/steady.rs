@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::capture::MARKER;
 use crate::namespace::Namespace;
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 /// How long the stream may stand still before it counts as broken.
 const STALL_MAX: Duration = Duration::from_secs(60);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crate::capture::MARKER;
 use crate::namespace::{Namespace, run, text};
-use crate::patience::{LONG, wait_for};
 use crate::payload::{Checksum, checksum, marked};
+use crate::polling::{LONG, wait_for};
 
 /// How long listeners go on after the last expected datagram, to see duplicates.
 const SETTLE: Duration = Duration::from_millis(700);

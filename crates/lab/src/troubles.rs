@@ -2,7 +2,7 @@
 
 use crate::control::request;
 use crate::host::Host;
-use crate::patience::{wait_for, wait_until};
+use crate::polling::{wait_for, wait_until};
 
 /// Waits until the status begins with troubles of which one has this id, and sees that log and metrics have it too.
 /// Returns the status.

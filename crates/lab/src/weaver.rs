@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::host::Host;
-use crate::patience::{LONG, try_for};
+use crate::polling::{LONG, try_for};
 use crate::program::output;
 use crate::{control, netns};
 

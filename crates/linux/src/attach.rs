@@ -10,16 +10,16 @@ mod pair;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use host::{Label, NamespaceId};
+use host::{IfaliasTag, NamespaceId};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 use crate::attach_config::PORT_PREFIX;
 use crate::bridge::{BridgeError, need_bridge};
-use crate::inside::{self, Absence, Container, Containers};
 use crate::namespace_id::{is_first, namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, LinkProperty, Netlink, VethConfig};
 use crate::netns::{Netns, NetnsError, run_in};
+use crate::sandbox_reconcile::{self, Absence, Container, Containers};
 use crate::{arp, sysctl};
 use pair::Pair;
 
@@ -54,7 +54,7 @@ pub struct AttachmentState {
     /// Its addresses, IPv6 link-local ones left out.
     pub addresses: Vec<Cidr>,
     /// Whose it is, as was written on its host end.
-    pub label: Option<Label>,
+    pub label: Option<IfaliasTag>,
 }
 
 /// Why a container was not attached or detached.
@@ -319,7 +319,7 @@ impl Sandbox {
         };
         let attached = run_in(&self.netns, || ends.configure(config, created))??;
         if self.netns.process_has_ended() {
-            let called = config.label.as_ref().map(Label::called);
+            let called = config.label.as_ref().map(IfaliasTag::called);
             return Err(AttachError::Died(called.unwrap_or(&config.id).to_owned()));
         }
         Ok(attached)
@@ -330,7 +330,7 @@ impl Sandbox {
         &self,
         containers: &Containers,
         interface: &str,
-        own: Option<&Label>,
+        own: Option<&IfaliasTag>,
     ) -> AttachError {
         let look = || -> Result<(), AttachError> {
             let links = Netlink::open()?.links()?;
@@ -349,7 +349,7 @@ impl Sandbox {
     pub fn detach(
         &mut self,
         containers: &Containers,
-        (interface, label): (&str, Option<&Label>),
+        (interface, label): (&str, Option<&IfaliasTag>),
         addresses: &[Cidr],
     ) -> Result<Detached, AttachError> {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
@@ -379,17 +379,17 @@ impl Sandbox {
             // The rules first: whoever finds the interface after a crash between the two also finds
             // the rules, but nobody looks for rules of an interface that is gone.
             run_in(&self.netns, || {
-                inside::unguard(&link.name);
+                sandbox_reconcile::unguard(&link.name);
                 if link.name != interface {
                     // It was called so when it was made.
-                    inside::unguard(interface);
+                    sandbox_reconcile::unguard(interface);
                 }
             })?;
             self.inner.delete_link(&link)?;
         } else if !removed.is_empty() {
             run_in(&self.netns, || {
                 let given = given.as_ref().map_or(&[][..], |given| given.addresses());
-                inside::guard(&link, given, &present);
+                sandbox_reconcile::guard(&link, given, &present);
             })?;
         }
         Ok(Detached { removed, deleted })
@@ -445,7 +445,7 @@ impl VethNames {
 }
 
 /// The addresses of an interface are kept for the one holder its label names.
-fn refuse_taken(port: &Link, own: Option<&Label>) -> Result<(), AttachError> {
+fn refuse_taken(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     match (&port.label, own) {
         (Some(label), Some(own)) if label.ident() != own.ident() => {
             Err(AttachError::Taken(label.called().to_owned()))
@@ -456,7 +456,7 @@ fn refuse_taken(port: &Link, own: Option<&Label>) -> Result<(), AttachError> {
 
 /// A namespace that has no interface though one is labelled as its own gets no second one: both would have
 /// one address. Of a container that was started again the old one may still be there for a moment.
-fn refuse_moved(links: &[Link], own: Option<&Label>) -> Result<(), AttachError> {
+fn refuse_moved(links: &[Link], own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     let own = own.filter(|own| !own.is_container());
     let is_own = |link: &&Link| {
         let label = link.label.as_ref();
@@ -478,7 +478,7 @@ fn plug_port(
     let mut changes = Vec::new();
     // One that is labelled keeps its label: the allocator knows its holder by it.
     let label = config.label.as_ref().filter(|_| port.label.is_none());
-    changes.extend(label.map(LinkProperty::Label));
+    changes.extend(label.map(LinkProperty::IfaliasTag));
     if port.master != Some(bridge.index) || !port.up {
         changes.push(LinkProperty::Master(Some(bridge.index)));
         changes.push(LinkProperty::Up(true));
@@ -522,7 +522,7 @@ impl Ends<'_> {
             });
         };
         if created {
-            inside::unguard(name);
+            sandbox_reconcile::unguard(name);
             return Err(error.into());
         }
         for cidr in &added {
@@ -530,7 +530,7 @@ impl Ends<'_> {
                 tracing::warn!(interface = name, %error, "cannot remove address");
             }
         }
-        inside::guard(self.link, &[], &before);
+        sandbox_reconcile::guard(self.link, &[], &before);
         Err(error.into())
     }
 
@@ -548,7 +548,7 @@ impl Ends<'_> {
                 added.push(*cidr);
             }
         }
-        inside::guard(self.link, &config.addresses, &present);
+        sandbox_reconcile::guard(self.link, &config.addresses, &present);
         if !self.link.up {
             self.inner.change(self.link, &[LinkProperty::Up(true)])?;
         }

@@ -1,6 +1,6 @@
 //! What the interface of an attached container should be.
 
-use host::Label;
+use host::IfaliasTag;
 use wire::Cidr;
 
 /// First part of the names of host ends.
@@ -14,8 +14,8 @@ pub struct AttachConfig {
     pub id: String,
     /// Names it instead where there is a link of that name already.
     pub spare_id: Option<String>,
-    /// Whose it is; of an interface not called `ethwe`, a holder of its own ([`host::Ident::Interface`]).
-    pub label: Option<Label>,
+    /// Whose it is; of an interface not called `ethwe`, a holder of its own ([`host::EndpointId::Interface`]).
+    pub label: Option<IfaliasTag>,
     /// Interface name inside the container. A container may rename it: it is found nevertheless.
     pub interface: String,
     /// The bridge to plug into.

@@ -1,7 +1,7 @@
 //! Which containers are attached here: found by following each bridge port to its other end.
 //!
 //! For `ps`, for a daemon that starts with containers already attached, and for `reset`. Nothing is
-//! remembered on disk: the kernel knows, also whose each is ([`host::Label`]).
+//! remembered on disk: the kernel knows, also whose each is ([`host::IfaliasTag`]).
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;

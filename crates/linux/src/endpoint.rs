@@ -1,7 +1,7 @@
 //! Interfaces for networks that a Docker engine manages: made here, moved into the container and given addresses
 //! by the engine (docs/protocol/docker.md D2).
 
-use host::Label;
+use host::IfaliasTag;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
@@ -48,7 +48,7 @@ impl Endpoint {
         &self,
         bridge: &str,
         mac: Option<MacAddr>,
-        label: &Label,
+        label: &IfaliasTag,
     ) -> Result<MacAddr, AttachError> {
         let mut netlink = Netlink::open()?;
         let bridge = need_bridge(&mut netlink, bridge)?;
@@ -77,12 +77,12 @@ impl Endpoint {
         netlink: &mut Netlink,
         bridge: &Link,
         mac: Option<MacAddr>,
-        label: &Label,
+        label: &IfaliasTag,
     ) -> Result<MacAddr, AttachError> {
         sysctl::ignore_router_advertisements(&self.port);
         let port = netlink.need_link(&self.port)?;
         let changes = [
-            LinkProperty::Label(label),
+            LinkProperty::IfaliasTag(label),
             LinkProperty::Master(Some(bridge.index)),
             LinkProperty::Up(true),
         ];
@@ -106,16 +106,16 @@ impl Endpoint {
     }
 
     /// Whose it is, if it is there.
-    pub fn label(&self) -> Result<Option<Label>, AttachError> {
+    pub fn label(&self) -> Result<Option<IfaliasTag>, AttachError> {
         let port = Netlink::open()?.link(&self.port)?;
         Ok(port.and_then(|port| port.label))
     }
 
     /// Says whose it is.
-    pub fn set_label(&self, label: &Label) -> Result<(), AttachError> {
+    pub fn set_label(&self, label: &IfaliasTag) -> Result<(), AttachError> {
         let mut netlink = Netlink::open()?;
         let port = netlink.need_link(&self.port)?;
-        Ok(netlink.change(&port, &[LinkProperty::Label(label)])?)
+        Ok(netlink.change(&port, &[LinkProperty::IfaliasTag(label)])?)
     }
 }
 

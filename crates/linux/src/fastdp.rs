@@ -1,13 +1,13 @@
 //! The fast datapath of the kernel: a VXLAN device as a port of the bridge, and programs on it and on the TAP
 //! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/internals/datapath.md` draws a frame's way.
 
+mod bypass_check;
 mod floods;
 mod hook;
 mod learning;
 mod leftover;
 mod neighbours;
 mod object;
-mod policy;
 mod shortcuts;
 mod values;
 

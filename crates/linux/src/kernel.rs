@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use host::{Change, Facts, Link, LinkKind, Property, Rules, Wanted};
+use host::{Change, Desired, Link, LinkKind, Observed, Property, Rules};
 use rustix::rand::GetRandomFlags;
 use wire::Cidr;
 
 use crate::attach::{self, AttachError};
 use crate::bridge::{self, BridgeConfig, BridgeError, need_bridge};
-use crate::inside::{Containers, MendError};
 use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, LinkProperty, Netlink, generated_address};
 use crate::nft::{self, Exposed, Guarded, HostRules, NftError};
+use crate::sandbox_reconcile::{Containers, MendError};
 use crate::{expose, sysctl};
 
-/// What the firewall has to know beside [`Wanted`].
+/// What the firewall has to know beside [`Desired`].
 #[derive(Clone, Debug)]
 pub struct Ports {
     /// Docker's bridge, whose containers must not reach ours through the host; `None` if it uses ours.
@@ -149,11 +149,11 @@ impl Kernel {
     }
 
     /// Gives Docker's bridge an address that stays, when it has come or come back.
-    pub fn pin_docker_mac(&mut self, facts: &Facts) {
+    pub fn pin_docker_mac(&mut self, observed: &Observed) {
         let Some(name) = &self.ports.docker_bridge else {
             return;
         };
-        let docker = facts.links.iter().find(|link| link.name == *name);
+        let docker = observed.links.iter().find(|link| link.name == *name);
         let index = docker.map(|docker| docker.index);
         if std::mem::replace(&mut self.docker_index, index) == index || index.is_none() {
             return;
@@ -173,13 +173,13 @@ impl Kernel {
 
     /// Looks at links and addresses, and at the firewall if it may have changed: that costs two
     /// processes.
-    pub fn look(&mut self, wanted: &Wanted, firewall: bool) -> Result<Facts, LinkError> {
+    pub fn look(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut changing = self.containers.changing();
         let links = netlink.links()?;
         changing.extend(self.containers.changing());
         let addresses = netlink.all_addresses()?;
-        let bridge = &wanted.bridge.name;
+        let bridge = &desired.bridge.name;
         let rules = HostRules {
             bridge: bridge.clone(),
             control_port: self.ports.control,
@@ -190,12 +190,12 @@ impl Kernel {
                 udp: self.ports.udp.clone(),
                 peers: self.surroundings.peers.clone(),
             },
-            exposed: exposed(wanted),
+            exposed: exposed(desired),
         };
         let is_news = self.rules != rules;
         self.rules = rules;
         if (firewall || is_news) && !self.is_inherited {
-            self.look_at_firewall(wanted);
+            self.look_at_firewall(desired);
         }
         let link = links.iter().find(|link| link.name == *bridge);
         let own = addresses.iter().filter(|(index, cidr)| {
@@ -207,7 +207,7 @@ impl Kernel {
             .iter()
             .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
         let (containers, lost) = self.containers.look(&mut netlink, &links);
-        Ok(Facts {
+        Ok(Observed {
             exposed,
             is_self_addressed,
             containers,
@@ -219,7 +219,7 @@ impl Kernel {
         })
     }
 
-    fn look_at_firewall(&mut self, wanted: &Wanted) {
+    fn look_at_firewall(&mut self, desired: &Desired) {
         let is_loaded = match &self.loaded {
             Some((rules, listing)) if *rules == self.rules => nft::is_intact(listing),
             Some(_) | None => Ok(false),
@@ -228,8 +228,8 @@ impl Kernel {
             Ok(true) => Rules::InPlace,
             Ok(false) | Err(_) => Rules::Missing,
         };
-        let subnets = subnets(wanted);
-        let bridge = &wanted.bridge.name;
+        let subnets = subnets(desired);
+        let bridge = &desired.bridge.name;
         self.forwarding = match iptables::is_forwarding_ensured(bridge, &subnets) {
             // Without nftables there is no such chain.
             Ok(true) if !matches!(nft::closed_chain(bridge), Ok(Some(_))) => Rules::InPlace,
@@ -239,17 +239,17 @@ impl Kernel {
     }
 
     /// Whether the bridge is still the one of that look, or still missing.
-    pub fn is_bridge_of(&self, wanted: &Wanted, facts: &Facts) -> bool {
-        let name = &wanted.bridge.name;
-        let seen = facts.links.iter().find(|link| link.name == *name);
+    pub fn is_bridge_of(&self, desired: &Desired, observed: &Observed) -> bool {
+        let name = &desired.bridge.name;
+        let seen = observed.links.iter().find(|link| link.name == *name);
         let now = Netlink::open().and_then(|mut netlink| netlink.link(name));
         now.is_ok_and(|now| now.map(|link| link.index) == seen.map(|link| link.index))
     }
 
     /// Makes one change. Repeating it does no harm.
-    pub fn apply(&mut self, wanted: &Wanted, change: &Change) -> Result<(), ChangeError> {
+    pub fn apply(&mut self, desired: &Desired, change: &Change) -> Result<(), ChangeError> {
         match change {
-            Change::MakeBridge => make_bridge(wanted)?,
+            Change::MakeBridge => make_bridge(desired)?,
             Change::SetLink { link, properties } => match set_link(link, properties) {
                 // It has gone; its name may be another's.
                 Err(LinkError::NotFound(_)) => {}
@@ -262,7 +262,7 @@ impl Kernel {
                 guard,
             } => self.containers.mend(*index, addresses, *guard)?,
             Change::AddAddress(cidr) => {
-                expose::expose(&wanted.bridge.name, *cidr)?;
+                expose::expose(&desired.bridge.name, *cidr)?;
             }
             Change::LoadTable => {
                 let listing = nft::apply(&self.rules)?;
@@ -270,8 +270,8 @@ impl Kernel {
                 self.table = Rules::InPlace;
             }
             Change::OpenForwarding => {
-                let bridge = &wanted.bridge.name;
-                iptables::ensure_forwarding(bridge, &subnets(wanted))?;
+                let bridge = &desired.bridge.name;
+                iptables::ensure_forwarding(bridge, &subnets(desired))?;
                 if let Ok(Some(chain)) = nft::closed_chain(bridge) {
                     let bridge = bridge.clone();
                     return Err(ChangeError::Closed { chain, bridge });
@@ -283,13 +283,13 @@ impl Kernel {
     }
 }
 
-fn make_bridge(wanted: &Wanted) -> Result<(), BridgeError> {
+fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
     let host::Bridge {
         name,
         mac,
         mtu_bytes,
         gso_max_bytes,
-    } = &wanted.bridge;
+    } = &desired.bridge;
     bridge::ensure_bridge(&BridgeConfig {
         name: name.clone(),
         mac: *mac,
@@ -310,7 +310,7 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
             Property::Mtu(bytes) => LinkProperty::Mtu(bytes),
             Property::GsoMax(bytes) => LinkProperty::GsoMax(bytes),
             Property::Up => LinkProperty::Up(true),
-            Property::Label(ref label) => LinkProperty::Label(label),
+            Property::IfaliasTag(ref label) => LinkProperty::IfaliasTag(label),
             Property::Hairpin | Property::NoSnooping | Property::NoOwnAddress => return None,
         })
     });
@@ -342,15 +342,15 @@ fn is_engine_name(name: &str) -> bool {
     id.len() == 12 && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn exposed(wanted: &Wanted) -> Vec<Exposed> {
-    let exposed = wanted.exposed.iter();
+fn exposed(desired: &Desired) -> Vec<Exposed> {
+    let exposed = desired.exposed.iter();
     exposed
         .map(|(&cidr, &masquerade)| Exposed { cidr, masquerade })
         .collect()
 }
 
-fn subnets(wanted: &Wanted) -> Vec<Cidr> {
-    wanted.exposed.keys().map(Cidr::network).collect()
+fn subnets(desired: &Desired) -> Vec<Cidr> {
+    desired.exposed.keys().map(Cidr::network).collect()
 }
 
 fn is_link_local(cidr: &Cidr) -> bool {

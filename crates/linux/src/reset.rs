@@ -3,13 +3,13 @@
 //! `docs/protocol/cli-api.md` sections 9 and 10. Runs to the end whatever fails, and again as often as wanted.
 
 use crate::attachments::find_attachments;
-use crate::inside::unguard;
 use crate::ipsec::{self, IpsecError};
 use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
-use crate::original::{self, OriginalError};
+use crate::sandbox_reconcile::unguard;
+use crate::weave::{self, WeaveError};
 use crate::wireguard::{self, WireguardError};
 
 /// What could not be removed.
@@ -20,7 +20,7 @@ pub enum ResetError {
     Link(#[from] LinkError),
     /// A link that may be the original's.
     #[error(transparent)]
-    Original(#[from] OriginalError),
+    Weave(#[from] WeaveError),
     /// Our own firewall table.
     #[error(transparent)]
     Nft(#[from] NftError),
@@ -57,7 +57,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         }
         Ok(failed) => failed
             .into_iter()
-            .map(ResetError::Original)
+            .map(ResetError::Weave)
             .for_each(&mut note),
         Err(error) => note(error.into()),
     }
@@ -78,13 +78,13 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     errors
 }
 
-fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<OriginalError>, LinkError> {
+fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<WeaveError>, LinkError> {
     let mut netlink = Netlink::open()?;
     let mut failed = Vec::new();
     for link in netlink.links()? {
         let name = link.name.as_str();
         let is_ours = name == bridge || own_links.contains(&name) || is_of_original(name);
-        if is_ours && let Err(error) = original::remove_link(&mut netlink, &link) {
+        if is_ours && let Err(error) = weave::remove_link(&mut netlink, &link) {
             failed.push(error);
         }
     }

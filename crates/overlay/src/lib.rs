@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod arp_probe;
 pub mod capabilities;
 pub mod costs;
 pub mod fastdp;
@@ -25,7 +26,6 @@ pub mod pulse;
 pub mod renewal;
 pub mod routes;
 pub mod sleeve;
-pub mod survey;
 pub mod switch;
 pub mod table;
 #[cfg(test)]

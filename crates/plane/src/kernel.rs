@@ -29,9 +29,9 @@ use wire::{Cidr, LinkId, PeerName};
 
 use crate::clock;
 use crate::events::{Ended, Sender, lock};
+use crate::frame_metadata::{Address, FrameMetadata, What};
 use crate::graceful_restart::GracefulRestart;
-use crate::label::{Address, Label, What};
-use crate::seals::{Seals, needs_seal};
+use crate::ipsec::{IpsecAssociations, needs_seal};
 
 /// After which time tables that the kernel refused are written again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ struct Refusal {
 
 struct State {
     fastdp: Fastdp,
-    seals: Seals,
+    seals: IpsecAssociations,
     table: Arc<ForwardingTable>,
     graceful_restart: GracefulRestart,
     /// UID of the last connection to each peer that the programs know.
@@ -75,7 +75,7 @@ impl Kernel {
         let state = State {
             graceful_restart: GracefulRestart::after(fastdp.tables()),
             fastdp,
-            seals: Seals::new(None),
+            seals: IpsecAssociations::new(None),
             table: Arc::default(),
             uids: BTreeMap::new(),
             addresses: BTreeMap::new(),
@@ -93,7 +93,7 @@ impl Kernel {
 
     /// Before the first snapshot: what it can seal with.
     pub(crate) fn seal_by(&self, ipsec: Ipsec) {
-        lock(&self.state).seals = Seals::new(Some(ipsec));
+        lock(&self.state).seals = IpsecAssociations::new(Some(ipsec));
     }
 
     /// Likewise: the tunnel addresses, if WireGuard is the kernel's.
@@ -193,7 +193,7 @@ impl Kernel {
         &self,
         link: LinkId,
         probe: FastdpProbe,
-    ) -> Option<(Label, VnetHeader, Vec<u8>)> {
+    ) -> Option<(FrameMetadata, VnetHeader, Vec<u8>)> {
         let mut state = lock(&self.state);
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link).filter(|_| !self.is_suspended())?;
@@ -225,7 +225,7 @@ impl Kernel {
     }
 
     /// A farewell for each Weft, and its label.
-    pub(crate) fn farewells(&self) -> Vec<(Label, Vec<u8>)> {
+    pub(crate) fn farewells(&self) -> Vec<(FrameMetadata, Vec<u8>)> {
         let state = lock(&self.state);
         let farewell = |(peer, uid): (&PeerName, &u64)| {
             let neighbour = state.table.neighbours.get(peer)?;
@@ -240,7 +240,7 @@ impl Kernel {
     /// What a heartbeat that arrived tells, if it is from a neighbour.
     pub(crate) fn heard(
         &self,
-        label: &Label,
+        label: &FrameMetadata,
         header: &VnetHeader,
         frame: &mut [u8],
     ) -> Option<overlay::kind::TunnelEvent> {
@@ -417,7 +417,7 @@ impl State {
 /// The connection and its lane, if a special frame came from the tunnel address of the neighbour that it names, and is for us.
 fn by_wireguard<'t>(
     table: &'t ForwardingTable,
-    label: &Label,
+    label: &FrameMetadata,
 ) -> Option<(LinkId, &'t WireguardLane)> {
     let Envelope {
         origin,
@@ -444,7 +444,7 @@ fn garbling(neighbour: &Neighbour) -> String {
 }
 
 /// What has a frame of our own go to a neighbour, if it has a lane.
-fn label(us: PeerName, neighbour: &Neighbour) -> Option<Label> {
+fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let lane = neighbour.lanes.fastdp()?;
     let address = Address {
         ip: lane.remote_address.ip(),
@@ -455,7 +455,7 @@ fn label(us: PeerName, neighbour: &Neighbour) -> Option<Label> {
 }
 
 /// The same inside the kernel's WireGuard.
-fn label_inside(state: &State, neighbour: &Neighbour) -> Option<Label> {
+fn label_inside(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let range = state.graceful_restart.tunnels?;
     let mut addresses = state.addresses.get(&neighbour.remote)?.iter();
     let address = Address {
@@ -466,8 +466,8 @@ fn label_inside(state: &State, neighbour: &Neighbour) -> Option<Label> {
     Some(label_to(state.table.us, neighbour, address))
 }
 
-const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> Label {
-    Label {
+const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> FrameMetadata {
+    FrameMetadata {
         what: What::Probe,
         envelope: Envelope {
             origin: us,

@@ -6,21 +6,21 @@
 //! count and learn. What happens to a frame is decided by pure code (`overlay::frame`); here are the
 //! system calls and the threads. It knows no runtime: whoever waits for events gives a waker.
 
+mod bpf_events;
 mod bridge_port;
+mod busy_poll;
 mod clock;
 mod costs;
 mod events;
+mod frame_metadata;
 mod graceful_restart;
-mod inquiry;
+mod ipsec;
 mod kernel;
-mod label;
-mod lookout;
-mod news;
 mod outlet;
 mod plane;
+mod poller;
 mod probes;
-mod rhythm;
-mod seals;
+mod proxy_arp_check;
 mod shared;
 mod sockets;
 mod threads;

@@ -28,7 +28,7 @@ use wire::{LinkId, PeerName};
 
 use crate::clock;
 use crate::events::Sender;
-use crate::label::{self, Label, What};
+use crate::frame_metadata::{self, FrameMetadata, What};
 use crate::sockets::Sockets;
 use crate::wireguard::Wireguard;
 
@@ -252,7 +252,7 @@ impl Port {
     /// Writes one frame for the kernel's programs.
     pub(crate) fn inject_labelled(
         &mut self,
-        label: &Label,
+        label: &FrameMetadata,
         header: &VnetHeader,
         arena: &[u8],
         parts: &[Range<usize>],
@@ -266,7 +266,7 @@ impl Port {
         let Some((frame_type, rest)) = after.split_first_chunk::<2>() else {
             return self.counters.count(DropReason::MalformedFrame);
         };
-        let header = label::behind(header).to_bytes();
+        let header = frame_metadata::behind(header).to_bytes();
         let head = label.write(*frame_type);
         let padding = [0; PAYLOAD_MIN_BYTES];
         let is_short = others.is_empty() && rest.len() < PAYLOAD_MIN_BYTES;
@@ -326,7 +326,7 @@ impl Outlet<Framings> for Port {
         parts: &[Range<usize>],
     ) {
         if self.is_labelled {
-            let label = Label {
+            let label = FrameMetadata {
                 what: What::Frame,
                 envelope,
                 address: None,

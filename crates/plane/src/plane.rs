@@ -51,14 +51,14 @@ use crate::bridge_port::{
     BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
 };
 use crate::events::{self, Ended, Events, lock};
+use crate::frame_metadata::{FrameMetadata, LABEL_BYTES};
 use crate::kernel::Kernel;
-use crate::label::{LABEL_BYTES, Label};
 use crate::outlet::Port;
 use crate::probes::Probes;
 use crate::shared::Shared;
 use crate::sockets::Sockets;
 use crate::wireguard::{Adopted, Session, Wireguard, WireguardConfig};
-use crate::{clock, news, threads};
+use crate::{bpf_events, clock, threads};
 
 pub use handover::Successor;
 
@@ -281,7 +281,7 @@ impl Plane {
         let mut threads = lock(&self.threads);
         *threads = threads::spawn_all(&self.shared, ports)?;
         if let Some((news, port)) = news {
-            threads.push(news::spawn(&self.shared, news, port)?);
+            threads.push(bpf_events::spawn(&self.shared, news, port)?);
         }
         if let Some(inbox) = inbox {
             threads.push(threads::spawn_handshakes(&self.shared, inbox)?);
@@ -421,7 +421,7 @@ impl Plane {
         }
     }
 
-    fn send_by_kernel(&self, label: &Label, header: &VnetHeader, frame: &[u8]) {
+    fn send_by_kernel(&self, label: &FrameMetadata, header: &VnetHeader, frame: &[u8]) {
         let port = &mut lock(&self.probes).port;
         let whole = 0..frame.len();
         port.inject_labelled(label, header, frame, &[whole]);

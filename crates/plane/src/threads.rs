@@ -3,7 +3,7 @@
 //! thread.
 //!
 //! A direction knows whether its descriptor may have more for it: it reads until the kernel says no,
-//! until a batch is full, or until it has the one packet that was expected (see `rhythm`), and is
+//! until a batch is full, or until it has the one packet that was expected (see `busy_poll`), and is
 //! then left alone until the lookout names it again.
 
 use std::io::{self, ErrorKind};
@@ -26,12 +26,12 @@ use overlay::frame::segment::VnetHeader;
 use wg::engine::Inbox;
 use wireguard::inbound::Inbound;
 
+use crate::busy_poll::{Batch, BusyPoll, Expect, Way};
 use crate::clock;
 use crate::events::Ended;
-use crate::label::{self, Label, What};
-use crate::lookout::{Lookout, SOCKETS, Source, Wait};
+use crate::frame_metadata::{self, FrameMetadata, What};
 use crate::outlet::Port;
-use crate::rhythm::{Batch, Expect, Rhythm, Way};
+use crate::poller::{Poller, SOCKETS, Source, Wait};
 use crate::shared::Shared;
 use crate::sockets::Sockets;
 
@@ -143,26 +143,26 @@ fn work(
     mut capture: Option<Capture>,
     mut receive: Option<Receive>,
 ) -> io::Result<()> {
-    let lookout = lookout(shared, waker, capture.as_ref(), receive.as_ref())?;
-    let mut rhythm = Rhythm::new(capture.is_some() && receive.is_some());
+    let poller = poller(shared, waker, capture.as_ref(), receive.as_ref())?;
+    let mut busy_poll = BusyPoll::new(capture.is_some() && receive.is_some());
     let mut batches = 0;
     while !shared.is_stopped() {
         let now = clock::now();
         if let Some(capture) = capture.as_mut().filter(|capture| capture.is_ready) {
-            let batch = capture.run_batch(shared, now, rhythm.expects(Way::Out, now))?;
-            rhythm.took(Way::Out, batch, now);
+            let batch = capture.run_batch(shared, now, busy_poll.expects(Way::Out, now))?;
+            busy_poll.took(Way::Out, batch, now);
         }
         if let Some(receive) = receive.as_mut().filter(|receive| receive.is_ready()) {
-            let batch = receive.run_batch(shared, now, rhythm.expects(Way::In, now));
-            rhythm.took(Way::In, batch, now);
+            let batch = receive.run_batch(shared, now, busy_poll.expects(Way::In, now));
+            busy_poll.took(Way::In, batch, now);
             if let Some(capture) = &mut capture {
-                capture.is_ready |= rhythm.is_answered_at_once();
+                capture.is_ready |= busy_poll.is_answered_at_once();
             }
         }
         batches += 1;
         if batches >= BATCHES_UNTIL_LOOK {
             batches = 0;
-            look(shared, &lookout, Wait::Never, &mut capture, &mut receive)?;
+            look(shared, &poller, Wait::Never, &mut capture, &mut receive)?;
         }
         let is_idle = capture.as_ref().is_none_or(|capture| !capture.is_ready)
             && receive.as_ref().is_none_or(|receive| !receive.is_ready());
@@ -170,13 +170,13 @@ fn work(
             continue;
         }
         if let (Some(capture), Some(receive)) = (&mut capture, &mut receive)
-            && await_answer(shared, &lookout, &mut rhythm, capture, receive)?
+            && await_answer(shared, &poller, &mut busy_poll, capture, receive)?
         {
             continue;
         }
         batches = 0;
         let wait = Wait::UntilSeen;
-        look(shared, &lookout, wait, &mut capture, &mut receive)?;
+        look(shared, &poller, wait, &mut capture, &mut receive)?;
     }
     Ok(())
 }
@@ -185,18 +185,18 @@ fn work(
 /// came.
 fn await_answer(
     shared: &Shared,
-    lookout: &Lookout,
-    rhythm: &mut Rhythm,
+    poller: &Poller,
+    busy_poll: &mut BusyPoll,
     capture: &mut Capture,
     receive: &mut Receive,
 ) -> io::Result<bool> {
     let mut before = clock::now();
-    let Some(due) = rhythm.answer_due(before) else {
+    let Some(due) = busy_poll.answer_due(before) else {
         return Ok(false);
     };
     if capture.is_line_old(before) {
-        let late = renew_line(shared, lookout, capture, receive, before);
-        rhythm.took(Way::In, late, before);
+        let late = renew_line(shared, poller, capture, receive, before);
+        busy_poll.took(Way::In, late, before);
         if late.items > 0 {
             return Ok(true);
         }
@@ -210,17 +210,17 @@ fn await_answer(
             Batch::default()
         };
         let now = clock::now();
-        rhythm.took(Way::In, answer, now);
-        rhythm.took(Way::Out, frame, now);
+        busy_poll.took(Way::In, answer, now);
+        busy_poll.took(Way::Out, frame, now);
         if answer.items + frame.items > 0 {
-            capture.is_ready |= answer.items > 0 && rhythm.is_answered_at_once();
+            capture.is_ready |= answer.items > 0 && busy_poll.is_answered_at_once();
             return Ok(true);
         }
         if now >= due {
-            rhythm.in_vain();
+            busy_poll.in_vain();
             return Ok(false);
         }
-        if rhythm.is_held_up(before, now) || shared.is_stopped() {
+        if busy_poll.is_held_up(before, now) || shared.is_stopped() {
             return Ok(false);
         }
         before = now;
@@ -233,7 +233,7 @@ fn await_answer(
 /// was still there is returned, and then all stays as it is.
 fn renew_line(
     shared: &Shared,
-    lookout: &Lookout,
+    poller: &Poller,
     capture: &mut Capture,
     receive: &mut Receive,
     now: Instant,
@@ -252,7 +252,7 @@ fn renew_line(
         let to = peer.address;
         let pair = receive.sockets.towards(to)?;
         let line = pair.line(peer).and_then(|line| {
-            lookout.add(Source::Socket(LINE), line.as_fd())?;
+            poller.add(Source::Socket(LINE), line.as_fd())?;
             Ok(line)
         });
         line.inspect_err(|error| tracing::debug!(%to, %error, "no line"))
@@ -268,34 +268,34 @@ fn renew_line(
 }
 
 /// The place where the thread of these directions waits.
-fn lookout(
+fn poller(
     shared: &Shared,
     waker: usize,
     capture: Option<&Capture>,
     receive: Option<&Receive>,
-) -> io::Result<Lookout> {
-    let mut lookout = Lookout::new(shared.wakers[waker].as_fd())?;
+) -> io::Result<Poller> {
+    let mut poller = Poller::new(shared.wakers[waker].as_fd())?;
     if let Some(capture) = capture {
-        lookout.add(Source::Tap, capture.tap.as_fd())?;
+        poller.add(Source::Tap, capture.tap.as_fd())?;
     }
     if let Some(receive) = receive {
         let sockets = receivers(shared, &receive.sockets, None, receive.queue);
         for (place, socket) in sockets.into_iter().enumerate() {
             if let Some(socket) = socket {
-                lookout.add(Source::Socket(place), socket)?;
+                poller.add(Source::Socket(place), socket)?;
             }
         }
         if receive.queue == 0 {
-            lookout.add_sweep(SWEEP_EVERY)?;
+            poller.add_sweep(SWEEP_EVERY)?;
         }
     }
-    Ok(lookout)
+    Ok(poller)
 }
 
 /// Finds out which descriptors have something.
 fn look(
     shared: &Shared,
-    lookout: &Lookout,
+    poller: &Poller,
     wait: Wait,
     capture: &mut Option<Capture>,
     receive: &mut Option<Receive>,
@@ -306,7 +306,7 @@ fn look(
         (Source::Sweep, _, Some(_)) => sweep(shared),
         (_, None, _) | (_, _, None) => {}
     };
-    lookout.look(wait, seen)?;
+    poller.look(wait, seen)?;
     Ok(())
 }
 
@@ -378,11 +378,11 @@ impl Capture {
             let port = &mut self.port;
             match &shared.kernel {
                 Some(kernel) => {
-                    let Some((label, frame)) = Label::split(frame) else {
+                    let Some((label, frame)) = FrameMetadata::split(frame) else {
                         counters.count(DropReason::MalformedFrame);
                         continue;
                     };
-                    let header = label::without(&header);
+                    let header = frame_metadata::without(&header);
                     match left(label) {
                         Some(left) => self
                             .path
@@ -413,7 +413,7 @@ impl Capture {
 }
 
 /// What is left to do for a frame; `None`: it is a probe.
-const fn left(label: Label) -> Option<Left> {
+const fn left(label: FrameMetadata) -> Option<Left> {
     let origin = label.envelope.origin;
     match label.what {
         What::Frame => Some(Left::One(label.envelope)),

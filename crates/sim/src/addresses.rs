@@ -14,11 +14,11 @@
 pub mod allocator;
 pub mod check;
 pub mod ledger;
-pub mod original;
 pub mod peer;
 pub mod plan;
 pub mod rules;
 pub mod sequential;
+pub mod weave;
 pub mod world;
 
 use std::collections::BTreeMap;

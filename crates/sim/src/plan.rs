@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use ipam::address::Subnet;
-use ipam::{Init, Patience};
+use ipam::{Init, WaitPolicy};
 use overlay::kind::Kind;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -332,7 +332,7 @@ impl Plan {
                 Ask::Allocate {
                     who,
                     subnet: None,
-                    patience: Patience::Short,
+                    wait: WaitPolicy::Short,
                 }
             } else {
                 Ask::Delete(who)

@@ -10,8 +10,8 @@
 pub mod book;
 pub mod check;
 pub mod cost;
-pub mod original;
 pub mod plan;
+pub mod weave;
 pub mod world;
 
 use std::time::Duration;

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use ipam::address::Subnet;
-use ipam::{Allocate, Answer, Init, Patience, Request};
+use ipam::{Allocate, Answer, Init, Request, WaitPolicy};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -179,7 +179,7 @@ impl Cluster {
             ident: format!("container-{}", self.asked),
             subnet: None,
             is_container: false,
-            patience: Patience::Short,
+            wait: WaitPolicy::Short,
         });
         self.world.ask(site, request)
     }

@@ -4,8 +4,8 @@
 #![no_std]
 #![no_main]
 
-#[path = "../src/patience.rs"]
-mod patience;
+#[path = "../src/timeout.rs"]
+mod timeout;
 #[path = "../src/routes.rs"]
 mod routes;
 #[path = "../src/search.rs"]
@@ -13,7 +13,7 @@ mod search;
 
 use core::ffi::{CStr, c_char, c_int, c_long, c_short, c_uint, c_ulong, c_void};
 
-use patience::{Interface, Patience, Step};
+use timeout::{Interface, Timeout, Step};
 use search::PATH_BYTES_MAX;
 
 /// The interface that is waited for.
@@ -141,7 +141,7 @@ fn wait(for_route: bool, environment: Strings) {
     let news = listen();
     // SAFETY: plain numbers.
     let asking = unsafe { socket(AF_INET, SOCK_ANY, 0) };
-    let mut patience = Patience::new(variable(environment, patience::VARIABLE), now_ms());
+    let mut patience = Timeout::new(variable(environment, timeout::VARIABLE), now_ms());
     loop {
         match patience.step(look(asking, for_route), now_ms()) {
             Step::Run => break,

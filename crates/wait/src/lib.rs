@@ -9,9 +9,9 @@
 
 #![forbid(unsafe_code)]
 
-pub mod patience;
 pub mod routes;
 pub mod search;
+pub mod timeout;
 
 /// The program as it was compiled, deflated: it waits for the route.
 const DEFLATED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/w.deflated"));

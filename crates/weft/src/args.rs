@@ -12,8 +12,8 @@ use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser, Subcommand, Va
 
 pub(crate) use daemon::{DaemonArgs, LaunchArgs};
 
-use crate::appendix::{List, lists};
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
+use crate::help_footer::{List, lists};
 
 /// What follows the help of a verb that takes addresses.
 const ADDRESSES: &str = "\

@@ -10,9 +10,9 @@ use wire::Cidr;
 
 use crate::args::{AttachArgs, ClaimArgs, DetachArgs, ExposeArgs, HideArgs, PsArgs, TargetFlags};
 use crate::client::{ADDRESSES, Client};
-use crate::failure::{Failure, Outcome};
+use crate::error::UsageError;
+use crate::error::{Failure, Outcome};
 use crate::hints;
-use crate::mistake::Mistake;
 use crate::output::is_terminal;
 
 pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
@@ -58,7 +58,7 @@ pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
 pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
     let (target, addresses) = target_and_addresses(&args.target, args.words)?;
     if addresses.is_empty() {
-        return Err(Mistake::Missing("address".to_owned()).into());
+        return Err(UsageError::Missing("address".to_owned()).into());
     }
     warn_of_reserved(&addresses);
     let request = ClaimRequest {
@@ -155,12 +155,12 @@ fn line(attachment: &Attachment) -> String {
 fn target_and_addresses(
     flags: &TargetFlags,
     mut words: Vec<String>,
-) -> Result<(Target, Vec<String>), Mistake> {
+) -> Result<(Target, Vec<String>), UsageError> {
     let target = match target(flags) {
         Some(target) => target,
         None => match words.pop() {
             Some(last) if !is_address(&last) => Target::Container(last),
-            _ => return Err(Mistake::Missing("container".to_owned())),
+            _ => return Err(UsageError::Missing("container".to_owned())),
         },
     };
     Ok((target, words))
@@ -268,9 +268,9 @@ mod tests {
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
-    use crate::called::CalledAs;
+    use crate::argv0::CalledAs;
 
-    fn split(line: &[&str]) -> Result<(Target, Vec<String>), Mistake> {
+    fn split(line: &[&str]) -> Result<(Target, Vec<String>), UsageError> {
         let line = [&["detach"], line].concat();
         let line: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
         match parse(CalledAs::Weft, &line, &|_| None) {
@@ -290,7 +290,7 @@ mod tests {
         assert_eq!(addresses, ["10.2.1.1/24"]);
         for words in [&["10.2.1.1/24"][..], &[]] {
             let mistake = split(words).expect_err("no container");
-            assert_eq!(mistake, Mistake::Missing("container".into()));
+            assert_eq!(mistake, UsageError::Missing("container".into()));
         }
     }
 
@@ -302,9 +302,9 @@ mod tests {
         let (target, _) = split(&["10.2.1.1/24", "--pid", "7"]).expect("valid");
         assert_eq!(target, Target::Pid(7));
         let mistake = split(&["--pid", "x"]).expect_err("no number");
-        assert!(matches!(mistake, Mistake::Number { .. }), "{mistake:?}");
+        assert!(matches!(mistake, UsageError::Number { .. }), "{mistake:?}");
         let mistake = split(&["--pid", "7", "--netns", "c1"]).expect_err("two");
-        assert!(matches!(mistake, Mistake::Conflict(_)), "{mistake:?}");
+        assert!(matches!(mistake, UsageError::Conflict(_)), "{mistake:?}");
     }
 
     #[test]

@@ -14,11 +14,11 @@ use api::v1::Pulse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::called::{CalledAs, Codes};
-use crate::failure::{Failure, Outcome};
+use crate::argv0::{CalledAs, Codes};
+use crate::error::{Failure, Outcome};
 use crate::output::{print, print_json};
 use crate::variables::{self, HTTP_ADDR, run_dir};
-use crate::{absence, hints, patience};
+use crate::{diagnose, hints, timeout};
 
 /// What the allocator is waited for: the daemon says why.
 pub(crate) const ADDRESSES: &str = "addresses";
@@ -85,7 +85,7 @@ fn refusal(error: &RequestError) -> Option<std::io::ErrorKind> {
 
 /// Asks whether the daemon lives. Any answer says so: an original knows no such request.
 fn pulse() -> Option<Pulse> {
-    let answer = send(|daemon| daemon.probe("/v1/pulse", patience::PATIENCE)).ok()?;
+    let answer = send(|daemon| daemon.probe("/v1/pulse", timeout::TIMEOUT)).ok()?;
     Some(serde_json::from_str(&answer.body).unwrap_or_default())
 }
 
@@ -203,11 +203,11 @@ impl Client {
                 }
             }
         });
-        match patience::wait(request, pulse, tell) {
+        match timeout::wait(request, pulse, tell) {
             Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
             Err(silence) => Err(Failure::exit(
                 self.codes.unreachable,
-                absence::hanging(self.program, &shown, silence),
+                diagnose::hanging(self.program, &shown, silence),
             )),
         }
     }
@@ -218,7 +218,7 @@ impl Client {
         SAID.call_once(|| {
             if variables::read(HTTP_ADDR).is_none()
                 && !has_socket()
-                && let Some(found) = absence::elsewhere(self.program)
+                && let Some(found) = diagnose::elsewhere(self.program)
                 && let Ok(address) = api::DEFAULT_HTTP_ADDR.parse()
                 && TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_ok()
             {
@@ -236,7 +236,7 @@ impl Client {
         let program = self.program;
         let message = match refusal(error) {
             Some(ConnectionRefused | NotFound) => {
-                let (message, code) = (absence::not_listening(program), self.codes.unreachable);
+                let (message, code) = (diagnose::not_listening(program), self.codes.unreachable);
                 return Failure::Absent { message, code };
             }
             Some(PermissionDenied) => format!(

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use daemon::base::config::{
-    Config, ControlGroup, EncryptedPath, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES,
+    AdminGroup, Config, EncryptedPath, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES,
     MeshOptions, PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
     TunnelRange,
 };
@@ -24,7 +24,7 @@ use wire::Cidr;
 use crate::args::DaemonArgs;
 use crate::args::daemon::{EncryptionFlags, HostFlags, MeshFlags};
 use crate::args::parse::Given;
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::variables;
 use crate::variables::{run_dir, state_dir};
 
@@ -170,10 +170,10 @@ impl<'a> Options<'a> {
         })
     }
 
-    fn control_group(&self) -> Result<Option<ControlGroup>, Failure> {
+    fn control_group(&self) -> Result<Option<AdminGroup>, Failure> {
         let name = unless_empty(&self.args.api.control_group);
         let files = Path::new(&self.args.host.host_root).join("etc");
-        let found = name.map(|name| ControlGroup::find(&name, &files));
+        let found = name.map(|name| AdminGroup::find(&name, &files));
         found
             .transpose()
             .map_err(|error| Failure::exit(1, format!("--control-group: {error}")))
@@ -364,7 +364,7 @@ mod tests {
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
-    use crate::called::CalledAs;
+    use crate::argv0::CalledAs;
 
     fn daemon(words: &[&str]) -> (Box<DaemonArgs>, Given) {
         let words = [&["daemon"], words].concat();

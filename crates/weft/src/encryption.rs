@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::client::Client;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 
 /// Fails if a peer has not answered yet.
 pub(crate) fn rotate_keys(client: &Client) -> Outcome {

@@ -5,12 +5,12 @@ use clap::Command;
 use clap_complete::aot;
 use clap_mangen::{Man, roff};
 
-use crate::appendix::{List, lists};
 use crate::args::{PageArgs, Shell, declaration};
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 use crate::client::Client;
-use crate::failure::Outcome;
+use crate::error::Outcome;
 use crate::help;
+use crate::help_footer::{List, lists};
 
 /// Prints a script that completes our commands.
 pub(crate) fn completion(client: &Client, shell: Shell) -> Outcome {

@@ -11,7 +11,7 @@ use serde_json::json;
 use wire::quote::printable;
 
 use crate::client::Client;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables::{run_dir, state_dir};
 

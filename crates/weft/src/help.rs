@@ -3,8 +3,8 @@
 use clap::Command;
 
 use crate::args::{PageArgs, declaration};
-use crate::called::CalledAs;
-use crate::mistake::Mistake;
+use crate::argv0::CalledAs;
+use crate::error::UsageError;
 
 /// The help of a verb, or the overview.
 pub(crate) fn text(program: CalledAs, verb: Option<&str>) -> String {
@@ -28,7 +28,7 @@ fn with(program: CalledAs, verb: Option<&str>, render: impl Fn(&mut Command) -> 
 }
 
 /// The verb a page is asked for, if there is such a verb.
-pub(crate) fn known(program: CalledAs, args: &PageArgs) -> Result<Option<&str>, Mistake> {
+pub(crate) fn known(program: CalledAs, args: &PageArgs) -> Result<Option<&str>, UsageError> {
     let Some(word) = args.command.as_deref() else {
         return Ok(None);
     };
@@ -37,7 +37,7 @@ pub(crate) fn known(program: CalledAs, args: &PageArgs) -> Result<Option<&str>, 
         return Ok(Some(word));
     }
     let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set());
-    Err(Mistake::Choice {
+    Err(UsageError::Choice {
         what: "command".to_owned(),
         value: word.to_owned(),
         suggestion: None,

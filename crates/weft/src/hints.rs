@@ -5,7 +5,7 @@ use std::path::Path;
 use api::v1::NameServer;
 use daemon::lifecycle::supervise::Orphan;
 
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 
 /// Who may open the control socket.
 pub(crate) const RUN_AS_ROOT: &str = "run it as root";

@@ -23,14 +23,14 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::args::parse::Given;
 use crate::args::{DaemonArgs, LaunchArgs};
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 use crate::client::Client;
 use crate::config::passphrase::read_input;
 use crate::config::{Options, addresses, names, proxy, warnings};
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables::{self, PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir};
-use crate::{absence, hints, systemd};
+use crate::{diagnose, hints, systemd};
 
 /// Exit status when a daemon runs already.
 const EXIT_RUNNING: u8 = 3;
@@ -220,7 +220,7 @@ fn last_words(program: CalledAs, log_path: &Path, log_start: u64) -> String {
         return format!("{died}\n{tail}");
     }
     // `FATA: date time message`
-    fatal[0] = absence::message(fatal[0]).unwrap_or(fatal[0]);
+    fatal[0] = diagnose::message(fatal[0]).unwrap_or(fatal[0]);
     format!("{program}: {}\n{died}", fatal.join("\n"))
 }
 
@@ -306,7 +306,7 @@ fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
         let endpoint = Endpoint::Tcp(control_address.to_owned());
         let status = endpoint.probe("/status", PROBE_PATIENCE);
         if status.is_ok_and(|answer| answer.body.contains("Service: router")) {
-            let ours = absence::elsewhere(program).filter(|_| program == CalledAs::Weft);
+            let ours = diagnose::elsewhere(program).filter(|_| program == CalledAs::Weft);
             let taken = hints::address_is_taken(program, control_address);
             let taken = ours.map_or(taken, |ours| {
                 format!("{ours}, or give this one another --http-addr")

@@ -14,10 +14,10 @@ use serde_json::json;
 
 use crate::args::LogArgs;
 use crate::client::{Client, has_socket};
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::output::print;
 use crate::variables::{self, HTTP_ADDR, run_dir};
-use crate::{absence, hints};
+use crate::{diagnose, hints};
 
 /// Between two looks at a log that is followed.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ fn no_log(client: &Client, path: &Path, error: &io::Error, is_running: bool) -> 
     } else if is_running {
         let hint = "see the terminal that started it, or 'journalctl'";
         ("the daemon logs to standard error".to_owned(), hint)
-    } else if let Some(message) = absence::elsewhere(program) {
+    } else if let Some(message) = diagnose::elsewhere(program) {
         return Failure::exit(1, message);
     } else {
         (
@@ -157,7 +157,7 @@ fn mentions(line: &str, word: &str) -> bool {
     let is_open = |end: Option<char>, beside: Option<char>| {
         end.is_some_and(joins) && beside.is_some_and(joins)
     };
-    let line = absence::message(line).unwrap_or(line);
+    let line = diagnose::message(line).unwrap_or(line);
     line.match_indices(word).any(|(at, _)| {
         let (before, behind) = (&line[..at], &line[at + word.len()..]);
         !is_open(word.chars().next(), before.chars().next_back())

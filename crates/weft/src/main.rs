@@ -11,28 +11,26 @@ macro_rules! eprintln {
     }};
 }
 
-mod absence;
-mod appendix;
 mod args;
+mod argv0;
 mod attach;
-mod called;
 mod client;
 mod config;
+mod diagnose;
 mod encoding;
 mod encryption;
-mod ending;
-mod failure;
+mod error;
+mod exit;
 mod generate;
 mod handover;
 mod help;
+mod help_footer;
 mod hints;
 mod launch;
 mod log;
-mod mistake;
 mod names;
 mod output;
 mod passphrase;
-mod patience;
 mod ping;
 mod privilege;
 mod proxy;
@@ -46,6 +44,7 @@ mod settings;
 mod stop;
 mod systemd;
 mod takeover;
+mod timeout;
 mod usage;
 mod variables;
 mod verbs;
@@ -56,10 +55,10 @@ use std::process::ExitCode;
 
 use args::parse::{Given, Invocation, WrongUse};
 use args::{ConfigAction, PageArgs, Verb};
-use called::CalledAs;
+use argv0::CalledAs;
 use client::Client;
-use failure::Outcome;
-use mistake::Mistake;
+use error::Outcome;
+use error::UsageError;
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -67,7 +66,7 @@ fn main() -> ExitCode {
     let mut words = std::env::args_os();
     let name = words.next().and_then(|word| word.into_string().ok());
     let program = CalledAs::called(name.as_deref());
-    let verb = called::verb(name.as_deref()).map(OsString::from);
+    let verb = argv0::verb(name.as_deref()).map(OsString::from);
     let words: Result<Vec<String>, usize> = (1..)
         .zip(verb.into_iter().chain(words))
         .map(|(at, word)| word.into_string().map_err(|_| at))
@@ -77,11 +76,11 @@ fn main() -> ExitCode {
             Box::new(WrongUse {
                 verb: None,
                 json: false,
-                mistake: Mistake::NotText(at),
+                mistake: UsageError::NotText(at),
             })
         })
         .and_then(|words| args::parse::parse(program, &words, &|name| std::env::var_os(name)));
-    let client = |verb: Option<&str>, json| Client::new(program, called::codes(verb), json);
+    let client = |verb: Option<&str>, json| Client::new(program, argv0::codes(verb), json);
     match parsed {
         Ok(invocation) => {
             let name = invocation.name.clone();
@@ -89,7 +88,7 @@ fn main() -> ExitCode {
             let complete = settings::add_file(program, invocation);
             match complete.and_then(|Invocation { verb, given, .. }| run(client, verb, &given)) {
                 Ok(()) => ExitCode::SUCCESS,
-                Err(failure) => ending::report(&client, Some(&name), failure),
+                Err(failure) => exit::report(&client, Some(&name), failure),
             }
         }
         Err(wrong) => {
@@ -99,7 +98,7 @@ fn main() -> ExitCode {
                 mistake,
             } = *wrong;
             let verb = verb.as_deref();
-            ending::report(&client(verb, json), verb, mistake.into())
+            exit::report(&client(verb, json), verb, mistake.into())
         }
     }
 }

@@ -12,9 +12,9 @@ use serde_json::json;
 use crate::args::{LookupArgs, NamesArgs};
 use crate::attach::target;
 use crate::client::Client;
-use crate::failure::{Failure, Outcome};
-use crate::mistake::Mistake;
-use crate::patience::PATIENCE;
+use crate::error::UsageError;
+use crate::error::{Failure, Outcome};
+use crate::timeout::TIMEOUT;
 use crate::{hints, variables};
 
 /// Domain of containers where the daemon does not say.
@@ -41,24 +41,24 @@ fn change(client: &Client, path: &str, args: NamesArgs) -> Outcome {
 }
 
 /// Addresses, and perhaps a container; without one there must be both addresses and a name.
-fn request(args: NamesArgs) -> Result<NameRequest, Mistake> {
+fn request(args: NamesArgs) -> Result<NameRequest, UsageError> {
     let is_address = |word: &String| word.parse::<Ipv4Addr>().is_ok();
     let (addresses, mut others): (Vec<String>, Vec<String>) =
         args.words.into_iter().partition(is_address);
     let container = others.pop();
     if let Some(word) = others.pop() {
-        return Err(Mistake::Word(word));
+        return Err(UsageError::Word(word));
     }
     let target = match (target(&args.target), container) {
-        (Some(_), Some(word)) => return Err(Mistake::Word(word)),
+        (Some(_), Some(word)) => return Err(UsageError::Word(word)),
         (target, container) => target.or_else(|| container.map(Target::Container)),
     };
     if target.is_none() {
         if addresses.is_empty() {
-            return Err(Mistake::Missing("container".to_owned()));
+            return Err(UsageError::Missing("container".to_owned()));
         }
         if args.hostname.is_none() {
-            return Err(Mistake::Missing("name".to_owned()));
+            return Err(UsageError::Missing("name".to_owned()));
         }
     }
     Ok(NameRequest {
@@ -170,7 +170,7 @@ fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
     socket.connect(server)?;
     let mut reply = vec![0; usize::from(u16::MAX)];
     // An answer to the first still counts later: the daemon waits for other resolvers nearly as long as we do.
-    for wait in [ASK_AGAIN_AFTER, PATIENCE.saturating_sub(ASK_AGAIN_AFTER)] {
+    for wait in [ASK_AGAIN_AFTER, TIMEOUT.saturating_sub(ASK_AGAIN_AFTER)] {
         socket.set_read_timeout(Some(wait))?;
         socket.send(lookup.message())?;
         match socket.recv(&mut reply) {
@@ -182,12 +182,12 @@ fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
             Err(error) => return Err(error.into()),
         }
     }
-    anyhow::bail!("no answer for {} s", PATIENCE.as_secs())
+    anyhow::bail!("no answer for {} s", TIMEOUT.as_secs())
 }
 
 fn ask_on_stream(server: SocketAddr, lookup: &Lookup) -> anyhow::Result<Vec<Ipv4Addr>> {
-    let mut stream = TcpStream::connect_timeout(&server, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let length = u16::try_from(lookup.message().len())?;
     stream.write_all(&[&length.to_be_bytes(), lookup.message()].concat())?;
     let mut length = [0; 2];
@@ -202,9 +202,9 @@ mod tests {
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
-    use crate::called::CalledAs;
+    use crate::argv0::CalledAs;
 
-    fn read(line: &[&str]) -> Result<NameRequest, Mistake> {
+    fn read(line: &[&str]) -> Result<NameRequest, UsageError> {
         let line = [&["dns-add"], line].concat();
         let line: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
         match parse(CalledAs::Weft, &line, &|_| None) {
@@ -236,10 +236,10 @@ mod tests {
 
     #[test]
     fn a_name_without_addresses_or_addresses_without_a_name_are_nobodys() {
-        let missing = |what: &str| Err(Mistake::Missing(what.to_owned()));
+        let missing = |what: &str| Err(UsageError::Missing(what.to_owned()));
         assert_eq!(read(&["10.2.1.1"]), missing("name"));
         assert_eq!(read(&["-h", "a.weave.local"]), missing("container"));
         assert_eq!(read(&[]), missing("container"));
-        assert_eq!(read(&["a", "b"]), Err(Mistake::Word("a".to_owned())));
+        assert_eq!(read(&["a", "b"]), Err(UsageError::Word("a".to_owned())));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
-use crate::failure::Outcome;
+use crate::error::Outcome;
 
 /// Writes to standard output.
 pub(crate) fn print(text: &str) -> Outcome {

@@ -5,7 +5,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use zeroize::Zeroizing;
 
 use crate::client::Client;
-use crate::failure::Outcome;
+use crate::error::Outcome;
 use crate::output::print;
 
 /// A passphrase worth fewer bits is warned about: at 10^12 guesses a second, 2^80 take 38 000 years.

@@ -4,7 +4,7 @@ use api::ping::{Ping, PingRequest};
 
 use crate::args::PingArgs;
 use crate::client::Client;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 
 /// Prints what was measured, also of a way that ends too soon.
 pub(crate) fn ping(client: &Client, args: PingArgs) -> Outcome {

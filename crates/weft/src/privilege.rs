@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 
-use crate::called::CalledAs;
-use crate::failure::{Failure, Outcome};
+use crate::argv0::CalledAs;
+use crate::error::{Failure, Outcome};
 use crate::hints;
 
 /// Fails unless we are root.

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::args::EnvArgs;
 use crate::client::Client;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::variables;
 
 /// Where Docker clients look for the engine.

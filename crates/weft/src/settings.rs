@@ -11,11 +11,11 @@ use toml::de::DeTable;
 
 use crate::args::parse::{Invocation, PEERS, parse, variable};
 use crate::args::{DaemonArgs, Verb};
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 use crate::client::Client;
 use crate::config::Options;
 use crate::encoding::take_text;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::hints;
 use crate::launch::refuse_wrong_words;
 use crate::variables::{self, USUAL_SETTINGS_FILE, settings_file};

@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::args::ResetArgs;
 use crate::client::Client;
 use crate::config::{plugin, proxy};
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables::{run_dir, state_dir};
-use crate::{absence, hints, systemd};
+use crate::{diagnose, hints, systemd};
 
 /// How long a daemon that hands its addresses over goes on running (docs/protocol/ipam.md 7).
 const FAREWELL: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ pub(crate) fn stop(client: &Client) -> Outcome {
 
 /// What is cleared away behind a daemon would be taken from under one that has other directories.
 fn refuse_beside_another(client: &Client) -> Outcome {
-    absence::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
+    diagnose::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
 }
 
 /// Takes the network back that Docker has of us, or says who is still on it (docs/protocol/docker.md D4). Whether the daemon

@@ -22,7 +22,7 @@ use serde_json::json;
 
 use crate::args::TakeoverArgs;
 use crate::client::Client;
-use crate::failure::Outcome;
+use crate::error::Outcome;
 use crate::privilege::need_root;
 use crate::variables::state_dir;
 use plan::Journal;

@@ -2,23 +2,23 @@
 //! (docs/protocol/cli-api.md 2 and 3), ours otherwise.
 
 use crate::args::absent;
-use crate::called::{self, CalledAs};
+use crate::argv0::{self, CalledAs};
+use crate::error::UsageError;
 use crate::help;
 use crate::hints;
-use crate::mistake::Mistake;
 
 /// What standard error says about a mistake in the words of a verb, and the exit status.
-pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &Mistake) -> (String, u8) {
-    if let Mistake::Verb { word, .. } = mistake
+pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &UsageError) -> (String, u8) {
+    if let UsageError::Verb { word, .. } = mistake
         && let Some(text) = absent::verb(program, word)
     {
         return (format!("{text}\n"), 1);
     }
     // No word of the command line is wrong.
-    if let Mistake::Variable { .. } | Mistake::VariableNotText(_) = mistake {
+    if let UsageError::Variable { .. } | UsageError::VariableNotText(_) = mistake {
         return (format!("{}\n", mistake.message(program)), 1);
     }
-    let code = called::codes(verb).usage;
+    let code = argv0::codes(verb).usage;
     let text = match program {
         CalledAs::Weave => in_words_of_weave(verb, mistake),
         CalledAs::Weft => in_our_words(verb, mistake),
@@ -26,20 +26,20 @@ pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &Mistake) -
     (text, code)
 }
 
-fn in_words_of_weave(verb: Option<&str>, mistake: &Mistake) -> String {
+fn in_words_of_weave(verb: Option<&str>, mistake: &UsageError) -> String {
     let program = CalledAs::Weave;
     let message = mistake.message(program);
     // The daemon's own parser points to the help, the script shows it.
-    if called::codes(verb) == called::DAEMON {
+    if argv0::codes(verb) == argv0::DAEMON {
         format!("{message}\n{}\n", hints::more(program, None))
     } else {
         format!("{message}\n{}", help::text(program, verb))
     }
 }
 
-fn in_our_words(verb: Option<&str>, mistake: &Mistake) -> String {
+fn in_our_words(verb: Option<&str>, mistake: &UsageError) -> String {
     let program = CalledAs::Weft;
-    if matches!(mistake, Mistake::Verb { word, .. } if word.is_empty()) {
+    if matches!(mistake, UsageError::Verb { word, .. } if word.is_empty()) {
         return help::text(program, None);
     }
     let mut lines = vec![format!("{program}: {}", mistake.message(program))];
@@ -48,7 +48,7 @@ fn in_our_words(verb: Option<&str>, mistake: &Mistake) -> String {
     lines.push(help::usage(program, verb));
     lines.push(hints::more(
         program,
-        verb.filter(|_| !matches!(mistake, Mistake::Verb { .. })),
+        verb.filter(|_| !matches!(mistake, UsageError::Verb { .. })),
     ));
     lines.join("\n") + "\n"
 }

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use crate::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
 use crate::client::{ADDRESSES, Client};
-use crate::failure::{Failure, Outcome};
-use crate::mistake::Mistake;
+use crate::error::UsageError;
+use crate::error::{Failure, Outcome};
 use crate::names;
 use crate::output::{is_terminal, print, print_json};
 use crate::variables::state_dir;
@@ -19,7 +19,7 @@ const UNKNOWN_PEER: &str = "unknown-peer";
 
 pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
     if args.peers.is_empty() && !args.replace {
-        return Err(Mistake::Missing("peer".to_owned()).into());
+        return Err(UsageError::Missing("peer".to_owned()).into());
     }
     let mut fields = peer_fields(&args.peers);
     if args.replace {

@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 
 use crate::args::WgArgs;
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 use crate::client::Client;
 use crate::config::queues;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables;
 

@@ -3,7 +3,7 @@
 use std::process::{Command, ExitCode};
 
 use lab::cargo::{cargo, without_package_variables};
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 
 /// Runs all checks, also after one has failed, and names those that failed.
 pub(crate) fn run() -> ExitCode {

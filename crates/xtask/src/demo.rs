@@ -25,7 +25,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use self::text::{complain, say};
 use crate::options::Options;
 use lab::Outcome;
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::program::own_program;
 use lab::setup;
 use lab::testbed::{self, claim, directory};

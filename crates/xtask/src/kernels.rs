@@ -23,7 +23,7 @@ use crate::options::{Options, exit_code};
 use guest::{Guest, Load};
 use lab::Outcome;
 use lab::cargo::build_release;
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::program::own_program;
 use lab::setup;
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use lab::cargo::{cargo, workspace_root};
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::program::{output, search_path, text};
 use lab::{Outcome, require, setup};
 

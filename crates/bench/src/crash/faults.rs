@@ -9,7 +9,7 @@ use lab::Outcome;
 use lab::chance::Chance;
 use lab::generator::probe::uptime_secs;
 use lab::namespace::Namespace;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::{finish, start};
 
 use super::host::{Member, kill};

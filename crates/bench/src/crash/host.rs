@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lab::host::Host;
 use lab::namespace::Namespace;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::output;
 use lab::testbed::Testbed;
 use lab::{Outcome, control};

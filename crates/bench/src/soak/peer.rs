@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lab::Outcome;
 use lab::host::count_established;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::signal;
 use lab::testbed::Testbed;
 use lab::traffic::try_ping;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lab::Outcome;
 use lab::generator::numbers;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::{finish, output, own_program, start};
 use lab::testbed::Testbed;
 

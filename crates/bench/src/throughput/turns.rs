@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdout, Command};
 
 use lab::Outcome;
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::program::{Running, own_program};
 
 use super::measure::Bench;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use lab::Outcome;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::output;
 use lab::traffic::try_ping;
 use lab::weaver::{self, Setting};

@@ -12,7 +12,7 @@ use mesh::Password;
 use names::Hostname;
 use wire::{Cidr, PeerName};
 
-pub use crate::base::control_group::{ControlGroup, GroupError};
+pub use crate::base::admin_group::{AdminGroup, GroupError};
 
 pub use overlay::offer::{EncryptedPath, TunnelRange};
 pub use overlay::renewal::{INTERVAL_MAX as RENEWAL_INTERVAL_MAX, OVERLAP as RENEWAL_OVERLAP};
@@ -259,7 +259,7 @@ pub struct HttpOptions {
     /// Metrics only.
     pub metrics: Option<String>,
     /// Who may use the control listeners beside root.
-    pub control_group: Option<ControlGroup>,
+    pub control_group: Option<AdminGroup>,
 }
 
 /// Whether others than this host can come to what listens at an address.

@@ -5,9 +5,9 @@
 //! and a few messages users search for take the original's words. Characters that could forge a
 //! line or drive a terminal are escaped: nicknames come from strangers.
 //!
-//! What the node says [because of](because_of) others is counted where it repeats ([`tally`]).
+//! What the node says [because of](because_of) others is counted where it repeats ([`limit`]).
 
-mod tally;
+mod rate_limit;
 
 use std::cell::Cell;
 use std::fmt::{Debug, Write as _};
@@ -23,8 +23,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
 use crate::base::clock::{self, Calendar};
-pub use tally::Cause;
-use tally::{Line, Tally};
+pub use rate_limit::Cause;
+use rate_limit::{Line, RateLimit};
 
 /// Our constant messages and the original's lines users search for; `{field}` is replaced.
 const PHRASES: [(&str, &str); 6] = [
@@ -49,7 +49,7 @@ const PHRASES: [(&str, &str); 6] = [
 ];
 
 /// What is counted instead of written.
-static TALLY: Mutex<Tally> = Mutex::new(Tally::new());
+static RATE_LIMIT: Mutex<RateLimit> = Mutex::new(RateLimit::new());
 
 thread_local! {
     /// Why this thread does what it does; `None` if an operator or the daemon itself wants it.
@@ -66,13 +66,13 @@ pub fn because_of<T>(cause: Cause, act: impl FnOnce() -> T) -> T {
 
 /// Writes how often lines were only counted, if it is time for that.
 pub fn write_due_counts() {
-    let counts = tally().take_due(clock::now());
+    let counts = limit().take_due(clock::now());
     write_all(counts);
 }
 
 /// Writes how often lines were only counted until now.
 pub fn write_counts() {
-    let counts = tally().take(clock::now());
+    let counts = limit().take(clock::now());
     write_all(counts);
 }
 
@@ -82,8 +82,8 @@ fn write_all(lines: Vec<Line>) {
     }
 }
 
-fn tally() -> MutexGuard<'static, Tally> {
-    TALLY.lock().unwrap_or_else(PoisonError::into_inner)
+fn limit() -> MutexGuard<'static, RateLimit> {
+    RATE_LIMIT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sends log lines to standard error. `filter` is a level (`info`) or a list as in
@@ -163,7 +163,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         let text = fields.render();
         let line = Line { level: of, text };
         let line = match cause {
-            Some(cause) => tally().note(event.metadata().name(), cause, line, clock::now()),
+            Some(cause) => limit().note(event.metadata().name(), cause, line, clock::now()),
             None => Some(line),
         };
         write_all(line.into_iter().collect());
@@ -275,13 +275,13 @@ pub(crate) mod tests {
         for _ in 0..2 {
             let (level, text) = (Level::INFO, "again".to_owned());
             let line = Line { level, text };
-            tally().note("a test", Cause::Time, line, clock::now());
+            limit().note("a test", Cause::Time, line, clock::now());
         }
     }
 
     /// Whether counts were left.
     pub(crate) fn has_counts() -> bool {
-        !tally().take(clock::now()).is_empty()
+        !limit().take(clock::now()).is_empty()
     }
 
     fn fields(message: &str, others: &[(&'static str, &str)]) -> Fields {

@@ -16,7 +16,7 @@ use overlay::table::ForwardingTable;
 const STOPPED: &str = "weft.stopped";
 /// Exists while a launch has not been stopped.
 const LAUNCHED: &str = "launched";
-/// The addresses of [`Originals`], one in each line.
+/// The addresses of [`WeaveNeighbours`], one in each line.
 const ORIGINALS: &str = "originals";
 /// These tell of the others.
 const ORIGINALS_MAX: usize = 64;
@@ -59,12 +59,12 @@ pub fn forget_launch(run_dir: &Path) {
 
 /// The neighbours that are originals with a fast datapath. The next daemon dials them: they forget us with the connection, and
 /// try again the later the longer we are away (docs/internals/datapath.md, "While there is no daemon").
-pub struct Originals {
+pub struct WeaveNeighbours {
     path: PathBuf,
     written: BTreeSet<IpAddr>,
 }
 
-impl Originals {
+impl WeaveNeighbours {
     /// Begins anew. Also returns those of a daemon that has crashed.
     pub(crate) fn open(run_dir: &Path) -> (Self, Vec<IpAddr>) {
         if !is_restart(run_dir) {
@@ -106,17 +106,17 @@ mod tests {
         let scratch = Scratch::new("originals");
         let run_dir = scratch.path();
         let one = IpAddr::from([192, 0, 2, 1]);
-        let (mut originals, _) = Originals::open(run_dir);
+        let (mut weave_neighbours, _) = WeaveNeighbours::open(run_dir);
         mark_launch(run_dir).expect("marked");
-        originals.write([one].into());
+        weave_neighbours.write([one].into());
         for _ in 0..2 {
-            let (mut next, former) = Originals::open(run_dir);
+            let (mut next, former) = WeaveNeighbours::open(run_dir);
             assert_eq!(former, [one]);
             next.write(BTreeSet::new());
         }
         forget_launch(run_dir);
         // Connections end after the stop was noted.
-        originals.write([IpAddr::from([192, 0, 2, 2])].into());
-        assert!(Originals::open(run_dir).1.is_empty());
+        weave_neighbours.write([IpAddr::from([192, 0, 2, 2])].into());
+        assert!(WeaveNeighbours::open(run_dir).1.is_empty());
     }
 }

@@ -5,7 +5,7 @@
 //! given to say: who is refused shall know by whom. Every other end discards what is queued: sockets
 //! have linger 0 and are dropped whole.
 
-mod lobby;
+mod accept_queue;
 mod stale;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,8 +31,8 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use crate::base::clock::{self, sleep_until};
 use crate::base::task::{Pause, Task, Tasks, wait_to_be_stopped};
-use lobby::Lobby;
-pub(crate) use lobby::source_of;
+use accept_queue::AcceptQueue;
+pub(crate) use accept_queue::source_of;
 
 /// Events waiting for the driver; with `READ_BYTES` each, 4 MiB at most.
 const EVENTS_MAX: usize = 256;
@@ -582,16 +582,16 @@ async fn let_in(
     peers: KnownPeers,
 ) -> Result<(), Infallible> {
     let mut bucket = TokenBucket::new(clock::now());
-    let mut lobby = Lobby::new();
+    let mut queue = AcceptQueue::new();
     let (mut turned_away, mut failures) = (0_u64, 0_u64);
     let mut rounds = 0;
     loop {
-        let next_token = if lobby.is_empty() {
+        let next_token = if queue.is_empty() {
             None
         } else if let Err(at) = bucket.take(clock::now()) {
             Some(at)
         } else {
-            let Some((stream, remote)) = lobby.leave(clock::now()) else {
+            let Some((stream, remote)) = queue.leave(clock::now()) else {
                 continue;
             };
             if events
@@ -607,7 +607,7 @@ async fn let_in(
         tokio::select! {
             accepted = accept_any(&listeners, rounds) => match accepted {
                 Ok((stream, remote)) => {
-                    let more = receive(&mut lobby, &peers, stream, remote);
+                    let more = receive(&mut queue, &peers, stream, remote);
                     note_turned_away(turned_away, more);
                     turned_away += more;
                 }
@@ -635,7 +635,7 @@ fn note_turned_away(before: u64, more: u64) {
 
 /// Lets a new connection wait. Returns how many were turned away.
 fn receive(
-    lobby: &mut Lobby<(TcpStream, SocketAddr)>,
+    queue: &mut AcceptQueue<(TcpStream, SocketAddr)>,
     peers: &KnownPeers,
     stream: TcpStream,
     remote: SocketAddr,
@@ -649,7 +649,7 @@ fn receive(
         return 0;
     }
     // Dropping a connection resets it.
-    let turned_away = lobby.enter(remote.ip(), is_peer, (stream, remote), clock::now());
+    let turned_away = queue.enter(remote.ip(), is_peer, (stream, remote), clock::now());
     u64::try_from(turned_away).unwrap_or(u64::MAX)
 }
 

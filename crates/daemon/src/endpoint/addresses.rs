@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use host::Grant;
 use ipam::address::{Subnet, SubnetError};
-use ipam::{Allocate, Ask, Claim, Free, Holding, List, Lookup, Patience, Refusal};
+use ipam::{Allocate, Ask, Claim, Free, Holding, List, Lookup, Refusal, WaitPolicy};
 use wire::Ipv4Cidr;
 use wire::cidr::ParseCidrError;
 
@@ -101,13 +101,13 @@ impl From<Refusal> for AddressError {
 
 /// Who is to have addresses, and how they are asked for.
 #[derive(Debug, Clone)]
-pub(super) struct Holder {
+pub(super) struct Owner {
     /// How the allocator knows it.
     pub(super) ident: String,
     /// Whether its end is seen, and its addresses are then given back.
     pub(super) is_container: bool,
     /// How long to wait.
-    pub(super) patience: Patience,
+    pub(super) wait: WaitPolicy,
 }
 
 /// Asks the allocator; cheap to clone.
@@ -140,11 +140,11 @@ impl Allocator {
     /// and what is returned is certain.
     pub(super) async fn grant(
         &self,
-        holder: &Holder,
+        owner: &Owner,
         wanted: Wanted,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Grant, AddressError> {
-        let ident = &holder.ident;
+        let ident = &owner.ident;
         let subnet = match wanted {
             Wanted::Exactly(cidr) => Some(around(cidr.address())),
             Wanted::In(subnet) => subnet,
@@ -154,7 +154,7 @@ impl Allocator {
             ident: ident.clone(),
             subnet,
         };
-        let (before, cidr) = tokio::join!(self.ask(lookup), self.obtain(holder, wanted, unwanted));
+        let (before, cidr) = tokio::join!(self.ask(lookup), self.obtain(owner, wanted, unwanted));
         let cidr = cidr?;
         let had = |held: &Ipv4Cidr| held.address() == cidr.address();
         let had = before.unwrap_or_default().into_iter().find(had);
@@ -170,15 +170,15 @@ impl Allocator {
 
     async fn obtain(
         &self,
-        holder: &Holder,
+        owner: &Owner,
         wanted: Wanted,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Ipv4Cidr, AddressError> {
-        let Holder {
+        let Owner {
             ref ident,
             is_container,
-            patience,
-        } = *holder;
+            wait,
+        } = *owner;
         let ident = ident.clone();
         match wanted {
             Wanted::Exactly(cidr) => {
@@ -187,7 +187,7 @@ impl Allocator {
                     cidr,
                     is_container,
                     no_error_on_unknown: false,
-                    patience,
+                    wait,
                 };
                 let claimed = self.driver.ask_unless(node::Addresses(claim), unwanted);
                 match claimed.await?.map_err(AddressError::from) {
@@ -200,7 +200,7 @@ impl Allocator {
                     ident,
                     subnet,
                     is_container,
-                    patience,
+                    wait,
                 };
                 let allocated = self.driver.ask_unless(node::Addresses(allocate), unwanted);
                 Ok(allocated.await??)

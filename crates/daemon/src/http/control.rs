@@ -11,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use linux::socket_owner::{self, Connection};
 use tokio::sync::Semaphore;
 
-use super::unsent::unsent;
-use crate::base::control_group::ControlGroup;
+use super::response_budget::budgeted;
+use crate::base::admin_group::AdminGroup;
 
 /// What anybody may `GET`: none of it changes anything, opens a file the caller names, or renders what the caller wrote.
 const OPEN: [&str; 18] = [
@@ -49,7 +49,7 @@ pub(super) enum Caller {
 
 impl Caller {
     /// Asks the kernel. Blocks for a moment.
-    pub(super) fn of(connection: &Connection, group: Option<&ControlGroup>) -> Self {
+    pub(super) fn of(connection: &Connection, group: Option<&AdminGroup>) -> Self {
         let user = socket_owner::owner_of(connection).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot identify local TCP clients, so control requests over TCP are refused");
             None
@@ -96,7 +96,7 @@ async fn counted(answer: Response) -> Response {
     };
     let kib = u32::try_from(bytes.len() / 1024 + 1).unwrap_or(u32::MAX);
     match UNREAD.try_acquire_many(kib) {
-        Ok(room) => Response::from_parts(head, Body::from(unsent(bytes, room))),
+        Ok(room) => Response::from_parts(head, Body::from(budgeted(bytes, room))),
         Err(_) => {
             let words =
                 "too many responses are waiting to be read by other clients: try again later\n";

@@ -14,7 +14,7 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use ipam::address::Subnet;
-use ipam::{Allocate, Ask, Claim, Holding, Leave, List, Lookup, Patience, Prime, TakeOver};
+use ipam::{Allocate, Ask, Claim, Holding, Leave, List, Lookup, Prime, TakeOver, WaitPolicy};
 use serde::Serialize;
 use wire::Ipv4Cidr;
 
@@ -44,7 +44,7 @@ struct Options {
     check_alive: bool,
     no_error_on_unknown: bool,
     is_forced: bool,
-    patience: Patience,
+    wait: WaitPolicy,
 }
 
 impl Options {
@@ -58,10 +58,10 @@ impl Options {
             check_alive: is_set("check-alive"),
             no_error_on_unknown: is_set("noErrorOnUnknown"),
             is_forced: is_set("force"),
-            patience: if is_set("wait") {
-                Patience::Forever
+            wait: if is_set("wait") {
+                WaitPolicy::Forever
             } else {
-                Patience::Short
+                WaitPolicy::Short
             },
         })
     }
@@ -150,7 +150,7 @@ async fn tracker(State(app): Shared) -> Response {
 async fn prime(State(app): Shared, uri: Uri) -> Response {
     let prime = async {
         let options = Options::parse(&uri, b"").map_err(|error| failure(400, &error))?;
-        app.ask(Prime(options.patience)).await?;
+        app.ask(Prime(options.wait)).await?;
         Ok(text(StatusCode::OK, String::new()))
     };
     flatten(prime.await)
@@ -192,7 +192,7 @@ async fn allocate_for(
         ident,
         subnet,
         is_container: options.check_alive,
-        patience: options.patience,
+        wait: options.wait,
     };
     let cidr = app.ask(request).await?;
     Ok(text(StatusCode::OK, cidr.to_string()))
@@ -223,7 +223,7 @@ async fn claim(
             cidr,
             is_container: options.check_alive,
             no_error_on_unknown: options.no_error_on_unknown,
-            patience: options.patience,
+            wait: options.wait,
         };
         let claimed = app.attachments.ask(request).await;
         // The caller uses the address although its owner may be unknown, so a conflict must show in the status.

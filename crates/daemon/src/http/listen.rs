@@ -30,8 +30,8 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 use super::control::Caller;
-use super::impatient::{Impatient, Patience};
-use crate::base::control_group::ControlGroup;
+use super::write_timeout::{Timeouts, WriteTimeout};
+use crate::base::admin_group::AdminGroup;
 use crate::base::task::{self, Task, Tasks, pass_panic_on};
 
 /// Most connections of one listener. Requests for addresses may wait for long, and whoever comes to
@@ -71,7 +71,7 @@ impl Drop for SocketFile {
 }
 
 /// Binds an address: `host:port`, or an absolute path for a Unix socket that only root may use, and a group.
-pub async fn bind(address: &str, group: Option<&ControlGroup>) -> io::Result<Listener> {
+pub async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Result<Listener> {
     if address.starts_with('/') {
         return bind_unix(Path::new(address), group);
     }
@@ -91,7 +91,7 @@ pub async fn bind(address: &str, group: Option<&ControlGroup>) -> io::Result<Lis
     }
 }
 
-fn bind_unix(path: &Path, group: Option<&ControlGroup>) -> io::Result<Listener> {
+fn bind_unix(path: &Path, group: Option<&AdminGroup>) -> io::Result<Listener> {
     if let Some(socket) = inherited::take_unix(path) {
         socket.set_nonblocking(true)?;
         let listener = UnixListener::from_std(OwnedFd::from(socket).into())?;
@@ -133,7 +133,7 @@ pub fn serve(
     name: &'static str,
     listener: Listener,
     router: Router,
-    group: Option<ControlGroup>,
+    group: Option<AdminGroup>,
 ) -> Task {
     let router = router.layer(middleware::from_fn(check_head));
     tasks.keep(name, async move {
@@ -195,8 +195,8 @@ where
         tokio::select! {
             (stream, _) = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let (caller, router) = (who(&stream), router.clone());
-                let patience = Patience { stall: STALL_MAX, whole: ANSWER_MAX };
-                let stream = Impatient::new(stream, patience);
+                let timeouts = Timeouts { stall: STALL_MAX, whole: ANSWER_MAX };
+                let stream = WriteTimeout::new(stream, timeouts);
                 connections.spawn(async move {
                     answer(stream, caller.await, router).await;
                 });
@@ -210,7 +210,7 @@ where
 
 /// Answers the requests of one connection.
 async fn answer(
-    stream: Impatient<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
+    stream: WriteTimeout<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
     caller: Caller,
     router: Router,
 ) {
@@ -242,7 +242,7 @@ mod tests {
     use tokio::net::TcpStream;
     use tokio::sync::Semaphore;
 
-    use super::super::unsent::unsent;
+    use super::super::response_budget::budgeted;
     use super::*;
     use crate::base::scratch::Scratch;
 
@@ -277,40 +277,40 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_that_nobody_reads_gives_up_its_room() {
-        let patience = Patience {
+        let timeouts = Timeouts {
             stall: Duration::from_millis(50),
             whole: ANSWER_MAX,
         };
-        assert_gives_up_its_room(patience, ANSWER_MAX).await;
+        assert_gives_up_its_room(timeouts, ANSWER_MAX).await;
     }
 
     #[tokio::test]
     async fn an_answer_that_is_read_byte_by_byte_gives_up_its_room() {
-        let patience = Patience {
+        let timeouts = Timeouts {
             stall: STALL_MAX,
             whole: Duration::from_millis(50),
         };
-        assert_gives_up_its_room(patience, Duration::from_millis(1)).await;
+        assert_gives_up_its_room(timeouts, Duration::from_millis(1)).await;
     }
 
     /// Who asked first takes a byte of its answer after each pause. There is room for one at a time.
-    async fn assert_gives_up_its_room(patience: Patience, pause: Duration) {
+    async fn assert_gives_up_its_room(timeouts: Timeouts, pause: Duration) {
         let rooms = Arc::new(Semaphore::new(1));
         let text = async move || {
             let room = Arc::clone(&rooms).acquire_owned().await;
-            unsent(vec![b'x'; 1 << 20], room)
+            budgeted(vec![b'x'; 1 << 20], room)
         };
         let router = Router::new().route("/", get(text));
-        let ask = async |patience| {
+        let ask = async |timeouts| {
             let (mut client, server) = tokio::io::duplex(1024);
             let request =
                 client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
             request.await.expect("there is room for it");
-            let server = Impatient::new(server, patience);
+            let server = WriteTimeout::new(server, timeouts);
             (client, answer(server, Caller::Controller, router.clone()))
         };
-        let (mut first, first_served) = ask(patience).await;
-        let usual = Patience {
+        let (mut first, first_served) = ask(timeouts).await;
+        let usual = Timeouts {
             stall: STALL_MAX,
             whole: ANSWER_MAX,
         };

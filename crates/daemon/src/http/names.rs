@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
-use host::Ident;
+use host::EndpointId;
 use names::{Add, Entry, Hostname, Remove};
 use node::Register;
 use serde::Serialize;
@@ -72,8 +72,8 @@ async fn server(State(app): Shared) -> Response {
     let attached = app.attachments.list().await.unwrap_or_default();
     let is_bare = |found: &&Found| {
         !matches!(
-            Ident::parse(found.label.ident()),
-            Ident::Container(_) | Ident::Endpoint(_)
+            EndpointId::parse(found.label.ident()),
+            EndpointId::Container(_) | EndpointId::Libnetwork(_)
         )
     };
     let text = |address: Option<IpAddr>| address.map(|ip| ip.to_string()).unwrap_or_default();
@@ -235,15 +235,15 @@ async fn delete(app: &App, remove: Remove) -> Response {
 }
 
 /// Whose names are meant: their holder, its addresses in the network, and its own name.
-struct Holder {
+struct Owner {
     ident: String,
     addresses: Vec<Ipv4Addr>,
     hostname: Option<String>,
 }
 
-async fn holder(app: &App, request: &NameRequest) -> Result<Holder, Refusal> {
+async fn holder(app: &App, request: &NameRequest) -> Result<Owner, Refusal> {
     let Some(target) = &request.target else {
-        return Ok(Holder {
+        return Ok(Owner {
             ident: EXTERN.to_owned(),
             addresses: Vec::new(),
             hostname: None,
@@ -262,7 +262,7 @@ async fn holder(app: &App, request: &NameRequest) -> Result<Holder, Refusal> {
         Some(pid) if request.hostname.is_none() => own_name(pid).await,
         Some(_) | None => None,
     };
-    Ok(Holder {
+    Ok(Owner {
         ident,
         addresses: addresses.into_iter().filter_map(v4).collect(),
         hostname,
@@ -318,13 +318,13 @@ impl App {
         let exposed = |host: &mut Host| Ok(host.exposed());
         let exposed = self.host.call(exposed).await.unwrap_or_default();
         let exposed = exposed.into_iter().filter_map(Cidr::ipv4);
-        let bridge = Ident::Bridge.to_string();
+        let bridge = EndpointId::Bridge.to_string();
         let mut there: BTreeSet<(String, Ipv4Addr)> = exposed
             .map(|cidr| (bridge.clone(), cidr.address()))
             .collect();
         let is_endpoint = |found: &Found| {
-            let ident = Ident::parse(found.label.ident());
-            matches!(ident, Ident::Endpoint(_))
+            let ident = EndpointId::parse(found.label.ident());
+            matches!(ident, EndpointId::Libnetwork(_))
         };
         for found in self.attachments.list().await.unwrap_or_default() {
             let is_endpoint = is_endpoint(&found);
@@ -386,7 +386,7 @@ async fn own_name(pid: u32) -> Option<String> {
     name.trim_end_matches('.').contains('.').then_some(name)
 }
 
-fn addresses(request: &NameRequest, holder: &Holder) -> Result<Vec<Ipv4Addr>, Refusal> {
+fn addresses(request: &NameRequest, holder: &Owner) -> Result<Vec<Ipv4Addr>, Refusal> {
     if request.addresses.is_empty() {
         return Ok(holder.addresses.clone());
     }

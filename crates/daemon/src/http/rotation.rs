@@ -11,7 +11,7 @@ use plane::Plane;
 use crate::base::clock;
 use crate::base::task;
 use crate::cluster::driver::{Handle, Stopped};
-use crate::status::ways::Ways;
+use crate::status::topology::Topology;
 
 /// After so long nothing is waited for any more: clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(4);
@@ -24,7 +24,7 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
     driver.ask(RotateKeys).await?;
     let snapshot = driver.snapshot().await?;
     let mesh = task::aside(move || snapshot.status(clock::now()).mesh).await;
-    let ways = Ways::new(&mesh);
+    let topology = Topology::new(&mesh);
     let mut awaited = BTreeMap::new();
     loop {
         let mut rotation = Rotation::default();
@@ -36,7 +36,7 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
             .filter(|tunnel| tunnel.cipher.is_some())
         {
             let Some(keys) = tunnel.keys else {
-                rotation.fixed.push(ways.named(tunnel.remote));
+                rotation.fixed.push(topology.named(tunnel.remote));
                 continue;
             };
             let awaited = *awaited.entry(tunnel.link).or_insert(keys.awaited);
@@ -51,7 +51,7 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
                 }
                 (true, _) | (false, true) => &mut rotation.pending,
             };
-            list.push(ways.named(tunnel.remote));
+            list.push(topology.named(tunnel.remote));
         }
         if rotation.pending.is_empty() || clock::now() >= end {
             return Ok(rotation);

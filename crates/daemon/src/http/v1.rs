@@ -15,8 +15,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use host::{DEFAULT_INTERFACE, Ident, Label};
-use ipam::Patience;
+use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag};
+use ipam::WaitPolicy;
 use wire::Cidr;
 
 use super::{App, Shared};
@@ -281,10 +281,10 @@ async fn compare_passphrase(
 async fn attach(State(app): Shared, body: Body<AttachRequest>) -> Answer<Addresses> {
     let Json(request) = body?;
     let wanted = some_wanted(&request.addresses)?;
-    let patience = patience(request.wait);
+    let wait = wait(request.wait);
     let attached = app
         .on(request.interface.as_deref())
-        .attach(&request.target, wanted, request.multicast, patience)
+        .attach(&request.target, wanted, request.multicast, wait)
         .await?;
     let warnings = app.register(&attached, None).await;
     Ok(answer(attached, warnings))
@@ -310,18 +310,18 @@ async fn claim(State(app): Shared, body: Body<ClaimRequest>) -> Answer<Addresses
     if !app.attachments.is_allocating().await? {
         return Err(AddressError::NotEnabled.into());
     }
-    let patience = patience(request.wait);
-    let claimed = app.attachments.claim(&request.target, wanted, patience);
+    let wait = wait(request.wait);
+    let claimed = app.attachments.claim(&request.target, wanted, wait);
     Ok(answer(claimed.await?, Vec::new()))
 }
 
 async fn expose(State(app): Shared, body: Body<ExposeRequest>) -> Answer<Addresses> {
     let Json(request) = body?;
     let wanted = some_wanted(&request.addresses)?;
-    let patience = patience(request.wait);
+    let wait = wait(request.wait);
     let exposed = app
         .attachments
-        .expose(wanted, request.masquerade, patience)
+        .expose(wanted, request.masquerade, wait)
         .await?;
     let hostname = request.hostname.as_deref();
     let warnings = app.register(&exposed, hostname).await;
@@ -356,7 +356,7 @@ async fn ps(
     let mut wanted = Vec::new();
     let mut list_expose = query.is_empty();
     for (kind, value) in &query {
-        if Ident::parse(value) == Ident::Bridge {
+        if EndpointId::parse(value) == EndpointId::Bridge {
             list_expose = true;
             continue;
         }
@@ -381,7 +381,7 @@ async fn ps(
         let exposed = |host: &mut Host| Ok((host.bridge_mac()?, texts(&host.exposed())));
         let (mac, addresses) = app.host.call(exposed).await?;
         listed.push(Attachment {
-            id: Ident::Bridge.to_string(),
+            id: EndpointId::Bridge.to_string(),
             name: None,
             mac: mac.unwrap_or_default(),
             addresses,
@@ -418,8 +418,8 @@ async fn add_names(app: &App, found: &[Found], listed: &mut [Attachment]) {
 }
 
 /// Whether Docker plugged it in: such a one is called by its container's id.
-fn is_endpoint(label: &Label) -> bool {
-    matches!(Ident::parse(label.ident()), Ident::Endpoint(_))
+fn is_endpoint(label: &IfaliasTag) -> bool {
+    matches!(EndpointId::parse(label.ident()), EndpointId::Libnetwork(_))
 }
 
 /// An attachment by its own name, or as it was asked for.
@@ -466,11 +466,11 @@ fn wanted(texts: &[String]) -> Result<Vec<Wanted>, Refusal> {
     texts.iter().map(parse).collect()
 }
 
-fn patience(wait: bool) -> Patience {
+fn wait(wait: bool) -> WaitPolicy {
     if wait {
-        Patience::Forever
+        WaitPolicy::Forever
     } else {
-        Patience::Short
+        WaitPolicy::Short
     }
 }
 

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 
+use crate::base::admin_group::AdminGroup;
 use crate::base::config::ProxyOptions;
-use crate::base::control_group::ControlGroup;
 use crate::runtime::docker::proxy;
 
 /// Prefixes of the names of files we make in them.
@@ -34,7 +34,7 @@ pub(crate) fn is_ours(name: &OsStr) -> bool {
 /// Lets nobody else into a directory, but the group through to the socket that is for it, and whoever could pass
 /// before through to the proxy if that listens there. A directory with files of others may be for them, too: it stays
 /// as it is. So does one of a file system that has no rights to change. The log says so.
-pub(crate) fn shut(directory: &Path, group: Option<&ControlGroup>, proxy: Option<&ProxyOptions>) {
+pub(crate) fn shut(directory: &Path, group: Option<&AdminGroup>, proxy: Option<&ProxyOptions>) {
     if let Err(error) = try_shut(directory, group, proxy) {
         let directory = directory.display();
         tracing::warn!(%directory, %error, "cannot change the permissions of this directory");
@@ -43,7 +43,7 @@ pub(crate) fn shut(directory: &Path, group: Option<&ControlGroup>, proxy: Option
 
 fn try_shut(
     directory: &Path,
-    group: Option<&ControlGroup>,
+    group: Option<&AdminGroup>,
     proxy: Option<&ProxyOptions>,
 ) -> io::Result<()> {
     let mode = std::fs::metadata(directory)?.permissions().mode() & 0o7777;
@@ -126,7 +126,7 @@ mod tests {
         let accounts = Scratch::new("control-group-accounts");
         let groups = accounts.path().join("group");
         std::fs::write(groups, format!("ops:x:{own}:\n")).expect("written");
-        let group = ControlGroup::find("ops", accounts.path()).expect("it is there");
+        let group = AdminGroup::find("ops", accounts.path()).expect("it is there");
         for before in [0o700, 0o755] {
             set_mode(&directory, before);
             shut(directory.path(), Some(&group), None);

@@ -10,8 +10,8 @@
 //!  exits           ── 3: numbers and sessions, log, client ──► forwards
 //! ```
 
+mod settings;
 mod successor;
-mod terms;
 
 use std::convert::Infallible;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -38,8 +38,8 @@ use crate::http::listen::{self, Listener};
 use crate::lifecycle::supervise;
 use successor::Successor;
 
+pub(crate) use settings::{Opening, RestartOnlySettings, UNREADABLE};
 pub(crate) use successor::is_successor;
-pub(crate) use terms::{Opening, Terms, UNREADABLE};
 
 /// Name of the socket in the run directory at which a handover is asked for: one line with the path of the program, or an
 /// empty one for the same. The answer is [`DONE`], or why not. It is root's alone, as what it names runs as root.
@@ -57,8 +57,8 @@ const TRIES: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// All that a successor gets.
-pub(crate) struct Estate<'d> {
-    pub(crate) terms: Terms,
+pub(crate) struct HandoverState<'d> {
+    pub(crate) settings: RestartOnlySettings,
     pub(crate) name: PeerName,
     pub(crate) offer: Option<Offer>,
     pub(crate) password: Option<Password>,
@@ -70,7 +70,7 @@ pub(crate) struct Estate<'d> {
 }
 
 /// Where it is asked for.
-pub(crate) struct Door(Listener);
+pub(crate) struct HandoverListener(Listener);
 
 /// Who has asked.
 pub(crate) struct Client(UnixStream);
@@ -90,7 +90,7 @@ pub fn request(run_dir: &Path, program: Option<&Path>) -> io::Result<Result<(), 
     }
 }
 
-impl Door {
+impl HandoverListener {
     pub(crate) async fn open(run_dir: &Path) -> anyhow::Result<Self> {
         let path = run_dir.join(SOCKET_NAME).to_string_lossy().into_owned();
         let bound = listen::bind(&path, None).await;
@@ -100,7 +100,7 @@ impl Door {
     }
 
     /// Serves one after the other, until this process ends by one that succeeds. Returns only if we cannot go on either.
-    pub(crate) async fn serve(&self, estate: &Estate<'_>) -> anyhow::Error {
+    pub(crate) async fn serve(&self, state: &HandoverState<'_>) -> anyhow::Error {
         let Listener::Unix(listener, _) = &self.0 else {
             return anyhow!("the run directory is not an absolute path");
         };
@@ -115,9 +115,9 @@ impl Door {
             };
             let (client, mut frozen) = (Client(client), None);
             let mut paused = None;
-            let Err(error) = estate.make_way(&client, &mut frozen, &mut paused).await;
+            let Err(error) = state.make_way(&client, &mut frozen, &mut paused).await;
             // The successor is gone by now.
-            if let Some(Err(error)) = frozen.as_ref().map(|_| estate.store.reopen()) {
+            if let Some(Err(error)) = frozen.as_ref().map(|_| state.store.reopen()) {
                 return error.into();
             }
             drop((frozen, paused));
@@ -127,7 +127,7 @@ impl Door {
     }
 }
 
-impl<'d> Estate<'d> {
+impl<'d> HandoverState<'d> {
     /// Leaves `frozen` and `paused` to the caller if it fails after the state was closed.
     async fn make_way(
         &self,
@@ -149,7 +149,7 @@ impl<'d> Estate<'d> {
         let mut successor = Successor::start(&program, input)?;
         let served = inherited::served().context("listing the daemon's sockets")?;
         let mut first = Parcel::default();
-        self.terms
+        self.settings
             .propose((self.name, self.offer), (self.lock, &served), &mut first);
         self.plane.hand_over(&mut first);
         successor.exchange(&first, PREPARING_MAX).await?;

@@ -6,7 +6,7 @@
 
 mod encryption;
 mod peers;
-mod succession;
+mod resume;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -34,13 +34,13 @@ use wire::ethernet::MacAddr;
 use crate::base::clock;
 use crate::base::config;
 use crate::base::config::{
-    Config, ControlGroup, HostOptions, HttpOptions, IpamOptions, MeshOptions, PluginOptions,
+    AdminGroup, Config, HostOptions, HttpOptions, IpamOptions, MeshOptions, PluginOptions,
     ProxyOptions,
 };
 use crate::base::notify::notify;
 use crate::base::random;
 use crate::base::restart::{
-    Originals, forget_launch, forget_user_stop, is_stopped_by_user, mark_launch,
+    WeaveNeighbours, forget_launch, forget_user_stop, is_stopped_by_user, mark_launch,
 };
 use crate::base::store::{self, Lock, Store};
 use crate::base::task::{End, Task, Tasks};
@@ -52,17 +52,17 @@ use crate::dns::{self, Dns};
 use crate::endpoint::Attachments;
 use crate::host::{self as host_side, Host, HostConfig, HostHandle};
 use crate::http::names as name_routes;
-use crate::http::{self, App, Services, Station, listen};
+use crate::http::{self, App, DaemonInfo, Services, listen};
 use crate::lifecycle::directories;
-use crate::lifecycle::handover::{self, Estate, Terms};
+use crate::lifecycle::handover::{self, HandoverState, RestartOnlySettings};
 use crate::lifecycle::peer_name::{self, OwnName};
 use crate::lifecycle::reset::BRIDGE;
 use crate::runtime::docker::client::{Docker, DockerError};
-use crate::runtime::docker::plugin;
+use crate::runtime::docker::libnetwork;
 use crate::runtime::docker::proxy;
 use crate::status::advice;
 use peers::initial_peers;
-use succession::Succession;
+use resume::ResumedState;
 
 /// How long a daemon that ends by itself stays to answer those who wait.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
@@ -105,7 +105,7 @@ fn take_all_descriptors() {
 }
 
 /// What a daemon has before it does anything.
-struct Begun {
+struct Resources {
     lock: Lock,
     store: Arc<Store>,
     docker: Option<Docker>,
@@ -121,7 +121,7 @@ enum Origin {
     /// It dials these.
     Start(Vec<DirectPeer>),
     /// The daemon before it had them.
-    Handover(Succession),
+    Handover(ResumedState),
 }
 
 impl Origin {
@@ -141,8 +141,8 @@ impl Origin {
 async fn serve(mut config: Config) -> anyhow::Result<()> {
     let signals = Signals::watch()?;
     let tasks = Tasks::default();
-    let terms = Terms::of(&config);
-    let Begun {
+    let settings = RestartOnlySettings::of(&config);
+    let Resources {
         lock,
         store,
         docker,
@@ -151,7 +151,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         clients,
         side,
         mut origin,
-    } = begin(&mut config, &terms, &tasks).await?;
+    } = begin(&mut config, &settings, &tasks).await?;
     let _close = CloseState(Arc::clone(&store));
     let (mesh, host, http, dns) = (config.mesh, config.host, config.http, config.dns);
     let plane = Arc::clone(&side.plane.plane);
@@ -183,15 +183,15 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         Arc::clone(&plane),
         attachments,
         clients.services(dns),
-        (side.station, mesh.password.clone()),
+        (side.info, mesh.password.clone()),
         Arc::clone(&store),
     ));
     restore_names_and_record_start(&app, (&mesh, &host), &store, &tasks).await?;
     let _servers = clients.serve(&app, (&host, &store), http.control_group.as_ref(), &tasks)?;
     host_side::watch(side.host, Arc::clone(&plane), &tasks)?;
     let (offer, password) = (side.offer, mesh.password);
-    let estate = Estate {
-        terms,
+    let state = HandoverState {
+        settings,
         name,
         offer,
         password,
@@ -201,7 +201,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         driver: handle,
         commands: &app.commands,
     };
-    stay(&app, &host.run_dir, (estate, client), signals, &tasks).await
+    stay(&app, &host.run_dir, (state, client), signals, &tasks).await
 }
 
 /// The order matters: once the start is recorded, it looks like a continuation.
@@ -226,16 +226,20 @@ async fn restore_names_and_record_start(
     Ok(())
 }
 
-async fn begin(config: &mut Config, terms: &Terms, tasks: &Tasks) -> anyhow::Result<Begun> {
+async fn begin(
+    config: &mut Config,
+    settings: &RestartOnlySettings,
+    tasks: &Tasks,
+) -> anyhow::Result<Resources> {
     if handover::is_successor() {
-        succession::begin(config, terms, tasks).await
+        resume::begin(config, settings, tasks).await
     } else {
         begin_alone(config, tasks).await
     }
 }
 
 /// Of a host where no daemon runs.
-async fn begin_alone(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun> {
+async fn begin_alone(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Resources> {
     let of_docker = (config.proxy.take(), config.plugin.take());
     let Config {
         mesh,
@@ -269,7 +273,7 @@ async fn begin_alone(config: &mut Config, tasks: &Tasks) -> anyhow::Result<Begun
     let side = bring_up(own, config, &store, tasks)?;
     leftovers.disarm();
     let (listeners, origin) = (sockets.mesh, Origin::Start(peers));
-    Ok(Begun {
+    Ok(Resources {
         lock,
         store,
         docker,
@@ -348,11 +352,11 @@ impl Drop for CloseState {
 async fn stay(
     app: &App,
     run_dir: &Path,
-    (estate, client): (Estate<'_>, Option<handover::Client>),
+    (state, client): (HandoverState<'_>, Option<handover::Client>),
     signals: Signals,
     tasks: &Tasks,
 ) -> anyhow::Result<()> {
-    let door = handover::Door::open(run_dir).await?;
+    let door = handover::HandoverListener::open(run_dir).await?;
     inherited::close_rest();
     mark_launch(run_dir).context("recording the launch")?;
     let _troubles = tasks.spawn("troubles", app.watch());
@@ -361,7 +365,7 @@ async fn stay(
     client.into_iter().for_each(|client| client.answer(Ok(())));
     tokio::select! {
         stopped = signals.until_stopped(tasks) => stopped?,
-        error = door.serve(&estate) => return Err(error),
+        error = door.serve(&state) => return Err(error),
     }
     notify("STOPPING=1");
     forget_launch(run_dir);
@@ -380,7 +384,7 @@ fn engine(host: &HostOptions, tasks: &Tasks) -> Result<Option<Docker>, DockerErr
 struct Clients {
     http: Vec<(listen::Listener, Scope)>,
     proxy: Option<proxy::Bound>,
-    plugin: Option<plugin::Bound>,
+    plugin: Option<libnetwork::Bound>,
 }
 
 impl Clients {
@@ -396,7 +400,7 @@ impl Clients {
         Ok(Self {
             http,
             proxy: proxy::Bound::new(proxy, docker).await?,
-            plugin: plugin::Bound::new(plugin, docker, default, has_names).await?,
+            plugin: libnetwork::Bound::new(plugin, docker, default, has_names).await?,
         })
     }
 
@@ -406,7 +410,7 @@ impl Clients {
             dns,
             proxy: self.proxy.as_ref().map(proxy::Bound::addresses),
             proxy_ports: self.proxy.as_ref().and_then(proxy::Bound::tcp_ports),
-            plugin: self.plugin.as_ref().map(plugin::Bound::offer),
+            plugin: self.plugin.as_ref().map(libnetwork::Bound::offer),
         }
     }
 
@@ -415,7 +419,7 @@ impl Clients {
         self,
         app: &Arc<App>,
         (host, store): (&HostOptions, &Arc<Store>),
-        control_group: Option<&ControlGroup>,
+        control_group: Option<&AdminGroup>,
         tasks: &Tasks,
     ) -> anyhow::Result<Vec<Task>> {
         let mut kept = serve_http(self.http, app, control_group, tasks);
@@ -432,7 +436,7 @@ impl Clients {
 fn serve_http(
     listeners: Vec<(listen::Listener, Scope)>,
     app: &Arc<App>,
-    control_group: Option<&ControlGroup>,
+    control_group: Option<&AdminGroup>,
     tasks: &Tasks,
 ) -> Vec<Task> {
     let serve = |(listener, scope): (listen::Listener, Scope)| {
@@ -497,7 +501,7 @@ struct HostSide {
     node: Node,
     plane: HostPlane,
     host: HostHandle,
-    station: Station,
+    info: DaemonInfo,
     /// What other Wefts are told of our encrypted paths.
     offer: Option<Offer>,
 }
@@ -520,9 +524,9 @@ fn bring_up(
     let mut host_side = Host::new(host_config(config, name), store.clone())?;
     let (plane, events) = data_plane::start(mesh, host, name, &mut node_config)?;
     encrypted_paths::offer(&mut node_config, mesh, &plane, store);
-    let station = Station::new(config, node_config.mtu_bytes);
-    let originals;
-    (originals, node_config.mesh.former_neighbours) = Originals::open(&host.run_dir);
+    let info = DaemonInfo::new(config, node_config.mtu_bytes);
+    let weave_neighbours;
+    (weave_neighbours, node_config.mesh.former_neighbours) = WeaveNeighbours::open(&host.run_dir);
     let offer = node_config.offer;
     let node = Node::new(node_config, random::bytes()?, clock::now());
     host_side.keep_ports(ports_of(&plane))?;
@@ -530,7 +534,7 @@ fn bring_up(
     let plane = HostPlane {
         plane,
         events,
-        originals,
+        weave_neighbours,
     };
     let host_handle = HostHandle::start(host_side, tasks)?;
     plane.plane.reconcile();
@@ -542,7 +546,7 @@ fn bring_up(
         node,
         plane,
         host: host_handle,
-        station,
+        info,
         offer,
     })
 }

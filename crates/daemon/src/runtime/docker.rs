@@ -1,7 +1,7 @@
 //! The Docker integration.
 
 pub mod client;
+pub mod libnetwork;
 pub(crate) mod offer;
-pub mod plugin;
 pub mod proxy;
 pub mod proxy_access;

@@ -12,8 +12,8 @@ use linux::path::Frames;
 use mesh::status::{ConnectionStatus, MeshStatus};
 use node::TestTunnel;
 use overlay::TunnelStatus;
+use overlay::arp_probe::{self, ArpProbe, Found};
 use overlay::pulse::GIVEN_UP_AFTER;
-use overlay::survey::{self, Found, Survey};
 use plane::Plane;
 use wire::quote::printable;
 use wire::{LinkId, PeerName};
@@ -22,7 +22,7 @@ use crate::base::clock;
 use crate::base::task;
 use crate::cluster::driver::{Handle, Stopped};
 use crate::status::report::micros;
-use crate::status::ways::Ways;
+use crate::status::topology::Topology;
 
 /// After so long nothing is waited for any more: clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_millis(3500);
@@ -62,8 +62,8 @@ impl Means<'_> {
         let end = clock::now() + TIME_MAX;
         let snapshot = self.driver.snapshot().await?;
         let mesh = task::aside(move || snapshot.status(clock::now()).mesh).await;
-        let ways = Ways::new(&mesh);
-        let meant = Vec::from_iter(ways.meant_by(word));
+        let topology = Topology::new(&mesh);
+        let meant = Vec::from_iter(topology.meant_by(word));
         let (peer, container) = match (&meant[..], word.parse()) {
             ([peer], _) => (*peer, None),
             ([], Ok(IpAddr::V4(address))) => match self.find(address, mesh.name).await? {
@@ -73,18 +73,22 @@ impl Means<'_> {
             ([], Ok(address)) => return Err(PingError::NotIpv4(address)),
             ([], Err(_)) => return Err(PingError::Unknown(printable(word))),
             (several, _) => {
-                let labels: Vec<_> = several.iter().take(8).map(|of| ways.label(*of)).collect();
+                let labels: Vec<_> = several
+                    .iter()
+                    .take(8)
+                    .map(|of| topology.label(*of))
+                    .collect();
                 return Err(PingError::Ambiguous(printable(word), labels.join(", ")));
             }
         };
         let mut ping = Ping {
-            peer: Some(ways.named(peer)),
+            peer: Some(topology.named(peer)),
             local: peer == mesh.name,
-            relay: ways.relay(peer).map(|relay| ways.named(relay)),
+            relay: topology.relay(peer).map(|relay| topology.named(relay)),
             container,
             ..Ping::default()
         };
-        let hop = ways.hop(peer).unwrap_or(peer);
+        let hop = topology.hop(peer).unwrap_or(peer);
         let mut connections = mesh.connections.iter();
         let mut reason = None;
         if let Some(connection) = connections.find(|connection| connection.remote == hop) {
@@ -92,9 +96,9 @@ impl Means<'_> {
             ping.link = self.link(connection).await;
         }
         let is_tested = ping.tunnel.as_ref().is_some_and(|tunnel| tunnel.answered);
-        let has_route = ways.hop(peer).is_some();
+        let has_route = topology.hop(peer).is_some();
         ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
-        ping.error = (!ping.answered).then(|| match (reason, ways.label(hop)) {
+        ping.error = (!ping.answered).then(|| match (reason, topology.label(hop)) {
             (Some(reason), hop) if !is_tested => format!(
                 "no response from {hop} over UDP ({reason}): check that it is running and that its UDP ports (6783-6785 by default) are open"
             ),
@@ -171,18 +175,18 @@ impl Means<'_> {
 /// Carries out a survey. Blocks until it is over.
 fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Found>> {
     let mac = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let frames = Frames::open(bridge.index, survey::NOBODY)?;
-    let mut survey = Survey::new(address, mac, bridge.mtu_bytes as usize, clock::now());
-    while let Some(due) = survey.poll_timeout() {
-        while let Some(frame) = survey.poll_frame() {
+    let frames = Frames::open(bridge.index, arp_probe::NOBODY)?;
+    let mut probe = ArpProbe::new(address, mac, bridge.mtu_bytes as usize, clock::now());
+    while let Some(due) = probe.poll_timeout() {
+        while let Some(frame) = probe.poll_frame() {
             frames.send(&frame)?;
         }
         if let Some(frame) = frames.receive(due.saturating_duration_since(clock::now()))? {
-            survey.handle_frame(&frame, clock::now());
+            probe.handle_frame(&frame, clock::now());
         }
-        survey.handle_timeout(clock::now());
+        probe.handle_timeout(clock::now());
     }
-    Ok(survey.found())
+    Ok(probe.found())
 }
 
 /// A tunnel, with nothing that was measured before `start`.
@@ -211,7 +215,7 @@ fn silence(address: Ipv4Addr, mesh: &MeshStatus) -> Ping {
     } else {
         "no known peer or reachable container has that address"
     };
-    let seconds = survey::TIME_MAX.as_secs();
+    let seconds = arp_probe::TIME_MAX.as_secs();
     Ping {
         error: Some(format!("no answer from {address} in {seconds} s: {why}")),
         ..Ping::default()

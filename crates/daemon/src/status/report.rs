@@ -20,7 +20,7 @@ use report::metrics::{Connections, Counts, Tunnel};
 use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
 
-use super::ways::Ways;
+use super::topology::Topology;
 use crate::base::clock::Calendar;
 use crate::status::troubles::{self, Found};
 
@@ -144,8 +144,8 @@ pub fn report(status: &NodeStatus, facts: &Facts) -> Report {
 
 fn router(status: &NodeStatus, facts: &Facts) -> Router {
     let mesh = &status.mesh;
-    let ways = Ways::new(mesh);
-    let nickname = |name: PeerName| ways.nickname(name).to_owned();
+    let topology = Topology::new(mesh);
+    let nickname = |name: PeerName| topology.nickname(name).to_owned();
     Router {
         protocol: "weave".to_owned(),
         protocol_min_version: mesh.protocol_versions.0,
@@ -173,8 +173,8 @@ fn router(status: &NodeStatus, facts: &Facts) -> Router {
                 via: via.iter().map(ToString::to_string).collect(),
             })
             .collect(),
-        connections: connections(status, facts, &ways),
-        relayed: relayed(mesh, &ways),
+        connections: connections(status, facts, &topology),
+        relayed: relayed(mesh, &topology),
         termination_count: mesh.termination_count,
         targets: mesh.direct_peers.clone(),
         overlay_diagnostics: BTreeMap::from([("sleeve".to_owned(), None)]),
@@ -217,13 +217,13 @@ fn peers(mesh: &MeshStatus, nickname: &dyn Fn(PeerName) -> String) -> Vec<Peer> 
         .collect()
 }
 
-fn connections(status: &NodeStatus, facts: &Facts, ways: &Ways<'_>) -> Vec<Connection> {
+fn connections(status: &NodeStatus, facts: &Facts, topology: &Topology<'_>) -> Vec<Connection> {
     let tunnels: BTreeMap<_, _> = status
         .tunnels
         .iter()
         .map(|tunnel| (tunnel.link, tunnel))
         .collect();
-    let relay = |peer| ways.relay(peer).map(|relay| ways.label(relay));
+    let relay = |peer| topology.relay(peer).map(|relay| topology.label(relay));
     let live = status.mesh.connections.iter().map(|connection| {
         let tunnel = tunnels.get(&connection.link).copied();
         Connection {
@@ -232,8 +232,8 @@ fn connections(status: &NodeStatus, facts: &Facts, ways: &Ways<'_>) -> Vec<Conne
         }
     });
     let targets = status.mesh.targets.iter().map(|target| {
-        let peer = ways.listener(target.address);
-        let labels = peer.and_then(|peer| Some((ways.label(peer), relay(peer)?)));
+        let peer = topology.listener(target.address);
+        let labels = peer.and_then(|peer| Some((topology.label(peer), relay(peer)?)));
         let (peer, relay) = labels.unzip();
         Connection {
             peer,
@@ -245,19 +245,19 @@ fn connections(status: &NodeStatus, facts: &Facts, ways: &Ways<'_>) -> Vec<Conne
 }
 
 /// The peers that are reached through another, but for those of which a connection or a target says so.
-fn relayed(mesh: &MeshStatus, ways: &Ways<'_>) -> Vec<Connection> {
+fn relayed(mesh: &MeshStatus, topology: &Topology<'_>) -> Vec<Connection> {
     let live = mesh.connections.iter().map(|connection| connection.remote);
     let targets = mesh.targets.iter();
-    let dialled = targets.filter_map(|target| ways.listener(target.address));
+    let dialled = targets.filter_map(|target| topology.listener(target.address));
     let told: BTreeSet<PeerName> = live.chain(dialled).collect();
     let line = |peer| Connection {
         address: "-".to_owned(),
         state: "relayed".to_owned(),
-        peer: Some(ways.label(peer)),
-        relay: ways.relay(peer).map(|relay| ways.label(relay)),
+        peer: Some(topology.label(peer)),
+        relay: topology.relay(peer).map(|relay| topology.label(relay)),
         ..Connection::default()
     };
-    let others = ways.relayed().filter(|peer| !told.contains(peer));
+    let others = topology.relayed().filter(|peer| !told.contains(peer));
     others.map(line).collect()
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use api::report::Trouble;
-use host::Thing;
+use host::Resource;
 use ipam::refusal::Peer;
 use ipam::status::IpamStatus;
 use names::Skew;
@@ -142,18 +142,24 @@ fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Found {
 }
 
 /// Something on this host that is not as it should be.
-pub(crate) fn of_host(host::Trouble { thing, why, error }: host::Trouble) -> Found {
-    let kind = match thing {
-        Thing::Table | Thing::Forwarding => Kind::FirewallNotOurs,
-        Thing::Bridge(_)
-        | Thing::Port(_)
-        | Thing::Container(_)
-        | Thing::Inside(_)
-        | Thing::Exposed(_) => Kind::BridgeNotOurs,
+pub(crate) fn of_host(
+    host::Trouble {
+        resource,
+        why,
+        error,
+    }: host::Trouble,
+) -> Found {
+    let kind = match resource {
+        Resource::Table | Resource::Forwarding => Kind::FirewallNotOurs,
+        Resource::Bridge(_)
+        | Resource::Port(_)
+        | Resource::Container(_)
+        | Resource::Inside(_)
+        | Resource::Exposed(_) => Kind::BridgeNotOurs,
     };
     match error {
-        Some(error) => (kind, format!("{thing} {why}: {error}")),
-        None => (kind, format!("{thing} {why}")),
+        Some(error) => (kind, format!("{resource} {why}: {error}")),
+        None => (kind, format!("{resource} {why}")),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::report::{self as original, Report};
+use api::report::{self as weave, Report};
 use api::v1::status::{Connection, Status};
 use mesh::status::{MeshStatus, TargetState};
 use report::troubles::can_attach;
@@ -35,14 +35,14 @@ pub fn status(mesh: &MeshStatus, report: Report) -> Status {
 }
 
 /// The connections of a report, with the facts that it has run together in words.
-fn connections(mesh: &MeshStatus, shown: Vec<original::Connection>) -> Vec<Connection> {
+fn connections(mesh: &MeshStatus, shown: Vec<weave::Connection>) -> Vec<Connection> {
     let live = mesh.connections.iter();
     let live: BTreeMap<_, _> = live.map(|of| (of.remote_address.to_string(), of)).collect();
     let targets = mesh.targets.iter();
     let targets: BTreeMap<_, _> = targets
         .map(|of| (of.address.to_string(), &of.state))
         .collect();
-    let connection = |shown: original::Connection| {
+    let connection = |shown: weave::Connection| {
         let is_live = shown.attrs.is_some();
         let live = live.get(&shown.address).filter(|_| is_live);
         let (error, retry_in) = match targets.get(&shown.address).filter(|_| !is_live) {

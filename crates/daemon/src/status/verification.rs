@@ -16,8 +16,8 @@ use wire::canonical;
 
 use crate::base::clock;
 use crate::base::random;
+use crate::status::topology::Topology;
 use crate::status::tripwire::{ETHERTYPE, Neighbour, PACKET_MAX_BYTES, PACKET_MIN_BYTES, Tripwire};
-use crate::status::ways::Ways;
 
 /// After so long nothing is sent any more: clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(3);
@@ -28,10 +28,10 @@ const LAST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Tries all connections that carry frames. Blocks until that is over.
 pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Result<Verification> {
-    let ways = Ways::new(&node.mesh);
-    let is_used = |of: &&ConnectionStatus| ways.hop(of.remote) == Some(of.remote);
+    let topology = Topology::new(&node.mesh);
+    let is_used = |of: &&ConnectionStatus| topology.hop(of.remote) == Some(of.remote);
     let used: Vec<_> = node.mesh.connections.iter().filter(is_used).collect();
-    let neighbours = neighbours(&used, &ways, plane);
+    let neighbours = neighbours(&used, &topology, plane);
     let mut netlink = Netlink::open().map_err(io::Error::other)?;
     let bridge = netlink.need_link(bridge).map_err(io::Error::other)?;
     let us = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -47,7 +47,7 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
     let connections = judged.map(|((of, neighbour), verdict)| {
         let tunnel = node.tunnels.iter().find(|tunnel| tunnel.link == of.link);
         Connection {
-            peer: ways.named(of.remote),
+            peer: topology.named(of.remote),
             verdict,
             kind: tunnel.map_or("none", |tunnel| tunnel.name).to_owned(),
             encrypted: of.data_encrypted,
@@ -62,10 +62,14 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
 }
 
 /// The other ends of these connections, each with the machine behind it that was heard last.
-fn neighbours(used: &[&ConnectionStatus], ways: &Ways<'_>, plane: &Plane) -> Vec<Neighbour> {
+fn neighbours(
+    used: &[&ConnectionStatus],
+    topology: &Topology<'_>,
+    plane: &Plane,
+) -> Vec<Neighbour> {
     let mut behind = BTreeMap::new();
     for (mac, peer, age) in plane.macs(clock::now()) {
-        let last = behind.entry(ways.hop(peer)).or_insert((age, mac));
+        let last = behind.entry(topology.hop(peer)).or_insert((age, mac));
         *last = (age, mac).min(*last);
     }
     let endpoints = plane.endpoints();

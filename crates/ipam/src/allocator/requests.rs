@@ -10,7 +10,8 @@ use super::holdings::keeper;
 use super::waiting::{Allocation, Claim, Prime, WAITING_MAX, Waiting};
 use crate::address::Subnet;
 use crate::{
-    Answer, Delete, Free, Holding, IpamOutput, Lookup, Outcome, Patience, Refusal, Request, Ticket,
+    Answer, Delete, Free, Holding, IpamOutput, Lookup, Outcome, Refusal, Request, Ticket,
+    WaitPolicy,
 };
 
 /// How often what waits is tried again within one event. Trying may create the ring, which is
@@ -35,14 +36,14 @@ impl Ipam {
             Request::Prime(_) | Request::Allocate(_) | Request::Claim(_) => {}
         }
         let outcome = match request {
-            Request::Prime(patience) => return self.prime(ticket, patience, now),
+            Request::Prime(wait) => return self.prime(ticket, wait, now),
             Request::Allocate(wanted) => {
                 let what = Allocation {
                     ident: wanted.ident,
                     subnet: wanted.subnet.unwrap_or(self.config.default_subnet),
                     is_container: wanted.is_container,
                 };
-                let waiting = Waiting::new(ticket, wanted.patience, what, now);
+                let waiting = Waiting::new(ticket, wanted.wait, what, now);
                 return self.begin_allocation(waiting, now);
             }
             Request::Claim(wanted) => {
@@ -56,7 +57,7 @@ impl Ipam {
                     has_failed: false,
                     failures: 0,
                 };
-                return self.begin_claim(Waiting::new(ticket, wanted.patience, what, now), now);
+                return self.begin_claim(Waiting::new(ticket, wanted.wait, what, now), now);
             }
             Request::Keep(kept) => self.keep(&kept, now),
             Request::Lookup(Lookup { ident, subnet }) => Ok(self.look_up(&ident, subnet)),
@@ -107,7 +108,7 @@ impl Ipam {
         }
     }
 
-    fn prime(&mut self, ticket: Ticket, patience: Patience, now: Instant) {
+    fn prime(&mut self, ticket: Ticket, wait: WaitPolicy, now: Instant) {
         if self.event.is_leaving {
             return self.answer(Some(ticket), Err(Refusal::Cancelled));
         }
@@ -116,7 +117,7 @@ impl Ipam {
             return self.answer(Some(ticket), Ok(Answer::Done));
         }
         if self.has_room(ticket) {
-            let waiting = Waiting::new(ticket, patience, Prime, now);
+            let waiting = Waiting::new(ticket, wait, Prime, now);
             self.queues.primes.push(waiting);
         }
     }

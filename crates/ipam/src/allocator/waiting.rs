@@ -5,7 +5,7 @@ use std::time::Instant;
 use wire::{Ipv4Cidr, PeerName};
 
 use crate::address::Subnet;
-use crate::{PATIENCE, Patience, Ticket};
+use crate::{PATIENCE, Ticket, WaitPolicy};
 
 /// Most requests that wait at a time, of all kinds together.
 pub const WAITING_MAX: usize = 16 * 1024;
@@ -22,10 +22,10 @@ pub(super) struct Waiting<T> {
 }
 
 impl<T> Waiting<T> {
-    pub(super) fn new(ticket: Ticket, patience: Patience, what: T, now: Instant) -> Self {
-        let deadline = match patience {
-            Patience::Short => Some(now + PATIENCE),
-            Patience::Forever => None,
+    pub(super) fn new(ticket: Ticket, wait: WaitPolicy, what: T, now: Instant) -> Self {
+        let deadline = match wait {
+            WaitPolicy::Short => Some(now + PATIENCE),
+            WaitPolicy::Forever => None,
         };
         Self {
             ticket: Some(ticket),

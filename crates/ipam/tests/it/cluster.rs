@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use ipam::snapshot::{IpamCounts, Unreachable};
 use ipam::status::IpamStatus;
 use ipam::{
-    Allocate, Answer, Claim, Init, Ipam, IpamConfig, IpamOutput, Outcome, Patience, Request,
-    Ticket, rows,
+    Allocate, Answer, Claim, Init, Ipam, IpamConfig, IpamOutput, Outcome, Request, Ticket,
+    WaitPolicy, rows,
 };
 use wire::message::Delivery;
 use wire::{Ipv4Cidr, Namesake, PeerName, Trace};
@@ -510,7 +510,7 @@ pub fn allocate(ident: &str) -> Request {
         ident: ident.to_owned(),
         subnet: None,
         is_container: false,
-        patience: Patience::Forever,
+        wait: WaitPolicy::Forever,
     })
 }
 
@@ -520,7 +520,7 @@ pub fn allocate_container(ident: &str) -> Request {
         ident: ident.to_owned(),
         subnet: None,
         is_container: true,
-        patience: Patience::Forever,
+        wait: WaitPolicy::Forever,
     })
 }
 
@@ -530,7 +530,7 @@ pub fn allocate_soon(ident: &str, subnet: Option<&str>) -> Request {
         ident: ident.to_owned(),
         subnet: subnet.map(|subnet| subnet.parse().unwrap()),
         is_container: false,
-        patience: Patience::Short,
+        wait: WaitPolicy::Short,
     })
 }
 
@@ -540,7 +540,7 @@ pub fn claim(ident: &str, text: &str) -> Request {
         cidr: cidr(text),
         is_container: false,
         no_error_on_unknown: false,
-        patience: Patience::Forever,
+        wait: WaitPolicy::Forever,
     })
 }
 
@@ -550,7 +550,7 @@ pub fn claim_soon(ident: &str, text: &str) -> Request {
         cidr: cidr(text),
         is_container: false,
         no_error_on_unknown: false,
-        patience: Patience::Short,
+        wait: WaitPolicy::Short,
     })
 }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::cluster::{Cluster, allocate, allocate_soon, cidr, claim, config, name};
-use ipam::{Allocate, Answer, Delete, Init, IpamConfig, Keep, Patience, Request, TakeOver};
+use ipam::{Allocate, Answer, Delete, Init, IpamConfig, Keep, Request, TakeOver, WaitPolicy};
 use proptest::prelude::*;
 use wire::Ipv4Cidr;
 use wire::ipam::{decode_state, encode_state};
@@ -115,7 +115,7 @@ fn ask_for_lowest(c: &mut Cluster, n: u8, ident: String) {
         ident,
         subnet: Some("10.32.0.0/28".parse().expect("a subnet")),
         is_container: false,
-        patience: Patience::Forever,
+        wait: WaitPolicy::Forever,
     };
     c.ask(n, Request::Allocate(wanted));
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use crate::cluster;
 use crate::cluster::{Cluster, allocate, allocate_soon, config, name, refused, unavailable};
-use ipam::{Answer, ContainerEvent, Delete, Init, IpamConfig, Patience, Refusal, Request};
+use ipam::{Answer, ContainerEvent, Delete, Init, IpamConfig, Refusal, Request, WaitPolicy};
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, d)
@@ -165,7 +165,7 @@ fn a_lone_observer_primes() {
         init: Init::Observer,
         ..config(n, "10.32.0.0/12")
     });
-    let ticket = c.ask(1, Request::Prime(Patience::Short));
+    let ticket = c.ask(1, Request::Prime(WaitPolicy::Short));
     assert_eq!(c.status(1).phase.to_string(), "priming");
     c.pass_secs(5);
     unavailable(c.answer(1, ticket));

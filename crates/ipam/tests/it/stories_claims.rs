@@ -8,8 +8,8 @@ use crate::cluster::{
     Cluster, allocate_container, cidr, claim, claim_soon, config, name, refused, unavailable,
 };
 use ipam::{
-    Answer, Claim, ContainerEvent, Delete, Free, Init, IpamConfig, Keep, Lookup, Patience, Request,
-    TakeOver,
+    Answer, Claim, ContainerEvent, Delete, Free, Init, IpamConfig, Keep, Lookup, Request, TakeOver,
+    WaitPolicy,
 };
 use wire::Ipv4Cidr;
 use wire::ipam::Unicast;
@@ -23,7 +23,8 @@ const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {
 /// One peer that has a ring over 10.32.0.0/12.
 fn alone() -> Cluster {
     let mut c = Cluster::of(1, "10.32.0.0/12");
-    c.get(1, Request::Prime(Patience::Forever)).expect("a ring");
+    c.get(1, Request::Prime(WaitPolicy::Forever))
+        .expect("a ring");
     c
 }
 
@@ -266,7 +267,7 @@ fn an_address_out_of_the_universe_passes_on_from_the_dead() {
         cidr: cidr("192.168.0.1/24"),
         is_container: true,
         no_error_on_unknown: false,
-        patience: Patience::Forever,
+        wait: WaitPolicy::Forever,
     });
     c.get(1, first).unwrap();
     c.at(1, |ipam, now| {
@@ -362,7 +363,7 @@ fn a_claim_before_there_is_a_ring_may_be_answered_at_once_and_is_kept() {
         cidr: cidr("10.32.0.7/12"),
         is_container: false,
         no_error_on_unknown: true,
-        patience: Patience::Short,
+        wait: WaitPolicy::Short,
     });
     assert_eq!(c.get(1, request), Ok(Answer::Done));
     assert_eq!(c.status(1).pending_claims.len(), 1);

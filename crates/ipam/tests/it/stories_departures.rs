@@ -64,7 +64,7 @@ fn who_leaves_cancels_what_waits() {
     let mut c = Cluster::of(2, "10.32.0.0/24");
     c.isolate(2);
     let waiting = c.ask(1, allocate("a"));
-    let priming = c.ask(1, Request::Prime(ipam::Patience::Forever));
+    let priming = c.ask(1, Request::Prime(ipam::WaitPolicy::Forever));
     c.get(1, Request::Leave).unwrap();
     assert_eq!(c.answer(1, waiting), Some(&Err(Refusal::Cancelled)));
     assert_eq!(c.answer(1, priming), Some(&Err(Refusal::Cancelled)));

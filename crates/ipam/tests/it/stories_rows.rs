@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use crate::cluster;
 use crate::cluster::{Cluster, allocate, config};
-use ipam::{Answer, Init, IpamConfig, Patience, Request};
+use ipam::{Answer, Init, IpamConfig, Request, WaitPolicy};
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, d)
@@ -144,7 +144,7 @@ fn promises_survive_a_restart() {
     assert!(c.peers[&1].rows.contains_key("ipam/paxos"));
     c.crash(1);
     c.restart(1);
-    let ticket = c.ask(1, Request::Prime(Patience::Forever));
+    let ticket = c.ask(1, Request::Prime(WaitPolicy::Forever));
     // The restarted peer is the same voter, so it is no majority with itself.
     c.pass_secs(60);
     assert_eq!(c.answer(1, ticket), None);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::runtime::{PATIENCE, percentiles};
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 /// Longest body of an answer that is read.
 const BODY_BYTES_MAX: usize = 64 * 1024;

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::allocations::Client;
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 /// Has the namespaces `prefix0`, `prefix1`, … attached, all at once and each with any address. Returns the
 /// seconds until the last one was.

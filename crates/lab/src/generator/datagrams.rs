@@ -13,7 +13,7 @@ use std::net::UdpSocket;
 use std::thread;
 use std::time::Duration;
 
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 const PORT: u16 = 7779;
 

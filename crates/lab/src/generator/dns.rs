@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use crate::patience::{self, Stopwatch};
+use crate::polling::{self, Stopwatch};
 
 /// Type A, class IN.
 const ADDRESS: [u8; 4] = [0, 1, 0, 1];
@@ -30,7 +30,7 @@ pub(super) fn run(
     // When each was sent, and how long it took; what is not answered took at least so long.
     let mut asked: Vec<(Duration, Duration)> = Vec::new();
     let mut bytes = [0; 1500];
-    let (start, clock) = (patience::since_1970(), Stopwatch::start());
+    let (start, clock) = (polling::since_1970(), Stopwatch::start());
     while clock.elapsed() < time + LATE {
         let now = clock.elapsed();
         if now < time && now * per_second >= Duration::from_secs(asked.len() as u64) {

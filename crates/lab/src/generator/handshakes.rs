@@ -6,7 +6,7 @@
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 /// Where the interface of this host sends to.
 const HERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7200);

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::patience::{self, Stopwatch};
+use crate::polling::{self, Stopwatch};
 
 const NAP: Duration = Duration::from_micros(200);
 /// Waking takes that long at most on a core that is there.
@@ -15,7 +15,7 @@ pub(super) fn run(time: Duration) -> String {
     let mut stalls = String::new();
     let clock = Stopwatch::start();
     while clock.elapsed() < time {
-        let (from, nap) = (patience::since_1970(), Stopwatch::start());
+        let (from, nap) = (polling::since_1970(), Stopwatch::start());
         std::thread::sleep(NAP);
         let length = nap.elapsed();
         if length > NAP + WAKING {

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use crate::patience::Stopwatch;
+use crate::polling::Stopwatch;
 
 const PORT: u16 = 7779;
 /// Of each write and read, and between two looks at what is due: both as `iperf3 -b` has them.

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 
 use super::Host;
 use crate::namespace::signal;
-use crate::patience::wait_until;
+use crate::polling::wait_until;
 
 impl Host {
     /// Prepares it for a test, which is to see the same whatever modules this kernel has. The kernel's WireGuard is

@@ -10,7 +10,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::{Namespace, PREFIX};
 use crate::netns;
-use crate::patience::wait_until;
+use crate::polling::wait_until;
 
 static SWEEP: Once = Once::new();
 

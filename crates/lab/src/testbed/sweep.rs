@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::patience::try_for;
+use crate::polling::try_for;
 use crate::program::{self, Outcome, command, output, text};
 use crate::testbed::{self, claim};
 

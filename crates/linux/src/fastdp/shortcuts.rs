@@ -12,9 +12,9 @@ use aya::Ebpf;
 use aya::maps::{MapData, RingBuf};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::bypass_check::{BypassCheck, Needed};
 use super::hook;
 use super::object::{FastdpError, Table, failed, take, with_program};
-use super::policy::{Needed, Policy};
 use super::values::{number, uptime};
 use crate::netlink::Link;
 
@@ -108,7 +108,7 @@ impl Lender {
     /// One round.
     fn lend(&mut self) -> Result<(), Needed> {
         let (busy, now) = (self.busy_ports(), uptime());
-        let mut policy = Policy::look(self.port)?;
+        let mut policy = BypassCheck::look(self.port)?;
         self.lent
             .retain(|port, lent| now < lent.busy_at + IDLE && policy.spares(*port));
         for port in busy {

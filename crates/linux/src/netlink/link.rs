@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use host::{Label, Link, LinkKind};
+use host::{IfaliasTag, Link, LinkKind};
 use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{
     BridgePortState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth,
@@ -48,7 +48,7 @@ pub enum LinkProperty<'a> {
     /// Segmentation-offload limit in bytes.
     GsoMax(u32),
     /// Whose interface it leads to.
-    Label(&'a Label),
+    IfaliasTag(&'a IfaliasTag),
 }
 
 impl Netlink {
@@ -207,7 +207,7 @@ impl Netlink {
                 }
                 LinkProperty::Netns(fd) => LinkAttribute::NetNsFd(fd.as_raw_fd()),
                 LinkProperty::GsoMax(bytes) => LinkAttribute::GsoMaxSize(bytes),
-                LinkProperty::Label(label) => LinkAttribute::IfAlias(label.to_string()),
+                LinkProperty::IfaliasTag(label) => LinkAttribute::IfAlias(label.to_string()),
             });
         }
         let what = changes.iter().map(describe).collect::<Vec<_>>().join(", ");
@@ -294,7 +294,7 @@ fn describe(change: &LinkProperty<'_>) -> String {
         LinkProperty::Name(name) => format!("name {name}"),
         LinkProperty::Netns(_) => "namespace".to_owned(),
         LinkProperty::GsoMax(bytes) => format!("gso_max_size {bytes}"),
-        LinkProperty::Label(_) => "alias".to_owned(),
+        LinkProperty::IfaliasTag(_) => "alias".to_owned(),
     }
 }
 
@@ -342,7 +342,7 @@ pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
         )]
         match attribute {
             LinkAttribute::IfName(name) => link.name = name,
-            LinkAttribute::IfAlias(alias) => link.label = Label::parse(&alias),
+            LinkAttribute::IfAlias(alias) => link.label = IfaliasTag::parse(&alias),
             LinkAttribute::Address(bytes) => link.mac = bytes.try_into().ok().map(MacAddr),
             LinkAttribute::Mtu(mtu_bytes) => link.mtu_bytes = mtu_bytes,
             LinkAttribute::MaxMtu(mtu_bytes) => link.max_mtu_bytes = mtu_bytes,

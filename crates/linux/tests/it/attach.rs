@@ -9,9 +9,9 @@
 use crate::support::{Space, attach, attachment, attachment_state, cidr, detach, links, weave};
 use linux::attach::{AttachError, Sandbox};
 use linux::bridge::{bridge_state, ensure_bridge};
-use linux::inside::Containers;
 use linux::netlink::Netlink;
 use linux::netns::{Netns, NetnsError};
+use linux::sandbox_reconcile::Containers;
 use wire::ethernet::MacAddr;
 
 fn host() -> Space {
@@ -388,7 +388,8 @@ fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
-    let label = |called| host::Label::new(&host::Ident::Container("0123abcd".to_owned()), called);
+    let label =
+        |called| host::IfaliasTag::new(&host::EndpointId::Container("0123abcd".to_owned()), called);
     let config = linux::attach::AttachConfig {
         label: Some(label("web")),
         ..attachment("1", &["10.2.1.1/24"])
@@ -435,7 +436,10 @@ fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
             .id()
     });
     let config = linux::attach::AttachConfig {
-        label: Some(host::Label::new(&host::Ident::Namespace(id), "first")),
+        label: Some(host::IfaliasTag::new(
+            &host::EndpointId::Namespace(id),
+            "first",
+        )),
         ..attachment("1", &["10.2.1.1/24"])
     };
     host.run(|| attach(&first.netns, &config)).unwrap();
@@ -463,8 +467,8 @@ fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
     });
     let first = attachment("1", &["10.2.1.1/24"]);
     let second = linux::attach::AttachConfig {
-        label: Some(host::Label::new(
-            &host::Ident::Interface(id, "eth1".to_owned()),
+        label: Some(host::IfaliasTag::new(
+            &host::EndpointId::Interface(id, "eth1".to_owned()),
             "c",
         )),
         interface: "eth1".to_owned(),

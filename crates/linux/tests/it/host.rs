@@ -245,9 +245,9 @@ fn overlapping_routes_are_found_but_the_bridges_own() {
     host.sh("ip address add 10.40.0.1/16 dev e; ip route add default via 10.40.0.2");
     host.sh("ip route add 10.0.0.0/8 via 10.40.0.2; ip -6 route add fd00:1::/64 dev e");
     let overlaps = |text: &str| {
-        let wanted = cidr(text);
+        let desired = cidr(text);
         let routes = host
-            .run(move || routes_overlapping(wanted, "weave"))
+            .run(move || routes_overlapping(desired, "weave"))
             .unwrap();
         routes
             .iter()

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use linux::attach::{AttachConfig, AttachError, Attached, AttachmentState, Detached, Sandbox};
 use linux::bridge::BridgeConfig;
-use linux::inside::Containers;
 use linux::netns::{Netns, run_in};
+use linux::sandbox_reconcile::Containers;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 

@@ -8,13 +8,13 @@ use ipam::address::merge_ranges;
 use ipam::refusal::Dispute;
 use ipam::rows::RowWrite;
 use ipam::status::EntryStatus;
-use ipam::{Allocate, Claim, Init, Ipam, IpamConfig, Patience, Refusal, Request, Ticket};
+use ipam::{Allocate, Claim, Init, Ipam, IpamConfig, Refusal, Request, Ticket, WaitPolicy};
 use wire::{Namesake, PeerName, Range, Trace};
 
 use super::allocator::Running;
 use super::ledger::Promises;
-use super::original::Original;
 use super::plan::{Plan, Site};
+use super::weave::WeavePeer;
 
 /// How long the ring of a new neighbour may be under way.
 pub const NEWS_TAKE: Duration = Duration::from_secs(25);
@@ -237,7 +237,7 @@ impl Peer {
         };
         let local = self.local(now);
         self.ipam = Some(if self.site.is_original {
-            Running::new(Original::new(config, &self.rows, seed, local)?)
+            Running::new(WeavePeer::new(config, &self.rows, seed, local)?)
         } else {
             let rows = self.rows.clone().into_iter().collect();
             Running::new(Ipam::new(config, rows, seed, local).map_err(|error| error.to_string())?)
@@ -437,9 +437,9 @@ impl Peer {
 /// How long a request may wait, if it is short of patience.
 pub fn is_short(request: &Request) -> bool {
     match request {
-        Request::Prime(patience)
-        | Request::Allocate(Allocate { patience, .. })
-        | Request::Claim(Claim { patience, .. }) => *patience == Patience::Short,
+        Request::Prime(wait)
+        | Request::Allocate(Allocate { wait, .. })
+        | Request::Claim(Claim { wait, .. }) => *wait == WaitPolicy::Short,
         Request::Keep(_)
         | Request::Lookup(_)
         | Request::List

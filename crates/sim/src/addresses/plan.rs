@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipam::address::Subnet;
-use ipam::{ContainerEvent, Init, Patience, WAITING_MAX};
+use ipam::{ContainerEvent, Init, WAITING_MAX, WaitPolicy};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -95,7 +95,7 @@ pub enum Ask {
         /// Where; `None` is the default subnet.
         subnet: Option<Subnet>,
         /// How long to wait.
-        patience: Patience,
+        wait: WaitPolicy,
     },
     /// A certain address.
     Claim {
@@ -106,7 +106,7 @@ pub enum Ask {
         /// Whether to be content while there is no ring.
         no_error_on_unknown: bool,
         /// How long to wait.
-        patience: Patience,
+        wait: WaitPolicy,
     },
     /// Give one address back, by its position among those held.
     Free(Who, usize),
@@ -115,7 +115,7 @@ pub enum Ask {
     /// What is held.
     Lookup(Who),
     /// Tell when there is a ring.
-    Prime(Patience),
+    Prime(WaitPolicy),
 }
 
 /// What can happen.
@@ -403,10 +403,10 @@ impl Draw<'_> {
             let at = self.moment();
             self.add(at, Event::Stranger(site));
             self.add(at, Event::Mistake(site, Some(site)));
-            self.add(at, Event::Ask(site, vec![Ask::Prime(Patience::Short)]));
+            self.add(at, Event::Ask(site, vec![Ask::Prime(WaitPolicy::Short)]));
         }
         if self.rng.random_bool(0.000_2) {
-            let asks = vec![Ask::Prime(Patience::Short); WAITING_MAX + 1];
+            let asks = vec![Ask::Prime(WaitPolicy::Short); WAITING_MAX + 1];
             self.add(self.plan.sites[site].start_at, Event::Ask(site, asks));
         }
     }
@@ -566,7 +566,7 @@ impl Draw<'_> {
             let ask = |_| Ask::Allocate {
                 who: Who::Nobody,
                 subnet: part,
-                patience: Patience::Short,
+                wait: WaitPolicy::Short,
             };
             self.add(at, Event::Ask(site, (0..each).map(ask).collect()));
         }
@@ -699,32 +699,32 @@ impl Draw<'_> {
         }
     }
 
-    fn patience(&mut self) -> Patience {
+    fn wait(&mut self) -> WaitPolicy {
         if self.rng.random_bool(0.6) {
-            Patience::Short
+            WaitPolicy::Short
         } else {
-            Patience::Forever
+            WaitPolicy::Forever
         }
     }
 
     fn ask(&mut self) -> Ask {
-        let (who, patience) = (self.who(), self.patience());
+        let (who, wait) = (self.who(), self.wait());
         match self.rng.random_range(0..20) {
             0..11 => Ask::Allocate {
                 who,
                 subnet: self.subnet(),
-                patience,
+                wait,
             },
             11..14 => Ask::Claim {
                 who,
                 address: self.address(),
                 no_error_on_unknown: self.rng.random_bool(0.2),
-                patience,
+                wait,
             },
             14..16 => Ask::Free(who, self.rng.random_range(0..4)),
             16 | 17 => Ask::Delete(who),
             18 => Ask::Lookup(who),
-            _ => Ask::Prime(patience),
+            _ => Ask::Prime(wait),
         }
     }
 

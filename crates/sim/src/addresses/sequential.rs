@@ -6,7 +6,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use ipam::{Init, PATIENCE, Patience};
+use ipam::{Init, PATIENCE, WaitPolicy};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -96,24 +96,24 @@ fn draw(rng: &mut StdRng) -> Plan {
 }
 
 fn ask(rng: &mut StdRng, prefix_len: u8) -> Ask {
-    let (who, patience) = (Who::Service(rng.random_range(0..6)), Patience::Short);
+    let (who, wait) = (Who::Service(rng.random_range(0..6)), WaitPolicy::Short);
     let address = BASE + rng.random_range(0..1 << (32 - prefix_len));
     match rng.random_range(0..10) {
         0..4 => Ask::Allocate {
             who,
             subnet: None,
-            patience,
+            wait,
         },
         4 => Ask::Allocate {
             who,
             subnet: Some(subnet(address, rng.random_range(prefix_len..=30))),
-            patience,
+            wait,
         },
         5..8 => Ask::Claim {
             who,
             address: address.into(),
             no_error_on_unknown: false,
-            patience,
+            wait,
         },
         _ => Ask::Delete(who),
     }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use ipam::rows::RowWrite;
 use ipam::{
-    Allocate, Claim, Delete, Init, Ipam, IpamConfig, IpamOutput, Keep, Outcome, Patience, Request,
-    TakeOver, Ticket,
+    Allocate, Claim, Delete, Init, Ipam, IpamConfig, IpamOutput, Keep, Outcome, Request, TakeOver,
+    Ticket, WaitPolicy,
 };
 
 use super::message::{Kind, Message};
@@ -158,20 +158,20 @@ impl Peer {
 
     /// It is asked for a wish.
     pub fn ask(&mut self, scene: &Scene, wish: usize, out: Out<'_>) -> Result<(), String> {
-        let patience = Patience::Forever;
+        let wait = WaitPolicy::Forever;
         let request = match scene.wishes[wish] {
             Wish::Allocate { .. } => Request::Allocate(Allocate {
                 ident: ident(wish),
                 subnet: None,
                 is_container: true,
-                patience,
+                wait,
             }),
             Wish::Claim { host, .. } => Request::Claim(Claim {
                 ident: ident(wish),
                 cidr: universe().cidr(universe().base() + host),
                 is_container: true,
                 no_error_on_unknown: false,
-                patience,
+                wait,
             }),
             Wish::Keep { host, .. } => Request::Keep(Keep {
                 ident: ident(wish),
@@ -200,7 +200,7 @@ impl Peer {
             ident: format!("probe{}", self.number),
             subnet: None,
             is_container: false,
-            patience: Patience::Forever,
+            wait: WaitPolicy::Forever,
         });
         self.tell(out, |ipam, now| {
             ipam.handle_request(Ticket(u64::MAX), request, now)

@@ -17,7 +17,7 @@ impl World<'_> {
         for (n, peer) in self.peers.iter().enumerate() {
             let known = match &peer.table {
                 Some(Table::Weft(_)) => peer.book.clone(),
-                Some(Table::Original(original)) => original.names().into_iter().collect(),
+                Some(Table::WeavePeer(original)) => original.names().into_iter().collect(),
                 None => continue,
             };
             let expected = self.expected(n);
@@ -44,16 +44,16 @@ impl World<'_> {
     ///
     /// Where there is one left.
     pub fn check_forgotten(&self) -> Result<(), Violation> {
-        let is_original = |peer: &&Peer| matches!(peer.table, Some(Table::Original(_)));
+        let is_original = |peer: &&Peer| matches!(peer.table, Some(Table::WeavePeer(_)));
         let has_quarrel = self.peers.iter().filter(is_original).count() > 1;
         for (n, peer) in self.peers.iter().enumerate() {
             let left = match &peer.table {
                 Some(Table::Weft(registry)) if has_quarrel => {
                     registry.snapshot().entries().len() - registry.counts().live
                 }
-                Some(Table::Original(_)) if has_quarrel => 0,
+                Some(Table::WeavePeer(_)) if has_quarrel => 0,
                 Some(Table::Weft(registry)) => registry.footprint() - registry.counts().live,
-                Some(Table::Original(original)) => original.tombstones(),
+                Some(Table::WeavePeer(original)) => original.tombstones(),
                 None => 0,
             };
             if left > 0 {

@@ -15,8 +15,8 @@ use wire::message::Delivery;
 use wire::nameserver::{self, Entry};
 
 use super::book::Book;
-use super::original::Original;
 use super::plan::{Event, Named, Plan, Setting, Site, Weather};
+use super::weave::WeavePeer;
 use crate::clock::{self, Trace};
 use crate::queue::Queue;
 use crate::violation::Violation;
@@ -43,7 +43,7 @@ pub enum Table {
     /// As we do.
     Weft(Box<Registry>),
     /// As originals do.
-    Original(Original),
+    WeavePeer(WeavePeer),
 }
 
 /// One host: its containers, and its peer while it runs.
@@ -264,7 +264,7 @@ impl<'a> World<'a> {
                 self.queue
                     .push(self.now + EXPIRE_INTERVAL, Happening::Expire(n, run));
                 let unix = self.unix(n);
-                if let Some(Table::Original(original)) = &mut self.peers[n].table {
+                if let Some(Table::WeavePeer(original)) = &mut self.peers[n].table {
                     original.expire(unix);
                 }
                 Ok(())
@@ -299,7 +299,7 @@ impl<'a> World<'a> {
         self.trace(|| format!("start {n}"));
         let (name, now) = (peer.site.name, self.instant());
         let table = if peer.site.is_original {
-            Table::Original(Original::new(name))
+            Table::WeavePeer(WeavePeer::new(name))
         } else {
             let config = NamesConfig {
                 domain: Hostname::parse(DOMAIN).expect("a domain"),
@@ -347,7 +347,7 @@ impl<'a> World<'a> {
                 let added = registry.add(add(n, named), now);
                 added.map_err(|error| error.to_string())?;
             }
-            Some(Table::Original(original)) => {
+            Some(Table::WeavePeer(original)) => {
                 // It would take another spelling for another name.
                 let changed = original.add(hostname.to_lowercase(), container, address);
                 self.originate(n, &changed);
@@ -367,7 +367,7 @@ impl<'a> World<'a> {
             Some(Table::Weft(registry)) => {
                 registry.remove(&remove(n, named), now);
             }
-            Some(Table::Original(original)) => {
+            Some(Table::WeavePeer(original)) => {
                 let changed = original.remove(unix, |entry| {
                     entry.hostname.eq_ignore_ascii_case(&hostname)
                         && (&entry.container, entry.address) == (&container, address)
@@ -385,7 +385,7 @@ impl<'a> World<'a> {
         peer.alive.retain(|alive| alive.container != container);
         match &mut peer.table {
             Some(Table::Weft(registry)) => registry.handle_container_gone(&id, now),
-            Some(Table::Original(original)) => {
+            Some(Table::WeavePeer(original)) => {
                 let changed = original.remove(unix, |entry| entry.container == id);
                 self.originate(n, &changed);
             }
@@ -495,7 +495,7 @@ impl<'a> World<'a> {
         let (now, unix) = (self.instant(), self.unix(n));
         let payload = match &mut self.peers[n].table {
             Some(Table::Weft(registry)) => registry.for_originals(entries, now),
-            Some(Table::Original(_)) | None => Some(nameserver::encode(unix, entries)),
+            Some(Table::WeavePeer(_)) | None => Some(nameserver::encode(unix, entries)),
         };
         payload.map(Arc::from)
     }

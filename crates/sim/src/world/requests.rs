@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipam::address::merge_ranges;
-use ipam::{Allocate, Answer, Delete, Outcome, PATIENCE, Patience, Refusal, Request};
+use ipam::{Allocate, Answer, Delete, Outcome, PATIENCE, Refusal, Request, WaitPolicy};
 use node::{Reply, RequestId};
 use wire::Range;
 
@@ -57,11 +57,11 @@ impl World {
             Who::Nobody => format!("s{site}-nobody"),
         };
         let request = match ask {
-            Ask::Allocate { who, patience, .. } => Request::Allocate(Allocate {
+            Ask::Allocate { who, wait, .. } => Request::Allocate(Allocate {
                 ident: name(who),
                 subnet: None,
                 is_container: false,
-                patience: *patience,
+                wait: *wait,
             }),
             Ask::Delete(who) => {
                 let (ident, host) = (name(who), &mut self.hosts[site]);
@@ -74,7 +74,7 @@ impl World {
                 Request::Delete(Delete { ident })
             }
             Ask::Claim { .. } | Ask::Free(..) | Ask::Lookup(_) | Ask::Prime(_) => {
-                Request::Prime(Patience::Short)
+                Request::Prime(WaitPolicy::Short)
             }
         };
         self.ask(site, request)
@@ -222,7 +222,7 @@ impl World {
                         ident: format!("last-{site}"),
                         subnet: None,
                         is_container: false,
-                        patience: Patience::Short,
+                        wait: WaitPolicy::Short,
                     });
                     self.ask(site, request)?;
                 }

@@ -3,7 +3,7 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 
 /// Why a flag has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches};
 
 use super::{CommandLine, PageArgs, Verb, declaration};
-use crate::called::CalledAs;
-use crate::mistake::Mistake;
+use crate::argv0::CalledAs;
+use crate::error::UsageError;
 use crate::variables;
 
 /// A command line that is understood.
@@ -112,7 +112,7 @@ pub(crate) struct WrongUse {
     /// Whether it is to be told in JSON.
     pub(crate) json: bool,
     /// What is wrong.
-    pub(crate) mistake: Mistake,
+    pub(crate) mistake: UsageError,
 }
 
 /// Where the values of variables of the environment come from.
@@ -141,7 +141,7 @@ pub(crate) fn parse(
         .and_then(|name| declared.find_subcommand(name));
     if let Some(name) = verb.and_then(|verb| unreadable(verb, environment)) {
         return Err(Box::new(WrongUse {
-            mistake: Mistake::VariableNotText(name),
+            mistake: UsageError::VariableNotText(name),
             verb: line.verb,
             json,
         }));
@@ -345,7 +345,7 @@ impl Line {
         self.typed[at].split('=').next()
     }
 
-    fn mistake(&self, error: &clap::Error, verb: Option<&Command>) -> Mistake {
+    fn mistake(&self, error: &clap::Error, verb: Option<&Command>) -> UsageError {
         let invalid = text(error, ContextKind::InvalidArg).unwrap_or_default();
         // `--port <PORT>`, `--replace[=<REPLACE>]`, `[SECTION]`, `<PEER>...`
         let flag = invalid.split([' ', '=', '[']).next().unwrap_or_default();
@@ -353,7 +353,7 @@ impl Line {
         let typed = self.typed(flag).filter(|_| is_flag).map(str::to_owned);
         let value = text(error, ContextKind::InvalidValue).unwrap_or_default();
         let Some(verb) = verb else {
-            return Mistake::Verb {
+            return UsageError::Verb {
                 word: self.verb.clone().unwrap_or_default(),
                 suggestion: text(error, ContextKind::SuggestedSubcommand),
             };
@@ -362,34 +362,34 @@ impl Line {
             |arg: &&Arg| name(arg).is_some_and(|name| flag.trim_start_matches('-') == name);
         let arg = verb.get_arguments().find(is_this);
         match (error.kind(), typed) {
-            (ErrorKind::UnknownArgument, typed) if is_flag => Mistake::Flag {
+            (ErrorKind::UnknownArgument, typed) if is_flag => UsageError::Flag {
                 flag: typed.unwrap_or_else(|| flag.to_owned()),
                 suggestion: text(error, ContextKind::SuggestedArg),
             },
-            (ErrorKind::UnknownArgument, _) => Mistake::Word(invalid),
-            (ErrorKind::InvalidValue, Some(flag)) if value.is_empty() => Mistake::NoValue(flag),
-            (ErrorKind::InvalidValue, _) => Mistake::Choice {
+            (ErrorKind::UnknownArgument, _) => UsageError::Word(invalid),
+            (ErrorKind::InvalidValue, Some(flag)) if value.is_empty() => UsageError::NoValue(flag),
+            (ErrorKind::InvalidValue, _) => UsageError::Choice {
                 what: placeholder(&invalid),
                 value,
                 suggestion: text(error, ContextKind::SuggestedValue),
                 choices: texts(error, ContextKind::ValidValue),
             },
             (ErrorKind::ValueValidation, Some(flag)) if arg.is_some_and(is_switch) => {
-                Mistake::Boolean { flag, value }
+                UsageError::Boolean { flag, value }
             }
-            (ErrorKind::ValueValidation, Some(flag)) => Mistake::Number { flag, value },
-            (ErrorKind::ValueValidation, None) => Mistake::Variable {
+            (ErrorKind::ValueValidation, Some(flag)) => UsageError::Number { flag, value },
+            (ErrorKind::ValueValidation, None) => UsageError::Variable {
                 name: arg.and_then(Arg::get_env).unwrap_or_default().to_owned(),
                 value,
             },
-            (ErrorKind::MissingRequiredArgument, _) => Mistake::Missing(placeholder(&invalid)),
+            (ErrorKind::MissingRequiredArgument, _) => UsageError::Missing(placeholder(&invalid)),
             (ErrorKind::ArgumentConflict, _) => {
                 let other = text(error, ContextKind::PriorArg).unwrap_or_default();
                 let mut flags = [flag, other.split(' ').next().unwrap_or_default()];
                 flags.sort_unstable();
-                Mistake::Conflict(flags.map(str::to_owned))
+                UsageError::Conflict(flags.map(str::to_owned))
             }
-            _ => Mistake::Other(error.to_string()),
+            _ => UsageError::Other(error.to_string()),
         }
     }
 }

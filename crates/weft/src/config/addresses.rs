@@ -11,7 +11,7 @@ use linux::overlap;
 use wire::PeerName;
 
 use crate::args::daemon::{AddressFlags, DEFAULT_RANGE};
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Shortest absence after which ranges may be taken over: a reboot must not count.
 const RECLAIM_MIN: Duration = Duration::from_secs(10);
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
-    use crate::called::CalledAs;
+    use crate::argv0::CalledAs;
 
     fn flags(words: &[&str]) -> AddressFlags {
         let words = [&["daemon"], words].concat();

@@ -8,7 +8,7 @@ use daemon::base::config::DnsOptions;
 use names::Hostname;
 
 use crate::args::daemon::NameFlags;
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Longest time answers may be remembered, seconds: so long a client may go on using the address of a
 /// container that is dead.
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
-    use crate::called::CalledAs;
+    use crate::argv0::CalledAs;
 
     fn read(words: &[&str]) -> Result<Option<DnsOptions>, Failure> {
         let words = [&["daemon"], words].concat();

@@ -8,7 +8,7 @@ use mesh::Password;
 use zeroize::Zeroizing;
 
 use crate::encoding::take_text;
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Size limit of a passphrase with its line end. That is the capacity of the pipe through which a daemon gets it.
 const FILE_BYTES_MAX: usize = 64 << 10;

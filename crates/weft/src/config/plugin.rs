@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use daemon::base::config::{DEFAULT_RUN_DIR, PluginOptions};
 
 use crate::args::daemon::PluginFlags;
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::variables::run_dir;
 
 /// Where engines look for plugins.
@@ -42,7 +42,7 @@ pub(crate) fn remove_stale_sockets() {
         return;
     }
     let sockets = [MESH_SOCKET, SOCKET].map(|name| Path::new(DIRECTORY).join(name));
-    daemon::runtime::docker::plugin::remove_stale(&sockets);
+    daemon::runtime::docker::libnetwork::remove_stale(&sockets);
 }
 
 #[cfg(test)]

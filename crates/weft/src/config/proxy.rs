@@ -7,7 +7,7 @@ use docker::naming::Naming;
 
 use crate::args::daemon::{ProxyFlags, TlsFlags};
 use crate::args::parse::Given;
-use crate::failure::{Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::variables;
 use crate::variables::run_dir;
 
@@ -58,7 +58,7 @@ fn usual_socket(run_dir: &Path) -> PathBuf {
 
 /// Removes the socket that an ended daemon left.
 pub(crate) fn remove_stale_socket() {
-    daemon::runtime::docker::plugin::remove_stale(&[usual_socket(&run_dir())]);
+    daemon::runtime::docker::libnetwork::remove_stale(&[usual_socket(&run_dir())]);
 }
 
 /// An absolute path, or `host:port`.
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
     use crate::args::Verb;
     use crate::args::parse::{Invocation, parse};
-    use crate::called::CalledAs;
+    use crate::argv0::CalledAs;
 
     fn read(words: &[&str]) -> Result<ProxyOptions, Failure> {
         let words = [&["daemon"], words].concat();

@@ -7,7 +7,7 @@ use mesh::Password;
 
 use super::Options;
 use crate::args::parse::Environment;
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 use crate::passphrase::{BITS_ENOUGH, bits};
 use crate::variables::{self, PASSWORDS};
 

@@ -10,12 +10,12 @@ use api::client::Endpoint;
 use api::v1::Status;
 use daemon::base::store::Lock;
 
-use crate::called::{self, CalledAs};
+use crate::argv0::{self, CalledAs};
 use crate::client::Client;
-use crate::failure::{Failure, Outcome};
-use crate::patience::PATIENCE;
+use crate::error::{Failure, Outcome};
+use crate::timeout::TIMEOUT;
 use crate::variables::state_dir;
-use crate::{absence, hints};
+use crate::{diagnose, hints};
 
 /// The word of the supervisor; empty if it ended without one, as it does when the daemon dies. Meanwhile the user is told
 /// how far the daemon is: it answers no request before it is ready, so kernel and log are asked.
@@ -33,22 +33,22 @@ pub(super) fn wait(
     });
     let (mut told, mut is_advised) = (String::new(), false);
     loop {
-        if let Ok(word) = said.recv_timeout(PATIENCE) {
+        if let Ok(word) = said.recv_timeout(TIMEOUT) {
             return Ok(word.context("waiting for the daemon")?);
         }
         let log = std::fs::read(log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
-        let last = log.lines().next_back().and_then(absence::message);
+        let last = log.lines().next_back().and_then(diagnose::message);
         let daemon = Lock::holder(&state_dir());
-        if let Some(pid) = daemon.filter(|pid| absence::is_stopped(*pid)) {
-            let (why, hint) = absence::held_up(program, pid);
+        if let Some(pid) = daemon.filter(|pid| diagnose::is_stopped(*pid)) {
+            let (why, hint) = diagnose::held_up(program, pid);
             let message = format!(
                 "{program}: the daemon failed to start: {why}\n{}",
                 hints::line(&hint)
             );
-            return Err(Failure::exit(called::DAEMON.unreachable, message));
+            return Err(Failure::exit(argv0::DAEMON.unreachable, message));
         }
-        let how = daemon.map(|pid| absence::held_up(program, pid));
+        let how = daemon.map(|pid| diagnose::held_up(program, pid));
         let (how, hint) = how.unzip();
         let how = how.unwrap_or_else(|| "it has not started".to_owned());
         let words = format!("{how}; last log line: {}", last.unwrap_or("nothing"));
@@ -66,7 +66,7 @@ pub(super) fn wait(
 /// Says in one line what runs now; in JSON its whole status.
 pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
     let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
-    let answer = daemon.probe("/v1/status", PATIENCE).ok();
+    let answer = daemon.probe("/v1/status", TIMEOUT).ok();
     let status = answer.and_then(|answer| serde_json::from_str::<Status>(&answer.body).ok());
     if !client.json {
         let what = status.as_ref().map(in_words).unwrap_or_default();

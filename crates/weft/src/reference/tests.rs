@@ -6,8 +6,8 @@ use clap::{Arg, Command};
 
 use crate::args::declaration;
 use crate::args::parse::is_switch;
-use crate::called::CalledAs;
-use crate::{appendix, settings};
+use crate::argv0::CalledAs;
+use crate::{help_footer, settings};
 
 const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference");
 /// A page is written by hand up to this line.
@@ -101,7 +101,7 @@ fn commands() -> String {
     let mut page =
         "\n## Commands\n\n| command | argument or flag | meaning |\n|---|---|---|\n".to_owned();
     visible(&command).for_each(|verb| add_command(verb, "", &mut page));
-    for list in appendix::lists(&command) {
+    for list in help_footer::lists(&command) {
         let _ = write!(page, "\n## {}\n\n| | meaning |\n|---|---|\n", list.title);
         for (word, meaning) in &list.entries {
             let _ = writeln!(page, "| {} | {} |", code(word), cell(meaning));

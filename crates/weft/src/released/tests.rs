@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use clap::Command;
 
-use crate::called::CalledAs;
-use crate::{appendix, args, settings};
+use crate::argv0::CalledAs;
+use crate::{args, help_footer, settings};
 
 const RECORDED: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -52,7 +52,7 @@ fn offered() -> BTreeSet<String> {
             .iter()
             .map(|key| format!("setting {}", key.name)),
     );
-    for list in appendix::lists(&command) {
+    for list in help_footer::lists(&command) {
         let title = list.title.to_lowercase();
         found.extend(
             list.entries

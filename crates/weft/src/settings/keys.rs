@@ -8,7 +8,7 @@ use toml::de::DeValue;
 
 use crate::args::declaration;
 use crate::args::parse::{PEERS, is_switch, name};
-use crate::called::CalledAs;
+use crate::argv0::CalledAs;
 
 /// Flags that are no settings.
 const NOT_KEYS: [&str; 6] = [

@@ -5,7 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use linux::original::Switch;
+use linux::weave::Switch;
 use serde::{Deserialize, Serialize};
 use wire::ipam::stored::Database;
 
@@ -198,7 +198,7 @@ pub(super) fn read_database(
                 ..Database::default()
             };
         }
-        daemon::lifecycle::original::check(&database).map(|range| (database, range))
+        daemon::lifecycle::weave::check(&database).map(|range| (database, range))
     };
     read().with_context(|| format!("cannot use {} as Weave Net's database", path.display()))
 }

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use daemon::base::store::Lock;
-use daemon::lifecycle::original::Changed;
-use linux::original::{self, DEFAULT_DATAPATH, Switch};
+use daemon::lifecycle::weave::Changed;
+use linux::weave::{self, DEFAULT_DATAPATH, Switch};
 use mesh::Password;
 use serde_json::json;
 use zeroize::Zeroizing;
@@ -144,7 +144,7 @@ impl Step {
             Self::Leftovers => {
                 plan.switch().iter().try_for_each(Switch::clear)?;
                 config::plugin::remove_stale_sockets();
-                Ok(original::remove_protections(&plan.bridge)?)
+                Ok(weave::remove_protections(&plan.bridge)?)
             }
             Self::WaitProgram => plan
                 .wait_directories
@@ -193,7 +193,7 @@ impl Step {
 pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
     changed(journal)?;
     let advice = "make sure that all peers can reach each other, and try again when 'weft status' shows no address problems";
-    daemon::lifecycle::original::export(&state_dir())
+    daemon::lifecycle::weave::export(&state_dir())
         .map(drop)
         .map_err(|error| {
             anyhow::anyhow!(
@@ -212,7 +212,7 @@ fn changed(journal: &Journal) -> anyhow::Result<Changed> {
         !journal.has_state || daemon::lifecycle::reset::has_state(&state_dir()),
         "Weft's state is missing, and Weave Net's database is outdated\n{advice}"
     );
-    let changed = daemon::lifecycle::original::changed(
+    let changed = daemon::lifecycle::weave::changed(
         &state_dir(),
         journal.plan.read_database().ok().as_ref(),
     )?;
@@ -229,7 +229,7 @@ fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
         retire(journal)?;
     }
     let plan = &journal.plan;
-    daemon::lifecycle::original::import(
+    daemon::lifecycle::weave::import(
         &state_dir(),
         plan.name.parse()?,
         &plan.read_database()?,
@@ -242,8 +242,7 @@ fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
 fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
     let changed = changed(journal)?;
     let goes_on = changed.by_original || !changed.by_us && !router::processes().is_empty();
-    if let Some(database) = daemon::lifecycle::original::export(&state_dir())?.filter(|_| !goes_on)
-    {
+    if let Some(database) = daemon::lifecycle::weave::export(&state_dir())?.filter(|_| !goes_on) {
         refuse_beside_router()?;
         replace(&journal.plan.database, &database.encode(), 0o660)?;
     }
@@ -253,7 +252,7 @@ fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
 fn retire(journal: &mut Journal) -> anyhow::Result<()> {
     journal.has_state = false;
     journal.write(journal.done)?;
-    daemon::lifecycle::original::retire(&state_dir())
+    daemon::lifecycle::weave::retire(&state_dir())
 }
 
 /// Two that allocate as one peer give out addresses twice.
@@ -340,7 +339,7 @@ fn start_original(journal: &mut Journal) -> anyhow::Result<()> {
 }
 
 fn give_kernel_back(plan: &Plan) -> anyhow::Result<()> {
-    original::remove_our_rules()?;
+    weave::remove_our_rules()?;
     let datapath = match plan.switch() {
         Some(before) if before.is_datapath() => Some(DEFAULT_DATAPATH.to_owned()),
         Some(before) => before.datapath,
@@ -348,7 +347,7 @@ fn give_kernel_back(plan: &Plan) -> anyhow::Result<()> {
         None => plan
             .datapath
             .clone()
-            .filter(|_| original::can_have_datapaths()),
+            .filter(|_| weave::can_have_datapaths()),
     };
     // After a boot there may be none, and then it makes all.
     let bridge = Switch::find(&plan.bridge, "")?.filter(|now| !now.is_datapath());

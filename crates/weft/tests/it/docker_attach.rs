@@ -5,7 +5,7 @@ use std::rc::Rc;
 use lab::control::request;
 use lab::docker::Engine;
 use lab::host::Host;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::{Lab, PASSWORD};
 
 /// Launches with the engine's address; returns the arguments that make the command line find it too.

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use lab::docker::{IMAGE, Place};
 use lab::namespace::{run, text};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 
 /// The system's, which has the SDK of the package `python3-docker`.
 const PYTHON: &str = "/usr/bin/python3";

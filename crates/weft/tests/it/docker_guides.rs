@@ -8,7 +8,7 @@ use std::rc::Rc;
 use lab::docker::{Engine, IMAGE};
 use lab::host::Host;
 use lab::namespace::next_id;
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::{Lab, PASSWORD};
 
 /// Commands that change nothing, and may be repeated until gossip has arrived.
@@ -92,7 +92,7 @@ impl Site {
         }
         site.hosts[1].wait_established(1);
         site.hosts.iter().for_each(|host| {
-            lab::patience::wait_until("the network weave", || {
+            lab::polling::wait_until("the network weave", || {
                 host.shell("docker network inspect weave").code == 0
             });
         });

@@ -9,7 +9,7 @@ use lab::Lab;
 use lab::docker::{Engine, IMAGE};
 use lab::host::Host;
 use lab::namespace::next_id;
-use lab::patience::{wait_for, wait_until};
+use lab::polling::{wait_for, wait_until};
 
 /// A host whose engine knows a driver of ours.
 struct Place {

@@ -3,7 +3,7 @@
 
 use lab::docker::{Engine, IMAGE, Place};
 use lab::namespace::{run, text};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 
 /// F1, F2, F6 and T615.
 #[test]

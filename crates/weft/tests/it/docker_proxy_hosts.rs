@@ -8,7 +8,7 @@ use lab::Lab;
 use lab::docker::{Engine, IMAGE};
 use lab::host::Host;
 use lab::namespace::text;
-use lab::patience::{holds_for, wait_for};
+use lab::polling::{holds_for, wait_for};
 
 /// Engines on all hosts.
 fn engines(hosts: &[Rc<Host>], first: u8) -> Vec<Engine> {

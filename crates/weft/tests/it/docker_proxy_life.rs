@@ -2,7 +2,7 @@
 
 use lab::docker::{IMAGE, Place};
 use lab::namespace::{run, signal, text};
-use lab::patience::{LONG, Stopwatch, wait_for};
+use lab::polling::{LONG, Stopwatch, wait_for};
 use rustix::process::Signal;
 
 /// The address a container has in the network, once it has one and runs its own program.

@@ -50,7 +50,7 @@ fn containers_find_each_other_by_name() {
     let names = || place.host.status("dns");
     assert!(names().contains("web"), "{}", names());
     engine.through(&["rm", "-f", "web"]);
-    lab::patience::wait_until("its name to go", || !names().contains("web"));
+    lab::polling::wait_until("its name to go", || !names().contains("web"));
 
     for flags in [
         &["--without-dns"][..],

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use lab::Lab;
 use lab::docker::{Engine, IMAGE, Place};
 use lab::namespace::{run, text};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::troubles::{wait_over, wait_trouble};
 
 /// T655, and streams in both directions with an end in one of them.

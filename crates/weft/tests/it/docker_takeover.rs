@@ -11,7 +11,7 @@ use std::time::Duration;
 use lab::contained::{self, DATABASE, EXPOSED, RANGE, Router};
 use lab::docker::Engine;
 use lab::host::{Answer, Host};
-use lab::patience::{wait_for, wait_until};
+use lab::polling::{wait_for, wait_until};
 use lab::{Lab, PASSWORD, names};
 use wire::ipam::stored::{Database, Owned};
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use lab::patience::{wait_for, wait_until};
+use lab::polling::{wait_for, wait_until};
 use lab::ring::Ring;
 
 const RANGE: &str = "10.40.0.0/16";

@@ -5,9 +5,9 @@ use api::client::Endpoint;
 use lab::docker::Engine;
 use lab::mix::{Mix, Peer, Recipe, Shape, address};
 use lab::namespace::{run, text};
-use lab::original::Original;
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::wait_ping;
+use lab::weave::WeavePeer;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
@@ -26,7 +26,7 @@ fn wait_said(engine: &Engine, container: &str, words: &[&str], expected: &str) {
 }
 
 /// Gives the container of an original its name, as its command line does.
-fn name_bare(original: &Original) {
+fn name_bare(original: &WeavePeer) {
     let name = || {
         let endpoint = Endpoint::Tcp("127.0.0.1:6784".to_owned());
         let path = format!("/name/bare/{}", address(1));
@@ -49,7 +49,7 @@ fn containers_of_docker_and_of_originals_find_and_reach_each_other_by_name() {
     };
     let [
         Peer::Weft(first, _),
-        Peer::Original(original, bare),
+        Peer::WeavePeer(original, bare),
         Peer::Weft(last, _),
     ] = &mix.peers[..]
     else {

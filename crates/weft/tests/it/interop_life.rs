@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lab::mix::{Mix, Peer, Recipe, Shape};
-use lab::patience::{holds_for, wait_until};
+use lab::polling::{holds_for, wait_until};
 
 /// What an original says when any peer goes away and comes back.
 const GONE: [&str; 3] = [

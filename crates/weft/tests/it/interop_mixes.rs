@@ -158,7 +158,7 @@ fn originals_among_themselves_say_nothing_else_either() {
         };
         mix.assert_all_reach_all();
         mix.assert_no_complaints(&[UNREACHABLE]);
-        let Peer::Original(original, _) = &mix.peers[0] else {
+        let Peer::WeavePeer(original, _) = &mix.peers[0] else {
             unreachable!("all are originals")
         };
         assert!(original.log().contains("connection fully established"));

@@ -10,9 +10,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use lab::host::Host;
-use lab::original::{Original, find_original};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::{Pace, datagrams, paced, wait_ping};
+use lab::weave::{WeavePeer, find_weaver};
 use lab::{Lab, PASSWORD};
 
 const MEBIBYTE: usize = 1 << 20;
@@ -37,7 +37,7 @@ fn set_right(router: &Host, original: &Host, mtu: usize) {
 }
 
 fn narrowing(is_encrypted: bool, overhead: usize) {
-    let Some(binary) = find_original() else {
+    let Some(binary) = find_weaver() else {
         return;
     };
     let Some(lab) = Lab::plain() else { return };
@@ -53,7 +53,7 @@ fn narrowing(is_encrypted: bool, overhead: usize) {
     silence(&router);
     let password = is_encrypted.then(|| PASSWORD.to_owned());
     a.set_password(password.as_deref());
-    let original = Original::new(Rc::clone(&b), binary, 7, password);
+    let original = WeavePeer::new(Rc::clone(&b), binary, 7, password);
     original.launch(&[]);
     // Containers of one MTU on both sides: a bridge drops what the interface behind it cannot take.
     a.launch(&["--no-fastdp", &b.address(0)]);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use api::client::Endpoint;
 use lab::mix::{Mix, Peer, Recipe, Shape};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 
 /// The control interface of either kind, inside its host.
 const CONTROL: &str = "127.0.0.1:6784";

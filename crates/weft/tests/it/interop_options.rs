@@ -3,7 +3,7 @@
 
 use lab::PASSWORD;
 use lab::mix::{Mix, Peer, Recipe, Shape};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 
 const FLAT: Shape = Shape::Flat;
 const UNDERLAY: &str = "192.168.77.0/24";
@@ -12,7 +12,7 @@ const UNDERLAY: &str = "192.168.77.0/24";
 fn assert_version(mix: &Mix, version: u8) {
     let words = format!("connection ready; using protocol version {version}");
     for peer in &mix.peers {
-        if let Peer::Original(original, _) = peer {
+        if let Peer::WeavePeer(original, _) = peer {
             let log = original.log();
             assert!(log.contains(&words), "{log}");
         }

@@ -11,10 +11,10 @@ use lab::docker::{Engine, IMAGE};
 use lab::guide::Guide;
 use lab::host::Host;
 use lab::namespace::{Namespace, next_id};
-use lab::original::find_original;
-use lab::patience::{Stopwatch, wait_for, wait_until};
+use lab::polling::{Stopwatch, wait_for, wait_until};
 use lab::steady::{self, Load, Seen};
 use lab::traffic::wait_ping;
+use lab::weave::find_weaver;
 use lab::{Lab, names};
 
 const PROXY: &str = "tcp://127.0.0.1:12375";
@@ -123,7 +123,7 @@ impl Drop for Place {
 
 #[test]
 fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_talk() {
-    let Some((router, lab)) = find_original().zip(Lab::encrypted()) else {
+    let Some((router, lab)) = find_weaver().zip(Lab::encrypted()) else {
         return;
     };
     let Some(wait) = lab::require::given("WEFT_PEER_WAIT") else {

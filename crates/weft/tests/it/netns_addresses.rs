@@ -11,7 +11,7 @@ use std::rc::Rc;
 use lab::Lab;
 use lab::control::{Said, request};
 use lab::host::{Container, Host};
-use lab::patience::{holds_for, wait_for, wait_until};
+use lab::polling::{holds_for, wait_for, wait_until};
 use lab::traffic::{assert_no_pings, wait_ping};
 
 /// A range and a smaller default subnet.

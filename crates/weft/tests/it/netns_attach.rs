@@ -69,7 +69,7 @@ fn attach_takes_a_process_id() {
         .arg("600")
         .spawn()
         .expect("sleep runs");
-    lab::patience::wait_until("the process to be inside", || {
+    lab::polling::wait_until("the process to be inside", || {
         !container.namespace.pids().is_empty()
     });
     let pid = sleeper.id().to_string();

@@ -11,7 +11,7 @@ use std::net::UdpSocket;
 
 use lab::Lab;
 use lab::capture::MARKER;
-use lab::patience::{wait_for, wait_until};
+use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 #[test]

@@ -10,7 +10,7 @@ use api::client::Endpoint;
 use lab::Lab;
 use lab::host::{Answer, Host};
 use lab::namespace::{run, signal};
-use lab::patience::{Stopwatch, wait_until};
+use lab::polling::{Stopwatch, wait_until};
 use rustix::process::{Gid, Signal, Uid};
 use rustix::thread::{set_thread_gid, set_thread_res_uid};
 

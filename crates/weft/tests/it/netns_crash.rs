@@ -21,7 +21,7 @@ use lab::Lab;
 use lab::capture::MARKER;
 use lab::host::{Container, Host};
 use lab::namespace::signal;
-use lab::patience::{Stopwatch, wait_for, wait_until};
+use lab::polling::{Stopwatch, wait_for, wait_until};
 use lab::traffic::wait_ping;
 use rustix::process::Signal;
 

@@ -13,7 +13,7 @@ use lab::names::{
     Resolver, dig, expose, getent, name, resolving, short, status, wait_answer, write_list,
 };
 use lab::namespace::{run, text};
-use lab::patience::{Stopwatch, wait_for};
+use lab::polling::{Stopwatch, wait_for};
 
 /// A lab for names, if there can be one.
 fn lab() -> Option<Lab> {
@@ -247,9 +247,9 @@ fn t215_the_names_of_a_peer_that_died_stay_dead_whoever_tells_of_them() {
     // A known fault (docs/internals/dns.md): it may come back once, for a moment. When that is mended, it must stay away.
     let watched = std::time::Duration::from_secs(3);
     let back = || gone().err().ok_or_else(String::new);
-    if let Ok(who) = lab::patience::try_for("its return", watched, back) {
+    if let Ok(who) = lab::polling::try_for("its return", watched, back) {
         wait_for(&format!("its owner to contradict {who}"), gone);
-        lab::patience::holds_for(watched, "its absence", || gone().is_ok());
+        lab::polling::holds_for(watched, "its absence", || gone().is_ok());
     }
 }
 

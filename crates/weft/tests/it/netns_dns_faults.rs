@@ -15,7 +15,7 @@ use lab::Lab;
 use lab::host::{Container, Host};
 use lab::names::{Resolver, dig, expose, name, resolving, short, status, write_list};
 use lab::namespace::{Namespace, run, text};
-use lab::patience::{LONG, wait_for, wait_until};
+use lab::polling::{LONG, wait_for, wait_until};
 use lab::troubles::wait_trouble;
 
 /// Lookups of each C library.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::{during, wait_until};
+use lab::polling::{during, wait_until};
 use lab::traffic::{Listener, assert_heard_once, assert_pings, ping, transfer, wait_ping};
 use serde_json::Value;
 

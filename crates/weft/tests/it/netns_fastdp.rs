@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::{holds_for, wait_until};
+use lab::polling::{holds_for, wait_until};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 const MEGABYTE: usize = 1_000_000;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use lab::Lab;
 use lab::control::{Said, request};
 use lab::host::{Container, Host};
-use lab::patience::{wait_for, wait_until};
+use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_pings, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 

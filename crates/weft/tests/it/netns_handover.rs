@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lab::host::{Container, Host};
-use lab::patience::{during, wait_until};
+use lab::polling::{during, wait_until};
 use lab::steady::{self, Load};
 use lab::traffic::wait_ping;
 use lab::{Lab, PASSWORD, names};

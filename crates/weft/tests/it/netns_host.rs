@@ -11,7 +11,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::namespace::{run, text};
-use lab::patience::{holds_for, wait_until};
+use lab::polling::{holds_for, wait_until};
 use lab::traffic::{assert_pings, wait_ping};
 
 /// Two hosts, each with a container, that reach each other; the first host is exposed.

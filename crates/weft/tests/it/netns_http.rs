@@ -8,7 +8,7 @@ use api::client::{Endpoint, Response};
 use lab::Lab;
 use lab::host::Host;
 use lab::namespace::signal;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use rustix::process::Signal;
 
 const CONTROL: &str = "127.0.0.1:6784";

@@ -1,7 +1,7 @@
 //! Files and values as people save and type them: each gives the clean result, or a message that names the cause.
 
 use lab::Lab;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::troubles::{wait_over, wait_trouble};
 
 #[test]

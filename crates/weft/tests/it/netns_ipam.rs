@@ -13,7 +13,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::control::request;
 use lab::host::{Container, Host};
-use lab::patience::{Stopwatch, holds_for, wait_for, wait_until};
+use lab::polling::{Stopwatch, holds_for, wait_for, wait_until};
 use lab::traffic::wait_ping;
 use lab::troubles::wait_trouble;
 

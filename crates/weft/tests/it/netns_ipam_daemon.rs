@@ -5,7 +5,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use lab::Lab;
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::ring::{Member, Ring, allocate_everywhere};
 
 const RANGE: &str = "10.40.0.0/16";

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::control::request;
 use lab::namespace::{Namespace, signal};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::ring::{Member, Ring};
 use rustix::process::Signal;
 

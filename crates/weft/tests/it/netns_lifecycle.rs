@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_pings, transfer, wait_ping};
 
 /// Two encrypted hosts with a container each.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::order::assert_order;
-use lab::patience::holds_for;
+use lab::polling::holds_for;
 use lab::service::Service;
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 

@@ -12,7 +12,7 @@ use std::process::Command;
 use lab::Lab;
 use lab::control::request;
 use lab::host::{Answer, Host};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::{transfer, wait_ping};
 
 #[test]

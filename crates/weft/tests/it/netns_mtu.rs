@@ -17,7 +17,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::namespace::Namespace;
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::{Pace, datagrams, paced, ping, wait_ping};
 
 const MEBIBYTE: usize = 1 << 20;

@@ -8,7 +8,7 @@ use std::sync::mpsc::channel;
 use lab::Lab;
 use lab::host::{Answer, Container, Host};
 use lab::namespace::{run, signal};
-use lab::patience::{LONG, wait_until};
+use lab::polling::{LONG, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use lab::Lab;
 use lab::host::Host;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 
 /// Its name, while it runs.
 fn name(host: &Host) -> String {

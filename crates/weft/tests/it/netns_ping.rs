@@ -12,7 +12,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::host::Host;
 use lab::mix::{self, Mix, Recipe, Shape};
-use lab::patience::{Stopwatch, wait_for};
+use lab::polling::{Stopwatch, wait_for};
 use lab::traffic::wait_ping;
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use lab::Lab;
 use lab::host::{Container, Host};
 use lab::namespace::Namespace;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_pings, wait_ping};
 
 /// Long enough for a packet within one machine.

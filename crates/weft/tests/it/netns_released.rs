@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use lab::Lab;
 use lab::control::request;
 use lab::host::Host;
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::wait_ping;
 use serde_json::Value;
 

@@ -12,7 +12,7 @@ use api::client::Endpoint;
 use daemon::base::config::SleeveCipher;
 use lab::host::Host;
 use lab::namespace::run;
-use lab::patience::{during, holds_for, wait_until};
+use lab::polling::{during, holds_for, wait_until};
 use lab::traffic::{assert_no_pings, assert_pings, stream, transfer, wait_ping};
 use lab::{Lab, PASSWORD};
 

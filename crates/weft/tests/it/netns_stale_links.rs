@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::Host;
-use lab::patience::holds_for;
+use lab::polling::holds_for;
 use lab::traffic::wait_ping;
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use lab::Lab;
 use lab::host::{Answer, Host};
 use lab::namespace::signal;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use rustix::process::Signal;
 
 /// Sends a request to the control API and returns the body of the response.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lab::host::Host;
 use lab::namespace::signal;
-use lab::patience::{holds_for, wait_until};
+use lab::polling::{holds_for, wait_until};
 use lab::{Lab, PASSWORD};
 use rustix::process::Signal;
 

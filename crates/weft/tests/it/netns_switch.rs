@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::{
     Listener, assert_heard_once, assert_no_pings, assert_pings, ping, transfer, wait_ping,
 };

@@ -8,7 +8,7 @@ use lab::Lab;
 use lab::host::{Answer, Host};
 use lab::names::{Resolver, resolving};
 use lab::namespace::{Namespace, run};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::service::Service;
 use lab::traffic::assert_pings;
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use lab::Lab;
 use lab::host::{Answer, Host};
 use lab::namespace::{run, signal};
-use lab::patience::wait_for;
+use lab::polling::wait_for;
 use lab::traffic::wait_ping;
 use lab::troubles::{wait_over, wait_trouble};
 use report::troubles::Kind;

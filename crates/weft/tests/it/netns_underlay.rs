@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::{Stopwatch, holds_for, wait_for};
+use lab::polling::{Stopwatch, holds_for, wait_for};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 const MEGABYTE: usize = 1_000_000;

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use lab::host::{Answer, Container, Host};
-use lab::patience::{during, wait_for};
+use lab::polling::{during, wait_for};
 use lab::traffic::{stream, wait_ping};
 use lab::{Lab, PASSWORD};
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::namespace::{Namespace, run, signal, text};
-use lab::patience::{holds_for, wait_until};
+use lab::polling::{holds_for, wait_until};
 use rustix::process::Signal;
 use wait::Variant;
 

@@ -15,7 +15,7 @@ use lab::Lab;
 use lab::host::Host;
 use lab::namespace::{Namespace, run, signal, text};
 use lab::order::assert_order;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_no_pings, assert_pings, ping, transfer, wait_ping};
 use rustix::process::Signal;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::text::{quote, say, show_command, show_output};
 use lab::Outcome;
-use lab::patience::try_for;
+use lab::polling::try_for;
 use lab::program::text;
 use lab::testbed::Testbed;
 

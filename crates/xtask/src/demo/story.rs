@@ -17,7 +17,7 @@ use super::text::{confirm, say, show_command, show_output};
 use super::{KEPT, Wish, docker};
 use lab::host::Host;
 use lab::namespace::Namespace;
-use lab::patience::{Stopwatch, try_for};
+use lab::polling::{Stopwatch, try_for};
 use lab::program::{finish, output, start};
 use lab::testbed::{Testbed, cable};
 use lab::{Outcome, generator};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::require;
 
 /// How a test ended.

@@ -9,7 +9,7 @@ use lab::contained::{self, DATABASE, RANGE, Router};
 use lab::docker::IMAGE;
 use lab::guide::Guide;
 use lab::machine::Machine;
-use lab::patience::Stopwatch;
+use lab::polling::Stopwatch;
 use lab::program::{command, output};
 
 const DAEMON: &str = "systemctl show --value --property MainPID weft";

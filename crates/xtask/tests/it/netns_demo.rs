@@ -240,7 +240,7 @@ fn paste(exports: &str, command: &str) -> (bool, String) {
 /// As the demo does unseen: a daemon that was just launched may not have reached its engine yet.
 fn wait_for_proxy(exports: &str, host: &str) {
     let ask = format!("proxy=$(on {host} weft config) && on {host} docker $proxy version");
-    let answer = lab::patience::try_for("the proxy", Duration::from_secs(180), || {
+    let answer = lab::polling::try_for("the proxy", Duration::from_secs(180), || {
         let (has_worked, printed) = paste(exports, &ask);
         if has_worked {
             return Ok(());
@@ -255,7 +255,7 @@ fn paste_until_it_prints(exports: &str, command: &str, shown: &str) {
     let only_looks = [" status ", " report ", " dns-lookup ", " ping "];
     let only_looks = only_looks.iter().any(|verb| command.contains(verb));
     let limit = Duration::from_secs(if only_looks { 150 } else { 0 });
-    let pasted = lab::patience::try_for(command, limit, || {
+    let pasted = lab::polling::try_for(command, limit, || {
         let (has_worked, printed) = paste(exports, command);
         if (has_worked || shown.contains("unreachable")) && facts(&printed) == facts(shown) {
             return Ok(());

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
-use ipam::{Allocate, Init, Patience};
+use ipam::{Allocate, Init, WaitPolicy};
 use mesh::DirectPeer;
 use mesh::status::{TargetState, TargetStatus};
 use names::{Add, Hostname};
@@ -105,12 +105,12 @@ fn connect(to: SocketAddr) -> Connect {
 }
 
 /// An address that nobody gives out while there is no quorum.
-fn wish() -> Addresses<Allocate> {
+fn pending() -> Addresses<Allocate> {
     Addresses(Allocate {
         ident: "c1".to_owned(),
         subnet: None,
         is_container: true,
-        patience: Patience::Forever,
+        wait: WaitPolicy::Forever,
     })
 }
 
@@ -281,16 +281,16 @@ async fn fatal(hurt: impl FnOnce(&FakePlane)) -> (String, [String; 2]) {
     let stage = Stage::new(1, &Air::default());
     let tasks = Tasks::default();
     let _driver = tasks.keep("driver", stage.driver.run());
-    let wish = stage.handle.ask(wish());
-    tokio::pin!(wish);
+    let pending = stage.handle.ask(pending());
+    tokio::pin!(pending);
     tokio::select! {
         biased;
-        reply = &mut wish => panic!("{reply:?}"),
+        reply = &mut pending => panic!("{reply:?}"),
         // Wanted behind it, so the driver has the wish when this is there.
         snapshot = stage.handle.snapshot() => assert!(snapshot.is_ok()),
     }
     hurt(&stage.plane);
-    let waited = wish.await.expect_err("stopped").to_string();
+    let waited = pending.await.expect_err("stopped").to_string();
     let late = stage.handle.snapshot().await.expect_err("stopped");
     (
         tasks.first_end().await.to_string(),
@@ -412,7 +412,7 @@ async fn a_request_that_is_taken_back_is_answered_in_any_case() {
     let mut stage = Stage::new(1, &Air::default());
     let handle = stage.handle.clone();
     // Two others have to agree to the ring first.
-    let waits = handle.ask_unless(wish(), std::future::ready(()));
+    let waits = handle.ask_unless(pending(), std::future::ready(()));
     let answer = drive(&mut stage.driver, waits).await;
     assert_eq!(answer, Ok(Err(ipam::Refusal::Cancelled)));
     assert!(stage.driver.replies.is_empty());

@@ -8,7 +8,7 @@ use overlay::mac::MacCorrection;
 use overlay::table::{ForwardingTable, PlaneEvent};
 use plane::{Ended, Events, Plane};
 
-use crate::base::restart::Originals;
+use crate::base::restart::WeaveNeighbours;
 
 /// A data plane, as the driver sees it.
 pub trait DataPlane: Send {
@@ -35,12 +35,12 @@ pub struct HostPlane {
     /// Its events.
     pub events: Events,
     /// What the next daemon has to know of its snapshots.
-    pub originals: Originals,
+    pub weave_neighbours: WeaveNeighbours,
 }
 
 impl DataPlane for HostPlane {
     fn program(&mut self, table: Arc<ForwardingTable>) {
-        self.originals.follow(&table);
+        self.weave_neighbours.follow(&table);
         self.plane.program(table);
     }
 

@@ -166,7 +166,7 @@ fn a_relayed_peer_is_told_at_its_target_or_else_by_itself() {
 #[test]
 fn a_peer_is_meant_by_its_name_its_nickname_or_its_address() {
     let status = with_relayed([("192.168.70.9:7000", true), ("192.168.70.9:7001", true)]);
-    let ways = Ways::new(&status.mesh);
+    let topology = Topology::new(&status.mesh);
     for (word, numbers) in [
         ("::2", &[2][..]),
         ("host1", &[1]),
@@ -178,7 +178,7 @@ fn a_peer_is_meant_by_its_name_its_nickname_or_its_address() {
         ("10.32.0.1", &[]),
     ] {
         let expected = numbers.iter().copied().map(PeerName::from_u64).collect();
-        assert_eq!(ways.meant_by(word), expected, "{word}");
+        assert_eq!(topology.meant_by(word), expected, "{word}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 use std::process::Command;
 
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use wire::PeerName;
 
 use super::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};

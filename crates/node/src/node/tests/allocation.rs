@@ -2,7 +2,8 @@
 
 use ipam::status::Phase;
 use ipam::{
-    Allocate, Answer, CHANNEL, Init, Ipam, IpamConfig, Lookup, Patience, Refusal, Request, TakeOver,
+    Allocate, Answer, CHANNEL, Init, Ipam, IpamConfig, Lookup, Refusal, Request, TakeOver,
+    WaitPolicy,
 };
 use wire::Ipv4Cidr;
 
@@ -39,12 +40,12 @@ pub(super) fn allocating(n: u8, init: Init) -> Config {
     restored(n, init, BTreeMap::new())
 }
 
-fn allocate(ident: &str, patience: Patience) -> Command {
+fn allocate(ident: &str, wait: WaitPolicy) -> Command {
     Command::Ipam(Request::Allocate(Allocate {
         ident: ident.to_owned(),
         subnet: None,
         is_container: false,
-        patience,
+        wait,
     }))
 }
 
@@ -72,8 +73,8 @@ impl Pair {
 fn two_nodes_elect_a_ring_and_give_out_different_addresses() {
     let mut pair = Pair::new([1, 2].map(|n| allocating(n, Init::Consensus(Some(2)))));
     pair.run_for(Duration::from_secs(3));
-    pair.ask(0, 10, allocate("a", Patience::Forever));
-    pair.ask(1, 11, allocate("b", Patience::Forever));
+    pair.ask(0, 10, allocate("a", WaitPolicy::Forever));
+    pair.ask(1, 11, allocate("b", WaitPolicy::Forever));
     pair.run_for(Duration::from_secs(20));
     let (first, second) = (pair.address(10), pair.address(11));
     assert_ne!(first.address(), second.address());
@@ -93,7 +94,7 @@ fn rows_come_before_everything_else_and_the_reply_after_them() {
     let mut node = Node::new(allocating(1, Init::Seed(vec![peer(1)])), [1; 32], now);
     let (records, _) = take(&mut node);
     assert!(matches!(records[..], [Record::Rows(_)]), "{records:?}");
-    let (records, outputs) = command(&mut node, allocate("a", Patience::Short), now);
+    let (records, outputs) = command(&mut node, allocate("a", WaitPolicy::Short), now);
     assert!(matches!(records[..], [Record::Rows(_)]), "{records:?}");
     assert!(
         matches!(outputs.last(), Some(Output::Reply { .. })),
@@ -107,7 +108,7 @@ fn a_request_whose_record_cannot_be_written_is_refused_and_leaves_no_address_beh
     let mut node = Node::new(allocating(1, Init::Seed(vec![peer(1)])), [1; 32], now);
     drain(&mut node);
     let ask = |node: &mut Node, id: u64, written: Result<(), &str>| {
-        let command = allocate(&format!("c{id}"), Patience::Forever);
+        let command = allocate(&format!("c{id}"), WaitPolicy::Forever);
         node.handle_input(
             Input::Command {
                 id: RequestId(id),
@@ -144,7 +145,7 @@ fn a_query_in_the_turn_of_a_failed_write_does_not_show_the_revoked_address() {
     let mut node = Node::new(allocating(1, Init::Seed(vec![peer(1)])), [1; 32], now);
     drain(&mut node);
     for (id, command) in [
-        (1, allocate("a", Patience::Short)),
+        (1, allocate("a", WaitPolicy::Short)),
         (2, Command::Ipam(Request::List)),
     ] {
         node.handle_input(
@@ -170,7 +171,7 @@ fn a_query_in_the_turn_of_a_failed_write_does_not_show_the_revoked_address() {
 fn what_was_persisted_is_still_held_after_a_restart() {
     let mut pair = Pair::new([1, 2].map(|n| allocating(n, Init::Consensus(Some(2)))));
     pair.run_for(Duration::from_secs(3));
-    pair.ask(0, 10, allocate("a", Patience::Forever));
+    pair.ask(0, 10, allocate("a", WaitPolicy::Forever));
     pair.run_for(Duration::from_secs(20));
     let held = pair.address(10);
     let rows = pair.rows[0].clone();
@@ -197,7 +198,7 @@ fn who_asks_a_node_without_an_allocator_is_told_at_once() {
     let now = base();
     let mut node = node(1, "", now);
     drain(&mut node);
-    let (_, outputs) = command(&mut node, allocate("a", Patience::Forever), now);
+    let (_, outputs) = command(&mut node, allocate("a", WaitPolicy::Forever), now);
     let [Output::Reply { reply, .. }] = outputs.as_slice() else {
         panic!("{outputs:?}");
     };
@@ -208,7 +209,7 @@ fn who_asks_a_node_without_an_allocator_is_told_at_once() {
 fn a_request_whose_caller_is_gone_is_answered_and_forgotten() {
     // Three votes are needed and there are two.
     let mut pair = Pair::new([1, 2].map(|n| allocating(n, Init::Consensus(Some(5)))));
-    pair.ask(1, 10, allocate("a", Patience::Forever));
+    pair.ask(1, 10, allocate("a", WaitPolicy::Forever));
     pair.input(1, Input::Cancelled(RequestId(10)));
     assert!(matches!(
         pair.answer(10),
@@ -228,7 +229,7 @@ fn requests_that_wait_are_bounded() {
     drain(&mut node);
     let prime = |n: usize| Input::Command {
         id: RequestId(n as u64),
-        command: Command::Ipam(Request::Prime(Patience::Forever)),
+        command: Command::Ipam(Request::Prime(WaitPolicy::Forever)),
     };
     for n in 0..WAITING_MAX {
         node.handle_input(prime(n), now);
@@ -264,7 +265,7 @@ fn gossip_that_makes_no_sense_closes_no_link() {
     }
     pair.run_for(Duration::from_secs(40));
     assert!(!pair.closed);
-    pair.ask(1, 10, allocate("b", Patience::Short));
+    pair.ask(1, 10, allocate("b", WaitPolicy::Short));
     assert_eq!(pair.address(10).to_string(), "10.32.0.128/24");
 }
 
@@ -276,7 +277,7 @@ fn two_machines_of_one_name_both_say_so_and_give_nothing_out() {
         let status = pair.nodes[n].status(pair.now);
         let text = status.namesake.expect("both know").to_string();
         assert!(text.contains("another machine has our peer name"), "{text}");
-        pair.ask(n, id, allocate("a", Patience::Short));
+        pair.ask(n, id, allocate("a", WaitPolicy::Short));
         pair.run_for(Duration::from_secs(6));
         match pair.answer(id) {
             Some(Reply::Ipam(Err(why))) => {

@@ -144,7 +144,7 @@ fn a_name_is_not_registered_for_one_who_left_meanwhile() {
         cidr: "10.32.0.1/24".parse().unwrap(),
         is_container: true,
         no_error_on_unknown: false,
-        patience: ipam::Patience::Short,
+        wait: ipam::WaitPolicy::Short,
     };
     pair.tell(0, 11, Addresses(claim));
     pair.tell(0, 12, register());

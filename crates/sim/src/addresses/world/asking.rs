@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ipam::address::Subnet;
 use ipam::{
-    ANONYMOUS, Allocate, Answer, Claim, ContainerEvent, Delete, Free, Lookup, Outcome, Patience,
-    Refusal, Request, TakeOver, Ticket,
+    ANONYMOUS, Allocate, Answer, Claim, ContainerEvent, Delete, Free, Lookup, Outcome, Refusal,
+    Request, TakeOver, Ticket, WaitPolicy,
 };
 use wire::{Ipv4Cidr, Range};
 
@@ -46,7 +46,7 @@ impl World<'_> {
             ident: ident.to_owned(),
             subnet: None,
             is_container: false,
-            patience: Patience::Forever,
+            wait: WaitPolicy::Forever,
         });
         self.trace(|| format!("{n} is asked by {ident}"));
         let ticket = self.submit(n, &request, false);
@@ -79,16 +79,12 @@ impl World<'_> {
     fn request(&mut self, n: usize, ask: Ask) -> (Request, bool) {
         let promises = &mut self.peers[n].promises;
         match ask {
-            Ask::Allocate {
-                who,
-                subnet,
-                patience,
-            } => {
+            Ask::Allocate { who, subnet, wait } => {
                 let request = Request::Allocate(Allocate {
                     ident: ident(n, who),
                     subnet,
                     is_container: matches!(who, Who::Container(_)),
-                    patience,
+                    wait,
                 });
                 (request, false)
             }
@@ -96,14 +92,14 @@ impl World<'_> {
                 who,
                 address,
                 no_error_on_unknown,
-                patience,
+                wait,
             } => {
                 let request = Request::Claim(Claim {
                     ident: ident(n, who),
                     cidr: self.plan.universe.cidr(u32::from(address)),
                     is_container: matches!(who, Who::Container(_)),
                     no_error_on_unknown,
-                    patience,
+                    wait,
                 });
                 (request, false)
             }
@@ -132,7 +128,7 @@ impl World<'_> {
                 let (ident, subnet) = (ident(n, who), Some(self.plan.universe));
                 (Request::Lookup(Lookup { ident, subnet }), false)
             }
-            Ask::Prime(patience) => (Request::Prime(patience), false),
+            Ask::Prime(wait) => (Request::Prime(wait), false),
         }
     }
 
@@ -509,19 +505,15 @@ impl World<'_> {
 
 /// The same question as the simulated original understands it: it knows no claims, and lets everybody wait.
 fn for_original(ask: Ask) -> Ask {
-    let patience = Patience::Forever;
+    let wait = WaitPolicy::Forever;
     match ask {
-        Ask::Allocate { who, subnet, .. } => Ask::Allocate {
-            who,
-            subnet,
-            patience,
-        },
+        Ask::Allocate { who, subnet, .. } => Ask::Allocate { who, subnet, wait },
         Ask::Claim { who, .. } => Ask::Allocate {
             who,
             subnet: None,
-            patience,
+            wait,
         },
-        Ask::Prime(_) => Ask::Prime(patience),
+        Ask::Prime(_) => Ask::Prime(wait),
         Ask::Free(..) | Ask::Delete(_) | Ask::Lookup(_) => ask,
     }
 }

@@ -105,7 +105,7 @@ impl World<'_> {
     /// Notes who is cut off, or down, and for whom that lasted so long that a vote may have taken its
     /// ranges.
     pub(in crate::addresses) fn note_absence(&mut self) {
-        let Some(patience) = self.plan.reclaim_after else {
+        let Some(wait) = self.plan.reclaim_after else {
             return;
         };
         for n in 0..self.peers.len() {
@@ -118,7 +118,7 @@ impl World<'_> {
             // Who comes to it later has no vote about it: those it lost are a majority until it hears them again.
             peer.is_parted = theirs > 0 && (theirs >= ours || peer.is_parted);
             // Clocks may run a quarter too fast.
-            let is_long = |since: Duration| self.now >= since + patience * 7 / 10;
+            let is_long = |since: Duration| self.now >= since + wait * 7 / 10;
             if peer.absent_since.is_some_and(is_long) {
                 peer.missed_until = self.now + NEWS_TAKE;
             }

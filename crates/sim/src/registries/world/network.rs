@@ -136,7 +136,7 @@ impl World<'_> {
                 self.peers[n].awaiting.insert(to);
                 self.drain(n)
             }
-            Some(Table::Original(original)) => {
+            Some(Table::WeavePeer(original)) => {
                 let state = original.gossip(unix).into();
                 self.send((n, to), Channel::Common, self.neighbour(n), &state);
                 Ok(())
@@ -237,7 +237,7 @@ impl World<'_> {
         let (view, now) = (self.view(n), self.instant());
         match &mut self.peers[n].table {
             Some(Table::Weft(registry)) => registry.handle_mesh(view, now),
-            Some(Table::Original(original)) => {
+            Some(Table::WeavePeer(original)) => {
                 original.forget(&view.peers.into_keys().collect());
             }
             None => {}
@@ -300,14 +300,14 @@ impl World<'_> {
             (Some(Table::Weft(registry)), Channel::Weft) => {
                 registry.handle_weft(delivery, payload, now);
             }
-            (Some(Table::Original(_)), Channel::Common) => {
+            (Some(Table::WeavePeer(_)), Channel::Common) => {
                 return self.deliver_to_original(from, to, delivery, payload);
             }
             // What comes to one by a channel it does not know it drops (docs/protocol/mesh.md 7.6): Wefts correct whoever a name
             // is from, and an original hears the same by the state of its own channel.
-            (Some(Table::Original(_)), Channel::Weft)
+            (Some(Table::WeavePeer(_)), Channel::Weft)
                 if matches!(delivery, Delivery::Unicast(_)) => {}
-            (Some(Table::Original(_)), Channel::Weft) => {
+            (Some(Table::WeavePeer(_)), Channel::Weft) => {
                 return Err(format!(
                     "{from} tells the original {to} what it cannot know"
                 ));
@@ -327,7 +327,7 @@ impl World<'_> {
         let unix = self.unix(n);
         let known = self.peers[n].known.keys();
         let known = known.map(|other| self.peers[*other].site.name).collect();
-        let Some(Table::Original(original)) = &mut self.peers[n].table else {
+        let Some(Table::WeavePeer(original)) = &mut self.peers[n].table else {
             return Ok(());
         };
         let received = match original.receive(payload, unix, &known)? {

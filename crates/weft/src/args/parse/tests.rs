@@ -3,7 +3,7 @@
 use super::*;
 use crate::args::DaemonArgs;
 
-fn line(words: &[&str]) -> Result<Invocation, Mistake> {
+fn line(words: &[&str]) -> Result<Invocation, UsageError> {
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     parse(CalledAs::Weft, &words, &|_| None).map_err(|wrong| wrong.mistake)
 }
@@ -84,7 +84,7 @@ fn a_value_may_look_like_a_flag() {
 }
 
 /// What `daemon` is told by variables and flags.
-fn told(variables: &[(&str, &[u8])], flags: &[&str]) -> Result<(DaemonArgs, Given), Mistake> {
+fn told(variables: &[(&str, &[u8])], flags: &[&str]) -> Result<(DaemonArgs, Given), UsageError> {
     use std::os::unix::ffi::OsStrExt;
     let words = [&["daemon"], flags].concat();
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
@@ -173,11 +173,11 @@ fn a_variable_that_cannot_be_read_is_named_and_a_secret_not_repeated() {
     let mistake = |name: &str, value: &[u8]| told(&[(name, value)], &[]).err().expect("refused");
     assert_eq!(
         mistake("WEAVE_PASSWORD", b"s\xffcret"),
-        Mistake::VariableNotText("WEAVE_PASSWORD".into())
+        UsageError::VariableNotText("WEAVE_PASSWORD".into())
     );
     assert_eq!(
         mistake("WEAVE_PORT", b"x"),
-        Mistake::Variable {
+        UsageError::Variable {
             name: "WEAVE_PORT".into(),
             value: "x".into()
         }
@@ -193,7 +193,7 @@ fn every_flag_of_the_declaration_may_have_one_dash_or_two() {
                 let flag = format!("{dashes}{name}");
                 let line = line(&[verb.get_name(), &flag]);
                 assert!(
-                    !matches!(line, Err(Mistake::Flag { .. } | Mistake::Other(_))),
+                    !matches!(line, Err(UsageError::Flag { .. } | UsageError::Other(_))),
                     "{} {flag}",
                     verb.get_name()
                 );
@@ -240,25 +240,25 @@ fn a_command_line_given_again_means_the_same() {
 #[test]
 fn mistakes_are_named() {
     let mistake = |words: &[&str]| line(words).err().expect("refused");
-    let flag = |flag: &str| Mistake::Flag {
+    let flag = |flag: &str| UsageError::Flag {
         flag: flag.to_owned(),
         suggestion: None,
     };
     assert_eq!(mistake(&["stop", "--nope=1"]), flag("--nope"));
     assert_eq!(mistake(&["stop", "-nope"]), flag("-nope"));
-    assert_eq!(mistake(&["report", "-f"]), Mistake::NoValue("-f".into()));
+    assert_eq!(mistake(&["report", "-f"]), UsageError::NoValue("-f".into()));
     assert_eq!(
         mistake(&["connect", "--replace=maybe"]),
-        Mistake::Boolean {
+        UsageError::Boolean {
             flag: "--replace".into(),
             value: "maybe".into()
         }
     );
-    assert_eq!(mistake(&["forget"]), Mistake::Missing("peer".into()));
-    assert_eq!(mistake(&["stop", "now"]), Mistake::Word("now".into()));
+    assert_eq!(mistake(&["forget"]), UsageError::Missing("peer".into()));
+    assert_eq!(mistake(&["stop", "now"]), UsageError::Word("now".into()));
     assert_eq!(
         mistake(&["prime", "--hepl"]),
-        Mistake::Flag {
+        UsageError::Flag {
             flag: "--hepl".into(),
             suggestion: Some("--help".into())
         }

@@ -17,7 +17,7 @@ use super::{log_of, told};
 use lab::Lab;
 use lab::host::Host;
 use lab::namespace::Namespace;
-use lab::patience::{Stopwatch, wait_for};
+use lab::polling::{Stopwatch, wait_for};
 use lab::traffic::{assert_pings, transfer, wait_ping};
 
 /// The daemon under attack.

@@ -11,7 +11,7 @@ use wire::topology::{ConnectionSummary, PeerSummary};
 use super::impostor::{Impostor, dial, features};
 use super::vitals::Vitals;
 use lab::host::{Container, Host};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::wait_ping;
 use lab::{Lab, PASSWORD};
 

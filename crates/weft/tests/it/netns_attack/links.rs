@@ -13,7 +13,7 @@ use wire::handshake::{FLAG_ENCRYPTED, HEADER_BYTES, PUBLIC_KEY_BYTES, encode_hea
 
 use super::impostor::{Impostor, dial, features};
 use super::middle::{Middle, Way};
-use lab::patience::{LONG, holds_for, wait_for};
+use lab::polling::{LONG, holds_for, wait_for};
 use lab::{Lab, PASSWORD};
 
 /// Where the highest version is in what a side says first.

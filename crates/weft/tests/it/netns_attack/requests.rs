@@ -12,7 +12,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use super::vitals::{Vitals, forget_peak, peak_kib};
 use lab::Lab;
 use lab::host::Host;
-use lab::patience::{LONG, wait_for};
+use lab::polling::{LONG, wait_for};
 
 const CONTROL: &str = "127.0.0.1:6784";
 const STATUS: &str = "127.0.0.1:6782";

@@ -8,7 +8,7 @@ use super::{counter, pair, pair_with, wait_by};
 use aya::maps::{HashMap, Map};
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{ping, wait_ping};
 
 fn answers(host: &Host) -> u64 {

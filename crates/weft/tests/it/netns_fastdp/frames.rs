@@ -8,7 +8,7 @@ use linux::tap::{Layer, READ_BYTES, Tap};
 use super::{counter, pair, short_id, switch_off, traffic, wait_by};
 use lab::Lab;
 use lab::host::Host;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_pings, wait_ping};
 
 /// What stands in front of a frame that wants no offloads.

@@ -7,7 +7,7 @@ use super::{pair, under_load, wait_by};
 use aya::maps::{Map, MapData, MapError, MapInfo, PerCpuHashMap, PerCpuValues};
 use lab::Lab;
 use lab::host::Host;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_no_pings, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 

@@ -6,7 +6,7 @@ use super::meddling::shell;
 use super::{MEGABYTE, counter, pair, sealed_pair};
 use lab::Lab;
 use lab::host::{Container, Host};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_no_pings, ping, transfer, wait_ping};
 
 /// Keeps the first container busy until its frames go past the bridge both ways, or neither.

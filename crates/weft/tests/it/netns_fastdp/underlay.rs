@@ -3,7 +3,7 @@
 use super::meddling::shell;
 use super::{MEGABYTE, counter, pair, pair_with, traffic, wait_by};
 use lab::Lab;
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::{assert_pings, transfer, wait_ping};
 
 #[test]

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use super::{Interface, hosts, pair};
-use lab::patience::wait_until;
+use lab::polling::wait_until;
 use lab::traffic::wait_ping;
 use lab::{self, Lab};
 

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use super::{Interface, hosts, pair, wg};
 use lab::Lab;
 use lab::namespace::run;
-use lab::patience::{LONG, wait_until};
+use lab::polling::{LONG, wait_until};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 /// In a container, the interface may have the same name as one of the host's.

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use api::v1::Target;
 use docker::container::Container;
 use host::DEFAULT_INTERFACE;
-use ipam::Patience;
+use ipam::WaitPolicy;
 use tokio::sync::watch;
-use wait::{Variant, patience};
+use wait::{Variant, timeout};
 
 use super::hosts_file;
 use super::refusal::Refusal;
@@ -160,7 +160,7 @@ impl Joins {
             Err(error) => return Err(Refusal::failed(error)),
         };
         let (id, pid) = (container.id.clone(), container.pid);
-        let limit = patience::limit_ms(container.variable(docker::PATIENCE).map(str::as_bytes));
+        let limit = timeout::limit_ms(container.variable(docker::PATIENCE).map(str::as_bytes));
         let limit = limit.map(Duration::from_millis);
         loop {
             let Some(mut progress) = self.join(container) else {
@@ -300,7 +300,7 @@ impl Shell {
             let failed = |error: &dyn std::fmt::Display| format!("for \"{item}\": {error}");
             let wanted = Wanted::parse(item).map_err(|error| failed(&error))?;
             let reserved = attachments
-                .reserve(&target, vec![wanted], Patience::Forever)
+                .reserve(&target, vec![wanted], WaitPolicy::Forever)
                 .await;
             let done = match reserved {
                 Ok(done) => done,
@@ -328,7 +328,7 @@ impl Shell {
         let exactly = done.cidrs.iter().copied().map(Wanted::Exactly).collect();
         let route = self.options.multicast_route || task::aside(move || wants_route(pid)).await;
         told.send_modify(|now| now.is_released = true);
-        let released = attachments.attach(&target, exactly, route, Patience::Short);
+        let released = attachments.attach(&target, exactly, route, WaitPolicy::Short);
         match released.await {
             Ok(_) => Ok(()),
             // Released, a program may be done before we are.

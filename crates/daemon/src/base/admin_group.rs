@@ -1,0 +1,120 @@
+//! The group whose members may control the daemon beside root.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A group of users of this host.
+#[derive(Debug, Clone)]
+pub struct AdminGroup {
+    name: String,
+    /// Where `group` and `passwd` are.
+    directory: PathBuf,
+    id: u32,
+}
+
+/// A group that is to control the daemon does not exist.
+#[derive(Debug, thiserror::Error)]
+pub enum GroupError {
+    /// Not in the file.
+    #[error("no group {0:?} in {1}: create it with groupadd")]
+    Unknown(String, PathBuf),
+    /// Nobody can tell.
+    #[error("reading {0}: {1}")]
+    File(PathBuf, #[source] io::Error),
+}
+
+impl AdminGroup {
+    /// Looks a group up in the `group` file of a directory.
+    pub fn find(name: &str, directory: &Path) -> Result<Self, GroupError> {
+        let path = directory.join("group");
+        let groups = match read_database(&path) {
+            Ok(groups) => groups,
+            Err(error) => return Err(GroupError::File(path, error)),
+        };
+        let Some((id, _)) = group(&groups, name) else {
+            return Err(GroupError::Unknown(name.to_owned(), path));
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            directory: directory.to_owned(),
+            id,
+        })
+    }
+
+    /// Its number.
+    pub const fn id(&self) -> u32 {
+        self.id
+    }
+
+    /// Whether a user is a member now.
+    pub(crate) fn has(&self, user: u32) -> bool {
+        let read = |name| read_database(&self.directory.join(name));
+        let (Ok(users), Ok(groups)) = (read("passwd"), read("group")) else {
+            return false;
+        };
+        is_member(&users, &groups, &self.name, user)
+    }
+}
+
+/// Reads `/etc/passwd` or `/etc/group`. Their comment fields need not be UTF-8.
+fn read_database(path: &Path) -> io::Result<String> {
+    const BYTES_MAX: usize = 16 << 20;
+    let bytes = linux::file::read(path, BYTES_MAX)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Whether a user is in a group, by the texts of `/etc/passwd` and `/etc/group`.
+fn is_member(users: &str, groups: &str, name: &str, user: u32) -> bool {
+    let Some((id, members)) = group(groups, name) else {
+        return false;
+    };
+    users.lines().any(|line| {
+        let fields: Vec<&str> = line.split(':').collect();
+        let [called, _, number, first_group, ..] = fields[..] else {
+            return false;
+        };
+        let is_first = first_group.parse() == Ok(id);
+        number.parse() == Ok(user)
+            && (is_first || members.split(',').any(|member| member == called))
+    })
+}
+
+/// Number and members of a group.
+fn group<'a>(groups: &'a str, name: &str) -> Option<(u32, &'a str)> {
+    groups.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let is_it = fields.next() == Some(name);
+        let id = fields.nth(1)?.parse().ok()?;
+        is_it.then_some((id, fields.next().unwrap_or_default()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUPS: &str = "root:x:0:\nnet:x:40:ann,bob\nbroken\nadmin:x:41\nnets:x:42:cid\n";
+    const USERS: &str = "root:x:0:0::/:\nann:x:1000:1000::/:\nbob:x:1001:1001::/:\ncid:x:1002:1002::/:\n\
+        dan:x:1003:40::/:\nbroken:x\nann:x:x:40\n";
+
+    #[test]
+    fn members_are_those_listed_and_those_whose_first_group_it_is() {
+        let members = |name| {
+            let users = [0, 1000, 1001, 1002, 1003, 1004];
+            let is_in = |user: &u32| is_member(USERS, GROUPS, name, *user);
+            users.into_iter().filter(is_in).collect::<Vec<u32>>()
+        };
+        assert_eq!(members("net"), [1000, 1001, 1003]);
+        assert_eq!(members("nets"), [1002]);
+        for without in ["admin", "broken", ""] {
+            assert!(members(without).is_empty(), "{without}");
+        }
+    }
+
+    #[test]
+    fn a_group_that_does_not_exist_is_named() {
+        let error = AdminGroup::find("no such group", Path::new("/etc")).unwrap_err();
+        let text = "no group \"no such group\" in /etc/group: create it with groupadd";
+        assert_eq!(error.to_string(), text);
+    }
+}

@@ -1,0 +1,366 @@
+//! Counts what would fill the log: lines that others can cause as often as they like.
+//!
+//! A line that repeats is written once, and then once per [`PERIOD`] with a count. Lines are alike if the
+//! same place in the code says them because of the same peer: words in them may be a stranger's, and whoever
+//! connects anew is the same as before.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use tracing::Level;
+use wire::PeerName;
+
+use crate::cluster::links::source_of;
+
+/// How long lines are counted before the count is written.
+const PERIOD: Duration = Duration::from_secs(60);
+/// Lines alike but for their words that are written in a period; honest peers seldom have more news.
+const DIFFERENT_MAX: usize = 5;
+/// Names of one source whose lines of one place are told apart: names can be made up.
+const NAMES_MAX: usize = 20;
+/// Lines of one place that are written in a period before those of everybody else are counted together. So
+/// many connections a peer has at most, unless it is told otherwise.
+const LINES_MAX: usize = 200;
+/// Most that is remembered of what repeats from one period to the next.
+const REPEATED_MAX: usize = 1000;
+/// Most of a line that is written, bytes.
+const LINE_BYTES_MAX: usize = 1024;
+
+/// Why the node does something that no operator asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// Who is at the other end of a link: its source, and its name once it has introduced itself.
+    Remote(IpAddr, Option<PeerName>),
+    /// Time passed.
+    Time,
+}
+
+impl Cause {
+    /// Who is at the other end of a link that log lines call this: `->[address|name(nickname)]`.
+    pub fn of_link(conn: &str) -> Option<Self> {
+        let ends = conn.strip_prefix("->[")?;
+        let (address, name) = match ends.split_once('|') {
+            Some((address, peer)) => (address, peer.split('(').next()),
+            None => (ends.strip_suffix(']')?, None),
+        };
+        let address: SocketAddr = address.parse().ok()?;
+        let name = name.and_then(|name| name.parse().ok());
+        Some(Self::Remote(source_of(address.ip()), name))
+    }
+}
+
+/// Lines written and counted in this period.
+#[derive(Debug, Default)]
+pub(super) struct RateLimit {
+    /// By the place in the code and the cause; `None` for those there was no room for.
+    alike: BTreeMap<(&'static str, Option<Cause>), Alike>,
+    /// How many were written, by place.
+    written: BTreeMap<&'static str, usize>,
+    /// When the counts are written.
+    due: Option<Instant>,
+}
+
+/// Lines of one place and cause.
+#[derive(Debug, Default)]
+struct Alike {
+    /// Hashes of those that need not be written again, and whether they came again in this period.
+    known: BTreeMap<u64, bool>,
+    /// How many were written in this period.
+    written: usize,
+    more: u64,
+    /// The last one that was only counted.
+    last: Option<Line>,
+}
+
+/// A line as it is written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Line {
+    pub(super) level: Level,
+    pub(super) text: String,
+}
+
+impl RateLimit {
+    /// A tally of nothing.
+    pub(super) const fn new() -> Self {
+        Self {
+            alike: BTreeMap::new(),
+            written: BTreeMap::new(),
+            due: None,
+        }
+    }
+
+    /// Returns the line if it is to be written now; otherwise it is counted.
+    pub(super) fn note(
+        &mut self,
+        place: &'static str,
+        cause: Cause,
+        mut line: Line,
+        now: Instant,
+    ) -> Option<Line> {
+        self.due.get_or_insert(now + PERIOD);
+        let end = line.text.floor_char_boundary(LINE_BYTES_MAX);
+        line.text.truncate(end);
+        let cause = self.counted_as(place, cause);
+        let written = self.written.entry(place).or_default();
+        let alike = self.alike.entry((place, cause)).or_default();
+        // What time brings is news of many.
+        let most = if cause == Some(Cause::Time) {
+            LINES_MAX
+        } else {
+            DIFFERENT_MAX
+        };
+        let mut hasher = DefaultHasher::new();
+        line.text.hash(&mut hasher);
+        let hash = hasher.finish();
+        if let Some(came_again) = alike.known.get_mut(&hash) {
+            *came_again = true;
+        } else if *written < LINES_MAX && alike.written < most {
+            alike.known.insert(hash, false);
+            alike.written += 1;
+            *written += 1;
+            return Some(line);
+        }
+        alike.more += 1;
+        alike.last = Some(line);
+        None
+    }
+
+    /// With whose lines one is counted: those of its cause, of the whole source, or of everybody there is no
+    /// more room for.
+    fn counted_as(&self, place: &'static str, cause: Cause) -> Option<Cause> {
+        if self.alike.contains_key(&(place, Some(cause))) {
+            return Some(cause);
+        }
+        if self
+            .written
+            .get(place)
+            .is_some_and(|written| *written >= LINES_MAX)
+        {
+            return None;
+        }
+        let Cause::Remote(source, Some(_)) = cause else {
+            return Some(cause);
+        };
+        let whole = Cause::Remote(source, None);
+        let names = self.alike.range((place, Some(whole))..);
+        let names = names.take_while(|((at, cause), _)| {
+            *at == place && matches!(cause, Some(Cause::Remote(of, _)) if *of == source)
+        });
+        Some(if names.count() < NAMES_MAX {
+            cause
+        } else {
+            whole
+        })
+    }
+
+    /// The counts, if they are due. What still repeats is only counted from then on.
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Line> {
+        if self.due.is_some_and(|due| now >= due) {
+            self.take(now)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// The counts so far.
+    pub(super) fn take(&mut self, now: Instant) -> Vec<Line> {
+        let mut counts = Vec::new();
+        self.alike.retain(|_, alike| {
+            let more = std::mem::take(&mut alike.more);
+            counts.extend(alike.last.take().map(|line| Line {
+                text: format!("{} ({more} more like it)", line.text),
+                ..line
+            }));
+            alike.written = 0;
+            alike
+                .known
+                .retain(|_, came_again| std::mem::take(came_again));
+            !alike.known.is_empty()
+        });
+        let repeated = self.alike.values().map(|alike| alike.known.len());
+        if repeated.sum::<usize>() > REPEATED_MAX {
+            self.alike.clear();
+        }
+        self.written.clear();
+        self.due = (!self.alike.is_empty()).then(|| now + PERIOD);
+        counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    /// What a log gets of lines noted one after the other.
+    struct Log {
+        limit: RateLimit,
+        now: Instant,
+        lines: Vec<String>,
+    }
+
+    impl Log {
+        fn new() -> Self {
+            let (limit, now) = (RateLimit::new(), clock::now());
+            let lines = Vec::new();
+            Self { limit, now, lines }
+        }
+
+        /// Something is said because of who is at the other end of a link, by the name of that link.
+        fn note(&mut self, place: &'static str, conn: &str, text: &str) {
+            let cause = Cause::of_link(conn).expect("the name of a link");
+            self.note_because_of(cause, place, text);
+        }
+
+        fn note_because_of(&mut self, cause: Cause, place: &'static str, text: &str) {
+            let line = Line {
+                level: Level::WARN,
+                text: text.to_owned(),
+            };
+            let line = self.limit.note(place, cause, line, self.now);
+            self.lines.extend(line.map(|line| line.text));
+        }
+
+        /// What was written since the last minute began.
+        fn minute(&mut self) -> Vec<String> {
+            self.now += PERIOD;
+            let counts = self.limit.take_due(self.now);
+            self.lines.extend(counts.into_iter().map(|line| line.text));
+            std::mem::take(&mut self.lines)
+        }
+    }
+
+    const ONE: &str = "->[10.0.0.1:6783|02:00:00:00:00:01(one)]";
+    const TWO: &str = "->[10.0.0.2:6783|02:00:00:00:00:02(two)]";
+
+    #[test]
+    fn what_repeats_is_one_line_with_a_count_per_peer_and_minute() {
+        let mut log = Log::new();
+        for _ in 0..10_000 {
+            log.note("here", ONE, "a");
+            log.note("there", ONE, "b");
+            log.note("here", TWO, "c");
+        }
+        let counts = |n| [counted("a", n), counted("c", n), counted("b", n)].to_vec();
+        let first = ["a", "b", "c"].map(str::to_owned).to_vec();
+        assert_eq!(log.minute(), [first, counts(9_999)].concat());
+        for _ in 0..10_000 {
+            log.note("here", ONE, "a");
+            log.note("there", ONE, "b");
+            log.note("here", TWO, "c");
+        }
+        assert_eq!(log.minute(), counts(10_000));
+        assert_eq!(log.minute(), Vec::<String>::new());
+        log.note("here", ONE, "a");
+        assert_eq!(log.minute(), ["a"], "it had ceased");
+    }
+
+    #[test]
+    fn other_words_do_not_make_another_fault() {
+        let mut log = Log::new();
+        for n in 0..10_000 {
+            log.note("here", ONE, &format!("{n} {}", "ö".repeat(n % 2000)));
+        }
+        let lines = log.minute();
+        assert_eq!(lines.len(), DIFFERENT_MAX + 1);
+        assert!(lines[DIFFERENT_MAX].ends_with(" (9995 more like it)"));
+        assert!(lines.iter().all(|line| line.len() < LINE_BYTES_MAX + 30));
+    }
+
+    #[test]
+    fn news_is_written_while_other_lines_of_its_place_repeat() {
+        let mut log = Log::new();
+        let old: Vec<String> = (0..DIFFERENT_MAX).map(|n| format!("old {n}")).collect();
+        for _ in 0..3 {
+            for text in old.iter().chain(&old) {
+                log.note("here", ONE, text);
+            }
+            log.minute();
+        }
+        for text in &old {
+            log.note("here", ONE, text);
+        }
+        log.note("here", ONE, "new");
+        assert_eq!(log.minute(), ["new".to_owned(), counted("old 4", 5)]);
+    }
+
+    #[test]
+    fn what_ceased_is_news_when_it_happens_anew_whatever_repeats_beside_it() {
+        let mut log = Log::new();
+        for text in ["a", "b", "a", "b"] {
+            log.note("here", ONE, text);
+        }
+        assert_eq!(
+            log.minute(),
+            ["a".to_owned(), "b".to_owned(), counted("b", 2)]
+        );
+        log.note("here", ONE, "b");
+        assert_eq!(log.minute(), [counted("b", 1)]);
+        log.note("here", ONE, "b");
+        log.note("here", ONE, "a");
+        assert_eq!(log.minute(), ["a".to_owned(), counted("b", 1)]);
+    }
+
+    #[test]
+    fn who_connects_anew_is_the_same_as_before() {
+        let mut log = Log::new();
+        for port in 1..=10_000 {
+            let stranger = format!("->[10.0.0.1:{port}]");
+            log.note("accepted", &stranger, &stranger);
+            let stranger = format!("->[[2001:db8::{port:x}]:6783]");
+            log.note("accepted", &stranger, &stranger);
+            let member = format!("->[10.0.0.1:{port}|02:00:00:00:00:01(x|y])]");
+            log.note("deleted", &member, &member);
+        }
+        log.note("accepted", "->[10.0.0.2:6783]", "an honest one");
+        log.note("deleted", TWO, "an honest one");
+        let lines = log.minute();
+        assert_eq!(lines.len(), 3 * (DIFFERENT_MAX + 1) + 2, "{lines:?}");
+        let honest = lines.iter().filter(|line| *line == "an honest one");
+        assert_eq!(honest.count(), 2);
+    }
+
+    #[test]
+    fn who_takes_another_name_each_time_is_soon_one_source() {
+        let mut log = Log::new();
+        for n in 0..10_000 {
+            let name = PeerName::from_u64(n);
+            log.note(
+                "here",
+                &format!("->[10.0.0.1:6783|{name}(x)]"),
+                &n.to_string(),
+            );
+        }
+        log.note("here", TWO, "an honest one");
+        let lines = log.minute();
+        assert_eq!(lines.len(), NAMES_MAX + DIFFERENT_MAX + 2, "{lines:?}");
+        assert!(lines.contains(&"an honest one".to_owned()));
+    }
+
+    #[test]
+    fn a_crowd_is_counted_together_and_hides_nothing_but_lines_of_the_same_place() {
+        let mut log = Log::new();
+        for minute in 0..5 {
+            for n in 0..10_000_u32 {
+                let source = IpAddr::from((minute * 10_000 + n).to_be_bytes());
+                for _ in 0..2 {
+                    log.note_because_of(Cause::Remote(source, None), "here", "a");
+                }
+                log.note_because_of(Cause::Time, "then", &n.to_string());
+            }
+            log.note("there", ONE, "news");
+            let lines = log.minute();
+            assert!(lines.len() <= 3 * LINES_MAX + 3, "{}", lines.len());
+            assert!(lines.contains(&"news".to_owned()));
+            assert!(lines.contains(&counted("a", 2 * (10_000 - LINES_MAX))));
+            assert!(log.limit.alike.len() <= REPEATED_MAX);
+        }
+    }
+
+    /// The line that stands for others.
+    fn counted(last: &str, more: usize) -> String {
+        format!("{last} ({more} more like it)")
+    }
+}

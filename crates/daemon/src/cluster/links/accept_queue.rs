@@ -1,0 +1,305 @@
+//! Accepted connections that wait until the rate limit lets them in (docs/protocol/mesh.md 11).
+//!
+//! Who has waited longest since its last turn is next, where somebody who never had one comes first: however many
+//! strangers come again and again, a new one is let in once each of them has had a turn. Addresses of peers have every second turn,
+//! if they want it. Of those who are equal the latest goes first: under a crowd the others would be let in when they have given up.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+/// Most connections that wait.
+const WAITING_MAX: usize = 1024;
+/// Most of one source.
+const SOURCE_MAX: usize = 64;
+/// How long the other end waits for our first word.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Most sources whose last turn is remembered.
+const SERVED_MAX: usize = 8192;
+/// Bits of an IPv6 address that one customer of a provider cannot change.
+const IPV6_SOURCE_BITS: u32 = 48;
+
+/// The waiting connections.
+#[derive(Debug)]
+pub(super) struct AcceptQueue<T> {
+    /// By source, none of them empty; the latest visitor of each is last.
+    waiting: BTreeMap<IpAddr, Vec<Queued<T>>>,
+    count: usize,
+    /// Number of the last turn of each source.
+    served: BTreeMap<IpAddr, u64>,
+    turns: u64,
+}
+
+#[derive(Debug)]
+struct Queued<T> {
+    since: Instant,
+    is_peer: bool,
+    visitor: T,
+}
+
+impl<T> AcceptQueue<T> {
+    /// Nobody waits.
+    pub(super) const fn new() -> Self {
+        Self {
+            waiting: BTreeMap::new(),
+            count: 0,
+            served: BTreeMap::new(),
+            turns: 0,
+        }
+    }
+
+    /// Whether nobody waits.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Lets a connection wait; `is_peer` if a peer is known at its address. Returns how many were turned away for it: those
+    /// who have waited in vain, and where there is no room the one that has waited longest of the source with most.
+    pub(super) fn enter(&mut self, from: IpAddr, is_peer: bool, visitor: T, now: Instant) -> usize {
+        let before = self.count;
+        self.dismiss(now);
+        // Nobody beside a peer takes its turn.
+        let source = if is_peer {
+            from.to_canonical()
+        } else {
+            source_of(from)
+        };
+        if let Some(queue) = self
+            .waiting
+            .get_mut(&source)
+            .filter(|queue| queue.len() >= SOURCE_MAX)
+        {
+            queue.remove(0);
+            self.count -= 1;
+        }
+        if self.count >= WAITING_MAX {
+            self.make_room();
+        }
+        let turned_away = before - self.count;
+        let visitor = Queued {
+            since: now,
+            is_peer,
+            visitor,
+        };
+        self.waiting.entry(source).or_default().push(visitor);
+        self.count += 1;
+        turned_away
+    }
+
+    /// The one whose turn it is.
+    pub(super) fn leave(&mut self, now: Instant) -> Option<T> {
+        self.dismiss(now);
+        let is_turn_of_peers = self.turns.is_multiple_of(2);
+        let latest =
+            |queue: &Vec<Queued<T>>| queue.last().map(|latest| (latest.is_peer, latest.since));
+        let rank = |(source, queue): &(&IpAddr, &Vec<Queued<T>>)| {
+            let (is_peer, since) = latest(queue).expect("no queue is empty");
+            let last_turn = self.served.get(source).copied();
+            (
+                is_peer == is_turn_of_peers,
+                std::cmp::Reverse(last_turn),
+                since,
+            )
+        };
+        let (source, _) = self.waiting.iter().max_by_key(rank)?;
+        let source = *source;
+        self.turns += 1;
+        self.served.insert(source, self.turns);
+        if self.served.len() > SERVED_MAX {
+            let oldest = self.served.iter().min_by_key(|(_, turn)| **turn);
+            let oldest = oldest.map(|(source, _)| *source);
+            oldest.map(|source| self.served.remove(&source));
+        }
+        let queue = self.waiting.get_mut(&source).expect("it was just seen");
+        let visitor = queue.pop().expect("no queue is empty");
+        if queue.is_empty() {
+            self.waiting.remove(&source);
+        }
+        self.count -= 1;
+        Some(visitor.visitor)
+    }
+
+    /// Turns away those who have given up.
+    fn dismiss(&mut self, now: Instant) {
+        self.waiting.retain(|_, queue| {
+            queue.retain(|visitor| now.saturating_duration_since(visitor.since) < PATIENCE);
+            !queue.is_empty()
+        });
+        self.count = self.waiting.values().map(Vec::len).sum();
+    }
+
+    fn make_room(&mut self) {
+        let queues = self.waiting.iter_mut();
+        let longest = queues.max_by_key(|(_, queue)| {
+            (
+                queue.len(),
+                !queue[0].is_peer,
+                std::cmp::Reverse(queue[0].since),
+            )
+        });
+        let (source, queue) = longest.expect("somebody waits");
+        queue.remove(0);
+        let source = *source;
+        if queue.is_empty() {
+            self.waiting.remove(&source);
+        }
+        self.count -= 1;
+    }
+}
+
+/// What counts as one source: an IPv4 address, or what a provider gives to one IPv6 customer.
+pub(crate) fn source_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) => {
+            let mask = u128::MAX << (u128::BITS - IPV6_SOURCE_BITS);
+            Ipv6Addr::from_bits(address.to_bits() & mask).into()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh::TokenBucket;
+
+    use super::*;
+
+    const GOOD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 9, 9, 9));
+    const GOOD_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 7, 0, 0, 0, 0, 9));
+
+    fn ip(n: u8) -> IpAddr {
+        [10, 0, 0, n].into()
+    }
+
+    /// The longest a peer is kept out that comes at any time from the beginning of a flood on, and again five seconds after it
+    /// was turned away. Connection `n` of the flood, one each 10 ms, comes from `stranger(n)`.
+    fn longest_wait(good: IpAddr, is_peer: bool, stranger: fn(u32) -> IpAddr) -> Duration {
+        let start = clock();
+        let mut longest = Duration::ZERO;
+        for arrival in (0..60).step_by(9) {
+            let arrival = start + Duration::from_secs(arrival);
+            let (mut queue, mut bucket) = (AcceptQueue::new(), TokenBucket::new(start));
+            let (mut now, mut tried) = (start, None);
+            if is_peer {
+                // It had its turn long ago.
+                queue.enter(good, is_peer, true, start);
+                assert_eq!(queue.leave(start), Some(true));
+            }
+            let waited = 'served: loop {
+                let is_due = tried.is_none_or(|at| now >= at + PATIENCE + Duration::from_secs(5));
+                if now >= arrival && is_due {
+                    queue.enter(good, is_peer, true, now);
+                    tried = Some(now);
+                }
+                let number = u32::try_from((now - start).as_millis() / 10).unwrap();
+                queue.enter(stranger(number), false, false, now);
+                while !queue.is_empty() && bucket.take(now).is_ok() {
+                    if queue.leave(now) == Some(true) {
+                        break 'served now - arrival;
+                    }
+                }
+                now += Duration::from_millis(10);
+                assert!(now < arrival + Duration::from_secs(60), "never let in");
+            };
+            longest = longest.max(waited);
+        }
+        longest
+    }
+
+    fn clock() -> Instant {
+        crate::base::clock::now()
+    }
+
+    #[test]
+    fn six_hundred_strangers_keep_a_peer_out_for_a_moment_and_a_new_one_for_half_a_minute() {
+        let stranger = |n: u32| IpAddr::from((0x0a01_0000 + n % 600).to_be_bytes());
+        assert!(longest_wait(GOOD, true, stranger) <= Duration::from_secs(2));
+        assert!(longest_wait(GOOD, false, stranger) <= Duration::from_secs(30));
+    }
+
+    #[test]
+    fn a_whole_ipv6_network_of_strangers_keeps_nobody_out() {
+        let stranger = |n: u32| {
+            let host = u128::from(n.wrapping_mul(2_654_435_761)) << 48;
+            Ipv6Addr::from_bits(0x2001_0db8_0001 << 80 | host).into()
+        };
+        assert!(longest_wait(GOOD_V6, true, stranger) <= Duration::from_secs(1));
+        assert!(longest_wait(GOOD_V6, false, stranger) <= Duration::from_secs(1));
+        let within = "2001:db8:1::9".parse().unwrap();
+        assert!(longest_wait(within, true, stranger) <= Duration::from_secs(1));
+        assert!(longest_wait(GOOD, false, stranger) <= Duration::from_secs(1));
+    }
+
+    #[test]
+    fn sources_take_turns_and_the_latest_of_each_goes_first() {
+        let (mut queue, now) = (AcceptQueue::new(), clock());
+        for number in 0..4 {
+            assert_eq!(queue.enter(ip(1), false, (1, number), now), 0);
+        }
+        let later = now + Duration::from_secs(1);
+        queue.enter(ip(2), false, (2, 0), later);
+        let order: Vec<_> = std::iter::from_fn(|| queue.leave(later)).collect();
+        assert_eq!(order, [(2, 0), (1, 3), (1, 2), (1, 1), (1, 0)]);
+        assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn peers_have_every_second_turn_and_no_more() {
+        let (mut queue, now) = (AcceptQueue::new(), clock());
+        for _ in 0..3 {
+            queue.enter(ip(1), true, "peer", now);
+        }
+        for n in 2..5 {
+            queue.enter(ip(n), false, "stranger", now);
+        }
+        let order: Vec<_> = std::iter::from_fn(|| queue.leave(now)).collect();
+        assert_eq!(
+            order,
+            ["peer", "stranger", "peer", "stranger", "peer", "stranger"]
+        );
+    }
+
+    #[test]
+    fn who_waits_longer_than_he_would_is_turned_away() {
+        let (mut queue, now) = (AcceptQueue::new(), clock());
+        queue.enter(ip(1), false, 1, now);
+        assert_eq!(queue.enter(ip(2), false, 2, now + PATIENCE), 1);
+        assert_eq!(queue.leave(now + PATIENCE), Some(2));
+        assert_eq!(queue.leave(now + PATIENCE), None);
+    }
+
+    #[test]
+    fn one_source_has_its_share_and_a_full_lobby_makes_room_at_the_cost_of_who_has_most() {
+        let (mut queue, now) = (AcceptQueue::new(), clock());
+        queue.enter(ip(0), false, 0, now);
+        for n in 1..=40 {
+            for _ in 0..2 * SOURCE_MAX {
+                queue.enter(ip(n), false, n, now);
+            }
+            let waiting = queue.waiting.get(&ip(n)).map(Vec::len);
+            assert!(waiting.is_some_and(|length| length <= SOURCE_MAX));
+        }
+        assert_eq!(queue.count, WAITING_MAX);
+        let order: Vec<_> = std::iter::from_fn(|| queue.leave(now)).collect();
+        assert_eq!(order.len(), WAITING_MAX);
+        assert!(order[..41].contains(&0));
+    }
+
+    #[test]
+    fn turns_of_few_sources_are_remembered() {
+        let (mut queue, now) = (AcceptQueue::new(), clock());
+        for n in 0..u32::try_from(SERVED_MAX).unwrap() + 10 {
+            queue.enter(n.to_be_bytes().into(), false, n, now);
+            assert_eq!(queue.leave(now), Some(n));
+        }
+        assert_eq!(queue.served.len(), SERVED_MAX);
+    }
+
+    #[test]
+    fn addresses_of_one_ipv6_customer_are_one_source() {
+        let ip = |text: &str| source_of(text.parse().expect("an address"));
+        assert_eq!(ip("2001:db8:0:1::5"), ip("2001:db8:0:2:ffff::"));
+        assert_ne!(ip("2001:db8:0:1::5"), ip("2001:db8:1:1::5"));
+        assert_eq!(ip("::ffff:10.0.0.1"), ip("10.0.0.1"));
+    }
+}

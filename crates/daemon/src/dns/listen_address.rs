@@ -1,0 +1,328 @@
+//! Where names are answered, and who is asked for the rest: looked after as both change.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use linux::netlink::{self, LinkError, Netlink, Watch};
+use names::resolv::{Nameserver, nameservers};
+use tokio::sync::mpsc;
+
+use super::feed::{Feed, News};
+use super::streams::StreamPlace;
+use super::{Dns, DnsOptions, Shared, Sockets, change_shown};
+use crate::base::clock;
+use crate::base::task::Tasks;
+
+/// Port of name servers.
+const PORT: u16 = 53;
+/// How often it is looked whether the list of other resolvers changed. Addresses are told by the kernel.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Least time between a look at addresses and the next.
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long an address is served that was left for another: whoever asked there before hears the answer.
+const LINGER: Duration = Duration::from_secs(10);
+/// Size limit of `resolv.conf`.
+const LIST_BYTES_MAX: usize = 64 << 10;
+
+/// An address that is listened at.
+struct Open {
+    address: SocketAddr,
+    /// Since when others are to be asked at another one.
+    left_at: Option<Instant>,
+}
+
+impl Open {
+    /// Whether this is the place that is wanted: a port that was left to the kernel is the one we got.
+    fn is_at(&self, wanted: SocketAddr) -> bool {
+        self.address == wanted || wanted.port() == 0 && self.address.ip() == wanted.ip()
+    }
+}
+
+/// What looks after it.
+pub(super) struct AddressWatcher {
+    options: Arc<DnsOptions>,
+    /// Docker's and ours.
+    bridges: [String; 2],
+    feed: Arc<Feed>,
+    places: mpsc::Sender<StreamPlace>,
+    shown: Shared,
+    open: Vec<Open>,
+    /// What tells one state of the list from another.
+    list: Option<(i64, i64, u64, u64)>,
+    servers: Vec<SocketAddr>,
+    /// What was said last, so that it is said once.
+    trouble: Option<String>,
+    list_trouble: Option<String>,
+}
+
+impl AddressWatcher {
+    /// Of a service that does not listen yet.
+    pub(super) fn new(dns: &Dns, bridges: [String; 2], places: mpsc::Sender<StreamPlace>) -> Self {
+        Self {
+            options: Arc::clone(&dns.options),
+            bridges,
+            feed: Arc::clone(&dns.feed),
+            places,
+            shown: Arc::clone(&dns.shown),
+            open: Vec::new(),
+            list: None,
+            servers: Vec::new(),
+            trouble: None,
+            list_trouble: None,
+        }
+    }
+
+    /// Listens, on these sockets if they are given, and goes on looking.
+    pub(super) fn start(mut self, sockets: Option<Sockets>, tasks: &Tasks) -> io::Result<()> {
+        let watch = Watch::links().map_err(io::Error::other)?;
+        if let Some(sockets) = sockets {
+            self.listen(sockets);
+        }
+        self.look_for_place();
+        self.look_for_servers();
+        tasks.thread("dns place", move || {
+            loop {
+                let news = watch.wait(LOOK_EVERY).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "cannot monitor address changes");
+                    std::thread::sleep(LOOK_EVERY);
+                    netlink::News {
+                        here: true,
+                        ..netlink::News::default()
+                    }
+                });
+                // What changes in a container is no matter of ours.
+                if news.here || self.trouble.is_some() {
+                    self.look_for_place();
+                }
+                self.close_left();
+                self.look_for_servers();
+                if !news.is_empty() {
+                    // Where one thing changes, more do.
+                    std::thread::sleep(PAUSE);
+                }
+            }
+        })
+    }
+
+    fn look_for_place(&mut self) {
+        let bridges = match self.bridge_addresses() {
+            Ok(bridges) => bridges,
+            Err(error) if !self.open.is_empty() => {
+                // That nothing could be read is no reason to move.
+                tracing::debug!(%error, "addresses not read");
+                return;
+            }
+            Err(_) => [None, None],
+        };
+        let [docker, own] = bridges.map(|address| address.map(IpAddr::V4));
+        let inside = docker.or(own).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let wanted = match self.options.listen {
+            Some(address) => vec![address],
+            None => places(bridges),
+        };
+        let mut troubles = Vec::new();
+        for wanted in &wanted {
+            if let Some(open) = self.open.iter_mut().find(|open| open.is_at(*wanted)) {
+                open.left_at = None;
+                continue;
+            }
+            match Sockets::bind(*wanted) {
+                Ok(sockets) => self.listen(sockets),
+                Err(error) => {
+                    troubles.push(format!(
+                        "the DNS server cannot listen on {wanted}: {}",
+                        error.root_cause()
+                    ));
+                }
+            }
+        }
+        let at = |wanted: &SocketAddr| self.open.iter().find(|open| open.is_at(*wanted));
+        let address = wanted.iter().find_map(at).map(|open| open.address);
+        let is_wanted = |open: &Open| wanted.iter().any(|wanted| open.is_at(*wanted));
+        // Better at an old address than nowhere.
+        let left = self.open.iter_mut().filter(|open| !is_wanted(open));
+        for open in left.filter(|_| address.is_some()) {
+            open.left_at.get_or_insert_with(clock::now);
+        }
+        let reaches = |address: &IpAddr| {
+            let mut open = self.open.iter().filter(|open| open.left_at.is_none());
+            open.any(|Open { address: at, .. }| {
+                at.port() == PORT && (at.ip() == *address || at.ip().is_unspecified())
+            })
+        };
+        let network = own.filter(reaches);
+        let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
+        if let Some(trouble) = trouble.as_ref().filter(|_| trouble != self.trouble) {
+            tracing::error!("{trouble}");
+        }
+        self.trouble.clone_from(&trouble);
+        change_shown(&self.shown, |shown| {
+            shown.inside = Some(inside);
+            shown.network = network;
+            // Where it was answered before, it still may be.
+            shown.address = address.or(shown.address);
+            shown.trouble = trouble;
+        });
+    }
+
+    fn listen(&mut self, sockets: Sockets) {
+        let address = sockets.address();
+        let Sockets { datagrams, streams } = sockets;
+        self.feed.tell_news(News::Listen(datagrams));
+        if self.places.try_send(StreamPlace::Open(streams)).is_err() {
+            tracing::warn!("the DNS server listens on UDP only");
+        }
+        tracing::info!("Listening for DNS queries on {address}");
+        self.open.push(Open {
+            address,
+            left_at: None,
+        });
+        // It may be on the list of those to ask.
+        self.list = None;
+    }
+
+    /// Closes what was left long enough ago.
+    fn close_left(&mut self) {
+        let now = clock::now();
+        let is_over = |open: &mut Open| open.left_at.is_some_and(|at| now >= at + LINGER);
+        for Open { address, .. } in self.open.extract_if(.., is_over) {
+            self.feed.tell_news(News::Close(address));
+            // Who serves streams ends with all the rest.
+            let _ = self.places.blocking_send(StreamPlace::Close(address));
+            // Somebody else may answer there from now on.
+            self.list = None;
+        }
+    }
+
+    /// An address of each bridge that has one. Those we listen at stay as long as they are there.
+    fn bridge_addresses(&self) -> Result<[Option<Ipv4Addr>; 2], LinkError> {
+        let mut netlink = Netlink::open()?;
+        let mut found = [None, None];
+        for (name, found) in self.bridges.iter().zip(&mut found) {
+            if name.is_empty() {
+                continue;
+            }
+            let Some(link) = netlink.link(name)? else {
+                continue;
+            };
+            let addresses = netlink.addresses(&link)?.into_iter();
+            let addresses: Vec<Ipv4Addr> = addresses
+                .filter_map(|cidr| match cidr.address() {
+                    IpAddr::V4(address) => Some(address),
+                    IpAddr::V6(_) => None,
+                })
+                .collect();
+            let is_open = |address: &&Ipv4Addr| {
+                let mut open = self.open.iter().filter(|open| open.left_at.is_none());
+                open.any(|open| open.address.ip() == **address)
+            };
+            let kept = addresses.iter().find(is_open);
+            *found = kept.or_else(|| addresses.first()).copied();
+        }
+        Ok(found)
+    }
+
+    /// Reads the list of other resolvers if it changed. While it cannot be read the old one holds.
+    fn look_for_servers(&mut self) {
+        let path = &self.options.resolv_conf;
+        let read = || -> io::Result<Option<(_, String)>> {
+            let file = File::open(path)?;
+            let state = state(&file.metadata()?);
+            if self.list == Some(state) {
+                return Ok(None);
+            }
+            let mut text = Vec::new();
+            linux::file::read_into(&file, LIST_BYTES_MAX, &mut text)?;
+            Ok(Some((state, String::from_utf8_lossy(&text).into_owned())))
+        };
+        let trouble = match read() {
+            Ok(None) => None,
+            Ok(Some((state, text))) => {
+                self.list = Some(state);
+                self.take_servers(&nameservers(text.trim_start_matches('\u{feff}')));
+                None
+            }
+            Err(error) => Some(format!(
+                "unable to read upstream config: {}: {error}",
+                path.display()
+            )),
+        };
+        if trouble != self.list_trouble {
+            if let Some(trouble) = &trouble {
+                tracing::warn!("{trouble}");
+            }
+            self.list_trouble = trouble;
+        }
+        let no_upstream = self.servers.is_empty().then(|| {
+            let path = self.options.resolv_conf.display();
+            let cause = self.list_trouble.clone();
+            let cause = cause.unwrap_or_else(|| format!("{path} lists no other name server"));
+            format!("containers cannot resolve external names: {cause}")
+        });
+        change_shown(&self.shown, |shown| shown.no_upstream = no_upstream);
+    }
+
+    fn take_servers(&mut self, list: &[Nameserver]) {
+        let address = |server: &Nameserver| {
+            let index = server.interface.as_deref().map(interface_index);
+            server.socket_address(index.unwrap_or_default())
+        };
+        let all = list.iter().map(address);
+        let (own, servers): (Vec<_>, Vec<_>) =
+            all.partition(|server| self.open.iter().any(|open| open.address == *server));
+        if servers == self.servers && !servers.is_empty() {
+            return;
+        }
+        for server in own {
+            tracing::info!(%server, "ignoring upstream resolver: it is Weft's own DNS server");
+        }
+        let shown: Vec<String> = servers.iter().map(ToString::to_string).collect();
+        tracing::info!(servers = shown.join(","), "upstream resolvers");
+        self.servers.clone_from(&servers);
+        self.feed.tell_news(News::Servers(servers));
+    }
+}
+
+/// Where containers can reach us, and whoever else is in the network once this host is exposed there; where
+/// nobody can, at least this host does. Containers are told the first.
+fn places([docker, own]: [Option<Ipv4Addr>; 2]) -> Vec<SocketAddr> {
+    let other = own.filter(|own| docker != Some(*own));
+    let mut all: Vec<Ipv4Addr> = docker.into_iter().chain(other).collect();
+    if all.is_empty() {
+        all.push(Ipv4Addr::LOCALHOST);
+    }
+    all.into_iter().map(|ip| (ip, PORT).into()).collect()
+}
+
+fn state(metadata: &Metadata) -> (i64, i64, u64, u64) {
+    let (secs, nanos) = (metadata.mtime(), metadata.mtime_nsec());
+    (secs, nanos, metadata.ino(), metadata.size())
+}
+
+fn interface_index(name: &str) -> u32 {
+    let link = Netlink::open().and_then(|mut netlink| netlink.link(name));
+    link.ok().flatten().map_or(0, |link| link.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_answered_where_containers_are() {
+        let docker = Ipv4Addr::new(172, 17, 0, 1);
+        let own = Ipv4Addr::new(10, 32, 0, 1);
+        let at = |bridges| -> Vec<IpAddr> {
+            let all = places(bridges).into_iter();
+            all.map(|place| place.ip()).collect()
+        };
+        assert_eq!(at([Some(docker), Some(own)]), [docker, own]);
+        assert_eq!(at([Some(own), Some(own)]), [own]);
+        assert_eq!(at([None, Some(own)]), [own]);
+        assert_eq!(at([None, None]), [Ipv4Addr::LOCALHOST]);
+    }
+}

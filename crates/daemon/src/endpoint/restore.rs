@@ -1,0 +1,295 @@
+//! Start of a daemon whose containers are there already: whose each attachment is, and a claim on every
+//! address in use, before anything is given out (docs/protocol/ipam.md 6).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use host::{Claims, EndpointId, IfaliasTag, InUse, believable};
+use ipam::{Holding, Keep};
+use linux::attachments::Attachment;
+use linux::netns::Netns;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use wire::{Cidr, Ipv4Cidr};
+
+use super::addresses::{AddressError, Allocator};
+use super::veth::{self, Ports};
+use crate::base::clock;
+use crate::base::store::Store;
+use crate::base::task::{self, Task, Tasks};
+use crate::host::{HostError, HostHandle};
+use crate::runtime::docker::client::Docker;
+use crate::status::advice;
+
+/// Name of the record in which older Wefts kept whose attachments are, by their host ends.
+const OLD_LABELS: &str = "attachments";
+
+/// One of those.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct OldLabel {
+    /// Container id, namespace or `pid:N`, as the user called it.
+    id: String,
+    /// Container name.
+    name: Option<String>,
+    /// The identifier of its addresses; the first Wefts derived it from the words above.
+    #[serde(default)]
+    ident: Option<String>,
+}
+
+impl From<OldLabel> for IfaliasTag {
+    fn from(old: OldLabel) -> Self {
+        let OldLabel { id, name, ident } = old;
+        let ident = ident.unwrap_or_else(|| {
+            if name.is_some() || id.starts_with("pid:") {
+                return id.clone();
+            }
+            let directories = ["/run/netns/", "/var/run/netns/"];
+            let short = directories.iter().find_map(|dir| id.strip_prefix(dir));
+            format!("netns:{}", short.unwrap_or(&id))
+        });
+        Self::new(&EndpointId::parse(&ident), name.as_ref().unwrap_or(&id))
+    }
+}
+
+/// What finding out who is there needs.
+#[derive(Clone)]
+pub(super) struct Present {
+    pub(super) allocator: Allocator,
+    pub(super) host: HostHandle,
+    pub(super) ports: Ports,
+    pub(super) docker: Option<Docker>,
+}
+
+impl Present {
+    /// Writes down whose every attachment is, and takes what the allocator remembers of it for given. Returns the
+    /// claims to make, and who is there.
+    pub(super) async fn adopt(
+        &self,
+        store: &Store,
+    ) -> Result<(Claims, BTreeSet<String>), AddressError> {
+        let old: BTreeMap<String, OldLabel> = store
+            .get(OLD_LABELS)
+            .map_err(HostError::from)?
+            .unwrap_or_default();
+        let ports = self.ports.clone();
+        let found = task::aside(move || ports.attachments()).await?;
+        let found = self.label(found, &old).await;
+        if !old.is_empty() {
+            store.put_eventually(OLD_LABELS, &BTreeMap::<String, OldLabel>::new());
+        }
+        let held = self.held().await?;
+        let idents = found.iter().map(|(_, label)| label.ident().to_owned());
+        let idents = idents.collect();
+        let ports = self.ports.clone();
+        let (mut in_use, left_out) = task::aside(move || {
+            let (mut in_use, mut left_out) = (Vec::new(), 0);
+            for (attachment, label) in found {
+                let (believed, rest) = believed(&attachment, &label, &held);
+                left_out += rest;
+                // What a container gave itself beside is its own to take away again.
+                let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
+                let given = believed.iter().filter(|cidr| remembered.contains(cidr));
+                let addresses: Vec<Cidr> = given.copied().map(Cidr::from).collect();
+                ports.adopt(&attachment, &label, addresses);
+                in_use.extend(in_use_by(&label, believed));
+            }
+            (in_use, left_out)
+        })
+        .await;
+        in_use.extend(self.exposed().await?);
+        Ok((Claims::new(in_use, left_out), idents))
+    }
+
+    /// Finds out which attachments are those of the engine's containers where that was not written down.
+    async fn label(
+        &self,
+        found: Vec<Attachment>,
+        old: &BTreeMap<String, OldLabel>,
+    ) -> Vec<(Attachment, IfaliasTag)> {
+        let is_unknown = |attachment: &Attachment| {
+            attachment.port.label.is_none() && !old.contains_key(&attachment.port.name)
+        };
+        let of_engine = if found.iter().any(is_unknown) {
+            self.of_engine().await
+        } else {
+            Some(BTreeMap::new())
+        };
+        let mut labelled = Vec::with_capacity(found.len());
+        for attachment in found {
+            if attachment.port.label.is_none() {
+                let known = old
+                    .get(&attachment.port.name)
+                    .cloned()
+                    .map(IfaliasTag::from);
+                let identity = attachment.netns.identity();
+                let of_engine = of_engine.as_ref();
+                let known = known.or_else(|| of_engine?.get(&identity).cloned());
+                let label = known.unwrap_or_else(|| veth::label_of(&attachment));
+                // Also where an engine that is away would know it better: by its label a holder is seen to live.
+                if let Err(error) = veth::set_label(&attachment, &label) {
+                    tracing::warn!(%label, %error, "cannot label container interface");
+                }
+                labelled.push((attachment, label));
+            } else {
+                let label = veth::label_of(&attachment);
+                labelled.push((attachment, label));
+            }
+        }
+        labelled
+    }
+
+    /// The namespaces of the containers the engine runs; `None` if it cannot be asked.
+    async fn of_engine(&self) -> Option<BTreeMap<linux::netns::Identity, IfaliasTag>> {
+        let mut labels = BTreeMap::new();
+        let Some(docker) = &self.docker else {
+            return Some(labels);
+        };
+        for id in docker.running().await.ok()? {
+            // It may have ended just now.
+            let Ok(container) = docker.inspect(&id).await else {
+                continue;
+            };
+            if let Some(netns) = container.pid.and_then(|pid| Netns::of_process(pid).ok()) {
+                let label = IfaliasTag::new(&EndpointId::Container(container.id), &container.name);
+                labels.insert(netns.identity(), label);
+            }
+        }
+        Some(labels)
+    }
+
+    async fn held(&self) -> Result<BTreeMap<String, Vec<Ipv4Cidr>>, AddressError> {
+        let holdings = self.allocator.holdings().await?.unwrap_or_default();
+        let by_ident = |holding: Holding| (holding.ident, holding.cidrs);
+        Ok(holdings.into_iter().map(by_ident).collect())
+    }
+
+    /// The host's own addresses.
+    async fn exposed(&self) -> Result<Vec<InUse>, HostError> {
+        let exposed = self.host.call(|host| Ok(host.exposed())).await?;
+        let exposed = exposed.into_iter().filter_map(Cidr::ipv4);
+        let in_use = exposed.map(|cidr| InUse {
+            ident: EndpointId::Bridge.to_string(),
+            cidr,
+            is_container: false,
+        });
+        Ok(in_use.collect())
+    }
+
+    /// Every address in use now.
+    async fn in_use(&self) -> Result<BTreeSet<InUse>, HostError> {
+        let ports = self.ports.clone();
+        let found = task::aside(move || ports.found()).await?;
+        let containers = found.into_iter().flat_map(|found| {
+            let addresses = found.addresses.iter().copied().filter_map(Cidr::ipv4);
+            in_use_by(&found.label, addresses.collect())
+        });
+        Ok(containers.chain(self.exposed().await?).collect())
+    }
+
+    /// Tells the allocator of every address in use. Returns when it knows all, with the task that goes on with those that
+    /// two have.
+    pub(super) async fn claim(self, claims: Claims, tasks: &Tasks) -> Task {
+        let (settled, is_settled) = tokio::sync::oneshot::channel();
+        let task = tasks.spawn("claims of containers", self.keep_claiming(claims, settled));
+        // It ends with the daemon.
+        let _ = is_settled.await;
+        task
+    }
+
+    async fn keep_claiming(self, mut claims: Claims, settled: tokio::sync::oneshot::Sender<()>) {
+        let mut settled = Some(settled);
+        loop {
+            // All at once: they share a wait for the disk.
+            let mut asked = JoinSet::new();
+            while let Some(claim) = claims.poll_claim() {
+                let allocator = self.allocator.clone();
+                asked.spawn(async move {
+                    let answer = allocator.ask(keep(&claim)).await;
+                    (claim, answer)
+                });
+            }
+            for (claim, answer) in asked.join_all().await {
+                match answer {
+                    // Or its holder has ended.
+                    Ok(()) | Err(AddressError::Cancelled) => {}
+                    Err(AddressError::Refused(refusal)) => {
+                        let reason = advice::refusal(&refusal).to_string();
+                        claims.handle_refused(claim, reason, clock::now());
+                    }
+                    // Nobody allocates, or the daemon is stopping.
+                    Err(_) => return,
+                }
+            }
+            for notice in claims.take_notices() {
+                tracing::error!("{notice}");
+            }
+            settled.take().map(|settled| settled.send(()));
+            let Some(look_at) = claims.look_at() else {
+                return;
+            };
+            tokio::time::sleep_until(tokio::time::Instant::from_std(look_at)).await;
+            match self.in_use().await {
+                Ok(in_use) => claims.handle_look(&in_use),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot inspect containers");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// After how long containers are looked at again when that failed.
+const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+
+fn keep(claim: &InUse) -> Keep {
+    Keep {
+        ident: claim.ident.clone(),
+        cidr: claim.cidr,
+        is_container: claim.is_container,
+    }
+}
+
+/// The addresses of an attachment that are taken for given, and how many are not.
+fn believed(
+    attachment: &Attachment,
+    label: &IfaliasTag,
+    held: &BTreeMap<String, Vec<Ipv4Cidr>>,
+) -> (Vec<Ipv4Cidr>, usize) {
+    let addresses = attachment.addresses.iter().copied().filter_map(Cidr::ipv4);
+    let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
+    believable(addresses.collect(), remembered)
+}
+
+fn in_use_by(label: &IfaliasTag, cidrs: Vec<Ipv4Cidr>) -> impl Iterator<Item = InUse> + use<> {
+    let ident = label.ident().to_owned();
+    cidrs.into_iter().map(move |cidr| InUse {
+        ident: ident.clone(),
+        cidr,
+        is_container: true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_of_older_wefts_mean_the_same_holders() {
+        let ident = |id: &str, name: Option<&str>| {
+            let (id, name) = (id.to_owned(), name.map(str::to_owned));
+            let ident = None;
+            IfaliasTag::from(OldLabel { id, name, ident })
+                .ident()
+                .to_owned()
+        };
+        for text in ["c1", "/run/netns/c1", "/var/run/netns/c1"] {
+            assert_eq!(ident(text, None), "netns:c1");
+        }
+        assert_eq!(ident("/proc/7/ns/net", None), "netns:/proc/7/ns/net");
+        assert_eq!(ident("pid:7", None), "pid:7");
+        assert_eq!(ident("0123abcd", Some("web")), "0123abcd");
+        let newer = r#"{"id":"c1","name":null,"ident":"netns:0000000000000123-1f"}"#;
+        let newer: OldLabel = serde_json::from_str(newer).expect("a label");
+        assert_eq!(IfaliasTag::from(newer).ident(), "netns:0000000000000123-1f");
+    }
+}

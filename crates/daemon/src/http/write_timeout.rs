@@ -1,0 +1,103 @@
+//! A connection whose other end has to take what it asked for: an answer that nobody reads takes room.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+/// How long an answer may wait for the other end.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timeouts {
+    /// While it takes nothing.
+    pub(super) stall: Duration,
+    /// Until it has taken all.
+    pub(super) whole: Duration,
+}
+
+/// Fails when the other end takes nothing for too long, or is too long about a whole answer.
+pub(super) struct WriteTimeout<S> {
+    stream: S,
+    timeouts: Timeouts,
+    /// Runs while the other end takes nothing.
+    stall: Option<Pin<Box<Sleep>>>,
+    /// Runs from the first time that it did not take all there was, until it has.
+    whole: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S> WriteTimeout<S> {
+    pub(super) fn new(stream: S, timeouts: Timeouts) -> Self {
+        Self {
+            stream,
+            timeouts,
+            stall: None,
+            whole: None,
+        }
+    }
+
+    fn judge(
+        &mut self,
+        written: Poll<io::Result<usize>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.stall = None;
+            return written;
+        }
+        let Timeouts { stall, whole } = self.timeouts;
+        let ends = [(&mut self.stall, stall), (&mut self.whole, whole)].map(|(end, timeouts)| {
+            let end = end.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeouts)));
+            end.as_mut().poll(context).is_ready()
+        });
+        if ends.contains(&true) {
+            return Poll::Ready(Err(ErrorKind::TimedOut.into()));
+        }
+        Poll::Pending
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        room: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, room)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.judge(written, context)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
+        self.judge(written, context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper does it when nothing is left to be written.
+        self.whole = None;
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

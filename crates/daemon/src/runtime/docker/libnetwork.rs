@@ -1,0 +1,178 @@
+//! Docker's network and address drivers: a container on a network of theirs has its address and name when it is
+//! started (docs/protocol/docker.md D, `docs/docker.md`).
+//!
+//! ```text
+//!   engine ── calls ──► drivers ──► addresses, the pair of interfaces; the engine moves it into the container
+//!          ── events ─► guests ───► names, neighbours
+//! ```
+
+mod drivers;
+mod endpoints;
+mod messages;
+
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use anyhow::Context;
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use wire::Ipv4Cidr;
+
+use crate::base::config::PluginOptions;
+use crate::base::store::{Store, StoreError};
+use crate::base::task::{Task, Tasks};
+use crate::http::App;
+use crate::http::listen::{self, Listener};
+use crate::runtime::docker::client::{Docker, Offer};
+use drivers::{Complaint, NETWORKS, Plugin};
+
+/// What engines and drivers say they speak.
+const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";
+/// Largest call, bytes.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// What an engine finds behind a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Networks of one engine, with addresses that all peers share.
+    Mesh,
+    /// Networks of a cluster of engines, which give out the addresses.
+    Global,
+}
+
+/// The drivers with their sockets, which do not serve yet.
+pub struct Bound {
+    sockets: Vec<(Listener, Kind)>,
+    offer: Arc<Offer>,
+}
+
+impl Bound {
+    /// Binds what is asked for; `None` if there is to be no plugin, or no engine to use it. `default` is the subnet
+    /// of networks that ask for none, `None` where no addresses are allocated.
+    pub async fn new(
+        options: Option<PluginOptions>,
+        docker: Option<&Docker>,
+        default: Option<Ipv4Cidr>,
+        has_names: bool,
+    ) -> anyhow::Result<Option<Self>> {
+        let Some((options, docker)) = options.zip(docker) else {
+            return Ok(None);
+        };
+        let mut sockets = Vec::new();
+        let wanted = [
+            (&options.mesh_socket, Kind::Mesh),
+            (&options.socket, Kind::Global),
+        ];
+        for (path, kind) in wanted {
+            if let Some(path) = path {
+                sockets.push((bind(path).await?, kind));
+            }
+        }
+        let offer = Offer {
+            docker: docker.clone(),
+            options,
+            default,
+            has_names,
+        };
+        Ok(Some(Self {
+            sockets,
+            offer: Arc::new(offer),
+        }))
+    }
+
+    /// What engines are offered.
+    pub fn offer(&self) -> Arc<Offer> {
+        Arc::clone(&self.offer)
+    }
+
+    /// Starts serving; it lasts as long as the tasks returned.
+    pub fn start(
+        self,
+        app: &Arc<App>,
+        store: &Arc<Store>,
+        tasks: &Tasks,
+    ) -> Result<Vec<Task>, StoreError> {
+        let plugin = Arc::new(Plugin {
+            app: Arc::clone(app),
+            offer: self.offer,
+            networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
+            store: Arc::clone(store),
+        });
+        let mut kept = Vec::new();
+        for (listener, kind) in self.sockets {
+            let router = Router::new()
+                .fallback(post(answer))
+                .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+                .with_state((Arc::clone(&plugin), kind));
+            kept.push(listen::serve(
+                tasks,
+                "Docker plugin",
+                listener,
+                router,
+                None,
+            ));
+        }
+        // A managed plugin may not ask the engine anything.
+        if !plugin.offer.options.is_managed {
+            let follow = endpoints::follow(plugin, tasks.clone());
+            kept.push(tasks.keep("Docker networks", follow));
+        }
+        Ok(kept)
+    }
+}
+
+async fn bind(path: &Path) -> anyhow::Result<Listener> {
+    let text = path.to_string_lossy();
+    let bound = async {
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory)?;
+        }
+        listen::bind(&text, None).await
+    };
+    bound
+        .await
+        .with_context(|| format!("Could not start plugin: unable to listen on {text}"))
+}
+
+/// Removes sockets that nobody listens at: whoever finds one waits for an answer there.
+pub fn remove_stale(sockets: &[PathBuf]) {
+    for socket in sockets {
+        let is_socket =
+            std::fs::symlink_metadata(socket).is_ok_and(|there| there.file_type().is_socket());
+        if is_socket && std::os::unix::net::UnixStream::connect(socket).is_err() {
+            // Somebody else may have removed it.
+            let _ = std::fs::remove_file(socket);
+        }
+    }
+}
+
+/// One call of the engine.
+async fn answer(
+    State((plugin, kind)): State<(Arc<Plugin>, Kind)>,
+    uri: Uri,
+    body: Bytes,
+) -> Response {
+    let call = uri.path().trim_start_matches('/');
+    let (status, text) = match plugin.call(kind, call, &body).await {
+        Ok(answer) => (StatusCode::OK, answer.to_string()),
+        Err(Complaint::Unknown) => return StatusCode::NOT_FOUND.into_response(),
+        Err(Complaint::Malformed(error)) => {
+            return (StatusCode::BAD_REQUEST, error + "\n").into_response();
+        }
+        Err(Complaint::Refused(error)) => {
+            tracing::warn!(
+                call,
+                error,
+                "refused a network or address request from Docker"
+            );
+            let answer = serde_json::json!({ "Err": error });
+            (StatusCode::INTERNAL_SERVER_ERROR, answer.to_string())
+        }
+    };
+    (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
+}

@@ -1,0 +1,341 @@
+//! What the drivers do when an engine calls.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use host::{EndpointId, IfaliasTag};
+use ipam::address::Subnet;
+use ipam::{Allocate, Claim, Free, List, WaitPolicy};
+use linux::endpoint::{Endpoint, INSIDE_PREFIX};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use wire::Ipv4Cidr;
+use wire::ethernet::MacAddr;
+
+use super::Kind;
+use super::messages::{
+    CreateEndpoint, CreateNetwork, OfEndpoint, OfPool, Pool, RequestPool, multicast,
+};
+use crate::base::random;
+use crate::base::store::Store;
+use crate::base::task;
+use crate::http::App;
+use crate::runtime::docker::client::Offer;
+
+/// Both drivers, behind whichever socket.
+pub(super) struct Plugin {
+    pub(super) app: Arc<App>,
+    pub(super) offer: Arc<Offer>,
+    /// Whether multicast leaves by those networks that were made since we began.
+    pub(super) networks: Mutex<BTreeMap<String, bool>>,
+    /// Keeps those: an engine that starts its containers at boot answers nobody until they run.
+    pub(super) store: Arc<Store>,
+}
+
+/// Name of the record with them.
+pub(super) const NETWORKS: &str = "docker_networks";
+
+/// Why a call has no answer.
+#[derive(Debug)]
+pub(super) enum Complaint {
+    /// Nobody knows the call; engines do without.
+    Unknown,
+    /// It cannot be read.
+    Malformed(String),
+    /// It is not done, because of this.
+    Refused(String),
+}
+
+impl Complaint {
+    fn refused(error: impl Display) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
+type Answer = Result<Value, Complaint>;
+
+fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Complaint> {
+    serde_json::from_slice(body).map_err(|error| Complaint::Malformed(error.to_string()))
+}
+
+impl Plugin {
+    /// Answers a call (docs/protocol/docker.md D2).
+    pub(super) async fn call(&self, kind: Kind, call: &str, body: &[u8]) -> Answer {
+        let (driver, method) = call.split_once('.').ok_or(Complaint::Unknown)?;
+        match (driver, method, kind) {
+            ("Plugin", "Activate", Kind::Mesh) => {
+                Ok(json!({ "Implements": ["NetworkDriver", "IpamDriver"] }))
+            }
+            ("Plugin", "Activate", Kind::Global) => Ok(json!({ "Implements": ["NetworkDriver"] })),
+            ("NetworkDriver", _, _) => self.network(kind, method, body).await,
+            ("IpamDriver", _, Kind::Mesh) => self.address(method, body).await,
+            _ => Err(Complaint::Unknown),
+        }
+    }
+
+    async fn network(&self, kind: Kind, method: &str, body: &[u8]) -> Answer {
+        match method {
+            "GetCapabilities" => {
+                let scope = match kind {
+                    Kind::Mesh => "local",
+                    Kind::Global => "global",
+                };
+                Ok(json!({ "Err": "", "Scope": scope, "ConnectivityScope": "" }))
+            }
+            "CreateNetwork" => self.create_network(&read(body)?),
+            "AllocateNetwork" => {
+                let request: Map<String, Value> = read(body)?;
+                Ok(json!({ "Options": request.get("Options") }))
+            }
+            "FreeNetwork" => Ok(Value::Null),
+            "DeleteNetwork" => {
+                let request: CreateNetwork = read(body)?;
+                self.change_networks(|all| all.remove(&request.network));
+                Ok(json!({}))
+            }
+            "Leave" => Ok(json!({})),
+            "CreateEndpoint" => self.create_endpoint(kind, read(body)?).await,
+            "DeleteEndpoint" => {
+                let request: OfEndpoint = read(body)?;
+                let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
+                let removed = task::aside(move || endpoint.remove()).await;
+                removed.map_err(Complaint::refused)?;
+                tracing::info!(endpoint = request.endpoint, "detached");
+                Ok(json!({}))
+            }
+            "EndpointOperInfo" => Ok(json!({ "Err": "", "Value": {} })),
+            "Join" => self.join(&read(body)?).await,
+            _ => Err(Complaint::Unknown),
+        }
+    }
+
+    fn create_network(&self, request: &CreateNetwork) -> Answer {
+        let (is_multicast, unknown) = request.multicast().map_err(Complaint::Refused)?;
+        for option in unknown {
+            tracing::warn!(network = request.network, "unrecognized option {option:?}");
+        }
+        self.note(&request.network, is_multicast);
+        Ok(json!({}))
+    }
+
+    fn networks(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
+        let networks = self.networks.lock();
+        networks.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, network: &str, is_multicast: bool) {
+        self.change_networks(|all| all.insert(network.to_owned(), is_multicast));
+    }
+
+    fn change_networks(&self, change: impl FnOnce(&mut BTreeMap<String, bool>) -> Option<bool>) {
+        let mut networks = self.networks();
+        change(&mut networks);
+        self.store.put_eventually(NETWORKS, &*networks);
+    }
+
+    /// Whether multicast leaves by a network; the engine remembers it for those of earlier days.
+    pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, Complaint> {
+        let options = &self.offer.options;
+        if options.is_managed {
+            return Ok(options.multicast);
+        }
+        let known = self.networks().get(network).copied();
+        if let Some(is_multicast) = known {
+            return Ok(is_multicast);
+        }
+        let unknown = |error: &dyn Display| {
+            Complaint::Refused(format!("unable to find network info: {error}"))
+        };
+        let described = self.offer.docker.describe_network(network).await;
+        let described = described.map_err(|error| unknown(&error))?;
+        let described: Value =
+            serde_json::from_slice(&described).map_err(|error| unknown(&error))?;
+        let options = described.get("Options").and_then(Value::as_object);
+        let is_multicast = options.map_or(Ok((false, Vec::new())), multicast);
+        let (is_multicast, _) = is_multicast.map_err(Complaint::Refused)?;
+        self.note(network, is_multicast);
+        Ok(is_multicast)
+    }
+
+    async fn create_endpoint(&self, kind: Kind, request: CreateEndpoint) -> Answer {
+        let Some(interface) = request.interface else {
+            let error = "Not supported: creating an interface from within CreateEndpoint";
+            return Err(Complaint::refused(error));
+        };
+        let given: Option<MacAddr> =
+            match interface.mac_address.as_str() {
+                "" => None,
+                text => Some(text.parse().map_err(|_| {
+                    Complaint::Refused(format!("invalid hardware address {text:?}"))
+                })?),
+            };
+        let address: Option<Ipv4Cidr> = interface.address.parse().ok();
+        let holder = match address.filter(|_| kind == Kind::Mesh) {
+            Some(cidr) => self.holder(cidr).await?,
+            None => fresh_holder()?,
+        };
+        let label = IfaliasTag::new(&EndpointId::parse(&holder), "");
+        let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
+        let bridge = self.app.host.bridge().to_owned();
+        let created = task::aside(move || endpoint.create(&bridge, given, &label)).await;
+        let mac = created.map_err(Complaint::refused)?;
+        tracing::info!(
+            endpoint = request.endpoint,
+            addresses = interface.address,
+            "attached"
+        );
+        // What the engine chose itself it does not want to hear.
+        let told = given.map_or_else(|| mac.to_string(), |_| String::new());
+        Ok(json!({
+            "Err": "",
+            "Interface": { "Address": "", "AddressIPv6": "", "MacAddress": told }
+        }))
+    }
+
+    async fn join(&self, request: &OfEndpoint) -> Answer {
+        let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
+        let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
+        let is_multicast = self.is_multicast(&request.network).await?;
+        Ok(json!({
+            "Err": "",
+            "InterfaceName": {
+                "SrcName": endpoint.guest(), "DstName": "", "DstPrefix": INSIDE_PREFIX
+            },
+            "Gateway": "",
+            "GatewayIPv6": "",
+            "StaticRoutes": is_multicast.then_some(route),
+            "DisableGatewayService": false
+        }))
+    }
+
+    async fn address(&self, method: &str, body: &[u8]) -> Answer {
+        match method {
+            "GetCapabilities" => {
+                Ok(json!({ "RequiresMACAddress": false, "RequiresRequestReplay": false }))
+            }
+            "GetDefaultAddressSpaces" => Ok(json!({
+                "LocalDefaultAddressSpace": "weavelocal",
+                "GlobalDefaultAddressSpace": "weaveglobal"
+            })),
+            "RequestPool" => self.request_pool(&read(body)?),
+            "ReleasePool" => Ok(json!({})),
+            "RequestAddress" => self.request_address(&read(body)?).await,
+            "ReleaseAddress" => self.release_address(&read(body)?).await,
+            _ => Err(Complaint::Unknown),
+        }
+    }
+
+    fn default_subnet(&self) -> Result<Ipv4Cidr, Complaint> {
+        let off =
+            "IP address allocation is off (--ipalloc-range=): give the network another IPAM driver";
+        self.offer.default.ok_or_else(|| Complaint::refused(off))
+    }
+
+    fn request_pool(&self, request: &RequestPool) -> Answer {
+        if request.v6 {
+            return Err(Complaint::refused("this network has no IPv6 addresses"));
+        }
+        let part = |text: &str, otherwise| match text {
+            "" => Ok(otherwise),
+            text => text.parse::<Ipv4Cidr>().map_err(Complaint::refused),
+        };
+        let subnet = part(&request.pool, self.default_subnet()?)?;
+        let range = part(&request.sub_pool, subnet)?;
+        let pool = Pool { subnet, range };
+        // A gateway nobody has: the engine would take an address of the network for one.
+        Ok(json!({
+            "PoolID": pool.to_string(),
+            "Pool": subnet.to_string(),
+            "Data": { "com.docker.network.gateway": subnet.to_string() }
+        }))
+    }
+
+    fn pool(&self, text: &str) -> Result<Pool, Complaint> {
+        Pool::parse(text, self.default_subnet()?).map_err(Complaint::Refused)
+    }
+
+    async fn request_address(&self, request: &OfPool) -> Answer {
+        let pool = self.pool(&request.pool)?;
+        let ident = fresh_holder()?;
+        // A gateway has no interface that could end.
+        let is_container = !request.is_gateway();
+        let address = if request.address.is_empty() {
+            let allocate = Allocate {
+                ident,
+                subnet: Some(Subnet::new(pool.range).map_err(Complaint::refused)?),
+                is_container,
+                wait: WaitPolicy::Short,
+            };
+            let allocated = self.app.attachments.ask(allocate).await;
+            allocated.map_err(Complaint::refused)?.address()
+        } else {
+            let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
+            let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
+            self.claim(ident, cidr, is_container).await?;
+            address
+        };
+        let cidr = pool.cidr(address).map(|cidr| cidr.to_string());
+        Ok(json!({ "Address": cidr, "Data": {} }))
+    }
+
+    async fn claim(
+        &self,
+        ident: String,
+        cidr: Ipv4Cidr,
+        is_container: bool,
+    ) -> Result<(), Complaint> {
+        let claim = Claim {
+            ident,
+            cidr,
+            is_container,
+            no_error_on_unknown: false,
+            wait: WaitPolicy::Short,
+        };
+        let claimed = self.app.attachments.ask(claim).await;
+        claimed.map_err(Complaint::refused)
+    }
+
+    async fn release_address(&self, request: &OfPool) -> Answer {
+        let pool = self.pool(&request.pool)?;
+        let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
+        if address == pool.subnet.address() {
+            // The gateway nobody has.
+            return Ok(json!({}));
+        }
+        let Some(ident) = self.holder_of(address).await? else {
+            let error = format!("400 Bad Request: Delete: no addresses for {address}\n");
+            return Err(Complaint::Refused(error));
+        };
+        let freed = self.app.attachments.ask(Free { ident, address }).await;
+        freed.map_err(Complaint::refused)?;
+        Ok(json!({}))
+    }
+
+    /// Who has an address.
+    async fn holder_of(&self, address: Ipv4Addr) -> Result<Option<String>, Complaint> {
+        let holdings = self.app.attachments.ask(List).await;
+        let mut holdings = holdings.map_err(Complaint::refused)?.into_iter();
+        let has = |cidrs: &[Ipv4Cidr]| cidrs.iter().any(|cidr| cidr.address() == address);
+        let holding = holdings.find(|holding| has(&holding.cidrs));
+        Ok(holding.map(|holding| holding.ident))
+    }
+
+    /// Who an address was obtained for; an engine that remembers it longer than we do gets it anew.
+    async fn holder(&self, cidr: Ipv4Cidr) -> Result<String, Complaint> {
+        if let Some(ident) = self.holder_of(cidr.address()).await? {
+            return Ok(ident);
+        }
+        let ident = fresh_holder()?;
+        self.claim(ident.clone(), cidr, true).await?;
+        Ok(ident)
+    }
+}
+
+/// A holder nobody else is: the engine asks for an address before it says for whom.
+fn fresh_holder() -> Result<String, Complaint> {
+    let number = random::bytes::<8>().map_err(Complaint::refused)?;
+    let number = u64::from_ne_bytes(number);
+    Ok(EndpointId::Libnetwork(format!("{number:016x}")).to_string())
+}

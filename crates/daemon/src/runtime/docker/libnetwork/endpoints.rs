@@ -1,0 +1,195 @@
+//! Containers on networks of ours: their names, and that their neighbours know them (docs/protocol/docker.md D3).
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use host::{EndpointId, IfaliasTag};
+use ipam::ContainerEvent;
+use linux::endpoint::{Endpoint, introduce};
+use linux::netns::Netns;
+use names::{Add, Hostname, Remove};
+use serde::Deserialize;
+
+use super::drivers::Plugin;
+use crate::base::task::{self, Tasks};
+use crate::runtime::docker::client::{DockerError, Follower, Heard};
+
+/// Follows the engine: makes the network it should have, and looks after whoever is started on one of ours.
+pub(super) async fn follow(plugin: Arc<Plugin>, tasks: Tasks) -> Result<(), Infallible> {
+    let mut engine = Follower::new(plugin.offer.docker.clone());
+    loop {
+        let started = match engine.next().await {
+            Heard::Running(running) => {
+                plugin.offer.make_network().await;
+                running.into_iter().collect()
+            }
+            Heard::Event(id, ContainerEvent::Started) => vec![id],
+            Heard::Event(_, ContainerEvent::Died | ContainerEvent::Destroyed) => Vec::new(),
+        };
+        for id in started {
+            let plugin = Arc::clone(&plugin);
+            tasks.detach("container on a network", async move {
+                if let Err(error) = plugin.welcome(&id).await {
+                    tracing::debug!(id, %error, "container not looked at");
+                }
+            });
+        }
+    }
+}
+
+/// A container as far as its names and networks go.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Inspected {
+    id: String,
+    #[serde(default)]
+    name: String,
+    state: State,
+    config: Config,
+    network_settings: Settings,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct State {
+    #[serde(default)]
+    pid: u32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Config {
+    #[serde(default)]
+    hostname: String,
+    #[serde(default)]
+    domainname: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Settings {
+    #[serde(default)]
+    networks: BTreeMap<String, EndpointSettings>,
+}
+
+/// Its place in one network.
+#[derive(Debug, Deserialize)]
+struct EndpointSettings {
+    #[serde(rename = "NetworkID", default)]
+    network: String,
+    #[serde(rename = "EndpointID", default)]
+    endpoint: String,
+    #[serde(rename = "IPAddress", default)]
+    address: String,
+    #[serde(rename = "Aliases", default)]
+    aliases: Option<Vec<String>>,
+}
+
+impl Inspected {
+    /// All it may be called, as far as that are whole names.
+    fn names(&self, settings: &EndpointSettings, domain: &Hostname) -> Vec<Hostname> {
+        let Config {
+            hostname,
+            domainname,
+        } = &self.config;
+        let own = (!domainname.is_empty()).then(|| format!("{hostname}.{domainname}"));
+        let called = format!("{}.{domain}", self.name.trim_start_matches('/'));
+        let aliases = settings.aliases.iter().flatten().cloned();
+        let all = own.into_iter().chain([called]).chain(aliases);
+        let whole = all.filter(|name| name.trim_end_matches('.').contains('.'));
+        whole
+            .filter_map(|name| Hostname::parse(&name).ok())
+            .collect()
+    }
+}
+
+impl Plugin {
+    /// Looks after a container if it is on a network of ours.
+    async fn welcome(&self, id: &str) -> Result<(), DockerError> {
+        let described = self.offer.docker.describe(id).await?;
+        let guest: Inspected = serde_json::from_slice(&described)
+            .map_err(|error| DockerError::Refused(error.to_string()))?;
+        let mut is_ours = false;
+        for settings in guest.network_settings.networks.values() {
+            let Ok(endpoint) = Endpoint::new(&settings.endpoint) else {
+                continue;
+            };
+            let id = guest.id.clone();
+            let is_there = task::aside(move || sign(&endpoint, &id)).await;
+            let address = settings.address.parse::<Ipv4Addr>().ok();
+            if let Some(address) = address.filter(|_| is_there) {
+                is_ours = true;
+                // The original may have made it: now is the time to ask, not at the next boot.
+                let _ = self.is_multicast(&settings.network).await;
+                self.register(&guest, settings, address).await;
+            }
+        }
+        if !is_ours {
+            return Ok(());
+        }
+        let pid = guest.state.pid;
+        let introduced = task::aside(move || introduce(&Netns::of_process(pid)?)).await;
+        if let Err(error) = introduced {
+            tracing::debug!(id, %error, "container not introduced");
+        }
+        // It may have ended before it had its names.
+        if self.app.attachments.has_ended(id).await {
+            let which = Remove {
+                container: Some(guest.id),
+                ..Remove::default()
+            };
+            // Without a node there are no names.
+            let _ = self.app.driver.ask(which).await;
+        }
+        Ok(())
+    }
+
+    async fn register(&self, guest: &Inspected, settings: &EndpointSettings, address: Ipv4Addr) {
+        let Some(dns) = &self.app.dns else {
+            return;
+        };
+        for hostname in guest.names(settings, dns.domain()) {
+            let add = Add {
+                hostname,
+                container: guest.id.clone(),
+                address,
+                is_given: false,
+            };
+            // Names of other domains are no matter of ours.
+            let _ = self.app.driver.ask(add).await;
+        }
+    }
+}
+
+/// Writes on an interface whose it is; whether there is one.
+fn sign(endpoint: &Endpoint, id: &str) -> bool {
+    let Ok(Some(label)) = endpoint.label() else {
+        return false;
+    };
+    let label = IfaliasTag::new(&EndpointId::parse(label.ident()), id);
+    if let Err(error) = endpoint.set_label(&label) {
+        tracing::debug!(id, %error, "interface not labelled");
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_is_called_by_its_names_in_the_network() {
+        let described = r#"{"Id":"abc","Name":"/web","State":{"Pid":7},
+            "Config":{"Hostname":"h","Domainname":"weave.local","New":1},
+            "NetworkSettings":{"Networks":{"weave":{"EndpointID":"e","IPAddress":"10.32.0.1",
+            "Aliases":["short","other.weave.local"]},"none":{"EndpointID":"","Aliases":null}}}}"#;
+        let guest: Inspected = serde_json::from_str(described).expect("a container");
+        let domain = Hostname::parse("weave.local").expect("a domain");
+        let names = guest.names(&guest.network_settings.networks["weave"], &domain);
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let expected = ["h.weave.local.", "web.weave.local.", "other.weave.local."];
+        assert_eq!(names, expected);
+    }
+}

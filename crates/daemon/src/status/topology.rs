@@ -1,0 +1,109 @@
+//! Who is who in the mesh, and through which neighbour each peer is reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use api::ping::Peer;
+use mesh::status::MeshStatus;
+use wire::{PeerName, canonical};
+
+/// Peers by what people call them, and the routes to them.
+pub(crate) struct Topology<'a> {
+    nicknames: BTreeMap<PeerName, &'a str>,
+    hops: BTreeMap<PeerName, PeerName>,
+    /// Where anybody has a link to each peer, and whether it listens there.
+    places: BTreeMap<IpAddr, Vec<(PeerName, Option<u16>)>>,
+}
+
+impl<'a> Topology<'a> {
+    /// As the topology has them.
+    pub(crate) fn new(mesh: &'a MeshStatus) -> Self {
+        let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for link in mesh.peers.iter().flat_map(|peer| &peer.connections) {
+            if let Ok(address) = link.remote_address.parse().map(canonical) {
+                let place = (link.remote, link.outbound.then_some(address.port()));
+                let known = places.entry(address.ip()).or_default();
+                // In a full mesh all say the same.
+                if known.last() != Some(&place) {
+                    known.push(place);
+                }
+            }
+        }
+        let peers = mesh.peers.iter();
+        let routes = mesh.unicast_routes.iter().copied();
+        Self {
+            nicknames: peers.map(|peer| (peer.name, &*peer.nickname)).collect(),
+            hops: routes.filter(|(to, _)| *to != mesh.name).collect(),
+            places,
+        }
+    }
+
+    /// Empty if the peer is not known.
+    pub(crate) fn nickname(&self, peer: PeerName) -> &'a str {
+        self.nicknames.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// `name(nick)`.
+    pub(crate) fn label(&self, peer: PeerName) -> String {
+        format!("{peer}({})", self.nickname(peer))
+    }
+
+    /// Name and nickname, for JSON.
+    pub(crate) fn named(&self, peer: PeerName) -> Peer {
+        Peer {
+            name: peer.to_string(),
+            nickname: self.nickname(peer).to_owned(),
+        }
+    }
+
+    /// The neighbour that frames for a peer are handed to, if there is a way.
+    pub(crate) fn hop(&self, peer: PeerName) -> Option<PeerName> {
+        self.hops.get(&peer).copied()
+    }
+
+    /// The same, unless that is the peer itself.
+    pub(crate) fn relay(&self, peer: PeerName) -> Option<PeerName> {
+        self.hop(peer).filter(|hop| *hop != peer)
+    }
+
+    /// All peers that are reached through another.
+    pub(crate) fn relayed(&self) -> impl Iterator<Item = PeerName> {
+        let others = self.hops.iter().filter(|(peer, hop)| peer != hop);
+        others.map(|(peer, _)| *peer)
+    }
+
+    /// Who listens at an address, unless that is in doubt.
+    pub(crate) fn listener(&self, address: SocketAddr) -> Option<PeerName> {
+        let there = self.at(address.ip(), Some(address.port()));
+        there.first().copied().filter(|_| there.len() == 1)
+    }
+
+    /// Whom a word means: a name, else a nickname, else an address with or without port.
+    pub(crate) fn meant_by(&self, word: &str) -> BTreeSet<PeerName> {
+        let name = word.parse().ok();
+        if let Some(name) = name.filter(|name| self.nicknames.contains_key(name)) {
+            return BTreeSet::from([name]);
+        }
+        let called = self.nicknames.iter().filter(|(_, nick)| **nick == word);
+        let called: BTreeSet<PeerName> = called.map(|(name, _)| *name).collect();
+        match (word.parse::<IpAddr>(), word.parse::<SocketAddr>()) {
+            (Ok(ip), _) if called.is_empty() => self.at(ip, None),
+            (_, Ok(address)) if called.is_empty() => self.at(address.ip(), Some(address.port())),
+            _ => called,
+        }
+    }
+
+    /// Those known to listen at the port, else those at the address whose port nobody knows.
+    fn at(&self, ip: IpAddr, port: Option<u16>) -> BTreeSet<PeerName> {
+        let with = |fits: &dyn Fn(Option<u16>) -> bool| -> BTreeSet<PeerName> {
+            let places = self.places.get(&ip.to_canonical()).into_iter().flatten();
+            let places = places.filter(|(_, known)| fits(*known));
+            places.map(|(peer, _)| *peer).collect()
+        };
+        let listening = with(&|known| port.is_none() || known == port);
+        if !listening.is_empty() {
+            return listening;
+        }
+        &with(&|known| known.is_none()) - &with(&|known| known.is_some())
+    }
+}

@@ -1,0 +1,228 @@
+//! Who has an address on this host.
+//!
+//! An identity is the kernel's or the engine's, never a name, path or process number: those are used
+//! again while what they meant still lives. The allocator keeps the text form (`docs/protocol/ipam.md` 1).
+
+use std::fmt;
+
+/// What the interface of a container is called, unless somebody asks for another one.
+pub const DEFAULT_INTERFACE: &str = "ethwe";
+
+/// Who holds addresses.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum EndpointId {
+    /// The host itself, exposed on the bridge.
+    Bridge,
+    /// A network namespace whose end this host sees: one given by name, by path or by a process in it.
+    Namespace(NamespaceId),
+    /// One more interface of a namespace, by the name it is made with.
+    Interface(NamespaceId, String),
+    /// An endpoint of a network plugin, whose end its engine tells.
+    Libnetwork(String),
+    /// Whoever asked without saying for whom.
+    Anonymous,
+    /// A namespace as older Wefts named it, by the name, path or process number it was given by.
+    Named(String),
+    /// A container, by its engine's id; also any other text a program gave.
+    Container(String),
+}
+
+/// What tells a network namespace from all others, also from those that are gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum NamespaceId {
+    /// The kernel's cookie, never used again until the machine starts anew (Linux 5.14).
+    Cookie {
+        /// The start of the machine: the first 64 bits of its boot id.
+        boot: u64,
+        /// The cookie.
+        cookie: u64,
+    },
+    /// Device and inode of its handle, which no two living namespaces share.
+    Inode {
+        /// The start of the machine.
+        boot: u64,
+        /// Device number.
+        device: u64,
+        /// Inode number.
+        inode: u64,
+    },
+}
+
+/// The original's word for the holder of the bridge's addresses.
+const BRIDGE: &str = "weave:expose";
+/// The original's word for nobody in particular.
+const ANONYMOUS: &str = "_";
+const NAMESPACE: &str = "netns:";
+const PROCESS: &str = "pid:";
+const ENDPOINT: &str = "endpoint:";
+
+impl EndpointId {
+    /// Reads the text form. Every text means somebody.
+    pub fn parse(text: &str) -> Self {
+        if text == BRIDGE {
+            return Self::Bridge;
+        }
+        if text == ANONYMOUS {
+            return Self::Anonymous;
+        }
+        if let Some(endpoint) = text.strip_prefix(ENDPOINT) {
+            return Self::Libnetwork(endpoint.to_owned());
+        }
+        match text.strip_prefix(NAMESPACE) {
+            Some(id) => Self::parse_namespace(id).unwrap_or_else(|| Self::Named(text.to_owned())),
+            None if text.starts_with(PROCESS) => Self::Named(text.to_owned()),
+            None => Self::Container(text.to_owned()),
+        }
+    }
+
+    fn parse_namespace(text: &str) -> Option<Self> {
+        Some(match text.split_once('/') {
+            Some((_, "" | DEFAULT_INTERFACE)) => return None,
+            Some((id, interface)) => Self::Interface(NamespaceId::parse(id)?, interface.to_owned()),
+            None => Self::Namespace(NamespaceId::parse(text)?),
+        })
+    }
+
+    /// Whether this host sees its end, by the end of its interface.
+    pub const fn ends_with_its_interface(&self) -> bool {
+        matches!(
+            self,
+            Self::Namespace(_) | Self::Interface(..) | Self::Named(_)
+        )
+    }
+
+    /// The name its interface is made with; `None` where others choose it or there is none.
+    pub fn interface(&self) -> Option<&str> {
+        match self {
+            Self::Namespace(_) | Self::Named(_) | Self::Container(_) => Some(DEFAULT_INTERFACE),
+            Self::Interface(_, name) => Some(name),
+            Self::Bridge | Self::Libnetwork(_) | Self::Anonymous => None,
+        }
+    }
+}
+
+impl fmt::Display for EndpointId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bridge => f.write_str(BRIDGE),
+            Self::Namespace(id) => write!(f, "{NAMESPACE}{id}"),
+            Self::Interface(id, name) => write!(f, "{NAMESPACE}{id}/{name}"),
+            Self::Libnetwork(id) => write!(f, "{ENDPOINT}{id}"),
+            Self::Anonymous => f.write_str(ANONYMOUS),
+            Self::Named(text) | Self::Container(text) => f.write_str(text),
+        }
+    }
+}
+
+impl NamespaceId {
+    fn parse(text: &str) -> Option<Self> {
+        let (boot, rest) = text.split_once('-')?;
+        let boot = (boot.len() == 16).then(|| hex(boot)).flatten()?;
+        match rest.split_once('.') {
+            Some((device, inode)) => Some(Self::Inode {
+                boot,
+                device: hex(device)?,
+                inode: hex(inode)?,
+            }),
+            None => Some(Self::Cookie {
+                boot,
+                cookie: hex(rest)?,
+            }),
+        }
+    }
+}
+
+impl fmt::Display for NamespaceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cookie { boot, cookie } => write!(f, "{boot:016x}-{cookie:x}"),
+            Self::Inode {
+                boot,
+                device,
+                inode,
+            } => write!(f, "{boot:016x}-{device:x}.{inode:x}"),
+        }
+    }
+}
+
+/// A number as it is written: lower case, without a sign.
+fn hex(text: &str) -> Option<u64> {
+    let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
+    let is_number = !text.is_empty() && text.bytes().all(is_digit);
+    is_number.then(|| u64::from_str_radix(text, 16).ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_identity_is_read_as_it_was_written() {
+        let boot = 0x0123;
+        for (ident, text) in [
+            (EndpointId::Bridge, "weave:expose"),
+            (EndpointId::Anonymous, "_"),
+            (EndpointId::Libnetwork("0a1b".to_owned()), "endpoint:0a1b"),
+            (EndpointId::Container("0123abcd".to_owned()), "0123abcd"),
+            (EndpointId::Named("netns:web".to_owned()), "netns:web"),
+            (EndpointId::Named("pid:600".to_owned()), "pid:600"),
+            (
+                EndpointId::Namespace(NamespaceId::Cookie { boot, cookie: 0x1f }),
+                "netns:0000000000000123-1f",
+            ),
+            (
+                EndpointId::Interface(
+                    NamespaceId::Cookie { boot, cookie: 0x1f },
+                    "eth1".to_owned(),
+                ),
+                "netns:0000000000000123-1f/eth1",
+            ),
+            (
+                EndpointId::Namespace(NamespaceId::Inode {
+                    boot,
+                    device: 4,
+                    inode: 0xf000_0001,
+                }),
+                "netns:0000000000000123-4.f0000001",
+            ),
+        ] {
+            assert_eq!(ident.to_string(), text);
+            assert_eq!(EndpointId::parse(text), ident);
+        }
+    }
+
+    #[test]
+    fn names_that_look_like_identities_stay_names() {
+        for text in [
+            "netns:",
+            "netns:web-1",
+            "netns:0000000000000123-",
+            "netns:0000000000000123-+1",
+            "netns:0000000000000123-1F",
+            "netns:123-1",
+            "netns:0000000000000123-1/",
+            "netns:0000000000000123-1/ethwe",
+        ] {
+            assert_eq!(EndpointId::parse(text), EndpointId::Named(text.to_owned()));
+        }
+    }
+
+    #[test]
+    fn only_namespaces_end_with_their_interface() {
+        for (text, ends) in [
+            ("netns:0000000000000123-1f", true),
+            ("netns:web", true),
+            ("pid:600", true),
+            ("0123abcd", false),
+            ("weave:expose", false),
+            ("endpoint:0a1b", false),
+            ("_", false),
+        ] {
+            assert_eq!(
+                EndpointId::parse(text).ends_with_its_interface(),
+                ends,
+                "{text}"
+            );
+        }
+    }
+}

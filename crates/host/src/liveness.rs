@@ -1,0 +1,203 @@
+//! Who of this host lives: one stream of beginnings and ends, of containers and of namespaces.
+//!
+//! Two see it. The host sees the interfaces of all who are attached; a pair of interfaces ends with the
+//! namespace of either. An engine tells of its containers, also of those that are not attached. Neither
+//! is enough for a container: its namespace lives on while another one shares it, and its address with
+//! it. So one that has an interface has ended when both say so. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::EndpointId;
+
+/// What happened to a holder of addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LivenessEvent {
+    /// It lives.
+    Started,
+    /// It ended; a container may be started again.
+    Died,
+    /// It is gone for good.
+    Destroyed,
+}
+
+/// What is known of the holders of this host.
+#[derive(Debug, Default)]
+pub struct Liveness {
+    /// Those with an interface.
+    plugged: BTreeSet<String>,
+    /// Containers whose engine says that they ended, and whose namespace lives on.
+    ending: BTreeMap<String, LivenessEvent>,
+    /// Namespaces that were told to have ended, until they are seen again.
+    ended: BTreeSet<String>,
+    events: VecDeque<(String, LivenessEvent)>,
+}
+
+/// Most ended namespaces that are remembered; of one that is forgotten a beginning is not told.
+const ENDED_MAX: usize = 1024;
+
+impl Liveness {
+    /// Somebody was attached just now, perhaps after the last look.
+    pub fn handle_attached(&mut self, ident: &str) {
+        self.plugged.insert(ident.to_owned());
+    }
+
+    /// A look at the host: these have an interface.
+    pub fn handle_look(&mut self, plugged: BTreeSet<String>) {
+        let before = std::mem::replace(&mut self.plugged, plugged);
+        for ident in before.difference(&self.plugged) {
+            if ends_with_its_interface(ident) {
+                if self.ended.len() >= ENDED_MAX {
+                    self.ended.pop_first();
+                }
+                self.ended.insert(ident.clone());
+                self.events.push_back((ident.clone(), LivenessEvent::Died));
+            } else if let Some(event) = self.ending.remove(ident) {
+                self.events.push_back((ident.clone(), event));
+            }
+        }
+        for ident in &self.plugged {
+            if self.ended.remove(ident) {
+                self.events
+                    .push_back((ident.clone(), LivenessEvent::Started));
+            }
+        }
+    }
+
+    /// An engine tells of one of its containers.
+    pub fn handle_engine(&mut self, ident: &str, event: LivenessEvent) {
+        if event == LivenessEvent::Started {
+            self.ending.remove(ident);
+        } else if self.plugged.contains(ident) {
+            self.ending.insert(ident.to_owned(), event);
+            return;
+        }
+        self.events.push_back((ident.to_owned(), event));
+    }
+
+    /// An engine tells which of its containers run; `holders` are all who hold addresses. Whoever is
+    /// not named has ended while nobody listened.
+    pub fn handle_running(&mut self, running: &BTreeSet<String>, holders: &BTreeSet<String>) {
+        for ident in holders {
+            if !ends_with_its_interface(ident) {
+                let event = if running.contains(ident) {
+                    LivenessEvent::Started
+                } else {
+                    LivenessEvent::Died
+                };
+                self.handle_engine(ident, event);
+            }
+        }
+    }
+
+    /// Those of the holders who live, as far as anybody can tell: `running` is what the engine says, if
+    /// it can be asked.
+    pub fn living(
+        &self,
+        holders: BTreeSet<String>,
+        running: Option<&BTreeSet<String>>,
+    ) -> BTreeSet<String> {
+        let lives = |ident: &String| {
+            let is_running = || running.is_none_or(|running| running.contains(ident));
+            self.plugged.contains(ident) || (!ends_with_its_interface(ident) && is_running())
+        };
+        holders.into_iter().filter(lives).collect()
+    }
+
+    /// The next event to pass on.
+    pub fn poll_event(&mut self) -> Option<(String, LivenessEvent)> {
+        self.events.pop_front()
+    }
+}
+
+fn ends_with_its_interface(ident: &str) -> bool {
+    EndpointId::parse(ident).ends_with_its_interface()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SPACE: &str = "netns:0000000000000123-1f";
+
+    fn set(idents: &[&str]) -> BTreeSet<String> {
+        idents.iter().map(|&ident| ident.to_owned()).collect()
+    }
+
+    fn told(life: &mut Liveness) -> Vec<(String, LivenessEvent)> {
+        std::iter::from_fn(|| life.poll_event()).collect()
+    }
+
+    fn one(ident: &str, event: LivenessEvent) -> Vec<(String, LivenessEvent)> {
+        vec![(ident.to_owned(), event)]
+    }
+
+    #[test]
+    fn a_namespace_ends_with_its_interface_and_may_be_seen_again() {
+        let mut life = Liveness::default();
+        life.handle_look(set(&[SPACE, "web"]));
+        assert_eq!(told(&mut life), []);
+        life.handle_look(set(&["web"]));
+        assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Died));
+        life.handle_look(set(&["web"]));
+        assert_eq!(told(&mut life), []);
+        life.handle_look(set(&[SPACE, "web"]));
+        assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Started));
+    }
+
+    #[test]
+    fn one_that_ended_before_anybody_looked_is_told_too() {
+        let mut life = Liveness::default();
+        life.handle_attached(SPACE);
+        life.handle_look(BTreeSet::new());
+        assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Died));
+    }
+
+    #[test]
+    fn a_container_whose_namespace_another_one_keeps_has_not_ended() {
+        let mut life = Liveness::default();
+        life.handle_look(set(&["web"]));
+        life.handle_engine("web", LivenessEvent::Died);
+        assert_eq!(told(&mut life), []);
+        life.handle_engine("web", LivenessEvent::Destroyed);
+        assert_eq!(told(&mut life), []);
+        life.handle_look(BTreeSet::new());
+        assert_eq!(told(&mut life), one("web", LivenessEvent::Destroyed));
+    }
+
+    #[test]
+    fn a_container_that_is_started_again_has_not_ended_whatever_becomes_of_its_old_interface() {
+        let mut life = Liveness::default();
+        life.handle_look(set(&["web"]));
+        life.handle_engine("web", LivenessEvent::Died);
+        life.handle_engine("web", LivenessEvent::Started);
+        assert_eq!(told(&mut life), one("web", LivenessEvent::Started));
+        life.handle_look(BTreeSet::new());
+        assert_eq!(told(&mut life), []);
+        // Without an interface its engine is believed at once.
+        life.handle_engine("web", LivenessEvent::Died);
+        assert_eq!(told(&mut life), one("web", LivenessEvent::Died));
+    }
+
+    #[test]
+    fn what_happened_while_the_engine_was_away_is_made_up_for() {
+        let mut life = Liveness::default();
+        life.handle_look(set(&["kept"]));
+        let holders = set(&["runs", "ended", "kept", SPACE]);
+        life.handle_running(&set(&["runs"]), &holders);
+        let expected = [
+            one("ended", LivenessEvent::Died),
+            one("runs", LivenessEvent::Started),
+        ];
+        assert_eq!(told(&mut life), expected.concat());
+    }
+
+    #[test]
+    fn of_an_engine_that_cannot_be_asked_no_container_is_taken_for_dead() {
+        let mut life = Liveness::default();
+        life.handle_look(set(&["kept"]));
+        let holders = set(&["runs", "ended", "kept", SPACE]);
+        let living = life.living(holders.clone(), Some(&set(&["runs"])));
+        assert_eq!(living, set(&["runs", "kept"]));
+        assert_eq!(life.living(holders, None), set(&["runs", "ended", "kept"]));
+    }
+}

@@ -1,0 +1,124 @@
+//! Whether anybody filters, translates, shapes or watches frames on their way through the bridge. In doubt somebody does.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use aya::programs::{SchedClassifier, TcAttachType};
+use wire::ethernet::MacAddr;
+
+use crate::netlink::{self, Link, LinkError, LinkKind, Netlink};
+use crate::{ipsec, nft, wireguard};
+
+/// Why all frames have to take the bridge.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Needed {
+    /// Rules may be about them.
+    #[error("the firewall's {0} must see bridged traffic")]
+    Firewall(String),
+    /// Something is set that we did not set.
+    #[error("{0} has a packet capture, or settings or filters from another program")]
+    Interface(String),
+    /// There is no way past it.
+    #[error("it requires Linux 6.6 or later")]
+    OldKernel,
+    /// The kernel does not tell.
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    /// Nor of the firewall.
+    #[error("reading the firewall: {0}")]
+    Unread(#[from] io::Error),
+}
+
+/// A bridge that does nothing but forward, just now.
+pub(super) struct BypassCheck {
+    /// Its address.
+    pub(super) bridge: MacAddr,
+    netlink: Netlink,
+    /// The VXLAN device.
+    port: Link,
+    /// Interfaces with a queueing discipline.
+    shaped: BTreeSet<u32>,
+}
+
+impl BypassCheck {
+    /// Looks at the bridge that the VXLAN device with this index is a port of.
+    pub(super) fn look(port: u32) -> Result<Self, Needed> {
+        check_firewall()?;
+        let mut netlink = Netlink::open()?;
+        let odd = |what: &str| Needed::Interface(what.to_owned());
+        let port = netlink
+            .plain_link(port)?
+            .ok_or_else(|| odd("the VXLAN device"))?;
+        let bridge = port.master.map(|bridge| netlink.plain_link(bridge));
+        let bridge = bridge
+            .transpose()?
+            .flatten()
+            .and_then(|bridge| bridge.mac)
+            .ok_or_else(|| odd("the bridge"))?;
+        let shaped = netlink.shaped_links()?;
+        if has_programs_of_others(&port).ok_or(Needed::OldKernel)? || shaped.contains(&port.index) {
+            return Err(odd(&port.name));
+        }
+        Ok(Self {
+            bridge,
+            netlink,
+            port,
+            shaped,
+        })
+    }
+
+    /// Whether an interface is a container's port of that bridge, and nothing else.
+    pub(super) fn spares(&mut self, index: u32) -> bool {
+        let link = self.netlink.plain_link(index).ok().flatten();
+        link.is_some_and(|link| {
+            link.kind == LinkKind::Veth
+                && link.peer_netns_id.is_some()
+                && (link.master, link.mtu_bytes) == (self.port.master, self.port.mtu_bytes)
+                && !self.shaped.contains(&index)
+                && has_programs_of_others(&link) == Some(false)
+        })
+    }
+}
+
+/// `None`: the kernel has no TCX.
+fn has_programs_of_others(link: &Link) -> Option<bool> {
+    let programs = |direction| Some(SchedClassifier::query_tcx(&link.name, direction).ok()?.1);
+    let both = [
+        programs(TcAttachType::Ingress)?,
+        programs(TcAttachType::Egress)?,
+    ];
+    Some(
+        both.iter()
+            .flatten()
+            .any(|program| !program.name().starts_with(b"weft_")),
+    )
+}
+
+fn check_firewall() -> Result<(), Needed> {
+    let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
+    let passes = |what: &str| Err(Needed::Firewall(what.to_owned()));
+    // With `br_netfilter` bridged packets meet the rules for routed ones.
+    let is_called =
+        |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";
+    let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
+    for table in netlink::tables()? {
+        let is_of_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
+        let is_ours = [nft::HOST_TABLE, ipsec::GUARD, wireguard::GUARD].contains(&table.as_str());
+        if is_of_frames || meets_ip_rules && !is_ours {
+            return passes(&format!("table {table}"));
+        }
+    }
+    let has_legacy =
+        |ip: &&str| !read(format!("/proc/thread-self/net/{ip}_tables_names")).is_empty();
+    if meets_ip_rules && ["ip", "ip6"].iter().any(has_legacy) {
+        return passes("iptables-legacy");
+    }
+    if meets_ip_rules && netlink::rules_in(nft::HOST_TABLE, "postrouting")? > 0 {
+        return passes("masquerading of exposed subnets");
+    }
+    if Path::new("/sys/module/ebtables").exists() {
+        return passes("ebtables-legacy");
+    }
+    Ok(())
+}

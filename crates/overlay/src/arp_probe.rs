@@ -1,0 +1,301 @@
+//! Who has an IPv4 address in the overlay, how long it takes to answer, and how large a packet gets there: found by a
+//! host that has no address itself. Pure; the daemon sends the frames on its bridge (docs/troubleshooting.md).
+//!
+//! ```text
+//!  seek ── answered ──► narrow ── answered, no complaint ──► confirm ── answered ──► done
+//!                        ▲  │                                   │
+//!                        └──┴──── "fragmentation needed" ◄──────┘
+//! ```
+//!
+//! Every question is an ARP probe (RFC 5227, 2.1.1): its sender has no address, so nobody remembers it, and no host
+//! answers it for another. *Seek* asks all. *Narrow* sends before its probe a packet that must not be fragmented, of which
+//! a tunnel that is too narrow complains; it is an echo reply, which its receiver drops. *Confirm* pads the probe to the
+//! size that nobody complained of.
+
+use std::collections::VecDeque;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use wire::ethernet::{
+    ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView, IPV4_HEADER_BYTES, MacAddr, checksum,
+    protocol,
+};
+
+/// No survey takes longer.
+pub const TIME_MAX: Duration = Duration::from_secs(3);
+/// A question is asked again so much later.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// What every link of IPv4 carries, bytes; a complaint that names less is none.
+const MTU_MIN_BYTES: usize = 68;
+/// What a TAP takes, bytes: a bridge with a larger MTU drops more without a word, before any tunnel can complain.
+const MTU_MAX_BYTES: usize = 65_521;
+/// Source of our packets, to which complaints come: the address of who has none (RFC 7600).
+pub const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+/// Type of the frame, then ARP for Ethernet and IPv4 up to the last byte of the operation (RFC 826).
+const ARP: [u8; 9] = [8, 6, 0, 1, 8, 0, 6, 4, 0];
+const REQUEST: u8 = 1;
+const REPLY: u8 = 2;
+/// ARP without padding, bytes.
+const ARP_BYTES: usize = 28;
+
+/// What was found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Found {
+    /// Who has the address.
+    pub mac: MacAddr,
+    /// The quickest of its answers.
+    pub round_trip: Duration,
+    /// The largest IP packet that no tunnel on the way there complains of, bytes.
+    pub mtu_bytes: usize,
+    /// Whether it answered a frame of that size.
+    pub is_confirmed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Seek,
+    Narrow,
+    Confirm,
+    Done,
+}
+
+/// One survey. Drain [`Self::poll_frame`] after each call, until [`Self::poll_timeout`] is `None`.
+#[derive(Debug)]
+pub struct ArpProbe {
+    us: MacAddr,
+    address: Ipv4Addr,
+    mtu_bytes: usize,
+    step: Step,
+    /// Whether the MTU was lowered since the last question.
+    is_narrowed: bool,
+    owner: Option<(MacAddr, Duration)>,
+    is_confirmed: bool,
+    asked_at: Instant,
+    end: Instant,
+    frames: VecDeque<Vec<u8>>,
+}
+
+impl ArpProbe {
+    /// Begins to ask for `address`, from an interface with this Ethernet address and MTU.
+    pub fn new(address: Ipv4Addr, us: MacAddr, mtu_bytes: usize, now: Instant) -> Self {
+        let mut probe = Self {
+            us,
+            address,
+            mtu_bytes: mtu_bytes.clamp(MTU_MIN_BYTES, MTU_MAX_BYTES),
+            step: Step::Seek,
+            is_narrowed: false,
+            owner: None,
+            is_confirmed: false,
+            asked_at: now,
+            end: now + TIME_MAX,
+            frames: VecDeque::new(),
+        };
+        probe.ask(Step::Seek, now);
+        probe
+    }
+
+    /// A frame arrived, whatever it is; its first hundred bytes are enough.
+    pub fn handle_frame(&mut self, frame: &[u8], now: Instant) {
+        let is_ours = EthernetView::new(frame).is_some_and(|view| view.destination() == self.us);
+        if !is_ours || self.step == Step::Done {
+            return;
+        }
+        if let Some(mac) = self.read_answer(frame) {
+            self.handle_answer(mac, now);
+        } else if let Some(mtu_bytes) = self.read_complaint(frame) {
+            self.mtu_bytes = mtu_bytes;
+            self.is_narrowed = true;
+        }
+    }
+
+    /// Asks again or gives up, if that is due.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if now >= self.end {
+            self.step = Step::Done;
+        } else if self.poll_timeout().is_some_and(|at| at <= now) {
+            self.ask(self.step, now);
+        }
+    }
+
+    /// When [`Self::handle_timeout`] wants to be called; `None` when all is over.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        (self.step != Step::Done).then(|| self.end.min(self.asked_at + PATIENCE))
+    }
+
+    /// The next frame to send.
+    pub fn poll_frame(&mut self) -> Option<Vec<u8>> {
+        self.frames.pop_front()
+    }
+
+    /// What is known by now; `None` if nobody has answered.
+    pub fn found(&self) -> Option<Found> {
+        self.owner.map(|(mac, round_trip)| Found {
+            mac,
+            round_trip,
+            mtu_bytes: self.mtu_bytes,
+            is_confirmed: self.is_confirmed,
+        })
+    }
+
+    fn handle_answer(&mut self, mac: MacAddr, now: Instant) {
+        let took = now.saturating_duration_since(self.asked_at);
+        let (owner, quickest) = self.owner.get_or_insert((mac, took));
+        if *owner != mac {
+            return;
+        }
+        *quickest = took.min(*quickest);
+        match (self.step, self.is_narrowed) {
+            (Step::Seek, _) | (_, true) => self.ask(Step::Narrow, now),
+            (Step::Narrow, false) => self.ask(Step::Confirm, now),
+            (Step::Confirm | Step::Done, false) => {
+                self.is_confirmed = true;
+                self.step = Step::Done;
+            }
+        }
+    }
+
+    fn ask(&mut self, step: Step, now: Instant) {
+        (self.step, self.asked_at, self.is_narrowed) = (step, now, false);
+        let to = self.owner.map_or(MacAddr::BROADCAST, |(mac, _)| mac);
+        if step == Step::Narrow {
+            self.frames.push_back(self.whole_packet(to));
+        }
+        let mut probe = [&to.0[..], &self.us.0, &ARP, &[REQUEST], &self.us.0].concat();
+        probe.resize(ETHERNET_BYTES + ARP_BYTES - 4, 0);
+        probe.extend(self.address.octets());
+        if step == Step::Confirm {
+            probe.resize(ETHERNET_BYTES + self.mtu_bytes, 0);
+        }
+        self.frames.push_back(probe);
+    }
+
+    /// An echo reply of the size in question that must not be fragmented.
+    fn whole_packet(&self, to: MacAddr) -> Vec<u8> {
+        let [high, low] = u16::try_from(self.mtu_bytes)
+            .unwrap_or(u16::MAX)
+            .to_be_bytes();
+        let start = [0x45, 0, high, low, 0, 0, 0x40, 0, 64, protocol::ICMP, 0, 0];
+        let mut header = [&start[..], &NOBODY.octets(), &self.address.octets()].concat();
+        let check = checksum(&header);
+        header[10..12].copy_from_slice(&check.to_be_bytes());
+        // The checksum of nothing but zeros.
+        let icmp = [0, 0, 0xff, 0xff];
+        let mut frame = [&to.0[..], &self.us.0, &[8, 0], &header, &icmp].concat();
+        frame.resize(ETHERNET_BYTES + self.mtu_bytes, 0);
+        frame
+    }
+
+    /// Who says that the address is theirs, to one who has none.
+    fn read_answer(&self, frame: &[u8]) -> Option<MacAddr> {
+        let arp = frame
+            .get(12..)?
+            .strip_prefix(&ARP)?
+            .strip_prefix(&[REPLY])?;
+        let (mac, rest) = arp.split_first_chunk::<6>()?;
+        let is_to_nobody = rest.strip_prefix(&self.address.octets())?.get(6..10)? == [0; 4];
+        Some(MacAddr(*mac)).filter(|mac| is_to_nobody && !mac.is_group())
+    }
+
+    /// The MTU that a complaint of our packet names, if that is news.
+    fn read_complaint(&self, frame: &[u8]) -> Option<usize> {
+        let packet = EthernetView::new(frame)?.ipv4()?;
+        let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == NOBODY;
+        let ([3, 4, _, _, _, _, high, low], quoted) = packet.payload().split_first_chunk()? else {
+            return None;
+        };
+        let is_ours = is_ours && quoted.get(16..IPV4_HEADER_BYTES)? == self.address.octets();
+        let mtu_bytes = usize::from(u16::from_be_bytes([*high, *low]));
+        (is_ours && (MTU_MIN_BYTES..self.mtu_bytes).contains(&mtu_bytes)).then_some(mtu_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::icmp;
+
+    const US: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+    const OWNER: MacAddr = MacAddr([2, 0, 0, 0, 0, 9]);
+    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 32, 0, 9);
+    const DELAY: Duration = Duration::from_millis(3);
+
+    #[test]
+    fn the_narrowest_tunnel_on_the_way_is_the_mtu() {
+        let found = Found {
+            mac: OWNER,
+            round_trip: DELAY,
+            mtu_bytes: 914,
+            is_confirmed: true,
+        };
+        assert_eq!(probe(&[1214, 1414, 914], 1376), (Some(found), 5 * DELAY));
+    }
+
+    #[test]
+    fn an_mtu_that_is_swallowed_without_a_word_is_not_confirmed() {
+        let (found, took) = probe(&[], 1200);
+        let found = found.unwrap();
+        assert_eq!((found.mtu_bytes, found.is_confirmed), (1376, false));
+        assert_eq!(took, TIME_MAX);
+    }
+
+    #[test]
+    fn a_silent_address_is_given_up_in_time() {
+        assert_eq!(probe(&[], 0), (None, TIME_MAX));
+    }
+
+    #[test]
+    fn frames_that_are_cut_short_or_name_no_possible_mtu_change_nothing() {
+        let now = base();
+        let mut probe = ArpProbe::new(ADDRESS, US, 1376, now);
+        let packet = probe.whole_packet(OWNER);
+        for frame in [answer(), complaint(&packet, 67), complaint(&packet, 9000)] {
+            for bytes in 0..frame.len() {
+                probe.handle_frame(&frame[..bytes], now);
+            }
+            assert!(frame.len() == 42 || probe.read_complaint(&frame).is_none());
+        }
+        assert_eq!((probe.found(), probe.mtu_bytes), (None, 1376));
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "base of virtual time")]
+    fn base() -> Instant {
+        Instant::now()
+    }
+
+    /// What is found, and how soon, through tunnels of these MTUs of an owner that takes packets up to a size.
+    fn probe(tunnels: &[usize], owner_bytes: usize) -> (Option<Found>, Duration) {
+        let start = base();
+        let mut now = start;
+        let mut probe = ArpProbe::new(ADDRESS, US, 1376, now);
+        while let Some(due) = probe.poll_timeout() {
+            let back = |frame: Vec<u8>| {
+                let bytes = frame.len() - ETHERNET_BYTES;
+                if frame[12..].starts_with(&ARP) {
+                    assert_eq!(frame[28..32], [0; 4], "the sender has no address");
+                    return (bytes <= owner_bytes).then(answer);
+                }
+                let narrow = tunnels.iter().find(|mtu| **mtu < bytes)?;
+                Some(complaint(&frame, *narrow))
+            };
+            let sent = std::iter::from_fn(|| probe.poll_frame());
+            let frames: Vec<_> = sent.filter_map(back).collect();
+            now = if frames.is_empty() { due } else { now + DELAY };
+            for frame in frames {
+                probe.handle_frame(&frame, now);
+            }
+            probe.handle_timeout(now);
+        }
+        (probe.found(), now - start)
+    }
+
+    fn answer() -> Vec<u8> {
+        let (us, owner, address) = (&US.0[..], &OWNER.0[..], ADDRESS.octets());
+        [us, owner, &ARP, &[REPLY], owner, &address, us, &[0; 4]].concat()
+    }
+
+    fn complaint(frame: &[u8], mtu_bytes: usize) -> Vec<u8> {
+        let mut out = [0; icmp::ANSWER_BYTES_MAX];
+        let bytes = icmp::too_big(frame, mtu_bytes, &mut out).unwrap();
+        out[..bytes].to_vec()
+    }
+}

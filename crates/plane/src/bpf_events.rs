@@ -1,0 +1,101 @@
+//! The thread that hears what the kernel's programs tell, in batches: machines that are new or have moved, neighbours that get
+//! frames, and answers to look into. It sleeps while they tell nothing.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use linux::fastdp::{Arrival, News};
+use overlay::fastdp::FastdpEvent;
+use overlay::forward::Envelope;
+use overlay::frame::segment::VnetHeader;
+use overlay::mac::Sighting;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fd::AsFd;
+
+use crate::clock;
+use crate::events::Ended;
+use crate::frame_metadata::{FrameMetadata, What};
+use crate::outlet::Port;
+use crate::proxy_arp_check::ProxyArpCheck;
+use crate::shared::Shared;
+use crate::threads::run_to_its_end;
+
+const NAME: &str = "weft-news";
+/// Between two batches.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Answers that are looked into at a time. Others wait in their ring, and when that is full questions travel.
+const INQUIRIES_MAX: usize = 128;
+
+/// Starts it, with the last of the wakers. If that fails, all other threads end.
+pub(crate) fn spawn(shared: &Arc<Shared>, news: News, port: Port) -> io::Result<JoinHandle<()>> {
+    let own = Arc::clone(shared);
+    let thread = Builder::new().name(NAME.to_owned());
+    let spawned = thread.spawn(move || own.stop(run_to_its_end(NAME, || hear(&own, news, port))));
+    spawned.inspect_err(|_| shared.stop(Ended::Stopped))
+}
+
+fn hear(shared: &Shared, mut news: News, mut port: Port) -> io::Result<()> {
+    let us = shared.plan.load().us();
+    let mut send = |what: What, frame: &[u8]| {
+        let envelope = Envelope {
+            origin: us,
+            destination: us,
+        };
+        let label = FrameMetadata {
+            what,
+            envelope,
+            address: None,
+        };
+        let whole = 0..frame.len();
+        port.inject_labelled(&label, &VnetHeader::default(), frame, &[whole]);
+    };
+    let mut inquiries: Vec<ProxyArpCheck> = Vec::new();
+    while !shared.is_stopped() {
+        if inquiries.is_empty() {
+            wait(shared, Some(&news))?;
+        }
+        for Arrival { mac, peer, was_at } in news.arrivals() {
+            tracing::debug!(%mac, %peer, was_at = was_at.map(tracing::field::display), "discovered remote MAC");
+            shared.events.learned(Sighting { mac, peer });
+        }
+        for peer in news.busy() {
+            if let Some(link) = shared
+                .kernel
+                .as_ref()
+                .and_then(|kernel| kernel.link_to(peer))
+            {
+                shared.events.send(FastdpEvent::Busy.on(link));
+            }
+        }
+        let now = clock::now();
+        inquiries.retain_mut(|one| {
+            now < one.due || one.look(news.owner_since(&one.answer), now, &mut send)
+        });
+        let room = INQUIRIES_MAX - inquiries.len();
+        inquiries.extend(
+            news.answers()
+                .take(room)
+                .map(|answer| ProxyArpCheck::begin(answer, now, &mut send)),
+        );
+        wait(shared, None)?;
+    }
+    Ok(())
+}
+
+/// For news, or else for a pause; and for the end.
+fn wait(shared: &Shared, news: Option<&News>) -> io::Result<()> {
+    let waker = shared.wakers.last().map(AsFd::as_fd);
+    let all = waker
+        .into_iter()
+        .chain(news.into_iter().flat_map(News::descriptors));
+    let mut all: Vec<_> = all
+        .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+        .collect();
+    let pause = Timespec::try_from(PAUSE).ok().filter(|_| news.is_none());
+    match poll(&mut all, pause.as_ref()) {
+        Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

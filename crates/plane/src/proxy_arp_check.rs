@@ -1,0 +1,151 @@
+//! Whether an answer that the kernel's programs gave for an owner elsewhere was right: an address may have moved without a word
+//! (docs/internals/datapath.md, "ARP and neighbour discovery").
+//!
+//! ```text
+//!  answered ── the question, to that owner alone ──► it answers: done
+//!                 │ silence
+//!                 └── the question, to all ──► another answers: the asker is told
+//! ```
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use linux::fastdp::Answer;
+use wire::ethernet::MacAddr;
+
+use crate::frame_metadata::What;
+
+/// Between two looks at who has answered, and how many there are: all is over within a second.
+const PAUSE: Duration = Duration::from_millis(200);
+const LOOKS: u32 = 4;
+
+// A frame with ARP (RFC 826).
+const DESTINATION: Range<usize> = 0..6;
+const SOURCE: Range<usize> = 6..12;
+const OPERATION: usize = 21;
+const SENDER_MAC: Range<usize> = 22..28;
+const SENDER: Range<usize> = 28..32;
+const TARGET_MAC: Range<usize> = 32..38;
+const TARGET: Range<usize> = 38..42;
+const REPLY: u8 = 2;
+/// Length of a frame with a neighbour solicitation that names its sender (RFC 4861, 4.3), bytes.
+const SOLICITATION_BYTES: usize = 86;
+
+/// One answer that is in doubt.
+pub(crate) struct ProxyArpCheck {
+    pub(crate) answer: Answer,
+    /// When [`Self::look`] is to be called.
+    pub(crate) due: Instant,
+    looks: u32,
+}
+
+impl ProxyArpCheck {
+    /// Asks who was said to be the owner. `send` takes frames for the programs.
+    pub(crate) fn begin(answer: Answer, now: Instant, send: &mut impl FnMut(What, &[u8])) -> Self {
+        let inquiry = Self {
+            answer,
+            due: now + PAUSE,
+            looks: 0,
+        };
+        let mut question = inquiry.question();
+        question[DESTINATION].copy_from_slice(&answer.mac.0);
+        send(What::AsFromBridge, &question);
+        inquiry
+    }
+
+    /// Goes on, now that `owner` has claimed the address since the answer, or nobody. Whether there is more to do.
+    pub(crate) fn look(
+        &mut self,
+        owner: Option<MacAddr>,
+        now: Instant,
+        send: &mut impl FnMut(What, &[u8]),
+    ) -> bool {
+        // An owner's advertisement overrides ours by itself, and one on this host has heard the solicitation.
+        let is_arp = self.is_arp();
+        match owner {
+            Some(owner) if is_arp && owner != self.answer.mac => {
+                send(What::ForBridge, &self.correction(owner))
+            }
+            None if self.looks == 0 => {
+                send(What::AsFromBridge, &self.question());
+                if is_arp {
+                    send(What::ForBridge, &self.probe());
+                }
+            }
+            Some(_) | None => {}
+        }
+        self.looks += 1;
+        self.due = now + PAUSE;
+        owner.is_none() && self.looks < LOOKS
+    }
+
+    fn is_arp(&self) -> bool {
+        self.answer.question[SOURCE.end] == 8
+    }
+
+    fn question(&self) -> Vec<u8> {
+        let bytes = if self.is_arp() {
+            TARGET.end
+        } else {
+            SOLICITATION_BYTES
+        };
+        self.answer.question[..bytes].to_vec()
+    }
+
+    /// Has an owner on this host answer where the programs hear it: to the former one (RFC 5227, 2.1.1).
+    fn probe(&self) -> Vec<u8> {
+        let mut frame = self.question();
+        frame[SOURCE].copy_from_slice(&self.answer.mac.0);
+        frame[SENDER_MAC].copy_from_slice(&self.answer.mac.0);
+        frame[SENDER].fill(0);
+        frame
+    }
+
+    /// Gratuitous ARP, to the asker alone: for a second Linux heeds no other reply. From the former owner, whom the bridge knows to be
+    /// behind our port.
+    fn correction(&self, owner: MacAddr) -> Vec<u8> {
+        let mut frame = self.question();
+        frame.copy_within(SOURCE, DESTINATION.start);
+        frame[SOURCE].copy_from_slice(&self.answer.mac.0);
+        frame[OPERATION] = REPLY;
+        frame[SENDER_MAC].copy_from_slice(&owner.0);
+        frame[TARGET_MAC].copy_from_slice(&owner.0);
+        frame.copy_within(TARGET, SENDER.start);
+        frame
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMER: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+    const HEIR: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
+    const ASKER: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
+
+    #[test]
+    fn an_asker_is_told_within_a_second_of_an_heir_who_answers_the_question_to_all() {
+        let mut answer = Answer {
+            target: [0; 16],
+            mac: FORMER,
+            time_millis: 0,
+            question: std::array::from_fn(|_| 0),
+        };
+        let head = [&[0xff; 6][..], &ASKER.0, &[8, 6]].concat();
+        answer.question[..head.len()].copy_from_slice(&head);
+        // The heir is heard at once, or just before the last look.
+        for silent_looks in 1..LOOKS {
+            let (start, mut sent) = (crate::clock::now(), Vec::new());
+            let mut send = |_, frame: &[u8]| sent.push(frame.to_vec());
+            let mut inquiry = ProxyArpCheck::begin(answer, start, &mut send);
+            for _ in 0..silent_looks {
+                assert!(inquiry.look(None, inquiry.due, &mut send));
+            }
+            assert!(inquiry.due < start + Duration::from_secs(1));
+            assert!(!inquiry.look(Some(HEIR), inquiry.due, &mut send));
+            let to: Vec<&[u8]> = sent.iter().map(|frame| &frame[DESTINATION]).collect();
+            assert_eq!(to, [FORMER.0, [0xff; 6], [0xff; 6], ASKER.0]);
+            assert_eq!(sent[3][SENDER_MAC], HEIR.0);
+        }
+    }
+}
