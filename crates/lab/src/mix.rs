@@ -183,6 +183,8 @@ impl Mix {
                 let name = peer_name(index + 1);
                 command.args(["launch", "--nickname", host.name(), "--name", &name]);
                 command.args(["--min-protocol-version", self.weft_speaks.as_str().min("2")]);
+                // The Weave Net peers of a mix allocate no addresses, so they would never agree on a ring.
+                command.arg("--ipalloc-range=");
                 let output = run(command.args(arguments));
                 assert!(output.status.success(), "{output:?}{}", host.story());
             }

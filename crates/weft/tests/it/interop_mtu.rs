@@ -56,7 +56,7 @@ fn narrowing(is_encrypted: bool, overhead: usize) {
     let original = WeavePeer::new(Rc::clone(&b), binary, 7, password);
     original.launch(&[]);
     // Containers of one MTU on both sides: a bridge drops what the interface behind it cannot take.
-    a.launch(&["--no-fastdp", &b.address(0)]);
+    a.launch(&["--no-fastdp", "--ipalloc-range=", &b.address(0)]);
     let ours = lab.container(&a, "c");
     let theirs = lab.container(&b, "c");
     ours.attach(&[&format!("{}/24", ADDRESSES[0])]);
