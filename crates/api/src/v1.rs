@@ -5,6 +5,7 @@
 //!
 //! A refusal is `Failure` with a 4xx or 5xx status.
 
+pub mod endpoint;
 pub mod status;
 
 use serde::{Deserialize, Serialize};

@@ -4,6 +4,7 @@ pub(crate) mod admin_group;
 pub mod clock;
 pub mod config;
 pub mod log;
+pub(crate) mod net;
 pub(crate) mod notify;
 pub mod passphrase;
 pub(crate) mod random;

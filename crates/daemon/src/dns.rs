@@ -24,16 +24,13 @@ use anyhow::Context;
 use linux::datagrams::ServerSocket;
 use names::upstream::Condition;
 use names::{Change, Hostname};
-use report::metrics::Questions;
-use report::troubles::Kind;
+use report::health::{self, Kind};
 use tokio::sync::mpsc;
 
 use crate::base::config::{DnsOptions, HostOptions};
 use crate::base::random;
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::NamesReader;
-use crate::status::report::NameService;
-use crate::status::troubles::Found;
 use feed::Feed;
 
 /// Addresses to listen on that wait for the task that serves streams.
@@ -51,7 +48,7 @@ impl Sockets {
     fn bind(address: SocketAddr) -> anyhow::Result<Self> {
         let remedy = "another --dns-listen-address, or --no-dns";
         let unbound =
-            |error: anyhow::Error| crate::status::advice::unbound(error, address.port(), remedy);
+            |error: anyhow::Error| crate::base::net::bind_error(error, address.port(), remedy);
         let datagrams = ServerSocket::bind(address).map_err(|error| unbound(error.into()))?;
         let streams = listener(datagrams.local_address()).map_err(unbound)?;
         Ok(Self { datagrams, streams })
@@ -109,6 +106,23 @@ struct Shown {
 
 type Shared = Arc<Mutex<Shown>>;
 
+/// The state of the DNS server.
+#[derive(Debug, Clone, Default)]
+pub struct ServerStatus {
+    /// The address that containers use; `None` while the server cannot listen.
+    pub address: Option<SocketAddr>,
+    /// The TTL of responses.
+    pub ttl_secs: u32,
+    /// The upstream resolvers in use.
+    pub upstream: Vec<String>,
+    /// Queries answered from the name table.
+    pub answered: u64,
+    /// Queries forwarded to an upstream resolver.
+    pub forwarded: u64,
+    /// Queries that wait for an upstream resolver.
+    pub waiting: u64,
+}
+
 /// What is counted of questions.
 #[derive(Debug, Default)]
 struct Tally {
@@ -138,7 +152,8 @@ pub struct Dns {
 /// Starts the service unless names are off, knowing some; and what tells it of those that appear and vanish.
 pub fn start(
     options: Option<DnsOptions>,
-    (sockets, known): (Option<Sockets>, Vec<Change>),
+    sockets: Option<Sockets>,
+    known: Vec<Change>,
     host: &HostOptions,
     tasks: &Tasks,
 ) -> anyhow::Result<(Option<Dns>, NamesReader)> {
@@ -147,7 +162,7 @@ pub fn start(
     };
     // Containers can reach the addresses of either.
     let bridges = [host.docker_bridge.clone(), host.bridge.clone()];
-    let dns = Dns::start(options, (sockets, known), bridges, tasks)?;
+    let dns = Dns::start(options, sockets, known, bridges, tasks)?;
     let feed = Arc::clone(&dns.feed);
     Ok((Some(dns), Box::new(move |changes| feed.tell(changes))))
 }
@@ -155,7 +170,8 @@ pub fn start(
 impl Dns {
     fn start(
         options: DnsOptions,
-        (sockets, known): (Option<Sockets>, Vec<Change>),
+        sockets: Option<Sockets>,
+        known: Vec<Change>,
         bridges: [String; 2],
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
@@ -190,31 +206,16 @@ impl Dns {
         &self.options.domain
     }
 
-    /// What reports show of it.
-    pub fn shown_to_reports(&self) -> NameService {
-        NameService {
-            address: self
-                .address()
-                .map(|address| address.to_string())
-                .unwrap_or_default(),
+    /// Returns the state of the server for the status.
+    pub fn status(&self) -> ServerStatus {
+        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        ServerStatus {
+            address: self.address(),
             ttl_secs: self.options.ttl_secs,
             upstream: self.upstream(),
-        }
-    }
-
-    /// How many questions were answered and passed on, and how many wait.
-    pub fn questions(&self) -> Questions {
-        let Tally {
-            answered,
-            forwarded,
-            waiting,
-        } = &*self.tally;
-        let [answered, forwarded, waiting] =
-            [answered, forwarded, waiting].map(|count| count.load(Ordering::Relaxed));
-        Questions {
-            answered,
-            forwarded,
-            waiting,
+            answered: read(&self.tally.answered),
+            forwarded: read(&self.tally.forwarded),
+            waiting: read(&self.tally.waiting),
         }
     }
 
@@ -247,7 +248,7 @@ impl Dns {
     }
 
     /// What is wrong.
-    pub fn troubles(&self) -> Vec<Found> {
+    pub fn conditions(&self) -> Vec<health::Condition> {
         let shown = self.shown();
         let loops = shown.upstream.iter();
         let loops = loops.filter(|(_, condition)| *condition == Condition::LeadsBack);
@@ -257,11 +258,12 @@ impl Dns {
                 "upstream resolver {server} in {file} forwards queries back to Weft, so it is not used"
             )
         });
-        let loops = loops.map(|what| (Kind::ResolverLoop, what));
+        let loops = loops.map(|what| health::Condition::new(Kind::ResolverLoop, what));
         let deaf = shown.trouble.iter().cloned();
-        let deaf = deaf.map(|what| (Kind::NamesNotAnswered, what));
+        let deaf = deaf.map(|what| health::Condition::new(Kind::NamesNotAnswered, what));
         let no_upstream = shown.no_upstream.iter().cloned();
-        let no_upstream = no_upstream.map(|what| (Kind::NoUpstreamResolver, what));
+        let no_upstream =
+            no_upstream.map(|what| health::Condition::new(Kind::NoUpstreamResolver, what));
         deaf.chain(loops).chain(no_upstream).collect()
     }
 

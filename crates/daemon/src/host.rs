@@ -18,7 +18,7 @@ use linux::bridge::BridgeError;
 use linux::kernel::{ChangeError, Kernel, Ports, Surroundings};
 use linux::netlink::LinkError;
 use linux::sandbox_reconcile::Containers;
-use report::troubles::Kind;
+use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
 use wire::Cidr;
@@ -26,7 +26,6 @@ use wire::Cidr;
 use crate::base::clock;
 use crate::base::store::{Store, StoreError};
 use crate::base::task::Tasks;
-use crate::status::troubles::{self, Found};
 
 pub use surroundings::follow;
 use watch::Heard;
@@ -148,16 +147,38 @@ type Mended = (Resource, Result<(), ChangeError>);
 
 /// What is wrong at the moment, for those who read the status.
 #[derive(Debug, Clone, Default)]
-pub struct Troubles(Arc<Mutex<Vec<Found>>>);
+pub struct Troubles(Arc<Mutex<Vec<Condition>>>);
 
 impl Troubles {
-    fn get(&self) -> Vec<Found> {
+    fn get(&self) -> Vec<Condition> {
         let found = self.0.lock();
         found.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, found: Vec<Found>) {
+    fn set(&self, found: Vec<Condition>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = found;
+    }
+}
+
+/// Converts a difference that persists into a health condition.
+fn condition_of(
+    host::Trouble {
+        resource,
+        why,
+        error,
+    }: host::Trouble,
+) -> Condition {
+    let kind = match resource {
+        Resource::Table | Resource::Forwarding => Kind::FirewallNotOurs,
+        Resource::Bridge(_)
+        | Resource::Port(_)
+        | Resource::Container(_)
+        | Resource::Inside(_)
+        | Resource::Exposed(_) => Kind::BridgeNotOurs,
+    };
+    match error {
+        Some(error) => Condition::new(kind, format!("{resource} {why}: {error}")),
+        None => Condition::new(kind, format!("{resource} {why}")),
     }
 }
 
@@ -180,6 +201,8 @@ pub struct Host {
     inside: (Instant, bool),
     /// Identifiers of those who have an interface.
     plugged: news::Sender<BTreeSet<String>>,
+    surroundings: Surroundings,
+    runtime_bridges: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl Host {
@@ -220,6 +243,8 @@ impl Host {
             containers,
             inside: (clock::now(), false),
             plugged: news::Sender::default(),
+            surroundings: Surroundings::default(),
+            runtime_bridges: BTreeMap::new(),
         };
         if !linux::inherited::is_borrowed() {
             host.set_up()?;
@@ -235,9 +260,13 @@ impl Host {
             .map(|cidr| cidr.address())
     }
 
-    /// Plugs these ports into the bridge, and keeps them there.
-    pub fn keep_ports(&mut self, ports: Vec<String>) -> Result<(), HostError> {
-        self.desired.ports = ports;
+    /// Plugs the ports of the data plane into the bridge, and keeps them there.
+    pub fn keep_ports(&mut self, plane: &plane::Plane) -> Result<(), HostError> {
+        self.desired.ports = plane
+            .ports()
+            .iter()
+            .map(|port| port.interface.to_owned())
+            .collect();
         self.reconciler = Reconciler::new(clock::now());
         self.set_up()
     }
@@ -373,13 +402,13 @@ impl Host {
             }
         }
         let blind = || {
-            (
+            Condition::new(
                 Kind::BridgeNotOurs,
-                "cannot read the host's network configuration".to_owned(),
+                "cannot read the host's network configuration",
             )
         };
         let blind = self.is_blind.then(blind).into_iter();
-        let wrong = self.reconciler.troubles().map(troubles::of_host);
+        let wrong = self.reconciler.troubles().map(condition_of);
         self.troubles.set(blind.chain(wrong).collect());
     }
 
@@ -435,12 +464,19 @@ impl Host {
         }
     }
 
-    /// Has the firewall know of peers and of the engine's bridges.
-    fn know(&mut self, surroundings: Surroundings) -> Result<(), HostError> {
-        if self.kernel.know(surroundings) {
+    /// Tells the firewall where the peers are, and which bridges belong to container runtimes.
+    fn change_surroundings(&mut self, change: impl FnOnce(&mut Surroundings)) {
+        change(&mut self.surroundings);
+        if self.kernel.know(self.surroundings.clone()) {
             self.update_firewall();
         }
-        Ok(())
+    }
+
+    /// Tells the firewall which bridges belong to a container runtime.
+    pub fn set_runtime_bridges(&mut self, runtime: &'static str, bridges: BTreeSet<String>) {
+        self.runtime_bridges.insert(runtime, bridges);
+        let all = self.runtime_bridges.values().flatten().cloned().collect();
+        self.change_surroundings(|known| known.engine_bridges = all);
     }
 
     /// The addresses of the host in the network.
@@ -521,7 +557,7 @@ impl HostHandle {
     }
 
     /// What is wrong with this host at the moment.
-    pub fn troubles(&self) -> Vec<Found> {
+    pub fn conditions(&self) -> Vec<Condition> {
         self.troubles.get()
     }
 

@@ -1,14 +1,14 @@
-//! Async shells around the node: links, HTTP, store, host.
+//! The daemon: the asynchronous shell around the node.
 //!
-//! `driver` owns the node and is the only loop; every other module is one edge that turns the
-//! outside into inputs and outputs back (ARCHITECTURE.md). `start` puts them together.
+//! The modules are layers. Each uses only those listed before it (ARCHITECTURE.md):
+//! `base`, `cluster`, `host`, `dns`, `endpoint`, `status`, `http`, `runtime`, `lifecycle`.
 
 pub mod base;
 pub mod cluster;
 pub mod dns;
-pub mod endpoint;
+mod endpoint;
 pub mod host;
-pub mod http;
+mod http;
 pub mod lifecycle;
 pub mod runtime;
 pub mod status;

@@ -1,12 +1,22 @@
-//! Status, health conditions and diagnostics.
+//! Status: one typed model of the daemon's state, the outputs derived from it, and the diagnostic probes.
+//!
+//! ```text
+//!  node, data plane, host, DNS, runtimes ─► collector ─► model::Status ─┬─► v1       `/v1/status`
+//!                                                                       ├─► report   Weave Net's report, and its texts
+//!                                                                       └─► metrics  Prometheus
+//! ```
 
-pub(crate) mod advice;
 pub(crate) mod collector;
+pub mod conditions;
+mod connections;
+pub(crate) mod metrics;
+pub(crate) mod model;
 pub(crate) mod ping;
-pub mod process;
-pub mod report;
+mod process;
+pub(crate) mod report;
+#[cfg(test)]
+mod tests;
 pub(crate) mod topology;
-pub(crate) mod tripwire;
-pub mod troubles;
+mod tripwire;
 pub mod v1;
 pub(crate) mod verification;

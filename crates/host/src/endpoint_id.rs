@@ -1,9 +1,11 @@
-//! Who has an address on this host.
+//! Endpoint ids: who has addresses on this host, and which runtime knows whether that owner is alive.
 //!
-//! An identity is the kernel's or the engine's, never a name, path or process number: those are used
-//! again while what they meant still lives. The allocator keeps the text form (`docs/protocol/ipam.md` 1).
+//! An id comes from the kernel or from a container runtime. It is never a name, path or process id, because those are
+//! reused. The allocator stores the text form (`docs/protocol/ipam.md` 1).
 
 use std::fmt;
+
+use crate::managed_id::{DOCKER, ManagedId};
 
 /// What the interface of a container is called, unless somebody asks for another one.
 pub const DEFAULT_INTERFACE: &str = "ethwe";
@@ -23,7 +25,9 @@ pub enum EndpointId {
     Anonymous,
     /// A namespace as older Wefts named it, by the name, path or process number it was given by.
     Named(String),
-    /// A container, by its engine's id; also any other text a program gave.
+    /// An interface of a container, added by a runtime other than Docker.
+    Managed(ManagedId),
+    /// A Docker container by its id, and any other text that a client of Weave Net's API gave.
     Container(String),
 }
 
@@ -71,7 +75,8 @@ impl EndpointId {
         match text.strip_prefix(NAMESPACE) {
             Some(id) => Self::parse_namespace(id).unwrap_or_else(|| Self::Named(text.to_owned())),
             None if text.starts_with(PROCESS) => Self::Named(text.to_owned()),
-            None => Self::Container(text.to_owned()),
+            None => ManagedId::parse(text)
+                .map_or_else(|| Self::Container(text.to_owned()), Self::Managed),
         }
     }
 
@@ -87,8 +92,21 @@ impl EndpointId {
     pub const fn ends_with_its_interface(&self) -> bool {
         matches!(
             self,
-            Self::Namespace(_) | Self::Interface(..) | Self::Named(_)
+            Self::Namespace(_) | Self::Interface(..) | Self::Named(_) | Self::Managed(_)
         )
+    }
+
+    /// Returns the runtime that owns this endpoint. No other may report on its liveness.
+    pub fn runtime(&self) -> Option<&str> {
+        match self {
+            Self::Container(_) | Self::Libnetwork(_) => Some(DOCKER),
+            Self::Managed(id) => Some(id.runtime()),
+            Self::Bridge
+            | Self::Namespace(_)
+            | Self::Interface(..)
+            | Self::Anonymous
+            | Self::Named(_) => None,
+        }
     }
 
     /// The name its interface is made with; `None` where others choose it or there is none.
@@ -96,6 +114,7 @@ impl EndpointId {
         match self {
             Self::Namespace(_) | Self::Named(_) | Self::Container(_) => Some(DEFAULT_INTERFACE),
             Self::Interface(_, name) => Some(name),
+            Self::Managed(id) => Some(id.interface()),
             Self::Bridge | Self::Libnetwork(_) | Self::Anonymous => None,
         }
     }
@@ -108,6 +127,7 @@ impl fmt::Display for EndpointId {
             Self::Namespace(id) => write!(f, "{NAMESPACE}{id}"),
             Self::Interface(id, name) => write!(f, "{NAMESPACE}{id}/{name}"),
             Self::Libnetwork(id) => write!(f, "{ENDPOINT}{id}"),
+            Self::Managed(id) => id.fmt(f),
             Self::Anonymous => f.write_str(ANONYMOUS),
             Self::Named(text) | Self::Container(text) => f.write_str(text),
         }

@@ -25,6 +25,7 @@ mod endpoint_id;
 mod fake;
 mod ifalias;
 mod liveness;
+mod managed_id;
 mod observed;
 mod reconciler;
 
@@ -36,5 +37,6 @@ pub use difference::differences;
 pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
 pub use ifalias::IfaliasTag;
 pub use liveness::{Liveness, LivenessEvent};
+pub use managed_id::{DOCKER, InvalidId, ManagedId};
 pub use observed::{Inside, Link, LinkKind, Observed, Rules};
 pub use reconciler::{Notice, Reconciler, Trouble};

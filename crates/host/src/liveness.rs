@@ -63,8 +63,11 @@ impl Liveness {
         }
     }
 
-    /// An engine tells of one of its containers.
-    pub fn handle_engine(&mut self, ident: &str, event: LivenessEvent) {
+    /// A runtime reports an event of a container. It is ignored unless that runtime owns the endpoint.
+    pub fn handle_runtime(&mut self, runtime: &str, ident: &str, event: LivenessEvent) {
+        if reporter_of(&EndpointId::parse(ident)) != Some(runtime) {
+            return;
+        }
         if event == LivenessEvent::Started {
             self.ending.remove(ident);
         } else if self.plugged.contains(ident) {
@@ -74,39 +77,47 @@ impl Liveness {
         self.events.push_back((ident.to_owned(), event));
     }
 
-    /// An engine tells which of its containers run; `holders` are all who hold addresses. Whoever is
-    /// not named has ended while nobody listened.
-    pub fn handle_running(&mut self, running: &BTreeSet<String>, holders: &BTreeSet<String>) {
-        for ident in holders {
-            if !ends_with_its_interface(ident) {
-                let event = if running.contains(ident) {
-                    LivenessEvent::Started
-                } else {
-                    LivenessEvent::Died
-                };
-                self.handle_engine(ident, event);
-            }
+    /// A runtime reports which of its containers run. Its other `owners` have ended while nobody listened.
+    pub fn handle_running(
+        &mut self,
+        runtime: &str,
+        running: &BTreeSet<String>,
+        owners: &BTreeSet<String>,
+    ) {
+        for ident in owners {
+            let event = if running.contains(ident) {
+                LivenessEvent::Started
+            } else {
+                LivenessEvent::Died
+            };
+            self.handle_runtime(runtime, ident, event);
         }
     }
 
-    /// Those of the holders who live, as far as anybody can tell: `running` is what the engine says, if
-    /// it can be asked.
+    /// Returns the `owners` that may be alive. `running` has the containers of each runtime that could be asked.
     pub fn living(
         &self,
-        holders: BTreeSet<String>,
-        running: Option<&BTreeSet<String>>,
+        owners: BTreeSet<String>,
+        running: &BTreeMap<&str, BTreeSet<String>>,
     ) -> BTreeSet<String> {
         let lives = |ident: &String| {
-            let is_running = || running.is_none_or(|running| running.contains(ident));
-            self.plugged.contains(ident) || (!ends_with_its_interface(ident) && is_running())
+            let id = EndpointId::parse(ident);
+            let reported = reporter_of(&id).and_then(|runtime| running.get(runtime));
+            let may_run = reported.is_none_or(|running| running.contains(ident));
+            self.plugged.contains(ident) || (!id.ends_with_its_interface() && may_run)
         };
-        holders.into_iter().filter(lives).collect()
+        owners.into_iter().filter(lives).collect()
     }
 
     /// The next event to pass on.
     pub fn poll_event(&mut self) -> Option<(String, LivenessEvent)> {
         self.events.pop_front()
     }
+}
+
+/// Returns the runtime whose report decides when an endpoint ends, unless its interface alone decides that.
+fn reporter_of(id: &EndpointId) -> Option<&str> {
+    id.runtime().filter(|_| !id.ends_with_its_interface())
 }
 
 fn ends_with_its_interface(ident: &str) -> bool {
@@ -116,6 +127,7 @@ fn ends_with_its_interface(ident: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::DOCKER;
 
     const SPACE: &str = "netns:0000000000000123-1f";
 
@@ -156,9 +168,9 @@ mod tests {
     fn a_container_whose_namespace_another_one_keeps_has_not_ended() {
         let mut life = Liveness::default();
         life.handle_look(set(&["web"]));
-        life.handle_engine("web", LivenessEvent::Died);
+        life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
         assert_eq!(told(&mut life), []);
-        life.handle_engine("web", LivenessEvent::Destroyed);
+        life.handle_runtime(DOCKER, "web", LivenessEvent::Destroyed);
         assert_eq!(told(&mut life), []);
         life.handle_look(BTreeSet::new());
         assert_eq!(told(&mut life), one("web", LivenessEvent::Destroyed));
@@ -168,13 +180,13 @@ mod tests {
     fn a_container_that_is_started_again_has_not_ended_whatever_becomes_of_its_old_interface() {
         let mut life = Liveness::default();
         life.handle_look(set(&["web"]));
-        life.handle_engine("web", LivenessEvent::Died);
-        life.handle_engine("web", LivenessEvent::Started);
+        life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
+        life.handle_runtime(DOCKER, "web", LivenessEvent::Started);
         assert_eq!(told(&mut life), one("web", LivenessEvent::Started));
         life.handle_look(BTreeSet::new());
         assert_eq!(told(&mut life), []);
         // Without an interface its engine is believed at once.
-        life.handle_engine("web", LivenessEvent::Died);
+        life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
         assert_eq!(told(&mut life), one("web", LivenessEvent::Died));
     }
 
@@ -183,7 +195,7 @@ mod tests {
         let mut life = Liveness::default();
         life.handle_look(set(&["kept"]));
         let holders = set(&["runs", "ended", "kept", SPACE]);
-        life.handle_running(&set(&["runs"]), &holders);
+        life.handle_running(DOCKER, &set(&["runs"]), &holders);
         let expected = [
             one("ended", LivenessEvent::Died),
             one("runs", LivenessEvent::Started),
@@ -196,8 +208,24 @@ mod tests {
         let mut life = Liveness::default();
         life.handle_look(set(&["kept"]));
         let holders = set(&["runs", "ended", "kept", SPACE]);
-        let living = life.living(holders.clone(), Some(&set(&["runs"])));
+        let living = life.living(holders.clone(), &BTreeMap::from([(DOCKER, set(&["runs"]))]));
         assert_eq!(living, set(&["runs", "kept"]));
-        assert_eq!(life.living(holders, None), set(&["runs", "ended", "kept"]));
+        assert_eq!(
+            life.living(holders, &BTreeMap::new()),
+            set(&["runs", "ended", "kept"])
+        );
+    }
+
+    #[test]
+    fn a_runtime_reports_only_on_its_own_endpoints() {
+        let mut life = Liveness::default();
+        let owners = set(&["0a1b", "pod@cni/weave/eth0"]);
+        life.handle_running("cni", &BTreeSet::new(), &owners);
+        life.handle_runtime("cni", "0a1b", LivenessEvent::Destroyed);
+        assert_eq!(told(&mut life), []);
+        let running = BTreeMap::from([("cni", BTreeSet::new())]);
+        assert_eq!(life.living(set(&["0a1b"]), &running), set(&["0a1b"]));
+        life.handle_running(DOCKER, &BTreeSet::new(), &owners);
+        assert_eq!(told(&mut life), one("0a1b", LivenessEvent::Died));
     }
 }

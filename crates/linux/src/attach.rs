@@ -35,6 +35,12 @@ pub struct Attached {
     pub added: Vec<Cidr>,
     /// Hardware address of the container interface.
     pub mac: MacAddr,
+    /// The name of the container interface.
+    pub interface: String,
+    /// The name of its host end.
+    pub port: String,
+    /// The MTU of the container interface.
+    pub mtu_bytes: u32,
 }
 
 /// What detaching changed.
@@ -349,7 +355,8 @@ impl Sandbox {
     pub fn detach(
         &mut self,
         containers: &Containers,
-        (interface, label): (&str, Option<&IfaliasTag>),
+        interface: &str,
+        label: Option<&IfaliasTag>,
         addresses: &[Cidr],
     ) -> Result<Detached, AttachError> {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
@@ -506,7 +513,10 @@ impl Ends<'_> {
     /// The container's side, inside its namespace; on an error what it changed is undone.
     fn configure(&mut self, config: &AttachConfig, created: bool) -> Result<Attached, AttachError> {
         let name = &self.link.name;
-        let mac = self.link.mac;
+        if let Some(mac) = config.mac.filter(|mac| Some(*mac) != self.link.mac) {
+            self.inner.change(self.link, &[LinkProperty::Mac(mac)])?;
+        }
+        let mac = config.mac.or(self.link.mac);
         let mac = mac.ok_or_else(|| AttachError::Foreign(name.clone()))?;
         if created {
             sysctl::ignore_router_advertisements(name);
@@ -519,6 +529,9 @@ impl Ends<'_> {
                 created,
                 added,
                 mac,
+                interface: name.clone(),
+                port: self.port.name.clone(),
+                mtu_bytes: self.link.mtu_bytes,
             });
         };
         if created {
@@ -554,7 +567,11 @@ impl Ends<'_> {
         }
         self.wait_until_forwarding()?;
         let added_v4 = added.iter().copied().filter_map(Cidr::ipv4);
-        arp::announce(self.link, added_v4.map(|cidr| cidr.address()));
+        let link = Link {
+            mac: config.mac.or(self.link.mac),
+            ..self.link.clone()
+        };
+        arp::announce(&link, added_v4.map(|cidr| cidr.address()));
         if config.multicast_route {
             self.inner.add_route(self.link, Cidr::MULTICAST_V4, None)?;
         }

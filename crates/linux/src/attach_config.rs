@@ -2,6 +2,7 @@
 
 use host::IfaliasTag;
 use wire::Cidr;
+use wire::ethernet::MacAddr;
 
 /// First part of the names of host ends.
 pub const PORT_PREFIX: &str = "vethwepl";
@@ -20,6 +21,8 @@ pub struct AttachConfig {
     pub interface: String,
     /// The bridge to plug into.
     pub bridge: String,
+    /// The MAC address of the interface; the kernel chooses one if absent.
+    pub mac: Option<MacAddr>,
     /// MTU in bytes; the bridge's if absent.
     pub mtu_bytes: Option<u32>,
     /// Addresses the interface should have; others it has stay.

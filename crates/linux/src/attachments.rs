@@ -35,6 +35,10 @@ pub struct Attachment {
     pub addresses: Vec<Cidr>,
     /// Whether multicast leaves by it.
     pub multicast_route: bool,
+    /// The MTU of the container interface.
+    pub mtu_bytes: u32,
+    /// Whether the container interface is up.
+    pub is_up: bool,
 }
 
 /// All container interfaces plugged into the bridge, in the order of port names.
@@ -73,6 +77,8 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
                         mac: inside.mac,
                         addresses: inside.addresses,
                         multicast_route: inside.multicast_route,
+                        mtu_bytes: inside.mtu_bytes,
+                        is_up: inside.is_up,
                     });
                 }
                 // The container ended while we looked.
@@ -92,6 +98,8 @@ struct Inside {
     mac: MacAddr,
     addresses: Vec<Cidr>,
     multicast_route: bool,
+    mtu_bytes: u32,
+    is_up: bool,
 }
 
 fn inspect(netns: &Netns, port: &Link) -> Result<Option<Inside>, BridgeError> {
@@ -106,6 +114,8 @@ fn inspect(netns: &Netns, port: &Link) -> Result<Option<Inside>, BridgeError> {
         let multicast_route = netlink.has_route(&link, Cidr::MULTICAST_V4)?;
         Ok(link.mac.map(|mac| Inside {
             cookie: netns_cookie(),
+            mtu_bytes: link.mtu_bytes,
+            is_up: link.up,
             interface: link.name,
             mac,
             addresses,

@@ -530,6 +530,7 @@ mod tests {
             )),
             interface: "ethwe".to_owned(),
             bridge: "weave".to_owned(),
+            mac: None,
             mtu_bytes: None,
             addresses: addresses.into(),
             multicast_route: false,

@@ -1,15 +1,13 @@
-//! Texts made from a report (`api::report`): `status` and its sub-reports, metrics, and templates; and the catalogue of
-//! troubles that they and the log share.
+//! Text output: `status` and its sub-reports, Go templates, and the catalogue of health conditions.
 //!
-//! Pure: a report goes in, text comes out. Who builds the report knows the node; nothing here does.
+//! The crate is pure. It formats the types of `api`, and does not know the node.
 
 #![forbid(unsafe_code)]
 
-pub mod metrics;
+pub mod health;
 pub mod ping;
 pub mod status;
 pub mod template;
-pub mod troubles;
 pub mod verification;
 
 #[cfg(test)]

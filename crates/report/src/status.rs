@@ -44,7 +44,7 @@ pub fn summary(report: &Report) -> String {
 pub fn troubles(troubles: &[Trouble]) -> String {
     let mut text = String::new();
     for trouble in troubles {
-        line(&mut text, "Trouble", &crate::troubles::line(trouble));
+        line(&mut text, "Trouble", &crate::health::line(trouble));
     }
     if !text.is_empty() {
         text.push('\n');
@@ -324,8 +324,9 @@ mod tests {
     fn summary_begins_with_what_is_wrong() {
         let mut report = sample(false);
         let well = summary(&report);
-        let kind = crate::troubles::Kind::BridgeNotOurs;
-        report.troubles = vec![kind.trouble("it is down".to_owned())];
+        let kind = crate::health::Kind::BridgeNotOurs;
+        report.troubles =
+            vec![crate::health::Condition::new(kind, "it is down".to_owned()).to_trouble()];
         let text = summary(&report);
         let remedy = kind.remedy();
         let trouble = format!("        Trouble: [bridge-not-ours] it is down; {remedy}\n\n");

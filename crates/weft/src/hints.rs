@@ -1,14 +1,15 @@
-//! What the command line advises, in one place: texts that name our own verbs and flags.
+//! Messages of the command line that depend on the name it is called by. Remedies come from `report::health`.
 
 use std::path::Path;
 
 use api::v1::NameServer;
 use daemon::lifecycle::supervise::Orphan;
+use report::health::Kind;
 
 use crate::argv0::CalledAs;
 
 /// Who may open the control socket.
-pub(crate) const RUN_AS_ROOT: &str = "run it as root";
+pub(crate) const RUN_AS_ROOT: &str = Kind::NotRoot.remedy();
 
 /// A line of advice under an error.
 pub(crate) fn line(hint: &str) -> String {
@@ -73,11 +74,12 @@ pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> St
 }
 
 fn way_to_names(program: CalledAs, is_fixed: bool) -> String {
-    line(&if is_fixed {
-        format!("'{program} launch' without --dns-listen-address picks an address they can reach")
+    let kind = if is_fixed {
+        Kind::DnsAddressUnreachable
     } else {
-        format!("'{program} expose' gives it an address they can reach")
-    })
+        Kind::DnsUnreachable
+    };
+    line(&kind.remedy_with(&[("program", &program)]))
 }
 
 /// What was found where a daemon runs whose supervisor was killed, and whether it is watched again.
@@ -130,7 +132,7 @@ pub(crate) fn address_is_taken(program: CalledAs, address: &str) -> String {
         CalledAs::Weave => "Weave Net is already running".to_owned(),
         CalledAs::Weft => format!(
             "another Weft or Weave Net daemon is listening on {address}\n{}",
-            line("stop it, or choose another address with --http-addr")
+            line(Kind::ControlAddressInUse.remedy())
         ),
     }
 }
@@ -180,10 +182,10 @@ pub(crate) fn still_on_network(program: CalledAs, containers: &[String]) -> Stri
 
 /// A reset leaves so many addresses with this peer.
 pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> String {
+    let remedy =
+        Kind::AddressesNotHandedOver.remedy_with(&[("program", &program), ("peer", &peer)]);
     format!(
-        "WARNING: {count} addresses not handed over: another host may be using some of them. \
-         When all remaining peers are reachable, run '{program} rmpeer {peer}' on one of them, \
-         unless another host has the same peer name."
+        "WARNING: {count} addresses not handed over: another host may be using some of them. {remedy}"
     )
 }
 
@@ -194,7 +196,7 @@ pub(crate) fn reset_needs_force(program: CalledAs) -> String {
              Use 'reset --force' to remove what is on this host nevertheless."
             .to_owned(),
         CalledAs::Weft => {
-            let hint = "launch it first, or clean up this host only with 'weft reset --force'";
+            let hint = Kind::ResetWithoutDaemon.remedy();
             let cause = "weft is not running, so it cannot hand its addresses to another peer.";
             format!("{cause}\n{}", line(hint))
         }

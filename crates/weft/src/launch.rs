@@ -378,8 +378,8 @@ fn run_daemon(options: &Options<'_>, config: daemon::base::config::Config) -> Ou
     match daemon::lifecycle::start::run(config) {
         Ok(()) => Ok(()),
         Err(error) => {
-            if let Some((kind, what)) = daemon::status::troubles::of_state(&state_dir()) {
-                daemon::status::troubles::log(&kind.trouble(what));
+            if let Some(condition) = daemon::status::conditions::of_state(&state_dir()) {
+                daemon::status::conditions::log(&condition);
             }
             daemon::base::log::fatal(&format!("{error:#}"));
             Err(Failure::exit(1, ""))

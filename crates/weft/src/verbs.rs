@@ -1,7 +1,6 @@
 //! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
 
 use api::v1::Status;
-use api::v1::status::Trouble;
 use serde_json::json;
 
 use crate::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
@@ -143,15 +142,14 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
 
 /// A daemon does not live on that cannot write its state, so it cannot say so itself.
 fn with_trouble(client: &Client, failure: Failure) -> Failure {
-    let Some((kind, what)) = daemon::status::troubles::of_state(&state_dir()) else {
+    let Some(condition) = daemon::status::conditions::of_state(&state_dir()) else {
         return failure;
     };
-    let troubles = [kind.trouble(what)];
     if !client.json {
-        eprint!("{}", report::status::troubles(&troubles));
+        eprint!("{}", report::status::troubles(&[condition.to_trouble()]));
     }
     Failure::Partly {
-        done: json!({ "troubles": troubles.map(Trouble::from) }),
+        done: json!({ "troubles": [daemon::status::v1::trouble(&condition)] }),
         rest: Box::new(failure),
     }
 }

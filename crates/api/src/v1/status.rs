@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ping;
-use crate::report::{self, Attrs};
+use crate::report;
 
 /// How a daemon and its network are.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -64,6 +64,9 @@ pub struct Trouble {
     pub what: String,
     /// What a person can do.
     pub remedy: String,
+    /// `critical` if containers cannot count on being attached, otherwise `warning`. Release 0.1.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub severity: Option<String>,
 }
 
 /// One of our connections, or a target we are not connected to.
@@ -216,95 +219,4 @@ pub struct DnsEntry {
     pub container: String,
     /// Name of the peer that registered it.
     pub peer_name: String,
-}
-
-impl From<report::Trouble> for Trouble {
-    fn from(report::Trouble { id, what, remedy }: report::Trouble) -> Self {
-        Self { id, what, remedy }
-    }
-}
-
-impl From<Attrs> for Tunnel {
-    fn from(attrs: Attrs) -> Self {
-        Self {
-            kind: attrs.name,
-            reason: attrs.reason,
-            encrypted: attrs.cipher.is_some(),
-            cipher: attrs.cipher,
-            key_renewals: attrs.key_renewals,
-            key_age_secs: attrs.key_age_secs,
-            mtu_bytes: attrs.mtu,
-            batches_dropped: attrs.batches.is_some(),
-            rtt_us: attrs.rtt_us,
-            heard_ms: attrs.heard_ms,
-            traffic: attrs.traffic,
-        }
-    }
-}
-
-impl From<report::Peer> for Peer {
-    fn from(peer: report::Peer) -> Self {
-        let connection = |connection: report::PeerConnection| PeerConnection {
-            name: connection.name,
-            nickname: connection.nick_name,
-            address: connection.address,
-            outbound: connection.outbound,
-            established: connection.established,
-        };
-        Self {
-            deprecated: Some(peer.clone()),
-            name: peer.name,
-            nickname: peer.nick_name,
-            connections: peer.connections.into_iter().map(connection).collect(),
-        }
-    }
-}
-
-impl From<report::Ipam> for Ipam {
-    fn from(ipam: report::Ipam) -> Self {
-        let share = |entry: report::RingEntry| Share {
-            first: entry.token,
-            address_count: entry.size,
-            peer: ping::Peer {
-                name: entry.peer,
-                nickname: entry.nickname,
-            },
-            reachable: entry.is_known_peer,
-        };
-        let deprecated = Some(ipam.clone());
-        let claims = ipam.pending_claims.map_or(0, |claims| claims.len());
-        let allocations = ipam.pending_allocates.map_or(0, |waiting| waiting.len());
-        Self {
-            status: ipam.status,
-            range: ipam.range,
-            default_subnet: ipam.default_subnet,
-            active_addresses: ipam.active_ips,
-            waiting_requests: claims + allocations,
-            ring: ipam.entries.into_iter().flatten().map(share).collect(),
-            contested: ipam.contested.into_iter().map(|of| of.range).collect(),
-            unconfirmed: ipam.unconfirmed,
-            displaced: ipam.displaced.into_iter().map(|of| of.address).collect(),
-            hoarders: ipam.hoarders,
-            deprecated,
-        }
-    }
-}
-
-impl From<report::Dns> for Dns {
-    fn from(dns: report::Dns) -> Self {
-        let living = dns.entries.into_iter().filter(|entry| entry.tombstone == 0);
-        let entry = |entry: report::DnsEntry| DnsEntry {
-            hostname: entry.hostname,
-            address: entry.address,
-            container: entry.container_id,
-            peer_name: entry.origin,
-        };
-        Self {
-            domain: dns.domain,
-            address: dns.address,
-            upstream: dns.upstream,
-            ttl_secs: dns.ttl,
-            entries: living.map(entry).collect(),
-        }
-    }
 }

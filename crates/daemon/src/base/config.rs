@@ -21,6 +21,8 @@ pub use overlay::renewal::{INTERVAL_MAX as RENEWAL_INTERVAL_MAX, OVERLAP as RENE
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
 /// Directory of sockets and run files unless `WEFT_RUN_DIR` says otherwise.
 pub const DEFAULT_RUN_DIR: &str = "/run/weft";
+/// Address of the Docker Engine unless `DOCKER_HOST` says otherwise.
+pub const DEFAULT_DOCKER_ADDRESS: &str = "unix:///var/run/docker.sock";
 /// Mesh port of the original.
 pub const DEFAULT_PORT: u16 = 6783;
 /// Container MTU when the user switches the fast datapath off, as in the original; path discovery

@@ -9,8 +9,8 @@ use plane::{Events, Plane, Successor};
 use wire::PeerName;
 
 use crate::base::config::{HostOptions, MeshOptions};
+use crate::base::net::mesh_bind_error;
 use crate::cluster::encrypted_paths;
-use crate::status::advice;
 
 /// For the bridge, which is there.
 pub(crate) fn start(
@@ -20,7 +20,7 @@ pub(crate) fn start(
     node_config: &mut node::Config,
 ) -> anyhow::Result<(Plane, Events)> {
     let (plane_config, has_vxlan) = config(mesh, host, name, node_config)?;
-    let started = Plane::start(plane_config).map_err(|why| advice::mesh_unbound(why, mesh.port));
+    let started = Plane::start(plane_config).map_err(|why| mesh_bind_error(why, mesh.port));
     let (plane, events) = started.context("starting the data plane (UDP)")?;
     node_config.mesh.short_id = plane.short_id();
     offer_fastdp(node_config, plane.has_fastdp() && has_vxlan);

@@ -32,7 +32,6 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::base::clock::{self, sleep_until};
 use crate::base::task::{Pause, Task, Tasks, wait_to_be_stopped};
 use accept_queue::AcceptQueue;
-pub(crate) use accept_queue::source_of;
 
 /// Events waiting for the driver; with `READ_BYTES` each, 4 MiB at most.
 const EVENTS_MAX: usize = 256;

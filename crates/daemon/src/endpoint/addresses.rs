@@ -11,11 +11,10 @@ use wire::cidr::ParseCidrError;
 
 use crate::cluster::driver::{Handle, Stopped};
 use crate::host::HostError;
-use crate::status::advice;
 
 /// An address somebody asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub(crate) enum Wanted {
     /// Exactly this one.
     Exactly(Ipv4Cidr),
     /// Any in a subnet; `None` is the default subnet.
@@ -24,7 +23,7 @@ pub enum Wanted {
 
 /// A text is no address to ask for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WantedError {
+pub(crate) enum WantedError {
     /// Not an address with a prefix length.
     #[error(transparent)]
     Cidr(#[from] ParseCidrError),
@@ -35,7 +34,7 @@ pub enum WantedError {
 
 impl Wanted {
     /// `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2).
-    pub fn parse(text: &str) -> Result<Self, WantedError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, WantedError> {
         Ok(match text.strip_prefix("net:") {
             Some("default") => Self::In(None),
             Some(subnet) => Self::In(Some(subnet.parse()?)),
@@ -46,9 +45,9 @@ impl Wanted {
 
 /// Why addresses were not given, plugged in or taken away.
 #[derive(Debug, thiserror::Error)]
-pub enum AddressError {
+pub(crate) enum AddressError {
     /// The allocator does not serve it, for good or for now.
-    #[error("{}", advice::refusal(.0))]
+    #[error("{}", super::refusal::explain(.0))]
     Refused(Refusal),
     /// The caller, the container or the daemon is going away.
     #[error("cancelled")]
@@ -77,7 +76,7 @@ pub enum AddressError {
 
 impl AddressError {
     /// The allocator's word for the condition, if it is one of its own.
-    pub fn code(&self) -> Option<&'static str> {
+    pub(crate) fn code(&self) -> Option<&'static str> {
         match self {
             Self::Refused(refusal) => Some(refusal.code()),
             Self::Cancelled => Some(Refusal::Cancelled.code()),
@@ -106,8 +105,15 @@ pub(super) struct Owner {
     pub(super) ident: String,
     /// Whether its end is seen, and its addresses are then given back.
     pub(super) is_container: bool,
-    /// How long to wait.
-    pub(super) wait: WaitPolicy,
+}
+
+impl Owner {
+    pub(super) fn new(id: &(impl ToString + ?Sized), is_container: bool) -> Self {
+        Self {
+            ident: id.to_string(),
+            is_container,
+        }
+    }
 }
 
 /// Asks the allocator; cheap to clone.
@@ -136,12 +142,19 @@ impl Allocator {
         }
     }
 
+    /// Returns what one owner holds, if anything.
+    pub(super) async fn holding(&self, id: &str) -> Result<Option<Holding>, AddressError> {
+        let mut holdings = self.holdings().await?.into_iter().flatten();
+        Ok(holdings.find(|holding| holding.ident == id))
+    }
+
     /// Gets an address for somebody, unless that becomes unwanted first: then the request is taken back,
     /// and what is returned is certain.
     pub(super) async fn grant(
         &self,
         owner: &Owner,
         wanted: Wanted,
+        wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Grant, AddressError> {
         let ident = &owner.ident;
@@ -154,7 +167,8 @@ impl Allocator {
             ident: ident.clone(),
             subnet,
         };
-        let (before, cidr) = tokio::join!(self.ask(lookup), self.obtain(owner, wanted, unwanted));
+        let (before, cidr) =
+            tokio::join!(self.ask(lookup), self.obtain(owner, wanted, wait, unwanted));
         let cidr = cidr?;
         let had = |held: &Ipv4Cidr| held.address() == cidr.address();
         let had = before.unwrap_or_default().into_iter().find(had);
@@ -172,12 +186,12 @@ impl Allocator {
         &self,
         owner: &Owner,
         wanted: Wanted,
+        wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Ipv4Cidr, AddressError> {
         let Owner {
             ref ident,
             is_container,
-            wait,
         } = *owner;
         let ident = ident.clone();
         match wanted {

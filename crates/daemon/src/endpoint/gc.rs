@@ -1,142 +1,93 @@
-//! Who lives on this host, as the host's looks at its links and the engine's events tell it, passed on to
-//! all who keep something for a container. It runs whether addresses are allocated or not.
+//! Garbage collection: releases the addresses and names of endpoints whose owner has ended.
+//!
+//! [`host::Liveness`] decides that from the host's interfaces and the reports of the runtimes. The collector also runs
+//! if address allocation is off.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use host::{Liveness, LivenessEvent};
 use ipam::ContainerEvent;
 use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
 
-use super::addresses::{AddressError, Allocator};
+use super::addresses::AddressError;
+use super::gc_handle::Report;
+use super::runtime::Runtimes;
+use super::steps::Steps;
 use super::worker::Workers;
 use crate::base::task::{Task, Tasks, wait_to_be_stopped};
-use crate::cluster::driver::{Handle, Stopped};
-use crate::runtime::docker::client::{Docker, DockerError, Follower, Heard};
+use crate::cluster::driver::Stopped;
 
-/// News that wait to be taken in.
-const NEWS_MAX: usize = 256;
-/// How long a start waits for the engine, which at boot may have a socket and wait for us. It says later what runs.
-const ENGINE_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+/// How long a start waits for a runtime. At boot, Docker may have a socket and wait for Weft.
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is heard of beside the looks at the host.
-enum News {
-    Attached(String),
-    Engine(String, ContainerEvent),
-    /// What the engine runs, after its events could not be heard for a while.
-    Running(BTreeSet<String>),
-}
-
-/// Tells of lives; cheap to clone.
-#[derive(Clone)]
-pub(super) struct LifeHandle {
-    news: mpsc::Sender<News>,
-}
-
-impl LifeHandle {
-    /// Somebody was attached.
-    pub(super) async fn tell_attached(&self, ident: &str) {
-        // Who hears it ends with the daemon.
-        let _ = self.news.send(News::Attached(ident.to_owned())).await;
-    }
-}
-
-/// Where the news arrive.
-pub(super) struct LifeNews(mpsc::Receiver<News>);
-
-/// Both ends of the news.
-pub(super) fn news() -> (LifeHandle, LifeNews) {
-    let (news, receiver) = mpsc::channel(NEWS_MAX);
-    (LifeHandle { news }, LifeNews(receiver))
-}
-
-/// What following lives needs.
-pub(super) struct Follow {
-    pub(super) driver: Handle,
-    pub(super) allocator: Allocator,
+/// The garbage collector, before it is started.
+pub(crate) struct GarbageCollector {
+    pub(super) steps: Steps,
     pub(super) workers: Workers,
-    /// Who has an interface, as of the last look.
-    pub(super) looks: watch::Receiver<BTreeSet<String>>,
-    pub(super) docker: Option<Docker>,
-    pub(super) tasks: Tasks,
+    /// The endpoints that have an interface, as of the reconciler's last pass.
+    pub(super) plugged: watch::Receiver<BTreeSet<String>>,
+    pub(super) reports: mpsc::Receiver<Report>,
 }
 
-impl Follow {
-    /// Gives back what is kept for those who ended while no daemon ran and are not `there`, then follows all lives for as long
-    /// as the tasks returned live.
+impl GarbageCollector {
+    /// Releases the addresses of owners that ended while no daemon ran and are not `present`, and then keeps running.
     pub(super) async fn start(
         mut self,
-        there: &BTreeSet<String>,
-        handle: LifeHandle,
-        news: LifeNews,
-    ) -> Vec<Task> {
-        let mut life = Liveness::default();
-        life.handle_look(self.looks.borrow_and_update().clone());
-        // Those who were labelled only now are not in that look.
-        there.iter().for_each(|ident| life.handle_attached(ident));
-        if let Err(error) = self.prune(&life).await {
+        present: &BTreeSet<String>,
+        runtimes: &Runtimes,
+        tasks: &Tasks,
+    ) -> Task {
+        let mut liveness = Liveness::default();
+        liveness.handle_look(self.plugged.borrow_and_update().clone());
+        // That pass missed the interfaces that were tagged only now.
+        present.iter().for_each(|id| liveness.handle_attached(id));
+        if let Err(error) = self.prune(&liveness, runtimes).await {
             tracing::warn!(%error, "cannot release the addresses of stopped containers");
         }
-        let (tasks, docker) = (self.tasks.clone(), self.docker.clone());
-        let mut kept = Vec::new();
-        if let Some(docker) = docker {
-            let watch = follow_engine(docker, handle);
-            kept.push(tasks.keep("docker watch", watch));
-        }
-        kept.push(tasks.keep("life of containers", self.follow(life, news)));
-        kept
+        tasks.keep("endpoint garbage collection", self.run(liveness))
     }
 
-    /// Of those whose engine cannot be asked nothing is given back.
-    async fn prune(&self, life: &Liveness) -> Result<(), AddressError> {
-        let running = match &self.docker {
-            Some(docker) => {
-                let asked = tokio::time::timeout(ENGINE_PATIENCE, docker.running()).await;
-                asked.unwrap_or_else(|_| Err(DockerError::Refused("not up yet".to_owned())))
-            }
-            None => Err(DockerError::Refused("not used".to_owned())),
-        };
-        if let Err(error) = &running {
-            tracing::debug!(%error, "running containers not known");
-        }
-        let living = life.living(self.holders().await?, running.as_ref().ok());
-        Ok(self.driver.ask(Running(living)).await?)
+    /// The owners of a runtime that does not answer keep their addresses.
+    async fn prune(&self, liveness: &Liveness, runtimes: &Runtimes) -> Result<(), AddressError> {
+        let running = runtimes.running(RUNTIME_TIMEOUT).await;
+        let living = liveness.living(self.owners().await?, &running);
+        Ok(self.steps.names.driver.ask(Running(living)).await?)
     }
 
-    /// Those whose addresses are given back when they end.
-    async fn holders(&self) -> Result<BTreeSet<String>, AddressError> {
-        let holdings = self.allocator.holdings().await?.unwrap_or_default();
-        let holders = holdings.into_iter().filter(|holding| holding.is_container);
-        Ok(holders.map(|holding| holding.ident).collect())
+    /// Returns the owners whose addresses are released when they end.
+    async fn owners(&self) -> Result<BTreeSet<String>, AddressError> {
+        let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
+        let owners = holdings.into_iter().filter(|holding| holding.is_container);
+        Ok(owners.map(|holding| holding.ident).collect())
     }
 
-    async fn follow(mut self, mut life: Liveness, mut news: LifeNews) -> Result<(), Infallible> {
+    async fn run(mut self, mut liveness: Liveness) -> Result<(), Infallible> {
         loop {
             tokio::select! {
-                looked = self.looks.changed() => {
-                    if looked.is_err() {
+                changed = self.plugged.changed() => {
+                    if changed.is_err() {
                         return wait_to_be_stopped().await;
                     }
-                    let mut plugged = self.looks.borrow_and_update().clone();
-                    // Who is being served holds its namespace open, whatever became of its interface.
-                    plugged.extend(self.workers.idents());
-                    life.handle_look(plugged);
+                    let mut plugged = self.plugged.borrow_and_update().clone();
+                    // A worker holds its namespace open, whatever became of the interface.
+                    plugged.extend(self.workers.ids());
+                    liveness.handle_look(plugged);
                 }
-                news = news.0.recv() => match news {
-                    Some(News::Attached(ident)) => life.handle_attached(&ident),
-                    Some(News::Engine(ident, event)) => {
-                        life.handle_engine(&ident, event_of_life(event));
-                    }
-                    Some(News::Running(running)) => match self.holders().await {
-                        Ok(holders) => life.handle_running(&running, &holders),
-                        Err(error) => tracing::debug!(%error, "holders of addresses not known"),
+                report = self.reports.recv() => match report {
+                    Some(Report::Attached(id)) => liveness.handle_attached(&id),
+                    Some(Report::Event { runtime, id, event }) => liveness.handle_runtime(runtime, &id, event),
+                    Some(Report::Running { runtime, ids }) => match self.owners().await {
+                        Ok(owners) => liveness.handle_running(runtime, &ids, &owners),
+                        Err(error) => tracing::debug!(%error, "cannot list the owners of addresses"),
                     },
                     None => return wait_to_be_stopped().await,
                 },
             }
-            while let Some((ident, event)) = life.poll_event() {
-                if self.pass_on(ident, event).await.is_err() {
+            while let Some((id, event)) = liveness.poll_event() {
+                if self.pass_on(id, event).await.is_err() {
                     return wait_to_be_stopped().await;
                 }
             }
@@ -152,29 +103,12 @@ impl Follow {
         };
         if event != ContainerEvent::Started {
             self.workers.tell_death(&ident);
+            self.steps.changes.remove(&ident, |_| true);
         }
-        self.driver.ask(Container { ident, event }).await
-    }
-}
-
-const fn event_of_life(event: ContainerEvent) -> LivenessEvent {
-    match event {
-        ContainerEvent::Started => LivenessEvent::Started,
-        ContainerEvent::Died => LivenessEvent::Died,
-        ContainerEvent::Destroyed => LivenessEvent::Destroyed,
-    }
-}
-
-/// Passes on what is heard of the engine's containers. The engine itself may have been started again, and about to
-/// start them: they get the usual time.
-async fn follow_engine(docker: Docker, life: LifeHandle) -> Result<(), Infallible> {
-    let mut engine = Follower::new(docker);
-    loop {
-        let news = match engine.next().await {
-            Heard::Running(running) => News::Running(running),
-            Heard::Event(ident, event) => News::Engine(ident, event),
-        };
-        // Who hears it ends with the daemon, and this task too.
-        let _ = life.news.send(news).await;
+        self.steps
+            .names
+            .driver
+            .ask(Container { ident, event })
+            .await
     }
 }

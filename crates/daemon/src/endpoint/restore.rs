@@ -1,9 +1,9 @@
-//! Start of a daemon whose containers are there already: whose each attachment is, and a claim on every
-//! address in use, before anything is given out (docs/protocol/ipam.md 6).
+//! Restores the endpoints that exist when the daemon starts: tags each interface with its owner, and claims every
+//! address in use before any is allocated (docs/protocol/ipam.md 6).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use host::{Claims, EndpointId, IfaliasTag, InUse, believable};
+use host::{Claims, DEFAULT_INTERFACE, EndpointId, IfaliasTag, InUse, believable};
 use ipam::{Holding, Keep};
 use linux::attachments::Attachment;
 use linux::netns::Netns;
@@ -12,20 +12,19 @@ use tokio::task::JoinSet;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Allocator};
-use super::veth::{self, Ports};
+use super::runtime::Runtimes;
+use super::veth::{self, Veths};
 use crate::base::clock;
 use crate::base::store::Store;
 use crate::base::task::{self, Task, Tasks};
 use crate::host::{HostError, HostHandle};
-use crate::runtime::docker::client::Docker;
-use crate::status::advice;
 
 /// Name of the record in which older Wefts kept whose attachments are, by their host ends.
-const OLD_LABELS: &str = "attachments";
+const OLD_TAGS: &str = "attachments";
 
 /// One of those.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct OldLabel {
+struct OldTag {
     /// Container id, namespace or `pid:N`, as the user called it.
     id: String,
     /// Container name.
@@ -35,9 +34,9 @@ struct OldLabel {
     ident: Option<String>,
 }
 
-impl From<OldLabel> for IfaliasTag {
-    fn from(old: OldLabel) -> Self {
-        let OldLabel { id, name, ident } = old;
+impl From<OldTag> for IfaliasTag {
+    fn from(old: OldTag) -> Self {
+        let OldTag { id, name, ident } = old;
         let ident = ident.unwrap_or_else(|| {
             if name.is_some() || id.starts_with("pid:") {
                 return id.clone();
@@ -52,34 +51,34 @@ impl From<OldLabel> for IfaliasTag {
 
 /// What finding out who is there needs.
 #[derive(Clone)]
-pub(super) struct Present {
+pub(super) struct Restorer {
     pub(super) allocator: Allocator,
     pub(super) host: HostHandle,
-    pub(super) ports: Ports,
-    pub(super) docker: Option<Docker>,
+    pub(super) veths: Veths,
+    pub(super) runtimes: Runtimes,
 }
 
-impl Present {
+impl Restorer {
     /// Writes down whose every attachment is, and takes what the allocator remembers of it for given. Returns the
     /// claims to make, and who is there.
     pub(super) async fn adopt(
         &self,
         store: &Store,
     ) -> Result<(Claims, BTreeSet<String>), AddressError> {
-        let old: BTreeMap<String, OldLabel> = store
-            .get(OLD_LABELS)
+        let old: BTreeMap<String, OldTag> = store
+            .get(OLD_TAGS)
             .map_err(HostError::from)?
             .unwrap_or_default();
-        let ports = self.ports.clone();
-        let found = task::aside(move || ports.attachments()).await?;
+        let veths = self.veths.clone();
+        let found = task::aside(move || veths.attachments()).await?;
         let found = self.label(found, &old).await;
         if !old.is_empty() {
-            store.put_eventually(OLD_LABELS, &BTreeMap::<String, OldLabel>::new());
+            store.put_eventually(OLD_TAGS, &BTreeMap::<String, OldTag>::new());
         }
         let held = self.held().await?;
         let idents = found.iter().map(|(_, label)| label.ident().to_owned());
         let idents = idents.collect();
-        let ports = self.ports.clone();
+        let veths = self.veths.clone();
         let (mut in_use, left_out) = task::aside(move || {
             let (mut in_use, mut left_out) = (Vec::new(), 0);
             for (attachment, label) in found {
@@ -89,7 +88,7 @@ impl Present {
                 let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
                 let given = believed.iter().filter(|cidr| remembered.contains(cidr));
                 let addresses: Vec<Cidr> = given.copied().map(Cidr::from).collect();
-                ports.adopt(&attachment, &label, addresses);
+                veths.adopt(&attachment, &label, addresses);
                 in_use.extend(in_use_by(&label, believed));
             }
             (in_use, left_out)
@@ -103,15 +102,15 @@ impl Present {
     async fn label(
         &self,
         found: Vec<Attachment>,
-        old: &BTreeMap<String, OldLabel>,
+        old: &BTreeMap<String, OldTag>,
     ) -> Vec<(Attachment, IfaliasTag)> {
         let is_unknown = |attachment: &Attachment| {
             attachment.port.label.is_none() && !old.contains_key(&attachment.port.name)
         };
-        let of_engine = if found.iter().any(is_unknown) {
-            self.of_engine().await
+        let of_runtimes = if found.iter().any(is_unknown) {
+            self.of_runtimes().await
         } else {
-            Some(BTreeMap::new())
+            BTreeMap::new()
         };
         let mut labelled = Vec::with_capacity(found.len());
         for attachment in found {
@@ -121,39 +120,39 @@ impl Present {
                     .cloned()
                     .map(IfaliasTag::from);
                 let identity = attachment.netns.identity();
-                let of_engine = of_engine.as_ref();
-                let known = known.or_else(|| of_engine?.get(&identity).cloned());
-                let label = known.unwrap_or_else(|| veth::label_of(&attachment));
+                let known = known.or_else(|| of_runtimes.get(&identity).cloned());
+                let label = known.unwrap_or_else(|| veth::tag_of(&attachment));
                 // Also where an engine that is away would know it better: by its label a holder is seen to live.
-                if let Err(error) = veth::set_label(&attachment, &label) {
+                if let Err(error) = veth::set_tag(&attachment, &label) {
                     tracing::warn!(%label, %error, "cannot label container interface");
                 }
                 labelled.push((attachment, label));
             } else {
-                let label = veth::label_of(&attachment);
+                let label = veth::tag_of(&attachment);
                 labelled.push((attachment, label));
             }
         }
         labelled
     }
 
-    /// The namespaces of the containers the engine runs; `None` if it cannot be asked.
-    async fn of_engine(&self) -> Option<BTreeMap<linux::netns::Identity, IfaliasTag>> {
-        let mut labels = BTreeMap::new();
-        let Some(docker) = &self.docker else {
-            return Some(labels);
-        };
-        for id in docker.running().await.ok()? {
-            // It may have ended just now.
-            let Ok(container) = docker.inspect(&id).await else {
-                continue;
-            };
-            if let Some(netns) = container.pid.and_then(|pid| Netns::of_process(pid).ok()) {
-                let label = IfaliasTag::new(&EndpointId::Container(container.id), &container.name);
-                labels.insert(netns.identity(), label);
+    /// Returns a tag for the namespace of each running container, as far as the runtimes answer.
+    async fn of_runtimes(&self) -> BTreeMap<linux::netns::Identity, IfaliasTag> {
+        let mut tags = BTreeMap::new();
+        for runtime in self.runtimes.0.iter() {
+            for id in runtime.running().await.unwrap_or_default() {
+                // The container may have ended just now.
+                if let Ok(found) = runtime.inspect(&id).await
+                    && let Some(Ok(netns)) = found.pid.map(Netns::of_process)
+                    && let Ok(id) = found.container.endpoint_id(DEFAULT_INTERFACE)
+                {
+                    tags.insert(
+                        netns.identity(),
+                        IfaliasTag::new(&id, &found.container.name),
+                    );
+                }
             }
         }
-        Some(labels)
+        tags
     }
 
     async fn held(&self) -> Result<BTreeMap<String, Vec<Ipv4Cidr>>, AddressError> {
@@ -176,11 +175,11 @@ impl Present {
 
     /// Every address in use now.
     async fn in_use(&self) -> Result<BTreeSet<InUse>, HostError> {
-        let ports = self.ports.clone();
-        let found = task::aside(move || ports.found()).await?;
+        let veths = self.veths.clone();
+        let found = task::aside(move || veths.found()).await?;
         let containers = found.into_iter().flat_map(|found| {
             let addresses = found.addresses.iter().copied().filter_map(Cidr::ipv4);
-            in_use_by(&found.label, addresses.collect())
+            in_use_by(&found.tag, addresses.collect())
         });
         Ok(containers.chain(self.exposed().await?).collect())
     }
@@ -212,7 +211,7 @@ impl Present {
                     // Or its holder has ended.
                     Ok(()) | Err(AddressError::Cancelled) => {}
                     Err(AddressError::Refused(refusal)) => {
-                        let reason = advice::refusal(&refusal).to_string();
+                        let reason = super::refusal::explain(&refusal).to_string();
                         claims.handle_refused(claim, reason, clock::now());
                     }
                     // Nobody allocates, or the daemon is stopping.
@@ -278,7 +277,7 @@ mod tests {
         let ident = |id: &str, name: Option<&str>| {
             let (id, name) = (id.to_owned(), name.map(str::to_owned));
             let ident = None;
-            IfaliasTag::from(OldLabel { id, name, ident })
+            IfaliasTag::from(OldTag { id, name, ident })
                 .ident()
                 .to_owned()
         };
@@ -289,7 +288,7 @@ mod tests {
         assert_eq!(ident("pid:7", None), "pid:7");
         assert_eq!(ident("0123abcd", Some("web")), "0123abcd");
         let newer = r#"{"id":"c1","name":null,"ident":"netns:0000000000000123-1f"}"#;
-        let newer: OldLabel = serde_json::from_str(newer).expect("a label");
+        let newer: OldTag = serde_json::from_str(newer).expect("a label");
         assert_eq!(IfaliasTag::from(newer).ident(), "netns:0000000000000123-1f");
     }
 }

@@ -1,5 +1,6 @@
-//! The kernel's side of an attachment. All of it blocks; different containers are served side by side.
+//! Sets up and removes the veth pairs of endpoints. Every call blocks; calls for different sandboxes may run in parallel.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -7,12 +8,12 @@ use std::time::Duration;
 use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag};
 use linux::attach_config::{AttachConfig, PORT_PREFIX};
 use linux::attachments::{Attachment, find_attachments};
-use linux::netlink::{LinkProperty, Netlink};
-use linux::netns::Identity;
+use linux::netlink::{Link, LinkProperty, Netlink};
 use linux::sandbox_reconcile::Containers;
 use rustix::fs::fstat;
 use wire::Cidr;
 
+use super::request::{Endpoint, Interface, Request};
 use super::sandbox::OpenSandbox;
 use crate::host::HostError;
 
@@ -22,70 +23,62 @@ const ENDING_PAUSE: Duration = Duration::from_millis(50);
 
 /// The containers on one bridge.
 #[derive(Debug, Clone)]
-pub(super) struct Ports {
+pub(super) struct Veths {
     /// Name of the bridge.
     pub(super) bridge: String,
     /// What each of them was given.
     pub(super) containers: Containers,
 }
 
-/// One attachment of the kernel with the label the user knows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
-    /// How the user knows it.
-    pub label: IfaliasTag,
-    /// Which namespace it is in.
-    pub netns: Identity,
-    /// A process in it, if there is one.
-    pub pid: Option<u32>,
-    /// Hardware address.
-    pub mac: String,
-    /// Addresses.
-    pub addresses: Vec<Cidr>,
-}
-
-impl Ports {
-    /// Gives a namespace an interface and addresses. Returns warnings.
+impl Veths {
+    /// Gives a sandbox an interface with these addresses.
     pub(super) fn attach(
         &self,
         sandbox: &OpenSandbox,
         addresses: &[Cidr],
-        multicast_route: bool,
-    ) -> Result<Vec<String>, HostError> {
-        let warnings = self.overlaps(addresses)?;
+        request: &Request,
+    ) -> Result<Interface, HostError> {
         let config = AttachConfig {
             addresses: addresses.to_vec(),
-            multicast_route,
+            mac: request.mac,
+            multicast_route: request.multicast_route,
             ..self.config(sandbox)
         };
-        let attached = sandbox.sandbox().attach(&self.containers, &config)?;
-        let (label, mac) = (&sandbox.label, attached.mac);
+        let attached = sandbox.lock().attach(&self.containers, &config)?;
+        let (label, mac) = (&sandbox.tag, attached.mac);
         tracing::debug!(%label, %mac, created = attached.created, "plugged in");
-        Ok(warnings)
+        Ok(Interface {
+            name: attached.interface,
+            host_name: attached.port,
+            mac,
+            mtu_bytes: attached.mtu_bytes,
+            routes: routes(addresses, request.multicast_route),
+        })
     }
 
     /// Shows a namespace that an interface is on its way, while its address is waited for.
     pub(super) fn announce(&self, sandbox: &OpenSandbox) -> Result<(), HostError> {
         let config = self.config(sandbox);
-        Ok(sandbox.sandbox().announce(&self.containers, &config)?)
+        Ok(sandbox.lock().announce(&self.containers, &config)?)
     }
 
     /// Takes the interface away of somebody who gets no address and has none.
     pub(super) fn withdraw(sandbox: &OpenSandbox) -> Result<(), HostError> {
-        Ok(sandbox.sandbox().withdraw(&sandbox.interface)?)
+        Ok(sandbox.lock().withdraw(&sandbox.interface)?)
     }
 
     /// The interface without any address.
     fn config(&self, sandbox: &OpenSandbox) -> AttachConfig {
-        let handle = fstat(sandbox.sandbox().netns()).expect("an open handle has a state");
+        let handle = fstat(sandbox.lock().netns()).expect("an open handle has a state");
         let interface = &sandbox.interface;
         let (id, spare_id) = port_ids(handle.st_ino, sandbox.pid, interface);
         AttachConfig {
             id,
             spare_id: Some(spare_id),
-            label: Some(sandbox.label.clone()),
+            label: Some(sandbox.tag.clone()),
             interface: interface.clone(),
             bridge: self.bridge.clone(),
+            mac: None,
             mtu_bytes: None,
             addresses: Vec::new(),
             multicast_route: false,
@@ -93,7 +86,8 @@ impl Ports {
         }
     }
 
-    fn overlaps(&self, addresses: &[Cidr]) -> Result<Vec<String>, HostError> {
+    /// Returns a warning for each route of the host that overlaps one of these addresses.
+    pub(super) fn overlaps(&self, addresses: &[Cidr]) -> Result<Vec<String>, HostError> {
         let mut warnings = Vec::new();
         for cidr in addresses {
             for route in linux::overlap::routes_overlapping(*cidr, &self.bridge)? {
@@ -111,16 +105,46 @@ impl Ports {
         sandbox: &OpenSandbox,
         addresses: Option<Vec<Cidr>>,
     ) -> Result<Vec<Cidr>, HostError> {
-        let place = (&*sandbox.interface, Some(&sandbox.label));
-        let mut sandbox = sandbox.sandbox();
+        let (interface, tag) = (&*sandbox.interface, Some(&sandbox.tag));
+        let mut sandbox = sandbox.lock();
         let addresses = match addresses {
             Some(addresses) => addresses,
-            None => match sandbox.state(place.0)? {
+            None => match sandbox.state(interface)? {
                 Some(state) => state.addresses,
-                None => return Err(sandbox.absence(&self.containers, place.0, place.1).into()),
+                None => return Err(sandbox.absence(&self.containers, interface, tag).into()),
             },
         };
-        sandbox.detach(&self.containers, place, &addresses)?;
+        sandbox.detach(&self.containers, interface, tag, &addresses)?;
+        Ok(addresses)
+    }
+
+    /// Deletes the interface of an endpoint, wherever it is, and returns the addresses that it had.
+    pub(super) fn delete(&self, id: &str) -> Result<Vec<Cidr>, HostError> {
+        // This comes first, so that the reconciler does not create the interface again.
+        self.containers.release(id, None);
+        let is_meant = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == id);
+        let mut netlink = Netlink::open()?;
+        let Some(port) = netlink.links()?.into_iter().find(is_meant) else {
+            return Ok(Vec::new());
+        };
+        let mut all = self.attachments().unwrap_or_default().into_iter();
+        let mut addresses = Vec::new();
+        // A detach also removes the rules in the namespace, if that can still be entered.
+        if let Some(attachment) = all.find(|attachment| attachment.port.index == port.index) {
+            addresses = attachment.addresses;
+            let own = EndpointId::parse(id);
+            let interface = own.interface().unwrap_or(DEFAULT_INTERFACE);
+            let detached =
+                linux::attach::Sandbox::enter(attachment.netns).and_then(|mut sandbox| {
+                    sandbox.detach(&self.containers, interface, None, &addresses)
+                });
+            if let Err(error) = detached {
+                tracing::debug!(id, %error, "cannot detach inside the namespace");
+            }
+        }
+        if let Some(port) = netlink.link_by_index(port.index)? {
+            netlink.delete_link(&port)?;
+        }
         Ok(addresses)
     }
 
@@ -144,6 +168,8 @@ impl Ports {
             label: Some(label.clone()),
             interface: own.interface().unwrap_or(DEFAULT_INTERFACE).to_owned(),
             bridge: self.bridge.clone(),
+            // An interface that is created again keeps the address that its runtime asked for.
+            mac: matches!(own, EndpointId::Managed(_)).then_some(attachment.mac),
             mtu_bytes: None,
             addresses,
             multicast_route: attachment.multicast_route,
@@ -154,7 +180,7 @@ impl Ports {
 
     /// The addresses an occupant has on its interface; none when it is gone.
     pub(super) fn addresses(&self, sandbox: &OpenSandbox) -> Vec<Cidr> {
-        let state = sandbox.sandbox().state(&sandbox.interface);
+        let state = sandbox.lock().state(&sandbox.interface);
         state
             .ok()
             .flatten()
@@ -168,12 +194,12 @@ impl Ports {
         let is_meant = |label: &IfaliasTag| label.ident() == ident;
         for _ in 0..ENDING_LOOKS {
             // To look for the namespaces of all is dear where there are many.
-            if !labels()?.iter().any(is_meant) {
+            if !tags()?.iter().any(is_meant) {
                 return Ok(false);
             }
             let attached = self.attachments()?;
-            let mut labels = attached.iter().filter_map(|a| a.port.label.as_ref());
-            if !labels.any(is_meant) {
+            let mut tags = attached.iter().filter_map(|a| a.port.label.as_ref());
+            if !tags.any(is_meant) {
                 return Ok(false);
             }
             std::thread::sleep(ENDING_PAUSE);
@@ -187,9 +213,9 @@ impl Ports {
     }
 
     /// Everything attached to the bridge, as users know it.
-    pub(super) fn found(&self) -> Result<Vec<Found>, HostError> {
+    pub(super) fn found(&self) -> Result<Vec<Endpoint>, HostError> {
         let found = self.attachments()?.into_iter();
-        Ok(found.map(Found::from).collect())
+        Ok(found.map(Endpoint::from).collect())
     }
 }
 
@@ -207,20 +233,36 @@ fn port_ids(inode: u64, pid: Option<u32>, interface: &str) -> (String, String) {
     (pid.map_or_else(|| own.clone(), |pid| pid.to_string()), own)
 }
 
-impl From<Attachment> for Found {
+impl From<Attachment> for Endpoint {
     fn from(attachment: Attachment) -> Self {
         Self {
-            label: label_of(&attachment),
+            tag: tag_of(&attachment),
             netns: attachment.netns.identity(),
             pid: attachment.pid,
-            mac: attachment.mac.to_string(),
+            interface: Interface {
+                name: attachment.interface,
+                host_name: attachment.port.name,
+                mac: attachment.mac,
+                mtu_bytes: attachment.mtu_bytes,
+                routes: routes(&attachment.addresses, attachment.multicast_route),
+            },
+            is_up: attachment.is_up,
             addresses: attachment.addresses,
         }
     }
 }
 
+/// Returns the routes of an interface: the subnet of each address, and multicast.
+fn routes(addresses: &[Cidr], has_multicast: bool) -> Vec<Cidr> {
+    let subnets: BTreeSet<Cidr> = addresses.iter().map(Cidr::network).collect();
+    subnets
+        .into_iter()
+        .chain(has_multicast.then_some(Cidr::MULTICAST_V4))
+        .collect()
+}
+
 /// Whose an attachment is; a guess where that was never written down.
-pub(super) fn label_of(attachment: &Attachment) -> IfaliasTag {
+pub(super) fn tag_of(attachment: &Attachment) -> IfaliasTag {
     attachment.port.label.clone().unwrap_or_else(|| {
         let called = match attachment.pid {
             Some(pid) => format!("pid:{pid}"),
@@ -231,13 +273,13 @@ pub(super) fn label_of(attachment: &Attachment) -> IfaliasTag {
 }
 
 /// Writes down whose an attachment is.
-pub(super) fn set_label(attachment: &Attachment, label: &IfaliasTag) -> Result<(), HostError> {
+pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(), HostError> {
     let mut netlink = Netlink::open()?;
     Ok(netlink.change(&attachment.port, &[LinkProperty::IfaliasTag(label)])?)
 }
 
 /// Whose interfaces this host has.
-pub(super) fn labels() -> Result<Vec<IfaliasTag>, HostError> {
+pub(super) fn tags() -> Result<Vec<IfaliasTag>, HostError> {
     let links = Netlink::open()?.links()?.into_iter();
     Ok(links.filter_map(|link| link.label).collect())
 }
@@ -263,11 +305,11 @@ mod tests {
 
     #[test]
     fn without_a_bridge_it_is_not_said_that_nobody_is_there() {
-        let ports = Ports {
+        let veths = Veths {
             bridge: "no-such-bridge".to_owned(),
             containers: Containers::default(),
         };
-        let error = ports.found().expect_err("no bridge");
+        let error = veths.found().expect_err("no bridge");
         assert!(matches!(error, HostError::Bridge(_)), "{error}");
     }
 }

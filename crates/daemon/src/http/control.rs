@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use linux::socket_owner::{self, Connection};
+use report::health::Kind;
 use tokio::sync::Semaphore;
 
 use super::response_budget::budgeted;
@@ -72,7 +73,7 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
         return counted(next.run(request).await).await;
     }
     let error = "permission denied: only root on this host may do this";
-    let hint = "run it as root, or launch with --control-group";
+    let hint = Kind::ControlDenied.remedy();
     if request.uri().path().starts_with("/v1/") {
         let refusal = api::v1::Failure {
             error: error.to_owned(),

@@ -18,11 +18,12 @@ use ipam::{Allocate, Ask, Claim, Holding, Leave, List, Lookup, Prime, TakeOver, 
 use serde::Serialize;
 use wire::Ipv4Cidr;
 
-use super::{App, BadForm, Shared, failure, form, not_found, text};
+use super::state::{Api, Shared};
+use super::text::{BadForm, failure, form, not_found, text};
 use crate::endpoint::AddressError;
 
 /// Routes relative to the root.
-pub(super) fn routes() -> Router<Arc<App>> {
+pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/ipinfo/defaultsubnet", get(default_subnet))
         .route("/ipinfo/tracker", get(tracker))
@@ -67,10 +68,10 @@ impl Options {
     }
 }
 
-impl App {
+impl Api {
     /// Asks the allocator; what is no success is a response already.
     async fn ask<Q: Ask>(&self, request: Q) -> Result<Q::Answer, Response> {
-        self.attachments
+        self.endpoints
             .ask(request)
             .await
             .map_err(|error| refusal(&error, ""))
@@ -78,13 +79,13 @@ impl App {
 
     /// Refuses what was not understood: as unknown where no addresses are allocated.
     async fn misunderstood(&self, error: String) -> Response {
-        match self.attachments.is_allocating().await {
+        match self.endpoints.is_allocating().await {
             Ok(false) => not_found().await,
             Ok(true) | Err(_) => failure(400, &error),
         }
     }
 
-    async fn subnet(&self, (ip, len): (&str, &str)) -> Result<Subnet, Response> {
+    async fn subnet(&self, ip: &str, len: &str) -> Result<Subnet, Response> {
         match format!("{ip}/{len}").parse() {
             Ok(subnet) => Ok(subnet),
             Err(error) => Err(self.misunderstood(error.to_string()).await),
@@ -140,7 +141,7 @@ async fn default_subnet(State(app): Shared) -> Response {
 
 /// Nothing tracks ranges yet.
 async fn tracker(State(app): Shared) -> Response {
-    match app.attachments.is_allocating().await {
+    match app.endpoints.is_allocating().await {
         Ok(true) => text(StatusCode::OK, "\n".to_owned()),
         Ok(false) => not_found().await,
         Err(error) => refusal(&error, ""),
@@ -162,7 +163,7 @@ async fn allocate(
     uri: Uri,
     body: Bytes,
 ) -> Response {
-    flatten(allocate_for(&app, ident, None, (&uri, &body)).await)
+    flatten(allocate_for(&app, ident, None, &uri, &body).await)
 }
 
 async fn allocate_in(
@@ -172,20 +173,21 @@ async fn allocate_in(
     body: Bytes,
 ) -> Response {
     let allocate = async {
-        let subnet = app.subnet((&ip, &len)).await?;
-        allocate_for(&app, ident, Some(subnet), (&uri, &body)).await
+        let subnet = app.subnet(&ip, &len).await?;
+        allocate_for(&app, ident, Some(subnet), &uri, &body).await
     };
     flatten(allocate.await)
 }
 
 async fn allocate_for(
-    app: &App,
+    app: &Api,
     ident: String,
     subnet: Option<Subnet>,
-    (uri, body): (&Uri, &[u8]),
+    uri: &Uri,
+    body: &[u8],
 ) -> Result<Response, Response> {
     let options = Options::parse(uri, body).map_err(|error| failure(400, &error))?;
-    if options.check_alive && app.attachments.has_ended(&ident).await {
+    if options.check_alive && app.endpoints.has_ended(&ident).await {
         return Ok(cancelled());
     }
     let request = Allocate {
@@ -210,7 +212,7 @@ async fn claim(
             Err(error) => return Err(app.misunderstood(error.to_string()).await),
         };
         let options = Options::parse(&uri, &body).map_err(|error| failure(400, &error))?;
-        if options.check_alive && app.attachments.has_ended(&ident).await {
+        if options.check_alive && app.endpoints.has_ended(&ident).await {
             return Ok(cancelled());
         }
         let kept = options.no_error_on_unknown.then(|| ipam::Keep {
@@ -225,11 +227,11 @@ async fn claim(
             no_error_on_unknown: options.no_error_on_unknown,
             wait: options.wait,
         };
-        let claimed = app.attachments.ask(request).await;
+        let claimed = app.endpoints.ask(request).await;
         // The caller uses the address although its owner may be unknown, so a conflict must show in the status.
         if let (Ok(()), Some(kept)) = (&claimed, kept) {
             // This is refused only if the address has a holder here already.
-            let _ = app.attachments.ask(kept).await;
+            let _ = app.endpoints.ask(kept).await;
         }
         match claimed {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
@@ -248,14 +250,14 @@ async fn look_up_in(
     Path((ident, ip, len)): Path<(String, String, String)>,
 ) -> Response {
     let look_up = async {
-        let subnet = app.subnet((&ip, &len)).await?;
+        let subnet = app.subnet(&ip, &len).await?;
         look_up_for(&app, ident, Some(subnet)).await
     };
     flatten(look_up.await)
 }
 
 async fn look_up_for(
-    app: &App,
+    app: &Api,
     ident: String,
     subnet: Option<Subnet>,
 ) -> Result<Response, Response> {
@@ -304,7 +306,7 @@ async fn free(State(app): Shared, Path((ident, ip)): Path<(String, String)>) -> 
             let error = format!("invalid IP Address: {ip}");
             return Err(app.misunderstood(error).await);
         };
-        match app.attachments.forget(ident, Some(address)).await {
+        match app.endpoints.forget(&ident, Some(address)).await {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
             Err(error) => Err(refusal(&error, "Unable to free: ")),
         }
@@ -314,7 +316,7 @@ async fn free(State(app): Shared, Path((ident, ip)): Path<(String, String)>) -> 
 
 async fn delete_all(State(app): Shared, Path(ident): Path<String>) -> Response {
     let delete = async {
-        let forgotten = app.attachments.forget(ident, None).await;
+        let forgotten = app.endpoints.forget(&ident, None).await;
         forgotten.map_err(|error| refusal(&error, ""))?;
         Ok(StatusCode::NO_CONTENT.into_response())
     };
@@ -323,7 +325,7 @@ async fn delete_all(State(app): Shared, Path(ident): Path<String>) -> Response {
 
 /// Hands everything over; never fails, so that a reset goes on.
 async fn leave(State(app): Shared) -> Response {
-    match app.attachments.ask(Leave).await {
+    match app.endpoints.ask(Leave).await {
         Ok(()) | Err(AddressError::NotEnabled) => {}
         Err(error @ AddressError::Refused(ipam::Refusal::NotSaved(_))) => {
             return refusal(&error, "");
@@ -344,7 +346,7 @@ async fn take_over(
         Err(error) => return failure(400, &error),
     };
     let name = peer.clone();
-    let taken = app.attachments.ask(TakeOver { peer, is_forced }).await;
+    let taken = app.endpoints.ask(TakeOver { peer, is_forced }).await;
     if let Ok(addresses) = taken {
         tracing::info!(peer = name, addresses, forced = is_forced, "peer removed");
     }

@@ -50,7 +50,7 @@ const BACKLOG: i32 = 1024;
 
 /// A bound socket that does not serve yet.
 #[derive(Debug)]
-pub enum Listener {
+pub(crate) enum Listener {
     /// Loopback or another address.
     Tcp(TcpListener),
     /// A socket file, removed when the listener goes.
@@ -59,7 +59,7 @@ pub enum Listener {
 
 /// A socket file of ours.
 #[derive(Debug)]
-pub struct SocketFile(PathBuf);
+pub(crate) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
@@ -71,7 +71,7 @@ impl Drop for SocketFile {
 }
 
 /// Binds an address: `host:port`, or an absolute path for a Unix socket that only root may use, and a group.
-pub async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Result<Listener> {
+pub(crate) async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Result<Listener> {
     if address.starts_with('/') {
         return bind_unix(Path::new(address), group);
     }
@@ -128,7 +128,7 @@ fn listen_in_private(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Serves until the task is dropped, which ends all connections.
-pub fn serve(
+pub(crate) fn serve(
     tasks: &Tasks,
     name: &'static str,
     listener: Listener,
@@ -158,7 +158,7 @@ pub fn serve(
                         Err(_) => Caller::Visitor,
                     })
                 };
-                run(listener, super::guarded(router, loopback), who).await
+                run(listener, super::origin::guarded(router, loopback), who).await
             }
             Listener::Unix(listener, _file) => {
                 let who = |_: &UnixStream| std::future::ready(Caller::Controller);

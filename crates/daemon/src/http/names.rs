@@ -1,7 +1,5 @@
-//! The HTTP API of names: the original's routes (docs/protocol/dns.md 7) and our own, which know containers and
-//! namespaces. Part of the control API, which does not know it.
+//! The DNS routes: Weave Net's (docs/protocol/dns.md 7), and Weft's own, which take a container or a namespace.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -16,21 +14,18 @@ use host::EndpointId;
 use names::{Add, Entry, Hostname, Remove};
 use node::Register;
 use serde::Serialize;
-use tokio::task::JoinSet;
 use wire::Cidr;
 
-use crate::base::store::Store;
-use crate::cluster::given_names::{self, EXTERN};
+use super::attach::locate;
+use super::error::{Answer, Body, Refusal};
+use super::state::{Api, Shared};
+use super::text::{failure, form, not_found, text};
+use crate::cluster::given_names::EXTERN;
 use crate::dns::Dns;
-use crate::endpoint::{Done, Found, Resident};
-use crate::host::Host;
-use crate::http::{Answer, App, Body, Refusal, Shared, failure, form, not_found, text};
-
-/// Most addresses in one request.
-const ADDRESSES_MAX: usize = 256;
+use crate::endpoint::{ADDRESSES_MAX, Endpoint, hostname_of};
 
 /// All of them, relative to the root.
-pub(crate) fn routes() -> Router<Arc<App>> {
+pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/v1/names/add", post(add_names))
         .route("/v1/names/remove", post(remove_names))
@@ -44,7 +39,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 }
 
 /// Answers from the name service, or that there is none.
-async fn from_dns(app: &App, make: impl FnOnce(&Dns) -> String) -> Response {
+async fn from_dns(app: &Api, make: impl FnOnce(&Dns) -> String) -> Response {
     match &app.dns {
         Some(dns) => text(StatusCode::OK, make(dns)),
         None => not_found().await,
@@ -69,10 +64,10 @@ async fn server(State(app): Shared) -> Response {
     let Some(dns) = &app.dns else {
         return not_found().await;
     };
-    let attached = app.attachments.list().await.unwrap_or_default();
-    let is_bare = |found: &&Found| {
+    let attached = app.endpoints.list().await.unwrap_or_default();
+    let is_bare = |found: &&Endpoint| {
         !matches!(
-            EndpointId::parse(found.label.ident()),
+            EndpointId::parse(found.tag.ident()),
             EndpointId::Container(_) | EndpointId::Libnetwork(_)
         )
     };
@@ -118,15 +113,16 @@ async fn list(State(app): Shared, headers: HeaderMap) -> Response {
     if app.dns.is_some() && !is_json {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }
-    let made = app.read_names(|names| {
+    let made = app.status.names(|names| {
         let entries: Vec<Listed> = names.entries().into_iter().map(Listed::from).collect();
         // The original has nothing where there is none.
         let entries = (!entries.is_empty()).then_some(entries);
         api::json::compact(&entries) + "\n"
     });
     match made.await {
-        Ok(made) => text(StatusCode::OK, made),
-        Err(refusal) => refusal,
+        Ok(Some(made)) => text(StatusCode::OK, made),
+        Ok(None) => not_found().await,
+        Err(error) => failure(503, &error),
     }
 }
 
@@ -165,7 +161,7 @@ async fn add(
         Ok(Err(refusal)) => return failure(400, &refusal),
         Err(error) => return failure(503, &error),
     }
-    if check_alive && app.attachments.has_ended(&container).await {
+    if check_alive && app.endpoints.has_ended(&container).await {
         tracing::info!("container '{container}' is not running: removing");
         let remove = Remove {
             hostname: Some(hostname),
@@ -194,7 +190,7 @@ async fn delete_address(
 }
 
 async fn delete_some(
-    app: &App,
+    app: &Api,
     uri: &Uri,
     container: Option<String>,
     ip: Option<String>,
@@ -227,7 +223,7 @@ async fn delete_some(
     delete(app, remove).await
 }
 
-async fn delete(app: &App, remove: Remove) -> Response {
+async fn delete(app: &Api, remove: Remove) -> Response {
     match app.driver.ask(remove).await {
         Ok(_) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => failure(503, &error),
@@ -241,7 +237,7 @@ struct Owner {
     hostname: Option<String>,
 }
 
-async fn holder(app: &App, request: &NameRequest) -> Result<Owner, Refusal> {
+async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
     let Some(target) = &request.target else {
         return Ok(Owner {
             ident: EXTERN.to_owned(),
@@ -249,141 +245,23 @@ async fn holder(app: &App, request: &NameRequest) -> Result<Owner, Refusal> {
             hostname: None,
         });
     };
-    let Resident {
-        ident,
-        pid,
-        addresses,
-    } = app.attachments.resident(target).await?;
+    let resolved = app
+        .endpoints
+        .resolve(&locate(app, target, None).await?)
+        .await?;
     let v4 = |cidr: Cidr| match cidr.address() {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
     };
-    let hostname = match pid {
-        Some(pid) if request.hostname.is_none() => own_name(pid).await,
+    let hostname = match resolved.pid {
+        Some(pid) if request.hostname.is_none() => hostname_of(pid).await,
         Some(_) | None => None,
     };
     Ok(Owner {
-        ident,
-        addresses: addresses.into_iter().filter_map(v4).collect(),
+        ident: resolved.id,
+        addresses: resolved.addresses.into_iter().filter_map(v4).collect(),
         hostname,
     })
-}
-
-impl App {
-    /// Registers a name for addresses that were plugged in: the one given, or else the holder's own if it has
-    /// one in the domain of containers. Returns what the user should know.
-    pub(crate) async fn register(&self, done: &Done, given: Option<&str>) -> Vec<String> {
-        if self.dns.is_none() {
-            return given
-                .map(|name| format!("{name} was not registered: DNS is disabled"))
-                .into_iter()
-                .collect();
-        }
-        let own = match done.pid {
-            Some(pid) if given.is_none() => own_name(pid).await,
-            Some(_) | None => None,
-        };
-        let Some(name) = given.or(own.as_deref()) else {
-            return Vec::new();
-        };
-        let Ok(hostname) = Hostname::parse(name) else {
-            return vec![format!(
-                "{name:?} was not registered: it is not a valid domain name"
-            )];
-        };
-        for cidr in &done.cidrs {
-            let add = Add {
-                hostname: hostname.clone(),
-                container: done.ident.clone(),
-                address: cidr.address(),
-                is_given: given.is_some(),
-            };
-            match self.driver.ask(Register(add)).await {
-                Ok(Ok(())) => {}
-                // Of its own name nobody said that it belongs there.
-                Ok(Err(names::Refusal::OutsideDomain { .. })) if given.is_none() => break,
-                Ok(Err(refusal)) => return vec![format!("{refusal}, so it was not registered")],
-                Err(error) => return vec![error.to_string()],
-            }
-        }
-        Vec::new()
-    }
-
-    /// At start: containers that are attached already have their own names again (docs/protocol/dns.md 4), and those
-    /// that somebody gave them. Names of nobody in particular last until the user stops this peer.
-    pub(crate) async fn register_present(&self, store: &Store, is_continuation: bool) {
-        if self.dns.is_none() {
-            return;
-        }
-        let exposed = |host: &mut Host| Ok(host.exposed());
-        let exposed = self.host.call(exposed).await.unwrap_or_default();
-        let exposed = exposed.into_iter().filter_map(Cidr::ipv4);
-        let bridge = EndpointId::Bridge.to_string();
-        let mut there: BTreeSet<(String, Ipv4Addr)> = exposed
-            .map(|cidr| (bridge.clone(), cidr.address()))
-            .collect();
-        let is_endpoint = |found: &Found| {
-            let ident = EndpointId::parse(found.label.ident());
-            matches!(ident, EndpointId::Libnetwork(_))
-        };
-        for found in self.attachments.list().await.unwrap_or_default() {
-            let is_endpoint = is_endpoint(&found);
-            let done = Done {
-                ident: found.label.ident().to_owned(),
-                pid: found.pid,
-                cidrs: (found.addresses.into_iter().filter_map(Cidr::ipv4))
-                    .take(ADDRESSES_MAX)
-                    .collect(),
-                warnings: Vec::new(),
-            };
-            let addresses = done.cidrs.iter().map(|cidr| cidr.address());
-            there.extend(addresses.map(|address| (done.ident.clone(), address)));
-            // Their engine knows how those are called.
-            if is_endpoint {
-                continue;
-            }
-            for warning in self.register(&done, None).await {
-                tracing::warn!(ident = done.ident, "{warning}");
-            }
-        }
-        match given_names::restore(store, &there, is_continuation) {
-            Ok(names) => {
-                // All at once, so that the driver takes many in each turn.
-                let mut requests = JoinSet::new();
-                for name in names {
-                    let driver = self.driver.clone();
-                    // A name is refused only if the domain has changed.
-                    requests.spawn(async move { drop(driver.ask(name).await) });
-                }
-                requests.join_all().await;
-            }
-            Err(error) => tracing::warn!(%error, "cannot load the saved DNS names"),
-        }
-    }
-
-    /// Removes all names of addresses that were taken away.
-    pub(crate) async fn unregister(&self, done: &Done) {
-        if self.dns.is_none() {
-            return;
-        }
-        for cidr in &done.cidrs {
-            let remove = Remove {
-                hostname: None,
-                container: Some(done.ident.clone()),
-                address: Some(cidr.address()),
-            };
-            if let Err(error) = self.driver.ask(remove).await {
-                tracing::debug!(%error, "names not removed");
-            }
-        }
-    }
-}
-
-/// What a process is told when it asks for its host's name, if that is a whole one.
-async fn own_name(pid: u32) -> Option<String> {
-    let name = tokio::task::spawn_blocking(move || linux::uts::name_of(pid)).await;
-    let name = name.ok()?.ok()?;
-    name.trim_end_matches('.').contains('.').then_some(name)
 }
 
 fn addresses(request: &NameRequest, holder: &Owner) -> Result<Vec<Ipv4Addr>, Refusal> {

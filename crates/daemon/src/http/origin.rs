@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
@@ -10,9 +11,16 @@ use axum::response::{IntoResponse, Response};
 /// Scraped by whatever name a host has; it says nothing a page could use.
 const METRICS: &str = "/metrics";
 
+/// Adds the checks of TCP listeners to a router.
+pub(super) fn guarded(router: Router, loopback: bool) -> Router {
+    router.layer(axum::middleware::from_fn(
+        move |request: Request, next: Next| check(loopback, request, next),
+    ))
+}
+
 /// Serves what no page of another origin made. Names are refused, as a page's own may lead here; `loopback`
 /// listeners serve loopback addresses only.
-pub(super) async fn check(loopback: bool, request: Request, next: Next) -> Response {
+async fn check(loopback: bool, request: Request, next: Next) -> Response {
     let is_scrape = !loopback && request.uri().path() == METRICS;
     match objection(request.headers(), loopback, is_scrape) {
         Some((status, reason)) => {

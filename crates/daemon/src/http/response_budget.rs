@@ -14,7 +14,7 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Budgeted<T, R> {
 }
 
 /// The bytes of an answer, which give back their room when they are gone.
-pub(crate) fn budgeted<T, R>(content: T, room: R) -> Bytes
+pub(super) fn budgeted<T, R>(content: T, room: R) -> Bytes
 where
     T: AsRef<[u8]> + Send + 'static,
     R: Send + 'static,

@@ -10,7 +10,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use report::troubles::Kind;
+use report::health::Kind;
 
 use crate::base::store::Store;
 

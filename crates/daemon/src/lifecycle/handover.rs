@@ -1,5 +1,5 @@
 //! Making way for another process, of a new program or with new settings, so that nothing ends but this one (docs/internals/upgrade.md).
-//! This is the half of the daemon that runs; the successor's is `start::succession`.
+//! This is the half of the daemon that runs; the successor's is `start::resume`.
 //!
 //! ```text
 //!  this daemon                                                 the successor, whose standard output is the channel
@@ -10,6 +10,7 @@
 //!  exits           ── 3: numbers and sessions, log, client ──► forwards
 //! ```
 
+mod reloadable;
 mod settings;
 mod successor;
 
@@ -150,7 +151,7 @@ impl<'d> HandoverState<'d> {
         let served = inherited::served().context("listing the daemon's sockets")?;
         let mut first = Parcel::default();
         self.settings
-            .propose((self.name, self.offer), (self.lock, &served), &mut first);
+            .propose(self.name, self.offer, self.lock, &served, &mut first);
         self.plane.hand_over(&mut first);
         successor.exchange(&first, PREPARING_MAX).await?;
 

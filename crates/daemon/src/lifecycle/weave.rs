@@ -182,7 +182,7 @@ fn of_rows(rows: Vec<(String, Vec<u8>)>, direct_peers: Vec<String>) -> anyhow::R
         };
         match EndpointId::parse(&ident) {
             EndpointId::Bridge | EndpointId::Container(_) => owned.extend([(ident, held)]),
-            EndpointId::Namespace(_) | EndpointId::Interface(..) => {
+            EndpointId::Namespace(_) | EndpointId::Interface(..) | EndpointId::Managed(_) => {
                 owned.extend([(ident, lasting(held.cidrs))])
             }
             // Its drivers give an address back by its own text.

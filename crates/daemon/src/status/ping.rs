@@ -21,7 +21,7 @@ use wire::{LinkId, PeerName};
 use crate::base::clock;
 use crate::base::task;
 use crate::cluster::driver::{Handle, Stopped};
-use crate::status::report::micros;
+use crate::status::connections::micros;
 use crate::status::topology::Topology;
 
 /// After so long nothing is waited for any more: clients give up after five seconds.

@@ -1,10 +1,30 @@
 //! What the kernel says about this process, for metrics.
 
-use report::metrics::Process;
 use rustix::process::{Resource, getrlimit};
 
+/// What the kernel says about this process.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Process {
+    /// Processor time used, seconds.
+    pub(crate) cpu_secs: f64,
+    /// Memory in use, bytes.
+    pub(crate) resident_bytes: u64,
+    /// Open files.
+    pub(crate) open_files: u64,
+    /// Their limit.
+    pub(crate) open_files_max: u64,
+    /// Address space in use, bytes.
+    pub(crate) virtual_bytes: u64,
+    /// Its limit, bytes.
+    pub(crate) virtual_bytes_max: u64,
+    /// Threads.
+    pub(crate) threads: u64,
+    /// When it started, seconds since 1970.
+    pub(crate) start_secs: u64,
+}
+
 /// Reads `/proc`; what cannot be read is zero.
-pub fn read() -> Process {
+pub(super) fn read() -> Process {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
     Process {

@@ -1,151 +1,67 @@
-//! The node's state and the data plane's counters in the words of the API: as a report (docs/protocol/cli-api.md 6)
-//! and as what metrics count (7).
+//! Weave Net's report (docs/protocol/cli-api.md 6), derived from the status model. The texts of `status` are made from it.
 
 mod allocation;
 mod names;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use api::report::{
-    Attrs, BroadcastRoute, Connection, Mac, Peer, PeerConnection, Plugin, Proxy, Report, Router,
+    Attrs, BroadcastRoute, Connection, Host, Mac, Peer, PeerConnection, Proxy, Report, Router,
     UnicastRoute, VersionCheck,
 };
-use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
-use node::{NodeCounts, NodeStatus};
-use overlay::TunnelStatus;
-use overlay::kind::Kind;
+use mesh::status::TargetState;
 use overlay::offer::whose;
-use report::metrics::{Connections, Counts, Tunnel};
-use wire::ethernet::MacAddr;
-use wire::{LinkId, PeerName};
+use report::health::Condition;
+use wire::PeerName;
+use wire::topology::{ConnectionSummary, PeerSummary};
 
-use super::topology::Topology;
+use super::connections::{Link, Target, link_state, micros};
+use super::model::Status;
 use crate::base::clock::Calendar;
-use crate::status::troubles::{self, Found};
-
-pub use names::NameService;
-
-/// What a report needs beyond the node's own status.
-#[derive(Debug, Clone, Default)]
-pub struct Facts {
-    /// Version of this program.
-    pub version: String,
-    /// Whether start-up is complete.
-    pub ready: bool,
-    /// Mesh port.
-    pub port: u16,
-    /// Where container frames enter and leave.
-    pub interface: String,
-    /// Counters of that interface.
-    pub capture_stats: BTreeMap<String, u64>,
-    /// Counters of each connection.
-    pub traffic: BTreeMap<LinkId, BTreeMap<String, u64>>,
-    /// How long ago the last frame of a container came by each.
-    pub silences: BTreeMap<LinkId, Duration>,
-    /// What WireGuard says of each.
-    pub sessions: BTreeMap<LinkId, plane::Session>,
-    /// Learned owners of MAC addresses.
-    pub macs: Vec<LearnedMac>,
-    /// Transactions made durable since start.
-    pub state_commits: u64,
-    /// What is wrong outside the node.
-    pub troubles: Vec<Found>,
-    /// The daemon on its host.
-    pub host: Option<api::report::Host>,
-    /// Wall-clock time now, since 1970.
-    pub unix_time: Duration,
-    /// The time that ages are counted to; without it there are none.
-    pub now: Option<Instant>,
-    /// The name service; empty while there is none.
-    pub name_service: NameService,
-    /// Where Docker clients find the proxy, if there is one.
-    pub proxy: Option<Vec<String>>,
-    /// Docker's drivers, if there are any.
-    pub plugin: Option<Plugin>,
-}
-
-/// A MAC address and the peer behind which it is.
-#[derive(Debug, Clone)]
-pub struct LearnedMac {
-    /// The address.
-    pub mac: MacAddr,
-    /// The peer.
-    pub owner: PeerName,
-    /// How long ago a frame from it was seen.
-    pub age: Duration,
-}
-
-/// What metrics count of the node.
-pub fn counts(counts: &NodeCounts) -> Counts {
-    let live = counts.connections.iter().map(|(class, count)| Connections {
-        state: live_state(class.established),
-        kind: class.tunnel,
-        encrypted: class.encrypted,
-        count: *count,
-    });
-    let targets = [
-        ("connecting", counts.targets.connecting),
-        ("retrying", counts.targets.retrying),
-        ("failed", counts.targets.failed),
-        ("waiting", counts.targets.waiting),
-    ];
-    let targets = targets.map(|(state, count)| Connections {
-        state,
-        kind: "unknown",
-        encrypted: false,
-        count,
-    });
-    let allocation = counts.ipam.as_ref();
-    let allocation = allocation.map(|ipam| allocation::counts(ipam, counts.has_clone));
-    let tunnel = |tunnel: &TunnelStatus| Tunnel {
-        peer: tunnel.remote.to_string(),
-        kind: tunnel.name,
-        reason: tunnel.reason.to_string(),
-        mtu_bytes: tunnel.mtu_bytes,
-    };
-    Counts {
-        connections: live.chain(targets).collect(),
-        tunnels: counts.tunnels.iter().map(tunnel).collect(),
-        terminations: counts.termination_count,
-        wrong_passphrases: counts.wrong_passphrases,
-        peers: counts.peers,
-        allocation: allocation.unwrap_or_default(),
-        dns_entries: counts.names.map_or(0, |names| names.own),
-        ..Counts::default()
-    }
-}
+pub(super) use allocation::{ipam, status_line};
 
 /// Builds the report.
-pub fn report(status: &NodeStatus, facts: &Facts) -> Report {
-    let troubles = troubles::all(status, facts.troubles.clone());
+pub(crate) fn report(status: &Status) -> Report {
+    let (node, daemon) = (&status.node, &status.daemon);
     Report {
-        ready: facts.ready,
-        version: facts.version.clone(),
+        ready: daemon.has_started,
+        version: daemon.version.to_owned(),
         version_check: VersionCheck {
             next_check_at: "0001-01-01T00:00:00Z".to_owned(),
             ..VersionCheck::default()
         },
-        router: router(status, facts),
-        ipam: status
-            .ipam
-            .as_ref()
-            .map(|ipam| allocation::report(ipam, status.namesake.as_ref(), &troubles)),
-        dns: status
+        router: router(status),
+        ipam: node.ipam.as_ref().map(|allocator| ipam(status, allocator)),
+        dns: node
             .names
             .as_ref()
-            .map(|names| names::report(names, &facts.name_service)),
-        proxy: facts.proxy.clone().map(|addresses| Proxy { addresses }),
-        plugin: facts.plugin.clone(),
-        host: facts.host.clone(),
-        troubles,
+            .map(|names| names::report(names, &status.dns)),
+        proxy: status
+            .runtimes
+            .proxy
+            .clone()
+            .map(|addresses| Proxy { addresses }),
+        plugin: status.runtimes.plugin.clone(),
+        host: Some(Host {
+            mtu_bytes: daemon.mtu_bytes,
+            udp_ports: daemon.udp_ports.clone(),
+            uptime_secs: daemon.uptime.as_secs(),
+            attachments: daemon.endpoints,
+            log_path: daemon.log_path.clone(),
+        }),
+        troubles: status
+            .conditions
+            .iter()
+            .map(Condition::to_trouble)
+            .collect(),
     }
 }
 
-fn router(status: &NodeStatus, facts: &Facts) -> Router {
-    let mesh = &status.mesh;
-    let topology = Topology::new(mesh);
-    let nickname = |name: PeerName| topology.nickname(name).to_owned();
+fn router(status: &Status) -> Router {
+    let (mesh, all) = (&status.node.mesh, &status.connections);
+    let links = all.ordered_links().map(|it| link(status, it));
+    let targets = all.targets.iter().map(|it| target(status, it));
     Router {
         protocol: "weave".to_owned(),
         protocol_min_version: mesh.protocol_versions.0,
@@ -155,8 +71,12 @@ fn router(status: &NodeStatus, facts: &Facts) -> Router {
         peer_discovery: mesh.discovery,
         name: mesh.name.to_string(),
         nick_name: mesh.nickname.clone(),
-        port: facts.port,
-        peers: peers(mesh, &nickname),
+        port: status.daemon.port,
+        peers: mesh
+            .peers
+            .iter()
+            .map(|summary| peer(status, summary))
+            .collect(),
         unicast_routes: mesh
             .unicast_routes
             .iter()
@@ -173,198 +93,147 @@ fn router(status: &NodeStatus, facts: &Facts) -> Router {
                 via: via.iter().map(ToString::to_string).collect(),
             })
             .collect(),
-        connections: connections(status, facts, &topology),
-        relayed: relayed(mesh, &topology),
+        connections: links.chain(targets).collect(),
+        relayed: all
+            .only_relayed()
+            .map(|peer| relayed(status, peer))
+            .collect(),
         termination_count: mesh.termination_count,
         targets: mesh.direct_peers.clone(),
         overlay_diagnostics: BTreeMap::from([("sleeve".to_owned(), None)]),
         trusted_subnets: mesh.trusted_subnets.clone(),
-        interface: facts.interface.clone(),
-        state_commits: facts.state_commits,
-        capture_stats: Some(facts.capture_stats.clone()),
-        macs: facts
+        interface: status.interface.clone(),
+        state_commits: status.daemon.state_commits,
+        capture_stats: Some(status.datapath.clone()),
+        macs: status
             .macs
             .iter()
             .map(|learned| Mac {
                 mac: learned.mac.to_string(),
                 name: learned.owner.to_string(),
-                nick_name: nickname(learned.owner),
-                last_seen: Calendar::from_unix(facts.unix_time.saturating_sub(learned.age))
+                nick_name: all.nickname(learned.owner).to_owned(),
+                last_seen: Calendar::from_unix(status.unix_time.saturating_sub(learned.age))
                     .rfc3339(),
             })
             .collect(),
     }
 }
 
-fn peers(mesh: &MeshStatus, nickname: &dyn Fn(PeerName) -> String) -> Vec<Peer> {
-    let connection = |connection: &wire::topology::ConnectionSummary| PeerConnection {
+/// Converts an entry of the topology.
+pub(super) fn peer(status: &Status, peer: &PeerSummary) -> Peer {
+    let connection = |connection: &ConnectionSummary| PeerConnection {
         name: connection.remote.to_string(),
-        nick_name: nickname(connection.remote),
+        nick_name: status.connections.nickname(connection.remote).to_owned(),
         address: connection.remote_address.clone(),
         outbound: connection.outbound,
         established: connection.established,
     };
-    mesh.peers
-        .iter()
-        .map(|peer| Peer {
-            name: peer.name.to_string(),
-            nick_name: peer.nickname.clone(),
-            uid: peer.uid,
-            short_id: peer.short_id.unwrap_or_default(),
-            version: peer.version,
-            connections: peer.connections.iter().map(connection).collect(),
-        })
-        .collect()
+    Peer {
+        name: peer.name.to_string(),
+        nick_name: peer.nickname.clone(),
+        uid: peer.uid,
+        short_id: peer.short_id.unwrap_or_default(),
+        version: peer.version,
+        connections: peer.connections.iter().map(connection).collect(),
+    }
 }
 
-fn connections(status: &NodeStatus, facts: &Facts, topology: &Topology<'_>) -> Vec<Connection> {
-    let tunnels: BTreeMap<_, _> = status
-        .tunnels
-        .iter()
-        .map(|tunnel| (tunnel.link, tunnel))
-        .collect();
-    let relay = |peer| topology.relay(peer).map(|relay| topology.label(relay));
-    let live = status.mesh.connections.iter().map(|connection| {
-        let tunnel = tunnels.get(&connection.link).copied();
-        Connection {
-            relay: relay(connection.remote),
-            ..live_connection(connection, tunnel, facts, status.mesh.encryption)
-        }
-    });
-    let targets = status.mesh.targets.iter().map(|target| {
-        let peer = topology.listener(target.address);
-        let labels = peer.and_then(|peer| Some((topology.label(peer), relay(peer)?)));
-        let (peer, relay) = labels.unzip();
-        Connection {
-            peer,
-            relay,
-            ..target_connection(target, facts.unix_time)
-        }
-    });
-    live.chain(targets).collect()
-}
-
-/// The peers that are reached through another, but for those of which a connection or a target says so.
-fn relayed(mesh: &MeshStatus, topology: &Topology<'_>) -> Vec<Connection> {
-    let live = mesh.connections.iter().map(|connection| connection.remote);
-    let targets = mesh.targets.iter();
-    let dialled = targets.filter_map(|target| topology.listener(target.address));
-    let told: BTreeSet<PeerName> = live.chain(dialled).collect();
-    let line = |peer| Connection {
-        address: "-".to_owned(),
-        state: "relayed".to_owned(),
-        peer: Some(topology.label(peer)),
-        relay: topology.relay(peer).map(|relay| topology.label(relay)),
-        ..Connection::default()
-    };
-    let others = topology.relayed().filter(|peer| !told.contains(peer));
-    others.map(line).collect()
-}
-
-/// Whole microseconds of a time.
-pub(crate) fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn live_connection(
-    connection: &ConnectionStatus,
-    tunnel: Option<&TunnelStatus>,
-    facts: &Facts,
-    has_password: bool,
-) -> Connection {
-    let overlay = tunnel.map_or("none", |tunnel| tunnel.name);
-    let encryption = match (has_password, connection.data_encrypted) {
+/// Converts a live connection.
+pub(super) fn link(status: &Status, link: &Link) -> Connection {
+    let connection = &link.connection;
+    let encryption = match (status.node.mesh.encryption, connection.data_encrypted) {
         (false, _) => "",
         (true, true) => "encrypted   ",
         (true, false) => "unencrypted ",
     };
+    let tunnel = link.tunnel_name();
+    let whose = link
+        .wireguard
+        .map_or_else(String::new, |it| format!(" ({})", whose(it.is_kernel)));
+    let (name, nickname) = (connection.remote, &connection.remote_nickname);
+    Connection {
+        address: connection.remote_address.to_string(),
+        outbound: connection.outbound,
+        state: link_state(connection.established).to_owned(),
+        info: format!("{encryption}{tunnel:<6}{whose} {name}({nickname})"),
+        attrs: Some(attributes(link)),
+        peer: None,
+        relay: relay_label(status, name),
+    }
+}
+
+fn attributes(link: &Link) -> Attrs {
+    let tunnel = link.tunnel.as_ref();
     let terms = tunnel.and_then(|tunnel| tunnel.terms);
-    let pairing = terms
-        .and_then(|terms| terms.pairing)
-        .filter(|_| overlay == Kind::Wireguard.name());
-    let wireguard = pairing.map(|pairing| whose(pairing.is_kernel));
-    let session = pairing.and_then(|_| facts.sessions.get(&connection.link));
-    let whose = wireguard.map_or_else(String::new, |whose| format!(" ({whose})"));
-    let info = format!(
-        "{encryption}{overlay:<6}{whose} {}({})",
-        connection.remote, connection.remote_nickname
-    );
-    let traffic = facts.traffic.get(&connection.link);
-    let pulse = tunnel.map(|tunnel| tunnel.pulse).unwrap_or_default();
-    let round_trip = pulse.round_trip.filter(|_| connection.established);
-    let probed = facts.now.zip(pulse.heard_at);
-    let probed = probed.map(|(now, at)| now.saturating_duration_since(at));
-    let framed = facts.silences.get(&connection.link).copied();
-    let silence = probed.into_iter().chain(framed).min();
-    // A renewal counts for WireGuard when a handshake under its key is done.
-    let keys = tunnel.and_then(|tunnel| tunnel.keys).zip(facts.now);
-    let keys = keys.map(|(keys, now)| (keys.renewals, now.saturating_duration_since(keys.since)));
-    let keys = session.map_or(keys, |session| session.key);
-    let attrs = Attrs {
-        encrypted: tunnel
-            .is_some_and(|tunnel| tunnel.cipher.is_some())
-            .then_some(true),
-        mtu: tunnel
-            .map(|tunnel| tunnel.mtu_bytes)
-            .filter(|&bytes| bytes > 0),
-        name: overlay.to_owned(),
-        cipher: tunnel.and_then(|tunnel| tunnel.cipher).map(str::to_owned),
-        key_renewals: keys.map(|(renewals, _)| renewals),
-        key_age_secs: keys.map(|(_, age)| age.as_secs()),
+    let session = link.wireguard.and_then(|wireguard| wireguard.session);
+    Attrs {
+        encrypted: link.cipher().map(|_| true),
+        mtu: link.mtu_bytes(),
+        name: link.tunnel_name().to_owned(),
+        cipher: link.cipher().map(str::to_owned),
+        key_renewals: link.keys.map(|keys| keys.renewals),
+        key_age_secs: link.keys.map(|keys| keys.age.as_secs()),
         choice: terms.map(|terms| terms.to_string()),
         wireguard_cost_ns: terms.map(|terms| terms.wireguard_ns),
         sleeve_cost_ns: terms.map(|terms| terms.sleeve_ns),
-        wireguard: wireguard.map(str::to_owned),
-        endpoint: session.and_then(|of| of.endpoint).map(|at| at.to_string()),
+        wireguard: link.wireguard.map(|it| whose(it.is_kernel).to_owned()),
+        endpoint: session.and_then(|it| it.endpoint).map(|at| at.to_string()),
         handshake_age_secs: session
-            .and_then(|of| of.handshake_age)
+            .and_then(|it| it.handshake_age)
             .map(|age| age.as_secs()),
         reason: tunnel.map(|tunnel| tunnel.reason.to_string()),
         batches: tunnel
             .filter(|tunnel| tunnel.refuses_batches)
             .map(|_| "dropped".to_owned()),
-        traffic: traffic.cloned().unwrap_or_default(),
-        rtt_us: round_trip.map(|trip| micros(trip.took)),
-        heard_ms: silence.map(|silence| micros(silence) / 1000),
-    };
-    Connection {
-        address: connection.remote_address.to_string(),
-        outbound: connection.outbound,
-        state: live_state(connection.established).to_owned(),
-        info,
-        attrs: Some(attrs),
-        ..Connection::default()
+        traffic: link.traffic.clone(),
+        rtt_us: link.rtt.map(micros),
+        heard_ms: link.silence.map(|silence| micros(silence) / 1000),
     }
 }
 
-fn live_state(established: bool) -> &'static str {
-    if established {
-        "established"
-    } else {
-        "pending"
-    }
-}
-
-fn target_connection(target: &TargetStatus, unix_time: Duration) -> Connection {
-    let at = |wait: Duration| Calendar::from_unix(unix_time + wait).status_stamp();
-    let (state, info) = match &target.state {
-        TargetState::Connecting => ("connecting", String::new()),
-        TargetState::Retrying(error) => ("retrying", error.clone()),
+/// Converts a target that is not connected.
+pub(super) fn target(status: &Status, target: &Target) -> Connection {
+    let address = target.status.address;
+    let at = |wait: Duration| Calendar::from_unix(status.unix_time + wait).status_stamp();
+    let info = match &target.status.state {
+        TargetState::Connecting => String::new(),
+        TargetState::Retrying(error) => error.clone(),
         TargetState::Failed { error, retry_in } => {
             let retry = retry_in.map_or_else(|| "never".to_owned(), at);
-            let error = mesh::status::with_next_try(target.address, error, *retry_in);
-            ("failed", format!("{error}, retry: {retry}"))
+            let error = mesh::status::with_next_try(address, error, *retry_in);
+            format!("{error}, retry: {retry}")
         }
-        TargetState::Waiting { until } => ("waiting", format!("until: {}", at(*until))),
+        TargetState::Waiting { until } => format!("until: {}", at(*until)),
     };
     Connection {
-        address: target.address.to_string(),
+        address: address.to_string(),
         outbound: true,
-        state: state.to_owned(),
+        state: target.state().to_owned(),
         info,
+        attrs: None,
+        peer: target.relayed_peer.map(|peer| label(status, peer)),
+        relay: target
+            .relayed_peer
+            .and_then(|peer| relay_label(status, peer)),
+    }
+}
+
+/// Converts a peer that is only reached through a relay.
+pub(super) fn relayed(status: &Status, peer: PeerName) -> Connection {
+    Connection {
+        address: "-".to_owned(),
+        state: "relayed".to_owned(),
+        peer: Some(label(status, peer)),
+        relay: relay_label(status, peer),
         ..Connection::default()
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// Formats a peer as `name(nickname)`.
+fn label(status: &Status, peer: PeerName) -> String {
+    format!("{peer}({})", status.connections.nickname(peer))
+}
+
+fn relay_label(status: &Status, peer: PeerName) -> Option<String> {
+    Some(label(status, status.connections.relay(peer)?))
+}

@@ -1,76 +1,210 @@
-//! The status of Weft's own API, from a report and what the node said for it.
+//! The response of `GET /v1/status`, derived from the status model.
+//!
+//! Only the deprecated fields, which repeat Weave Net's report, come from [`report`](super::report).
 
-use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
-use api::report::{self as weave, Report};
-use api::v1::status::{Connection, Status};
-use mesh::status::{MeshStatus, TargetState};
-use report::troubles::can_attach;
+use api::v1::status::{
+    self as v1, Connection, Dns, DnsEntry, Ipam, Peer, PeerConnection, Share, Trouble, Tunnel,
+};
+use ipam::status::IpamStatus;
+use mesh::status::TargetState;
+use names::NamesSnapshot;
+use report::health::{Condition, can_attach};
+use wire::PeerName;
+use wire::quote::printable;
+use wire::topology::{ConnectionSummary, PeerSummary};
 
-/// The status; `report` was made of `mesh`.
-pub fn status(mesh: &MeshStatus, report: Report) -> Status {
-    let (router, host) = (report.router, report.host.unwrap_or_default());
-    Status {
-        ready: report.ready && can_attach(&report.troubles),
-        troubles: report.troubles.into_iter().map(Into::into).collect(),
-        version: report.version,
+use super::conditions::range_in_words;
+use super::connections::{Link, Target, link_state, micros};
+use super::model::Status;
+use super::report as weave;
+
+/// Builds the response.
+pub(crate) fn status(status: &Status) -> v1::Status {
+    let (daemon, mesh, all) = (&status.daemon, &status.node.mesh, &status.connections);
+    let links = all.ordered_links().map(|it| link(status, it));
+    let targets = all.targets.iter().map(|it| target(status, it));
+    let relayed = all.only_relayed().map(|peer| relayed(status, peer));
+    v1::Status {
+        troubles: status.conditions.iter().map(trouble).collect(),
+        ready: daemon.has_started && can_attach(&status.conditions),
+        version: daemon.version.to_owned(),
         pid: std::process::id(),
-        name: router.name,
-        nickname: router.nick_name,
-        encryption: router.encryption,
-        discovery: router.peer_discovery,
-        port: router.port,
-        udp_ports: host.udp_ports,
-        mtu_bytes: host.mtu_bytes,
-        uptime_secs: host.uptime_secs,
-        attachments: host.attachments,
-        log_path: host.log_path,
-        targets: router.targets,
-        connections: connections(mesh, [router.connections, router.relayed].concat()),
-        peers: router.peers.into_iter().map(Into::into).collect(),
-        trusted_subnets: router.trusted_subnets,
-        ipam: report.ipam.map(Into::into),
-        dns: report.dns.map(Into::into),
+        name: mesh.name.to_string(),
+        nickname: mesh.nickname.clone(),
+        encryption: mesh.encryption,
+        discovery: mesh.discovery,
+        port: daemon.port,
+        udp_ports: daemon.udp_ports.clone(),
+        mtu_bytes: daemon.mtu_bytes,
+        uptime_secs: daemon.uptime.as_secs(),
+        attachments: daemon.endpoints,
+        log_path: daemon.log_path.clone(),
+        targets: mesh.direct_peers.clone(),
+        connections: links.chain(targets).chain(relayed).collect(),
+        peers: mesh.peers.iter().map(|it| peer(status, it)).collect(),
+        trusted_subnets: mesh.trusted_subnets.clone(),
+        ipam: status.node.ipam.as_ref().map(|it| ipam(status, it)),
+        dns: status.node.names.as_ref().map(|it| dns(status, it)),
     }
 }
 
-/// The connections of a report, with the facts that it has run together in words.
-fn connections(mesh: &MeshStatus, shown: Vec<weave::Connection>) -> Vec<Connection> {
-    let live = mesh.connections.iter();
-    let live: BTreeMap<_, _> = live.map(|of| (of.remote_address.to_string(), of)).collect();
-    let targets = mesh.targets.iter();
-    let targets: BTreeMap<_, _> = targets
-        .map(|of| (of.address.to_string(), &of.state))
-        .collect();
-    let connection = |shown: weave::Connection| {
-        let is_live = shown.attrs.is_some();
-        let live = live.get(&shown.address).filter(|_| is_live);
-        let (error, retry_in) = match targets.get(&shown.address).filter(|_| !is_live) {
-            Some(TargetState::Retrying(error)) => (Some(error.clone()), None),
-            Some(TargetState::Failed { error, retry_in }) => (Some(error.clone()), *retry_in),
-            Some(TargetState::Waiting { until }) => (None, Some(*until)),
-            Some(TargetState::Connecting) | None => (None, None),
-        };
-        let (name, nickname) = shown.peer.as_deref().and_then(name_and_nickname).unzip();
-        let relay = shown.relay.as_deref().and_then(name_and_nickname);
-        Connection {
-            deprecated: Some(shown.clone()),
-            address: Some(shown.address).filter(|address| address != "-"),
-            outbound: shown.outbound,
-            state: shown.state,
-            name: live.map(|live| live.remote.to_string()).or(name),
-            nickname: live.map(|live| live.remote_nickname.clone()).or(nickname),
-            relay: relay.map(|(name, nickname)| api::ping::Peer { name, nickname }),
-            tunnel: shown.attrs.map(Into::into),
-            error,
-            retry_in_secs: retry_in.map(|wait| wait.as_secs()),
-        }
-    };
-    shown.into_iter().map(connection).collect()
+/// Converts a health condition.
+pub fn trouble(condition: &Condition) -> Trouble {
+    Trouble {
+        id: condition.kind.id().to_owned(),
+        what: condition.evidence.clone(),
+        remedy: condition.kind.remedy().to_owned(),
+        severity: Some(condition.kind.severity().name().to_owned()),
+    }
 }
 
-/// The parts of `name(nick)`.
-fn name_and_nickname(label: &str) -> Option<(String, String)> {
-    let (name, nickname) = label.strip_suffix(')')?.split_once('(')?;
-    Some((name.to_owned(), nickname.to_owned()))
+fn link(status: &Status, link: &Link) -> Connection {
+    let (connection, tunnel) = (&link.connection, link.tunnel.as_ref());
+    Connection {
+        address: Some(connection.remote_address.to_string()),
+        outbound: connection.outbound,
+        state: link_state(connection.established).to_owned(),
+        name: Some(connection.remote.to_string()),
+        nickname: Some(connection.remote_nickname.clone()),
+        tunnel: Some(Tunnel {
+            kind: link.tunnel_name().to_owned(),
+            reason: tunnel.map(|tunnel| tunnel.reason.to_string()),
+            encrypted: link.cipher().is_some(),
+            cipher: link.cipher().map(str::to_owned),
+            key_renewals: link.keys.map(|keys| keys.renewals),
+            key_age_secs: link.keys.map(|keys| keys.age.as_secs()),
+            mtu_bytes: link.mtu_bytes(),
+            batches_dropped: tunnel.is_some_and(|tunnel| tunnel.refuses_batches),
+            rtt_us: link.rtt.map(micros),
+            heard_ms: link.silence.map(|silence| micros(silence) / 1000),
+            traffic: link.traffic.clone(),
+        }),
+        error: None,
+        retry_in_secs: None,
+        relay: relay(status, connection.remote),
+        deprecated: Some(weave::link(status, link)),
+    }
+}
+
+fn target(status: &Status, target: &Target) -> Connection {
+    let (error, retry_in) = match &target.status.state {
+        TargetState::Connecting => (None, None),
+        TargetState::Retrying(error) => (Some(error.clone()), None),
+        TargetState::Failed { error, retry_in } => (Some(error.clone()), *retry_in),
+        TargetState::Waiting { until } => (None, Some(*until)),
+    };
+    Connection {
+        address: Some(target.status.address.to_string()),
+        outbound: true,
+        state: target.state().to_owned(),
+        error,
+        retry_in_secs: retry_in.map(|wait| wait.as_secs()),
+        deprecated: Some(weave::target(status, target)),
+        ..target
+            .relayed_peer
+            .map(|peer| relayed(status, peer))
+            .unwrap_or_default()
+    }
+}
+
+fn relayed(status: &Status, peer: PeerName) -> Connection {
+    Connection {
+        state: "relayed".to_owned(),
+        name: Some(peer.to_string()),
+        nickname: Some(status.connections.nickname(peer).to_owned()),
+        relay: relay(status, peer),
+        deprecated: Some(weave::relayed(status, peer)),
+        ..Connection::default()
+    }
+}
+
+fn relay(status: &Status, peer: PeerName) -> Option<api::ping::Peer> {
+    let relay = status.connections.relay(peer)?;
+    Some(api::ping::Peer {
+        name: relay.to_string(),
+        nickname: status.connections.nickname(relay).to_owned(),
+    })
+}
+
+fn peer(status: &Status, peer: &PeerSummary) -> Peer {
+    let connection = |connection: &ConnectionSummary| PeerConnection {
+        name: connection.remote.to_string(),
+        nickname: status.connections.nickname(connection.remote).to_owned(),
+        address: connection.remote_address.clone(),
+        outbound: connection.outbound,
+        established: connection.established,
+    };
+    Peer {
+        name: peer.name.to_string(),
+        nickname: peer.nickname.clone(),
+        connections: peer.connections.iter().map(connection).collect(),
+        deprecated: Some(weave::peer(status, peer)),
+    }
+}
+
+fn ipam(status: &Status, ipam: &IpamStatus) -> Ipam {
+    let ring = ipam.entries.iter().flatten().map(|entry| Share {
+        first: Ipv4Addr::from_bits(entry.token).to_string(),
+        address_count: entry.size,
+        peer: api::ping::Peer {
+            name: entry.peer.to_string(),
+            nickname: printable(&entry.nickname),
+        },
+        reachable: entry.is_known,
+    });
+    let hoarders = ipam.hoarders.iter();
+    Ipam {
+        status: weave::status_line(status, ipam),
+        range: ipam.universe.to_string(),
+        default_subnet: ipam.default_subnet.to_string(),
+        active_addresses: ipam.active,
+        waiting_requests: ipam.pending_claims.len() + ipam.pending_allocates.len(),
+        ring: ring.collect(),
+        contested: ipam
+            .contested
+            .iter()
+            .map(|it| range_in_words(it.range))
+            .collect(),
+        unconfirmed: ipam
+            .unconfirmed
+            .iter()
+            .copied()
+            .map(range_in_words)
+            .collect(),
+        displaced: ipam
+            .displaced
+            .iter()
+            .map(|it| it.cidr.to_string())
+            .collect(),
+        hoarders: hoarders
+            .map(|it| format!("{}({})", it.peer, printable(&it.nickname)))
+            .collect(),
+        deprecated: Some(weave::ipam(status, ipam)),
+    }
+}
+
+fn dns(status: &Status, names: &NamesSnapshot) -> Dns {
+    let live = names
+        .entries()
+        .into_iter()
+        .filter(|entry| entry.tombstone == 0);
+    let entries = live.map(|entry| DnsEntry {
+        hostname: entry.hostname.to_string(),
+        address: entry.address.to_string(),
+        container: entry.container.to_string(),
+        peer_name: entry.origin.to_string(),
+    });
+    Dns {
+        domain: names.domain().to_string(),
+        address: status
+            .dns
+            .address
+            .map(|at| at.to_string())
+            .unwrap_or_default(),
+        upstream: status.dns.upstream.clone(),
+        ttl_secs: status.dns.ttl_secs,
+        entries: entries.collect(),
+    }
 }

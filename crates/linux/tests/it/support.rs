@@ -25,7 +25,7 @@ pub fn attach(netns: &Netns, config: &AttachConfig) -> Result<Attached, AttachEr
 }
 
 pub fn detach(netns: &Netns, interface: &str, addresses: &[Cidr]) -> Result<Detached, AttachError> {
-    sandbox(netns)?.detach(&Containers::default(), (interface, None), addresses)
+    sandbox(netns)?.detach(&Containers::default(), interface, None, addresses)
 }
 
 pub fn attachment_state(
@@ -149,6 +149,7 @@ pub fn attachment(id: &str, addresses: &[&str]) -> AttachConfig {
         label: None,
         interface: "ethwe".to_owned(),
         bridge: "weave".to_owned(),
+        mac: None,
         mtu_bytes: None,
         addresses: addresses.iter().map(|a| cidr(a)).collect(),
         multicast_route: true,

@@ -177,7 +177,7 @@ pub(crate) struct HostFlags {
     )]
     pub(crate) docker_bridge: String,
     /// Address of Docker Engine; empty to run without Docker.
-    #[arg(long, value_name = "ADDRESS", env = "DOCKER_HOST", default_value = daemon::runtime::docker::client::DEFAULT_ADDRESS)]
+    #[arg(long, value_name = "ADDRESS", env = "DOCKER_HOST", default_value = daemon::base::config::DEFAULT_DOCKER_ADDRESS)]
     pub(crate) docker_api: String,
     /// MTU of the container network; 0 selects the default [default: 1376].
     #[arg(long, value_name = "BYTES", env = "WEAVE_MTU")]

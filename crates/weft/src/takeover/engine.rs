@@ -32,7 +32,7 @@ pub(super) fn address() -> String {
     } else {
         "DOCKER_HOST"
     });
-    told.unwrap_or_else(|| daemon::runtime::docker::client::DEFAULT_ADDRESS.to_owned())
+    told.unwrap_or_else(|| daemon::base::config::DEFAULT_DOCKER_ADDRESS.to_owned())
 }
 
 /// All it says of a container; `None` if there is no such one, or no engine on this host.

@@ -13,7 +13,7 @@ use lab::namespace::{run, signal};
 use lab::polling::wait_for;
 use lab::traffic::wait_ping;
 use lab::troubles::{wait_over, wait_trouble};
-use report::troubles::Kind;
+use report::health::Kind;
 use rustix::process::Signal;
 
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it");
@@ -30,7 +30,7 @@ fn sources(directory: &Path) -> String {
 #[test]
 fn every_trouble_of_the_catalogue_is_brought_about_by_a_kernel_test() {
     let sources = sources(Path::new(TESTS));
-    for id in Kind::ALL.map(Kind::id) {
+    for id in Kind::monitored().map(Kind::id) {
         let waits =
             |line: &str| line.contains("wait_trouble(") && line.contains(&format!("\"{id}\""));
         assert!(sources.lines().any(waits), "{id}");

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tracing::Level;
 use wire::PeerName;
 
-use crate::cluster::links::source_of;
+use crate::base::net::source_of;
 
 /// How long lines are counted before the count is written.
 const PERIOD: Duration = Duration::from_secs(60);

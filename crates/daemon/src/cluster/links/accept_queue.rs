@@ -5,8 +5,10 @@
 //! if they want it. Of those who are equal the latest goes first: under a crowd the others would be let in when they have given up.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
+
+use crate::base::net::source_of;
 
 /// Most connections that wait.
 const WAITING_MAX: usize = 1024;
@@ -16,8 +18,6 @@ const SOURCE_MAX: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Most sources whose last turn is remembered.
 const SERVED_MAX: usize = 8192;
-/// Bits of an IPv6 address that one customer of a provider cannot change.
-const IPV6_SOURCE_BITS: u32 = 48;
 
 /// The waiting connections.
 #[derive(Debug)]
@@ -147,19 +147,10 @@ impl<T> AcceptQueue<T> {
     }
 }
 
-/// What counts as one source: an IPv4 address, or what a provider gives to one IPv6 customer.
-pub(crate) fn source_of(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => {
-            let mask = u128::MAX << (u128::BITS - IPV6_SOURCE_BITS);
-            Ipv6Addr::from_bits(address.to_bits() & mask).into()
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv6Addr;
+
     use mesh::TokenBucket;
 
     use super::*;
@@ -293,13 +284,5 @@ mod tests {
             assert_eq!(queue.leave(now), Some(n));
         }
         assert_eq!(queue.served.len(), SERVED_MAX);
-    }
-
-    #[test]
-    fn addresses_of_one_ipv6_customer_are_one_source() {
-        let ip = |text: &str| source_of(text.parse().expect("an address"));
-        assert_eq!(ip("2001:db8:0:1::5"), ip("2001:db8:0:2:ffff::"));
-        assert_ne!(ip("2001:db8:0:1::5"), ip("2001:db8:1:1::5"));
-        assert_eq!(ip("::ffff:10.0.0.1"), ip("10.0.0.1"));
     }
 }

@@ -5,31 +5,28 @@ use ipam::List;
 use super::*;
 use crate::base::task::Task;
 use crate::cluster::driver::fake;
-use crate::endpoint::gc;
+use crate::endpoint::addresses::Owner;
+use crate::endpoint::names::Names;
+use crate::endpoint::{GcHandle, Request, Wanted};
+use crate::host::HostHandle;
 
 /// Lanes of a peer that allocates alone, or has to wait for others first.
 fn workers(has_quorum: bool) -> Workers {
-    let host = HostHandle::ended();
-    let ports = Ports {
-        bridge: host.bridge().to_owned(),
-        containers: host.containers().clone(),
+    let names = Names {
+        driver: fake::alone(has_quorum),
+        is_enabled: true,
     };
-    let allocator = Allocator::new(fake::alone(has_quorum));
-    let shell = Shell::new(allocator, host, ports, gc::news().0);
-    Workers::new(shell, Tasks::default())
+    let steps = Steps::new(HostHandle::ended(), names, GcHandle::new().0);
+    Workers::new(steps, Tasks::default())
 }
 
 fn spec(ident: &str, wanted: &[&str], place: Place) -> Spec {
+    let wanted = wanted
+        .iter()
+        .map(|text| Wanted::parse(text).expect("an address"));
     Spec {
-        owner: Owner {
-            ident: ident.to_owned(),
-            is_container: true,
-            wait: WaitPolicy::Forever,
-        },
-        wanted: wanted
-            .iter()
-            .map(|text| Wanted::parse(text).expect("an address"))
-            .collect(),
+        owner: Owner::new(ident, true),
+        request: Request::new(wanted.collect(), WaitPolicy::Forever),
         place,
     }
 }
@@ -50,7 +47,7 @@ fn begin(spec: impl Future<Output = Answer> + Send + 'static) -> (Task, oneshot:
 }
 
 async fn holders(workers: &Workers) -> Vec<String> {
-    let holdings = workers.shell.allocator.ask(List).await.expect("a list");
+    let holdings = workers.steps.allocator.ask(List).await.expect("a list");
     holdings.into_iter().map(|holding| holding.ident).collect()
 }
 
@@ -60,7 +57,7 @@ async fn a_holder_has_its_address_until_it_leaves() {
     let joined = join(&workers, "web", "net:default")
         .await
         .expect("one is free");
-    assert_eq!((joined.ident.as_str(), joined.cidrs.len()), ("web", 1));
+    assert_eq!(joined.cidrs.len(), 1);
     let again = join(&workers, "web", "net:default")
         .await
         .expect("it has one");
@@ -91,7 +88,7 @@ async fn who_waits_for_an_address_keeps_others_of_other_holders_from_nothing() {
 async fn a_request_ends_with_its_caller_and_with_its_holder() {
     let workers = workers(false);
     let (caller, _) = begin(join(&workers, "web", "net:default"));
-    while workers.idents().is_empty() {
+    while workers.ids().is_empty() {
         tokio::task::yield_now().await;
     }
     drop(caller);
@@ -99,7 +96,7 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
     let next = join(&workers, "web", "10.3.0.9/24").await;
     next.expect("its turn comes");
     let (_caller, dying) = begin(join(&workers, "web", "net:default"));
-    while workers.idents().is_empty() {
+    while workers.ids().is_empty() {
         tokio::task::yield_now().await;
     }
     workers.tell_death("web");
@@ -128,7 +125,7 @@ async fn who_would_not_wait_so_long_is_told_though_others_keep_coming() {
     let workers = workers(false);
     let (_first, _) = begin(join(&workers, "web", "net:default"));
     let mut hurried = spec("web", &["net:default"], Place::Nowhere);
-    hurried.owner.wait = WaitPolicy::Short;
+    hurried.request.wait = WaitPolicy::Short;
     let (_second, mut told) = begin({
         let workers = workers.clone();
         async move { workers.run(Job::Join { count: 1 }, hurried).await }
@@ -165,7 +162,44 @@ async fn a_lane_without_work_is_gone() {
     join(&workers, "web", "net:default")
         .await
         .expect("one is free");
-    while !workers.idents().is_empty() {
+    while !workers.ids().is_empty() {
         tokio::task::yield_now().await;
     }
+}
+
+async fn live_names(workers: &Workers) -> Vec<String> {
+    let snapshot = workers
+        .steps
+        .names
+        .driver
+        .snapshot()
+        .await
+        .expect("it runs");
+    let entries = snapshot.names().expect("DNS is on").entries().into_iter();
+    entries
+        .filter(|it| it.tombstone == 0)
+        .map(|it| it.hostname.to_string())
+        .collect()
+}
+
+#[tokio::test]
+async fn names_come_and_go_with_their_address() {
+    let workers = workers(true);
+    let named = |place| {
+        let mut spec = spec("web", &["net:default"], place);
+        spec.request.aliases = vec!["web.weave.local".to_owned()];
+        spec
+    };
+    let join = |place| workers.run(Job::Join { count: 1 }, named(place));
+    join(Place::Nowhere).await.expect("one is free");
+    assert_eq!(live_names(&workers).await, ["web.weave.local."]);
+    workers
+        .run(Job::Leave, named(Place::Nowhere))
+        .await
+        .expect("it leaves");
+    assert_eq!(live_names(&workers).await, [""; 0]);
+    join(Place::Bridge { masquerade: false })
+        .await
+        .expect_err("the host's thread has ended");
+    assert_eq!(live_names(&workers).await, [""; 0]);
 }

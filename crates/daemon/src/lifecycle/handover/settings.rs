@@ -4,10 +4,11 @@
 use anyhow::{Context, ensure};
 use linux::inherited;
 use linux::parcel::{Contents, Parcel};
-use overlay::offer::{EncryptedPath, Offer};
+use overlay::offer::Offer;
 use socket2::Socket;
 use wire::PeerName;
 
+use super::reloadable::restart_only;
 use crate::base::config::{Config, ProxyOptions, ProxyTls};
 use crate::base::store::Lock;
 
@@ -43,59 +44,21 @@ pub(crate) struct Opening {
 
 impl RestartOnlySettings {
     pub(crate) fn of(config: &Config) -> Self {
-        fn all<T: ToString>(values: impl IntoIterator<Item = T>) -> String {
-            Vec::from_iter(values.into_iter().map(|value| value.to_string())).join(",")
-        }
-        let Config {
-            mesh,
-            host,
-            http,
-            ipam,
-            dns,
-            ..
-        } = config;
-        let fixed = [
-            ("host", all(mesh.listen)),
-            ("port", mesh.port.to_string()),
-            ("nickname", mesh.nickname.clone()),
-            (
-                "password",
-                all(mesh.password.iter().map(|of| of.proof("handover"))),
-            ),
-            ("trusted-subnets", all(&mesh.trusted_subnets)),
-            (
-                "min-protocol-version",
-                mesh.min_protocol_version.to_string(),
-            ),
-            (
-                "encrypted-path",
-                all(mesh.encrypted_path.map(EncryptedPath::name)),
-            ),
-            ("tunnel-range", mesh.tunnel_range.to_string()),
-            ("weave-bridge", host.bridge.clone()),
-            ("mtu", host.mtu_bytes.to_string()),
-            ("no-fastdp", host.fastdp.to_string()),
-            ("ipalloc-range", all(ipam.iter().map(|ipam| ipam.universe))),
-            ("no-dns", dns.is_some().to_string()),
-            ("dns-domain", all(dns.iter().map(|dns| &dns.domain))),
-            (
-                "control-group",
-                all(http.control_group.iter().map(|group| group.id())),
-            ),
-        ];
         Self {
             format: format_for(config.proxy.as_ref()),
-            fixed: fixed.map(|(flag, value)| (flag.to_owned(), value)).into(),
-            name: mesh.name,
-            peers: mesh.peers.clone(),
+            fixed: restart_only(config),
+            name: config.mesh.name,
+            peers: config.mesh.peers.clone(),
         }
     }
 
     /// Begins the first parcel.
     pub(super) fn propose<'d>(
         &self,
-        (name, offer): (PeerName, Option<Offer>),
-        (lock, served): (&'d Lock, &'d [Socket]),
+        name: PeerName,
+        offer: Option<Offer>,
+        lock: &'d Lock,
+        served: &'d [Socket],
         parcel: &mut Parcel<'d>,
     ) {
         parcel

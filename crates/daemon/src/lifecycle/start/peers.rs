@@ -6,6 +6,7 @@
 use anyhow::bail;
 use mesh::DirectPeer;
 
+use super::origin::InitialPeers;
 use crate::base::config::{HostOptions, MeshOptions};
 use crate::base::restart::{is_restart, is_stopped_by_user};
 use crate::base::store::{CONFIGURED_PEERS, Store, StoreError};
@@ -21,7 +22,7 @@ fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError
 }
 
 /// The remembered peers, without those removed from the configuration since it was `former`, and with those added.
-pub(super) fn updated(
+fn updated(
     former: &[String],
     mesh: &MeshOptions,
     store: &Store,
@@ -37,11 +38,20 @@ pub(super) fn updated(
 
 /// Has the node connect to the first peers, which also stores them.
 pub(super) async fn connect(
-    peers: Vec<DirectPeer>,
+    peers: InitialPeers,
+    mesh: &MeshOptions,
     handle: &Handle,
     store: &Store,
     tasks: &Tasks,
 ) -> anyhow::Result<Task> {
+    let peers = match peers {
+        InitialPeers::Resolved(peers) => peers,
+        InitialPeers::Stored { former } => {
+            let (mut peers, errors) = resolve::resolve_all(&updated(&former, mesh, store)?).await;
+            retry_later(&mut peers, errors);
+            peers
+        }
+    };
     // A new node stores its list only when that changes, and it begins with an empty one.
     if peers.is_empty() {
         store.put_eventually(DIRECT_PEERS, &[""; 0]);
@@ -94,9 +104,14 @@ pub(super) async fn initial_peers(
     if !resumes && !fatal.is_empty() {
         bail!("{}", fatal.join("\n"));
     }
+    retry_later(&mut peers, errors);
+    Ok(peers)
+}
+
+/// Adds the peers that could not be resolved, to be tried again.
+fn retry_later(peers: &mut Vec<DirectPeer>, errors: Vec<resolve::PeerError>) {
     for error in errors {
         tracing::warn!(%error, "cannot resolve peer, will retry");
         peers.extend(error.later());
     }
-    Ok(peers)
 }

@@ -1,11 +1,10 @@
-//! The start of a daemon that takes the place of one that runs: the successor's half of `handover`.
+//! The origin of a daemon that replaces a running one: the successor's half of a handover.
 //!
-//! Whatever takes time comes first, while the other one still works; and whatever can be tried without touching the host,
-//! before the other one gives way.
+//! Slow steps come first, while the old daemon still works. Every step that can fail without touching the host comes
+//! before the old daemon gives way.
 
 use std::fs::File;
 use std::io::Read;
-use std::net::TcpStream;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -13,138 +12,142 @@ use std::sync::Arc;
 use anyhow::Context;
 use linux::inherited;
 use linux::parcel::{Arrived, Contents, Parcel};
-use mesh::DirectPeer;
-use names::Change;
 use node::{Node, Resumed};
 use overlay::table::ForwardingTable;
 use plane::{Events, Plane, Successor};
 use wg::engine::without_traces;
 use wire::LinkId;
 
-use super::{
-    Clients, HostSide, Origin, Resources, Sockets, add_services, encryption, engine, host_config,
-    node_config, ports_of,
-};
-use crate::base::clock;
-use crate::base::config::{Config, MeshOptions};
-use crate::base::random;
+use super::configure::{host_config, node_config};
+use super::encryption;
+use super::guards::LeftoverGuard;
+use super::origin::{InitialPeers, Opened, Origin, ResumedState, Taken};
+use crate::base::config::Config;
 use crate::base::restart::WeaveNeighbours;
-use crate::base::store::Store;
-use crate::base::task::Tasks;
-use crate::cluster::data_plane;
+use crate::base::store::{Lock, Store};
+use crate::base::{clock, random};
 use crate::cluster::driver::HostPlane;
-use crate::cluster::encrypted_paths;
-use crate::cluster::links::Links;
-use crate::cluster::resolve;
-use crate::dns;
-use crate::host::{Host, HostHandle};
-use crate::http::DaemonInfo;
+use crate::cluster::{data_plane, encrypted_paths};
+use crate::host::Host;
 use crate::lifecycle::handover::{Client, Opening, RestartOnlySettings, UNREADABLE};
 
-/// What is left to be done once the other one is gone.
-pub(super) struct ResumedState {
-    /// Each with what is still to be written to it.
-    links: Vec<(LinkId, TcpStream, Vec<u8>)>,
-    names: Vec<Change>,
-    /// Those that it was configured with.
-    former_peers: Vec<String>,
-    client: Option<Client>,
-}
-
-/// Returns when the other one is gone, and frames are ours to forward.
-pub(super) async fn begin(
-    config: &mut Config,
-    settings: &RestartOnlySettings,
-    tasks: &Tasks,
-) -> anyhow::Result<Resources> {
-    let of_docker = (config.proxy.take(), config.plugin.take());
-    let Config {
-        mesh,
-        host,
-        http,
-        ipam,
-        dns,
-        ..
-    } = &*config;
+/// Returns the socket to the old daemon, and the first parcel from it.
+pub(super) fn receive_first() -> anyhow::Result<(UnixStream, Arrived)> {
     let channel = UnixStream::from(std::io::stdout().as_fd().try_clone_to_owned()?);
-    let mut first =
-        Arrived::receive(&channel).context("receiving state from the running daemon")?;
-    let mut first = first.contents();
-    let Opening {
-        name,
-        offer,
-        lock,
-        peers,
-    } = settings.accept(&mut first)?;
-    let docker = engine(host, tasks)?;
-    let sockets = Sockets::bind(mesh, host, http).await?;
-    let dns_sockets = dns::Sockets::of(dns.as_ref())?;
-    let given = (ipam.as_ref(), dns.is_some());
-    let clients = Clients::bind(sockets.http, docker.as_ref(), of_docker, given).await?;
-    let mut node_config = node_config(mesh, name);
-    let (successor, events) = data_plane::succeed(mesh, host, &mut node_config, &mut first)?;
-    offer
-        .into_iter()
-        .for_each(|offer| encrypted_paths::make(&mut node_config, offer));
-    let info = DaemonInfo::new(config, node_config.mtu_bytes);
-
-    let mut second = ask(&channel)?;
-    let store = Arc::new(Store::open(&host.state_dir)?);
-    take_unsaved(&mut second.contents(), &store);
-    encryption::remember(mesh, &store)?;
-    add_services(&mut node_config, config, &store)?;
-    let mut host_side = Host::new(host_config(config, name), store.clone())?;
-    let seed = random::bytes()?;
-    let resumed = without_traces(|| resume(node_config, seed, &mut second.contents(), peers));
-    let (node, table, mut succession) = resumed.context(UNREADABLE)?;
-
-    let (plane, client) = take_place(&channel, successor, &table)?;
-    succession.client = client;
-    lock.sign();
-    host_side.keep_ports(ports_of(&plane))?;
-    let plane = host_plane(plane, events, config);
-    let side = HostSide {
-        node,
-        plane,
-        host: HostHandle::start(host_side, tasks)?,
-        info,
-        offer,
-    };
-    let (listeners, origin) = (sockets.mesh, Origin::Handover(succession));
-    Ok(Resources {
-        lock,
-        store,
-        docker,
-        listeners,
-        dns_sockets,
-        clients,
-        side,
-        origin,
-    })
+    let first = Arrived::receive(&channel).context("receiving state from the running daemon")?;
+    Ok((channel, first))
 }
 
-impl ResumedState {
-    /// Goes on with the links. Returns the names that live.
-    pub(super) fn resume(&mut self, links: &mut Links) -> anyhow::Result<Vec<Change>> {
-        for (link, stream, unsent) in self.links.drain(..) {
-            links.resume(link, tokio::net::TcpStream::from_std(stream)?, unsent)?;
-        }
-        Ok(std::mem::take(&mut self.names))
+/// A handover whose settings have been accepted.
+pub(super) struct Handover<'a> {
+    channel: UnixStream,
+    opening: Opening,
+    /// The rest of the first parcel.
+    first: Contents<'a>,
+}
+
+impl<'a> Handover<'a> {
+    /// Checks that no restart-only setting changes, and borrows the old daemon's listening sockets.
+    pub(super) fn new(
+        channel: UnixStream,
+        first: &'a mut Arrived,
+        settings: &RestartOnlySettings,
+    ) -> anyhow::Result<Self> {
+        let mut first = first.contents();
+        let opening = settings.accept(&mut first)?;
+        Ok(Self {
+            channel,
+            opening,
+            first,
+        })
+    }
+}
+
+/// A handover in which the old daemon stands still, but can yet continue.
+pub(super) struct Paused {
+    channel: UnixStream,
+    second: Arrived,
+    successor: Successor,
+    events: Events,
+    former_peers: Vec<String>,
+}
+
+impl Origin for Handover<'_> {
+    type Prepared = Paused;
+
+    /// The forwarding in the kernel is the old daemon's, and must continue if the handover fails.
+    fn guard_leftovers(_: &Config) -> anyhow::Result<Option<LeftoverGuard>> {
+        Ok(None)
     }
 
-    /// The peers to dial: those remembered, and what has changed in the configuration. And who waits to hear that all is there.
-    pub(super) async fn finish(
-        self,
-        mesh: &MeshOptions,
-        store: &Store,
-    ) -> anyhow::Result<(Vec<DirectPeer>, Option<Client>)> {
-        let texts = super::peers::updated(&self.former_peers, mesh, store)?;
-        let (mut peers, errors) = resolve::resolve_all(&texts).await;
-        for error in errors {
-            tracing::warn!(%error, "cannot resolve peer, will retry");
-            peers.extend(error.later());
+    fn open_state(mut self, config: &Config) -> anyhow::Result<Opened<Paused>> {
+        let (mesh, host) = (&config.mesh, &config.host);
+        let Opening {
+            name,
+            offer,
+            lock,
+            peers: former_peers,
+        } = self.opening;
+        let mut node_config = node_config(mesh, name);
+        let (successor, events) =
+            data_plane::succeed(mesh, host, &mut node_config, &mut self.first)?;
+        if let Some(offer) = offer {
+            encrypted_paths::make(&mut node_config, offer);
         }
-        Ok((peers, self.client))
+        let mut second = ask(&self.channel)?;
+        let store = Arc::new(Store::open(&host.state_dir)?);
+        take_unsaved(&mut second.contents(), &store);
+        encryption::remember(mesh, &store)?;
+        let prepared = Paused {
+            channel: self.channel,
+            second,
+            successor,
+            events,
+            former_peers,
+        };
+        Ok(Opened {
+            lock,
+            store,
+            node_config,
+            prepared,
+        })
+    }
+
+    /// Returns when the old daemon has exited.
+    fn take_host(
+        mut paused: Paused,
+        config: &Config,
+        node_config: node::Config,
+        store: &Arc<Store>,
+        lock: &Lock,
+    ) -> anyhow::Result<Taken> {
+        let mut host = Host::new(
+            host_config(config, node_config.mesh.name),
+            Arc::clone(store),
+        )?;
+        let (offer, mtu_bytes, seed) = (node_config.offer, node_config.mtu_bytes, random::bytes()?);
+        let resumed = without_traces(|| resume(node_config, seed, &mut paused.second.contents()));
+        let (node, table, mut resumed) = resumed.context(UNREADABLE)?;
+        let plane;
+        (plane, resumed.client) = take_place(&paused.channel, paused.successor, &table)?;
+        lock.sign();
+        host.keep_ports(&plane)?;
+        let (weave_neighbours, _) = WeaveNeighbours::open(&config.host.run_dir);
+        Ok(Taken {
+            node,
+            plane: HostPlane {
+                plane,
+                events: paused.events,
+                weave_neighbours,
+            },
+            host,
+            mtu_bytes,
+            offer,
+            resumed,
+            peers: InitialPeers::Stored {
+                former: paused.former_peers,
+            },
+        })
     }
 }
 
@@ -176,7 +179,6 @@ fn resume(
     config: node::Config,
     seed: [u8; 32],
     contents: &mut Contents<'_>,
-    former_peers: Vec<String>,
 ) -> Option<(Node, Arc<ForwardingTable>, ResumedState)> {
     let now = clock::now();
     let Resumed {
@@ -203,7 +205,6 @@ fn resume(
         ResumedState {
             links,
             names,
-            former_peers,
             client: None,
         },
     ))
@@ -232,13 +233,4 @@ fn take_place(
     let plane = successor.take_place(table)?;
     tracing::info!("took over from the previous daemon");
     Ok((plane, client))
-}
-
-fn host_plane(plane: Arc<Plane>, events: Events, config: &Config) -> HostPlane {
-    let (weave_neighbours, _) = WeaveNeighbours::open(&config.host.run_dir);
-    HostPlane {
-        plane,
-        events,
-        weave_neighbours,
-    }
 }

@@ -1,10 +1,16 @@
 //! What a start decides without a host.
 
+use std::path::Path;
+
 use anyhow::bail;
 
+use super::listeners::{guarded_ports, port_of};
+use super::peers::initial_peers;
 use super::*;
-use crate::base::config::SleeveCipher;
+use crate::base::config::{self, HostOptions, HttpOptions, MeshOptions, SleeveCipher};
+use crate::base::restart::{forget_launch, mark_launch};
 use crate::base::scratch::Scratch;
+use crate::base::store::Store;
 use crate::cluster::driver::DIRECT_PEERS;
 
 fn mesh(peers: &[&str], resume: bool) -> MeshOptions {

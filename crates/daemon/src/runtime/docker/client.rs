@@ -19,10 +19,6 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::base::task::{Task, Tasks};
 
-pub use super::offer::{MULTICAST, Offer};
-
-/// Address used when `DOCKER_HOST` is not set.
-pub const DEFAULT_ADDRESS: &str = "unix:///var/run/docker.sock";
 /// Newest API version we were written for.
 const VERSION_MAX: Version = (1, 51);
 /// Oldest API version we speak.
@@ -40,7 +36,7 @@ const EVENT_BYTES_MAX: usize = 4 << 20;
 
 /// Where the engine is.
 #[derive(Debug, Clone)]
-pub struct Docker {
+pub(crate) struct Docker {
     address: String,
     place: Place,
     tasks: Tasks,
@@ -57,7 +53,7 @@ struct Known {
 }
 
 /// Major and minor number of a version of the API.
-pub type Version = (u32, u32);
+pub(crate) type Version = (u32, u32);
 
 #[derive(Debug, Clone)]
 enum Place {
@@ -67,7 +63,7 @@ enum Place {
 
 /// A container as far as attaching needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub(crate) struct Container {
     /// Full id.
     pub id: String,
     /// Name without the slash.
@@ -77,14 +73,14 @@ pub struct Container {
 }
 
 /// A connection to an engine, by its directions.
-pub type Halves = (
+pub(crate) type Halves = (
     Box<dyn AsyncRead + Send + Unpin>,
     Box<dyn AsyncWrite + Send + Unpin>,
 );
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
-pub enum DockerError {
+pub(crate) enum DockerError {
     /// Not `unix://` or `tcp://`.
     #[error("invalid Docker address {0:?}: use unix:///path or tcp://host:port")]
     Address(String),
@@ -183,7 +179,7 @@ struct Complaint {
 
 impl Docker {
     /// An engine at `unix:///path`, `/path` or `tcp://host:port`.
-    pub fn new(address: &str, tasks: Tasks) -> Result<Self, DockerError> {
+    pub(crate) fn new(address: &str, tasks: Tasks) -> Result<Self, DockerError> {
         let bad = || DockerError::Address(address.to_owned());
         let place = if let Some(path) = address.strip_prefix("unix://") {
             Place::Unix(PathBuf::from(path))
@@ -212,7 +208,7 @@ impl Docker {
     }
 
     /// Looks a container up by id, part of an id, or name.
-    pub async fn inspect(&self, container: &str) -> Result<Container, DockerError> {
+    pub(crate) async fn inspect(&self, container: &str) -> Result<Container, DockerError> {
         let inspected: Inspected = serde_json::from_slice(&self.describe(container).await?)
             .map_err(|error| DockerError::Refused(error.to_string()))?;
         let running = inspected.state.running && inspected.state.pid != 0;
@@ -224,7 +220,7 @@ impl Docker {
     }
 
     /// All the engine says of a container, as JSON.
-    pub async fn describe(&self, container: &str) -> Result<Bytes, DockerError> {
+    pub(crate) async fn describe(&self, container: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchContainer(container.to_owned());
         if !is_reference(container) {
             return Err(unknown());
@@ -234,7 +230,7 @@ impl Docker {
     }
 
     /// All the engine says of an image, as JSON.
-    pub async fn describe_image(&self, image: &str) -> Result<Bytes, DockerError> {
+    pub(crate) async fn describe_image(&self, image: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchImage(image.to_owned());
         let is_name = |c: char| c.is_ascii_alphanumeric() || "_.-/:@".contains(c);
         if image.is_empty() || image.contains("..") || !image.chars().all(is_name) {
@@ -245,7 +241,7 @@ impl Docker {
     }
 
     /// All the engine says of a network, as JSON.
-    pub async fn describe_network(&self, network: &str) -> Result<Bytes, DockerError> {
+    pub(crate) async fn describe_network(&self, network: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchNetwork(network.to_owned());
         if !is_reference(network) {
             return Err(unknown());
@@ -255,7 +251,7 @@ impl Docker {
     }
 
     /// Makes a network as described in JSON.
-    pub async fn create_network(&self, description: Vec<u8>) -> Result<(), DockerError> {
+    pub(crate) async fn create_network(&self, description: Vec<u8>) -> Result<(), DockerError> {
         let path = versioned(self.negotiate().await?, "networks/create");
         let (status, body) = self.send(Method::POST, &path, description).await?;
         let unknown = || DockerError::Refused(complaint(&body));
@@ -263,7 +259,7 @@ impl Docker {
     }
 
     /// Removes a network that no container uses.
-    pub async fn remove_network(&self, network: &str) -> Result<(), DockerError> {
+    pub(crate) async fn remove_network(&self, network: &str) -> Result<(), DockerError> {
         let unknown = || DockerError::NoSuchNetwork(network.to_owned());
         if !is_reference(network) {
             return Err(unknown());
@@ -274,7 +270,7 @@ impl Docker {
     }
 
     /// Ends a container as its user would: it is not started again.
-    pub async fn kill(&self, container: &str) -> Result<(), DockerError> {
+    pub(crate) async fn kill(&self, container: &str) -> Result<(), DockerError> {
         let unknown = || DockerError::NoSuchContainer(container.to_owned());
         if !is_reference(container) {
             return Err(unknown());
@@ -292,7 +288,7 @@ impl Docker {
     }
 
     /// A connection to the engine, for whoever talks to it himself.
-    pub async fn connect(&self) -> Result<Halves, DockerError> {
+    pub(crate) async fn connect(&self) -> Result<Halves, DockerError> {
         let failed = |error: std::io::Error| self.unreachable(crate::cluster::links::words(&error));
         Ok(match &self.place {
             Place::Unix(socket) => {
@@ -313,7 +309,7 @@ impl Docker {
     }
 
     /// The engine's socket, if it is a file.
-    pub fn socket(&self) -> Option<&Path> {
+    pub(crate) fn socket(&self) -> Option<&Path> {
         match &self.place {
             Place::Unix(socket) => Some(socket),
             Place::Tcp(_) => None,
@@ -321,7 +317,7 @@ impl Docker {
     }
 
     /// Ids of the containers that run.
-    pub async fn running(&self) -> Result<BTreeSet<String>, DockerError> {
+    pub(crate) async fn running(&self) -> Result<BTreeSet<String>, DockerError> {
         let (status, body) = self.call("containers/json").await?;
         if status != 200 {
             return Err(DockerError::Refused(complaint(&body)));
@@ -332,7 +328,7 @@ impl Docker {
     }
 
     /// Names of the interfaces of all networks that are bridges.
-    pub async fn bridges(&self) -> Result<BTreeSet<String>, DockerError> {
+    pub(crate) async fn bridges(&self) -> Result<BTreeSet<String>, DockerError> {
         let query = api::client::encode_form([("filters", r#"{"driver":["bridge"]}"#)]);
         let (status, body) = self.call(&format!("networks?{query}")).await?;
         if status != 200 {
@@ -347,7 +343,7 @@ impl Docker {
     }
 
     /// What happens to containers from now on.
-    pub async fn events(&self) -> Result<Events, DockerError> {
+    pub(crate) async fn events(&self) -> Result<Events, DockerError> {
         // It may have been another engine the last time.
         let version = self.negotiate().await?;
         let filters = r#"{"type":["container"],"event":["start","die","destroy"]}"#;
@@ -390,7 +386,7 @@ impl Docker {
 
     /// Whether users in containers are others on the host, unless a container is told otherwise. An engine that
     /// does not say has the usual.
-    pub async fn maps_users(&self) -> bool {
+    pub(crate) async fn maps_users(&self) -> bool {
         let known = self.known().and_then(|known| known.maps_users);
         if let Some(maps_users) = known {
             return maps_users;
@@ -423,7 +419,7 @@ impl Docker {
     }
 
     /// The newest version the engine speaks, which it means where none is given.
-    pub async fn newest(&self) -> Result<Version, DockerError> {
+    pub(crate) async fn newest(&self) -> Result<Version, DockerError> {
         let (status, body) = self.fetch(Method::GET, "/version").await?;
         if status != 200 {
             return Err(DockerError::Refused(complaint(&body)));
@@ -533,7 +529,7 @@ impl Docker {
 
 /// What is heard of an engine's containers.
 #[derive(Debug)]
-pub enum Heard {
+pub(crate) enum Heard {
     /// Those that run, each time its events can be had again: what happened before may have been missed.
     Running(BTreeSet<String>),
     /// Something happened to one.
@@ -542,7 +538,7 @@ pub enum Heard {
 
 /// Follows what happens to the containers of an engine for ever, also while that comes and goes.
 #[derive(Debug)]
-pub struct Follower {
+pub(crate) struct Follower {
     docker: Docker,
     events: Option<Events>,
     pause: Duration,
@@ -550,7 +546,7 @@ pub struct Follower {
 
 impl Follower {
     /// Of this engine.
-    pub const fn new(docker: Docker) -> Self {
+    pub(crate) const fn new(docker: Docker) -> Self {
         Self {
             docker,
             events: None,
@@ -559,7 +555,7 @@ impl Follower {
     }
 
     /// Waits for what is next.
-    pub async fn next(&mut self) -> Heard {
+    pub(crate) async fn next(&mut self) -> Heard {
         loop {
             match self.try_next().await {
                 Ok(Some(heard)) => return heard,
@@ -591,7 +587,7 @@ impl Follower {
 
 /// A stream of what happens to containers.
 #[derive(Debug)]
-pub struct Events {
+pub(crate) struct Events {
     address: String,
     body: Incoming,
     /// What came of the next line.
@@ -601,7 +597,7 @@ pub struct Events {
 
 impl Events {
     /// Waits for the next event: of which container, and what. `None` when the engine ends the stream.
-    pub async fn next(&mut self) -> Result<Option<(String, ContainerEvent)>, DockerError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(String, ContainerEvent)>, DockerError> {
         loop {
             while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.buffer.drain(..=end).collect();

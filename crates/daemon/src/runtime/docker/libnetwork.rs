@@ -21,14 +21,12 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use wire::Ipv4Cidr;
 
-use crate::base::config::PluginOptions;
-use crate::base::store::{Store, StoreError};
-use crate::base::task::{Task, Tasks};
-use crate::http::App;
+use crate::base::store::StoreError;
+use crate::base::task::Task;
 use crate::http::listen::{self, Listener};
-use crate::runtime::docker::client::{Docker, Offer};
+use crate::runtime::context as runtime;
+use crate::runtime::docker::offer::Offer;
 use drivers::{Complaint, NETWORKS, Plugin};
 
 /// What engines and drivers say they speak.
@@ -46,23 +44,15 @@ enum Kind {
 }
 
 /// The drivers with their sockets, which do not serve yet.
-pub struct Bound {
+pub(super) struct Bound {
     sockets: Vec<(Listener, Kind)>,
     offer: Arc<Offer>,
 }
 
 impl Bound {
-    /// Binds what is asked for; `None` if there is to be no plugin, or no engine to use it. `default` is the subnet
-    /// of networks that ask for none, `None` where no addresses are allocated.
-    pub async fn new(
-        options: Option<PluginOptions>,
-        docker: Option<&Docker>,
-        default: Option<Ipv4Cidr>,
-        has_names: bool,
-    ) -> anyhow::Result<Option<Self>> {
-        let Some((options, docker)) = options.zip(docker) else {
-            return Ok(None);
-        };
+    /// Binds the sockets that the options of `offer` name.
+    pub(super) async fn new(offer: Offer) -> anyhow::Result<Self> {
+        let options = &offer.options;
         let mut sockets = Vec::new();
         let wanted = [
             (&options.mesh_socket, Kind::Mesh),
@@ -73,32 +63,23 @@ impl Bound {
                 sockets.push((bind(path).await?, kind));
             }
         }
-        let offer = Offer {
-            docker: docker.clone(),
-            options,
-            default,
-            has_names,
-        };
-        Ok(Some(Self {
+        Ok(Self {
             sockets,
             offer: Arc::new(offer),
-        }))
+        })
     }
 
     /// What engines are offered.
-    pub fn offer(&self) -> Arc<Offer> {
+    pub(super) fn offer(&self) -> Arc<Offer> {
         Arc::clone(&self.offer)
     }
 
     /// Starts serving; it lasts as long as the tasks returned.
-    pub fn start(
-        self,
-        app: &Arc<App>,
-        store: &Arc<Store>,
-        tasks: &Tasks,
-    ) -> Result<Vec<Task>, StoreError> {
+    pub(super) fn start(self, context: &runtime::Context) -> Result<Vec<Task>, StoreError> {
+        let runtime::Context { store, tasks, .. } = context;
         let plugin = Arc::new(Plugin {
-            app: Arc::clone(app),
+            endpoints: context.endpoints.clone(),
+            domain: context.dns.as_ref().map(|dns| dns.domain().clone()),
             offer: self.offer,
             networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
             store: Arc::clone(store),

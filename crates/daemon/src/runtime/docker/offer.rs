@@ -12,7 +12,7 @@ use super::client::{Docker, DockerError};
 use crate::base::config::PluginOptions;
 
 /// Option of a network of ours: whether its containers send multicast by it.
-pub const MULTICAST: &str = "works.weave.multicast";
+pub(crate) const MULTICAST: &str = "works.weave.multicast";
 /// The network every engine has.
 const NETWORK: &str = "weave";
 /// Characters of a container's id that people are shown.
@@ -20,7 +20,7 @@ const ID_CHARS_SHOWN: usize = 12;
 
 /// The drivers as an engine knows them.
 #[derive(Debug)]
-pub struct Offer {
+pub(crate) struct Offer {
     pub(crate) docker: Docker,
     pub(crate) options: PluginOptions,
     /// The subnet of networks that ask for none; `None` where no addresses are allocated.
@@ -47,7 +47,7 @@ impl Offer {
     }
 
     /// What reports tell.
-    pub fn shown(&self) -> Shown {
+    pub(crate) fn shown(&self) -> Shown {
         let options = &self.options;
         let text = |path: &Option<PathBuf>| {
             let path = path.as_deref().map(Path::to_string_lossy);
@@ -100,7 +100,7 @@ impl Offer {
 
     /// Removes that network, before we are gone: an engine waits for the driver of each it has. Returns the
     /// containers that prevent it, in short.
-    pub async fn remove_network(&self) -> Result<Vec<String>, DockerError> {
+    pub(crate) async fn remove_network(&self) -> Result<Vec<String>, DockerError> {
         let described = match self.docker.describe_network(NETWORK).await {
             Ok(described) => described,
             Err(DockerError::NoSuchNetwork(_)) => return Ok(Vec::new()),

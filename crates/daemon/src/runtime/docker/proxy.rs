@@ -29,9 +29,8 @@ use ipam::ContainerEvent;
 use wait::Variant;
 
 use crate::base::config::ProxyOptions;
-use crate::base::store::Store;
-use crate::base::task::{Task, Tasks};
-use crate::http::App;
+use crate::base::task::Task;
+use crate::runtime::context as runtime;
 use crate::runtime::docker::client::{Docker, Follower, Heard};
 use crate::runtime::docker::proxy_access::TcpPorts;
 use changes::Changes;
@@ -63,45 +62,40 @@ fn variant(directory: &str, multicast_route: bool) -> Variant {
 }
 
 /// A proxy with its sockets, which does not serve yet.
-pub struct Bound {
+pub(super) struct Bound {
     sockets: Sockets,
     options: Arc<ProxyOptions>,
     docker: Docker,
 }
 
 impl Bound {
-    /// Binds what is asked for; `None` if there is to be no proxy, or no engine behind it.
-    pub async fn new(
-        options: Option<ProxyOptions>,
-        docker: Option<&Docker>,
-    ) -> anyhow::Result<Option<Self>> {
-        let Some((options, docker)) = options.zip(docker) else {
-            return Ok(None);
-        };
-        Ok(Some(Self {
+    /// Binds the sockets that the options name.
+    pub(super) async fn new(options: ProxyOptions, docker: &Docker) -> anyhow::Result<Self> {
+        Ok(Self {
             sockets: Sockets::bind(&options, docker.socket()).await?,
             options: Arc::new(options),
             docker: docker.clone(),
-        }))
+        })
     }
 
     /// Where clients find it, as they write it; TCP first.
-    pub fn addresses(&self) -> Vec<String> {
+    pub(super) fn addresses(&self) -> Vec<String> {
         self.sockets.addresses().to_vec()
     }
 
     /// Its TCP ports, if it has any.
-    pub fn tcp_ports(&self) -> Option<TcpPorts> {
+    pub(super) fn tcp_ports(&self) -> Option<TcpPorts> {
         self.sockets.tcp_ports()
     }
 
     /// Starts serving; it lasts as long as the tasks returned.
-    pub fn start(
-        self,
-        app: &Arc<App>,
-        (state_dir, store): (&Path, &Store),
-        tasks: &Tasks,
-    ) -> anyhow::Result<Vec<Task>> {
+    pub(super) fn start(self, context: &runtime::Context) -> anyhow::Result<Vec<Task>> {
+        let runtime::Context {
+            store,
+            tasks,
+            state_dir,
+            ..
+        } = context;
         let multicast_route = self.options.multicast_route;
         for name in DIRECTORIES {
             install_program(&state_dir.join(name), name, multicast_route)?;
@@ -118,7 +112,7 @@ impl Bound {
             docker,
         } = self;
         let joins = Joins::new(
-            Arc::clone(app),
+            context.endpoints.clone(),
             docker.clone(),
             Arc::clone(&options),
             tasks.clone(),
@@ -135,7 +129,7 @@ impl Bound {
         if !foreign.directories.is_empty() {
             kept.push(tasks.spawn("wait programs", foreign.keep()));
         }
-        let changes = Arc::new(Changes::new(app, docker, options, joins, state_dir));
+        let changes = Arc::new(Changes::new(context, docker, options, joins));
         kept.extend(access.map(|access| tasks.keep("docker TLS", access.run())));
         for (listener, access) in listeners {
             let serving = listen::serve(Arc::clone(&changes), listener, access);

@@ -12,14 +12,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
-use report::troubles::Kind;
+use report::health::{Condition, Kind};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use crate::base::config::{ProxyTls, TlsOptions};
 use crate::base::task;
-use crate::status::troubles::Found;
 
 /// Pause between attempts to inspect the engine.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -52,7 +51,7 @@ pub(crate) struct Follower {
 
 /// The proxy's TCP ports and who may use them, for `status`.
 #[derive(Clone)]
-pub struct TcpPorts {
+pub(crate) struct TcpPorts {
     pub(crate) addresses: Vec<String>,
     pub(crate) access: watch::Receiver<Access>,
 }
@@ -144,20 +143,20 @@ async fn inspect(socket: Option<PathBuf>) -> (Access, Option<OwnedFd>) {
 
 impl TcpPorts {
     /// A line for `status`, unless clients are verified.
-    pub fn trouble(&self) -> Option<Found> {
+    pub(crate) fn condition(&self) -> Option<Condition> {
         let ports = self.addresses.join(", ");
         let exposed = |lack| {
             let what = format!(
                 "the Docker proxy at {ports} {lack}: anyone who can connect to it has root access to this host"
             );
-            Some((Kind::ProxyUnauthenticated, what))
+            Some(Condition::new(Kind::ProxyUnauthenticated, what))
         };
         match &*self.access.borrow() {
             Access::Closed(reason) => {
                 let what = format!(
                     "the Docker proxy refuses requests at {ports} until it knows Docker Engine's TLS settings: {reason}"
                 );
-                Some((Kind::ProxyPortClosed, what))
+                Some(Condition::new(Kind::ProxyPortClosed, what))
             }
             Access::Plain => exposed("has no TLS"),
             Access::Tls {

@@ -1,27 +1,27 @@
-//! The `IPAM` section of the report and of metrics, from the allocator's own status (docs/protocol/ipam.md 12).
+//! The `IPAM` section of the report (docs/protocol/ipam.md 12).
 
 use std::net::Ipv4Addr;
 
-use api::report::{ClaimedCidr, Contest, Displaced, Ipam, Paxos, PendingClaim, RingEntry, Trouble};
-use ipam::snapshot::IpamCounts;
+use api::report::{ClaimedCidr, Contest, Displaced, Ipam, Paxos, PendingClaim, RingEntry};
 use ipam::status::{IpamStatus, Phase};
-use report::metrics::Allocation;
-use report::troubles::instead_of_ready;
-use wire::Namesake;
+use report::health::{Condition, Kind, instead_of_ready};
 use wire::quote::printable;
 
-use crate::status::advice;
-use crate::status::troubles::{range_in_words, refused_rings};
+use crate::status::conditions::{phase_line, range_in_words, refused_rings};
+use crate::status::model::Status;
 
 /// Most reasons shown why rings are none of ours.
 const REASONS_MAX: usize = 8;
 
-/// Builds the section. `namesake` is another machine with our name.
-pub(super) fn report(
-    status: &IpamStatus,
-    namesake: Option<&Namesake>,
-    troubles: &[Trouble],
-) -> Ipam {
+/// Describes the state of address allocation in one line.
+pub(in crate::status) fn status_line(all: &Status, status: &IpamStatus) -> String {
+    let hindered = instead_of_ready(&all.conditions).filter(|_| status.phase == Phase::Ready);
+    hindered.unwrap_or_else(|| phase_line(status.phase))
+}
+
+/// Builds the section.
+pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
+    let namesake = all.node.namesake.as_ref();
     let claims = status
         .pending_claims
         .iter()
@@ -63,9 +63,7 @@ pub(super) fn report(
         entries: entries(status),
         pending_claims: none_if_empty(claims.collect()),
         pending_allocates: none_if_empty(allocates.collect()),
-        status: instead_of_ready(troubles)
-            .filter(|_| status.phase == Phase::Ready)
-            .unwrap_or_else(|| advice::phase(status.phase)),
+        status: status_line(all, status),
         contested: contests.collect(),
         unconfirmed: status
             .unconfirmed
@@ -75,25 +73,7 @@ pub(super) fn report(
             .collect(),
         displaced: displaced.collect(),
         refused: refused_rings(status).take(REASONS_MAX).collect(),
-        clone: namesake.map(advice::name_taken),
-    }
-}
-
-/// What metrics count of the allocator.
-pub(super) fn counts(counts: &IpamCounts, has_clone: bool) -> Allocation {
-    let unreachable = counts.shares.unreachable();
-    Allocation {
-        active_ips: counts.active,
-        range_num_ips: counts.universe,
-        unreachable_peers: unreachable.peers,
-        unreachable_ips: unreachable.addresses,
-        pending_allocates: counts.pending_allocates,
-        pending_claims: counts.pending_claims,
-        contested: counts.contested,
-        unconfirmed: counts.unconfirmed,
-        displaced: counts.displaced,
-        ring_entries: counts.shares.entries(),
-        has_clone,
+        clone: namesake.map(|it| Condition::new(Kind::NameClash, it).to_string()),
     }
 }
 

@@ -1,20 +1,11 @@
-//! Names in the words of the report.
+//! The `DNS` section of the report.
 
 use api::report::{Dns, DnsEntry};
 use names::{Entry, NamesSnapshot};
 
-/// What a report needs beyond the table itself.
-#[derive(Debug, Clone, Default)]
-pub struct NameService {
-    /// Where names are answered; empty while they cannot be.
-    pub address: String,
-    /// How long answers may be remembered, seconds.
-    pub ttl_secs: u32,
-    /// Other resolvers that are asked.
-    pub upstream: Vec<String>,
-}
+use crate::dns::ServerStatus;
 
-pub(super) fn report(names: &NamesSnapshot, service: &NameService) -> Dns {
+pub(super) fn report(names: &NamesSnapshot, service: &ServerStatus) -> Dns {
     let entry = |entry: Entry| DnsEntry {
         hostname: entry.hostname.to_string(),
         origin: entry.origin.to_string(),
@@ -26,7 +17,7 @@ pub(super) fn report(names: &NamesSnapshot, service: &NameService) -> Dns {
     Dns {
         domain: names.domain().to_string(),
         upstream: service.upstream.clone(),
-        address: service.address.clone(),
+        address: service.address.map(|at| at.to_string()).unwrap_or_default(),
         ttl: service.ttl_secs,
         entries: names.entries().into_iter().map(entry).collect(),
     }

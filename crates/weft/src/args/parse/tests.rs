@@ -151,7 +151,7 @@ fn an_empty_variable_is_absent_but_for_the_one_that_means_off() {
     assert!(!args.host.no_fastdp);
     assert_eq!(
         args.host.docker_api,
-        daemon::runtime::docker::client::DEFAULT_ADDRESS
+        daemon::base::config::DEFAULT_DOCKER_ADDRESS
     );
     assert_eq!(args.host.docker_bridge, "docker0");
     assert_eq!(args.host.log_level, None);

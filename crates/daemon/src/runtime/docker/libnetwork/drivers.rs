@@ -5,10 +5,9 @@ use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use host::{EndpointId, IfaliasTag};
 use ipam::address::Subnet;
-use ipam::{Allocate, Claim, Free, List, WaitPolicy};
 use linux::endpoint::{Endpoint, INSIDE_PREFIX};
+use names::Hostname;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use wire::Ipv4Cidr;
@@ -18,15 +17,15 @@ use super::Kind;
 use super::messages::{
     CreateEndpoint, CreateNetwork, OfEndpoint, OfPool, Pool, RequestPool, multicast,
 };
-use crate::base::random;
 use crate::base::store::Store;
-use crate::base::task;
-use crate::http::App;
-use crate::runtime::docker::client::Offer;
+use crate::endpoint::{Endpoints, Wanted};
+use crate::runtime::docker::offer::Offer;
 
 /// Both drivers, behind whichever socket.
 pub(super) struct Plugin {
-    pub(super) app: Arc<App>,
+    pub(super) endpoints: Endpoints,
+    /// The DNS domain of containers; absent with `--no-dns`.
+    pub(super) domain: Option<Hostname>,
     pub(super) offer: Arc<Offer>,
     /// Whether multicast leaves by those networks that were made since we began.
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
@@ -99,8 +98,7 @@ impl Plugin {
             "CreateEndpoint" => self.create_endpoint(kind, read(body)?).await,
             "DeleteEndpoint" => {
                 let request: OfEndpoint = read(body)?;
-                let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
-                let removed = task::aside(move || endpoint.remove()).await;
+                let removed = self.endpoints.delete_pair(&request.endpoint).await;
                 removed.map_err(Complaint::refused)?;
                 tracing::info!(endpoint = request.endpoint, "detached");
                 Ok(json!({}))
@@ -172,14 +170,11 @@ impl Plugin {
                 })?),
             };
         let address: Option<Ipv4Cidr> = interface.address.parse().ok();
-        let holder = match address.filter(|_| kind == Kind::Mesh) {
-            Some(cidr) => self.holder(cidr).await?,
-            None => fresh_holder()?,
-        };
-        let label = IfaliasTag::new(&EndpointId::parse(&holder), "");
-        let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
-        let bridge = self.app.host.bridge().to_owned();
-        let created = task::aside(move || endpoint.create(&bridge, given, &label)).await;
+        let reserved = address.filter(|_| kind == Kind::Mesh);
+        let created = self
+            .endpoints
+            .create_pair(&request.endpoint, reserved, given)
+            .await;
         let mac = created.map_err(Complaint::refused)?;
         tracing::info!(
             endpoint = request.endpoint,
@@ -258,43 +253,19 @@ impl Plugin {
 
     async fn request_address(&self, request: &OfPool) -> Answer {
         let pool = self.pool(&request.pool)?;
-        let ident = fresh_holder()?;
-        // A gateway has no interface that could end.
-        let is_container = !request.is_gateway();
-        let address = if request.address.is_empty() {
-            let allocate = Allocate {
-                ident,
-                subnet: Some(Subnet::new(pool.range).map_err(Complaint::refused)?),
-                is_container,
-                wait: WaitPolicy::Short,
-            };
-            let allocated = self.app.attachments.ask(allocate).await;
-            allocated.map_err(Complaint::refused)?.address()
+        let wanted = if request.address.is_empty() {
+            Wanted::In(Some(Subnet::new(pool.range).map_err(Complaint::refused)?))
         } else {
             let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
-            let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
-            self.claim(ident, cidr, is_container).await?;
-            address
+            Wanted::Exactly(pool.cidr(address).ok_or(Complaint::Unknown)?)
         };
+        let reserved = self
+            .endpoints
+            .reserve_address(wanted, request.is_gateway())
+            .await;
+        let address = reserved.map_err(Complaint::refused)?;
         let cidr = pool.cidr(address).map(|cidr| cidr.to_string());
         Ok(json!({ "Address": cidr, "Data": {} }))
-    }
-
-    async fn claim(
-        &self,
-        ident: String,
-        cidr: Ipv4Cidr,
-        is_container: bool,
-    ) -> Result<(), Complaint> {
-        let claim = Claim {
-            ident,
-            cidr,
-            is_container,
-            no_error_on_unknown: false,
-            wait: WaitPolicy::Short,
-        };
-        let claimed = self.app.attachments.ask(claim).await;
-        claimed.map_err(Complaint::refused)
     }
 
     async fn release_address(&self, request: &OfPool) -> Answer {
@@ -304,38 +275,11 @@ impl Plugin {
             // The gateway nobody has.
             return Ok(json!({}));
         }
-        let Some(ident) = self.holder_of(address).await? else {
+        let released = self.endpoints.release_address(address).await;
+        if !released.map_err(Complaint::refused)? {
             let error = format!("400 Bad Request: Delete: no addresses for {address}\n");
             return Err(Complaint::Refused(error));
-        };
-        let freed = self.app.attachments.ask(Free { ident, address }).await;
-        freed.map_err(Complaint::refused)?;
+        }
         Ok(json!({}))
     }
-
-    /// Who has an address.
-    async fn holder_of(&self, address: Ipv4Addr) -> Result<Option<String>, Complaint> {
-        let holdings = self.app.attachments.ask(List).await;
-        let mut holdings = holdings.map_err(Complaint::refused)?.into_iter();
-        let has = |cidrs: &[Ipv4Cidr]| cidrs.iter().any(|cidr| cidr.address() == address);
-        let holding = holdings.find(|holding| has(&holding.cidrs));
-        Ok(holding.map(|holding| holding.ident))
-    }
-
-    /// Who an address was obtained for; an engine that remembers it longer than we do gets it anew.
-    async fn holder(&self, cidr: Ipv4Cidr) -> Result<String, Complaint> {
-        if let Some(ident) = self.holder_of(cidr.address()).await? {
-            return Ok(ident);
-        }
-        let ident = fresh_holder()?;
-        self.claim(ident.clone(), cidr, true).await?;
-        Ok(ident)
-    }
-}
-
-/// A holder nobody else is: the engine asks for an address before it says for whom.
-fn fresh_holder() -> Result<String, Complaint> {
-    let number = random::bytes::<8>().map_err(Complaint::refused)?;
-    let number = u64::from_ne_bytes(number);
-    Ok(EndpointId::Libnetwork(format!("{number:016x}")).to_string())
 }

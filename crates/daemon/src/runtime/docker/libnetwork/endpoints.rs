@@ -5,15 +5,15 @@ use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use host::{EndpointId, IfaliasTag};
 use ipam::ContainerEvent;
-use linux::endpoint::{Endpoint, introduce};
+use linux::endpoint::introduce;
 use linux::netns::Netns;
-use names::{Add, Hostname, Remove};
+use names::Hostname;
 use serde::Deserialize;
 
 use super::drivers::Plugin;
 use crate::base::task::{self, Tasks};
+use crate::endpoint::PairUser;
 use crate::runtime::docker::client::{DockerError, Follower, Heard};
 
 /// Follows the engine: makes the network it should have, and looks after whoever is started on one of ours.
@@ -113,17 +113,22 @@ impl Plugin {
             .map_err(|error| DockerError::Refused(error.to_string()))?;
         let mut is_ours = false;
         for settings in guest.network_settings.networks.values() {
-            let Ok(endpoint) = Endpoint::new(&settings.endpoint) else {
+            let Ok(address) = settings.address.parse::<Ipv4Addr>() else {
                 continue;
             };
-            let id = guest.id.clone();
-            let is_there = task::aside(move || sign(&endpoint, &id)).await;
-            let address = settings.address.parse::<Ipv4Addr>().ok();
-            if let Some(address) = address.filter(|_| is_there) {
+            let names = self
+                .domain
+                .as_ref()
+                .map(|domain| guest.names(settings, domain));
+            let user = PairUser {
+                container: guest.id.clone(),
+                address,
+                names: names.unwrap_or_default(),
+            };
+            if self.endpoints.set_pair_user(&settings.endpoint, user).await {
                 is_ours = true;
-                // The original may have made it: now is the time to ask, not at the next boot.
+                // Weave Net may have created the network. The Engine can be asked now, but not during its next start.
                 let _ = self.is_multicast(&settings.network).await;
-                self.register(&guest, settings, address).await;
             }
         }
         if !is_ours {
@@ -134,45 +139,8 @@ impl Plugin {
         if let Err(error) = introduced {
             tracing::debug!(id, %error, "container not introduced");
         }
-        // It may have ended before it had its names.
-        if self.app.attachments.has_ended(id).await {
-            let which = Remove {
-                container: Some(guest.id),
-                ..Remove::default()
-            };
-            // Without a node there are no names.
-            let _ = self.app.driver.ask(which).await;
-        }
         Ok(())
     }
-
-    async fn register(&self, guest: &Inspected, settings: &EndpointSettings, address: Ipv4Addr) {
-        let Some(dns) = &self.app.dns else {
-            return;
-        };
-        for hostname in guest.names(settings, dns.domain()) {
-            let add = Add {
-                hostname,
-                container: guest.id.clone(),
-                address,
-                is_given: false,
-            };
-            // Names of other domains are no matter of ours.
-            let _ = self.app.driver.ask(add).await;
-        }
-    }
-}
-
-/// Writes on an interface whose it is; whether there is one.
-fn sign(endpoint: &Endpoint, id: &str) -> bool {
-    let Ok(Some(label)) = endpoint.label() else {
-        return false;
-    };
-    let label = IfaliasTag::new(&EndpointId::parse(label.ident()), id);
-    if let Err(error) = endpoint.set_label(&label) {
-        tracing::debug!(id, %error, "interface not labelled");
-    }
-    true
 }
 
 #[cfg(test)]

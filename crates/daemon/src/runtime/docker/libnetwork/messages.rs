@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use wire::Ipv4Cidr;
 
-use crate::runtime::docker::client::MULTICAST;
+use crate::runtime::docker::offer::MULTICAST;
 
 /// Where the options are that a user gave for the driver.
 const GENERIC: &str = "com.docker.network.generic";

@@ -12,7 +12,9 @@ use wire::Cidr;
 use super::joins::Joins;
 use super::refusal::Refusal;
 use crate::base::config::ProxyOptions;
-use crate::http::App;
+use crate::dns::Dns;
+use crate::endpoint::Endpoints;
+use crate::runtime::context::Context;
 use crate::runtime::docker::client::{Docker, DockerError};
 
 /// Where it can be seen whether files need a label for containers to read them.
@@ -20,7 +22,8 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 
 /// Changes requests and answers.
 pub(super) struct Changes {
-    app: Arc<App>,
+    endpoints: Endpoints,
+    dns: Option<Dns>,
     docker: Docker,
     options: Arc<ProxyOptions>,
     joins: Joins,
@@ -29,20 +32,19 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// With the programs for containers below a directory.
     pub(super) fn new(
-        app: &Arc<App>,
+        context: &Context,
         docker: Docker,
         options: Arc<ProxyOptions>,
         joins: Joins,
-        state_dir: &Path,
     ) -> Self {
         Self {
-            app: Arc::clone(app),
+            endpoints: context.endpoints.clone(),
+            dns: context.dns.clone(),
             docker,
             options,
             joins,
-            state_dir: state_dir.to_owned(),
+            state_dir: context.state_dir.clone(),
             has_labels: Path::new(SELINUX).exists(),
         }
     }
@@ -142,7 +144,7 @@ impl Changes {
         let options = &self.options;
         let maps_users = options.names.is_some() && self.docker.maps_users().await;
         let directory = |name: &str| self.state_dir.join(name).to_string_lossy().into_owned();
-        let dns = self.app.dns.as_ref();
+        let dns = self.dns.as_ref();
         let names = dns.zip(options.names.as_ref()).map(|(dns, naming)| {
             let server = dns.address().map(|address| address.ip());
             Names {
@@ -176,11 +178,11 @@ impl Changes {
             .text(if is_process { "ContainerID" } else { "Id" })
             .ok()?;
         self.joins.settled(&id).await;
-        let found = self.app.attachments.list().await.ok()?;
-        let found = found.into_iter().find(|found| found.label.ident() == id)?;
+        let found = self.endpoints.list().await.ok()?;
+        let found = found.into_iter().find(|found| found.tag.ident() == id)?;
         let cidr = found.addresses.into_iter().find_map(Cidr::ipv4)?;
         let address = Address {
-            mac: found.mac,
+            mac: found.interface.mac.to_string(),
             ip: cidr.address(),
             prefix_len: cidr.prefix_len(),
         };

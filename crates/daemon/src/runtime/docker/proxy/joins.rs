@@ -8,7 +8,6 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::v1::Target;
 use docker::container::Container;
 use host::DEFAULT_INTERFACE;
 use ipam::WaitPolicy;
@@ -20,8 +19,9 @@ use super::refusal::Refusal;
 use crate::base::clock;
 use crate::base::config::ProxyOptions;
 use crate::base::task::{self, Task, Tasks};
-use crate::endpoint::{AddressError, AttachError, Done, ResolveError, Wanted};
-use crate::http::App;
+use crate::endpoint::{
+    AddressError, EndpointError, Endpoints, Request, RuntimeError, TargetError, Wanted,
+};
 use crate::runtime::docker::client::{Docker, DockerError};
 
 /// First and longest pause before a container that could not join is tried again.
@@ -92,20 +92,20 @@ struct Job {
 
 /// What joining is done with.
 struct Shell {
-    app: Arc<App>,
+    endpoints: Endpoints,
     docker: Docker,
     options: Arc<ProxyOptions>,
 }
 
 impl Joins {
     pub(super) fn new(
-        app: Arc<App>,
+        endpoints: Endpoints,
         docker: Docker,
         options: Arc<ProxyOptions>,
         tasks: Tasks,
     ) -> Self {
         let shell = Shell {
-            app,
+            endpoints,
             docker,
             options,
         };
@@ -293,44 +293,47 @@ impl Shell {
         } else {
             asked
         };
-        let attachments = &self.app.attachments;
-        let target = Target::Container(container.id.clone());
-        let mut whole: Option<Done> = None;
+        let mut cidrs = Vec::new();
         for item in &asked {
             let failed = |error: &dyn std::fmt::Display| format!("for \"{item}\": {error}");
             let wanted = Wanted::parse(item).map_err(|error| failed(&error))?;
-            let reserved = attachments
-                .reserve(&target, vec![wanted], WaitPolicy::Forever)
-                .await;
-            let done = match reserved {
-                Ok(done) => done,
+            let reserved = async {
+                let target = self.endpoints.locate(&container.id).await?;
+                self.endpoints
+                    .reserve(&target, vec![wanted], WaitPolicy::Forever)
+                    .await
+            };
+            match reserved.await {
+                Ok(reserved) => cidrs.extend(reserved.cidrs),
                 Err(error) if has_ended(&error) => return Err(ENDED.to_owned()),
                 Err(error) => return Err(failed(&error)),
-            };
-            match &mut whole {
-                Some(whole) => whole.cidrs.extend(done.cidrs),
-                None => whole = Some(done),
             }
         }
-        let Some(mut done) = whole else {
-            return Ok(());
-        };
-        done.pid = Some(pid);
-        let addresses: Vec<Ipv4Addr> = done.cidrs.iter().map(|cidr| cidr.address()).collect();
         if self.options.rewrite_hosts {
+            let addresses: Vec<Ipv4Addr> = cidrs.iter().map(|cidr| cidr.address()).collect();
             hosts_file::write(container.clone(), addresses).await;
         }
-        if self.options.names.is_some() {
-            for warning in self.app.register(&done, None).await {
-                tracing::warn!(name = container.name, "{warning}");
-            }
-        }
-        let exactly = done.cidrs.iter().copied().map(Wanted::Exactly).collect();
-        let route = self.options.multicast_route || task::aside(move || wants_route(pid)).await;
+        let request = Request {
+            multicast_route: self.options.multicast_route
+                || task::aside(move || wants_route(pid)).await,
+            register_hostname: self.options.names.is_some(),
+            ..Request::new(
+                cidrs.into_iter().map(Wanted::Exactly).collect(),
+                WaitPolicy::Short,
+            )
+        };
         told.send_modify(|now| now.is_released = true);
-        let released = attachments.attach(&target, exactly, route, WaitPolicy::Short);
-        match released.await {
-            Ok(_) => Ok(()),
+        let added = async {
+            let target = self.endpoints.locate(&container.id).await?;
+            self.endpoints.add(&target, request).await
+        };
+        match added.await {
+            Ok(added) => {
+                for warning in added.warnings {
+                    tracing::warn!(name = container.name, "{warning}");
+                }
+                Ok(())
+            }
             // Released, a program may be done before we are.
             Err(error) if has_ended(&error) => Ok(()),
             Err(error) => Err(error.to_string()),
@@ -387,16 +390,16 @@ fn wants_route(pid: u32) -> bool {
 }
 
 /// Whether a container did not join because it is not there any more.
-fn has_ended(error: &AttachError) -> bool {
+fn has_ended(error: &EndpointError) -> bool {
     match error {
         // Taken back, because it ended.
-        AttachError::Address(AddressError::Cancelled) => true,
-        AttachError::Address(AddressError::Host(error)) => error.is_death(),
-        AttachError::Target(error) => matches!(
+        EndpointError::Address(AddressError::Cancelled) => true,
+        EndpointError::Address(AddressError::Host(error)) => error.is_death(),
+        EndpointError::Target(error) => matches!(
             error,
-            ResolveError::NotRunning(_) | ResolveError::Docker(DockerError::NoSuchContainer(_))
+            TargetError::NotRunning(_) | TargetError::Runtime(RuntimeError::NotFound(_))
         ),
-        AttachError::Address(_) => false,
+        EndpointError::Address(_) => false,
     }
 }
 

@@ -1,141 +1,25 @@
-//! Metrics in Prometheus text form: the original's names and labels, and `weft_*`.
+//! Prometheus metrics, derived from the status model: Weave Net's (docs/protocol/cli-api.md 7) and `weft_*`.
 //!
-//! Every metric of the daemon is in this module (docs/protocol/cli-api.md 7), and in `docs/reference/metrics.md`.
+//! A test keeps `docs/reference/metrics.md` equal to them.
 
 mod datapath;
-pub mod ledger;
+pub(crate) mod ledger;
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-use api::report::Trouble;
+use report::health::{Condition, Kind};
 
-use crate::troubles::Kind;
+use super::connections::link_state;
+use super::model::{AllocationTotals, Status, Totals};
+use super::process::Process;
+use crate::dns::ServerStatus;
 
-/// What the kernel says about this process.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Process {
-    /// Processor time used, seconds.
-    pub cpu_secs: f64,
-    /// Memory in use, bytes.
-    pub resident_bytes: u64,
-    /// Open files.
-    pub open_files: u64,
-    /// Their limit.
-    pub open_files_max: u64,
-    /// Address space in use, bytes.
-    pub virtual_bytes: u64,
-    /// Its limit, bytes.
-    pub virtual_bytes_max: u64,
-    /// Threads.
-    pub threads: u64,
-    /// When it started, seconds since 1970.
-    pub start_secs: u64,
-}
-
-/// What is counted.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Counts {
-    /// Version of the daemon.
-    pub version: String,
-    /// Our connections, and the targets we are not connected to.
-    pub connections: Vec<Connections>,
-    /// How each connection carries frames.
-    pub tunnels: Vec<Tunnel>,
-    /// Connections that ended since start.
-    pub terminations: u64,
-    /// Handshakes that ended because the other end has another passphrase.
-    pub wrong_passphrases: u64,
-    /// What is wrong.
-    pub troubles: Vec<Trouble>,
-    /// Peers known, this one included.
-    pub peers: usize,
-    /// Times the daemon waited for its disk.
-    pub state_commits: u64,
-    /// Frames, packets and datagrams by what became of them.
-    pub datapath: BTreeMap<String, u64>,
-    /// The same by neighbour: the accounts of a [`ledger::Ledger`].
-    pub traffic: BTreeMap<String, BTreeMap<String, u64>>,
-    /// Ethernet addresses that the kernel forwards by; none without the fast datapath.
-    pub flows: Option<usize>,
-    /// Address allocation; zeros while it is off.
-    pub allocation: Allocation,
-    /// Names registered on this host that live; 0 while there are none (`--no-dns`).
-    pub dns_entries: usize,
-    /// Questions about names.
-    pub questions: Questions,
-    /// This process.
-    pub process: Process,
-}
-
-/// Questions to the name service.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Questions {
-    /// Answered out of the table all peers share.
-    pub answered: u64,
-    /// Passed on to other resolvers.
-    pub forwarded: u64,
-    /// Waiting for those.
-    pub waiting: u64,
-}
-
-/// How many connections there are of one kind. The words are those of the report.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Connections {
-    /// `established`, `pending`, `retrying`, `failed`, `connecting` or `waiting`.
-    pub state: &'static str,
-    /// The overlay in use; `unknown` for targets.
-    pub kind: &'static str,
-    /// Whether the data plane is encrypted.
-    pub encrypted: bool,
-    /// How many.
-    pub count: u64,
-}
-
-/// How one connection carries frames. The words are those of the report.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tunnel {
-    /// Name of the other end.
-    pub peer: String,
-    /// The overlay in use.
-    pub kind: &'static str,
-    /// Why that.
-    pub reason: String,
-    /// Largest IP packet it carries, bytes.
-    pub mtu_bytes: usize,
-}
-
-/// Address allocation, counted.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Allocation {
-    /// Addresses in use here.
-    pub active_ips: u64,
-    /// Addresses that are managed.
-    pub range_num_ips: u64,
-    /// Peers that own addresses and cannot be reached.
-    pub unreachable_peers: usize,
-    /// What they own.
-    pub unreachable_ips: u64,
-    /// Allocations that wait.
-    pub pending_allocates: usize,
-    /// Claims that wait.
-    pub pending_claims: usize,
-    /// Ranges not used because two peers say they own them.
-    pub contested: usize,
-    /// Ranges not used until their former owner agrees.
-    pub unconfirmed: usize,
-    /// Addresses used here whose range is not known to be ours.
-    pub displaced: usize,
-    /// Entries of the ring.
-    pub ring_entries: usize,
-    /// Whether another machine has our name.
-    pub has_clone: bool,
-}
-
-/// All metrics.
-pub fn render(counts: &Counts) -> String {
+/// Formats all metrics.
+pub(super) fn render(status: &Status) -> String {
+    let counts = &status.totals;
     let mut text = String::new();
-    connections(&mut text, &counts.connections);
+    connections(&mut text, counts);
     let name = "weave_connection_terminations_total";
     head(
         &mut text,
@@ -143,9 +27,9 @@ pub fn render(counts: &Counts) -> String {
         "counter",
         "Number of peer-to-peer connections terminated.",
     );
-    let _ = writeln!(text, "{name} {}", counts.terminations);
+    let _ = writeln!(text, "{name} {}", status.node.mesh.termination_count);
     allocation(&mut text, &counts.allocation);
-    let entries = counts.dns_entries;
+    let entries = counts.own_names;
     gauge(
         &mut text,
         "weave_dns_entries",
@@ -155,7 +39,11 @@ pub fn render(counts: &Counts) -> String {
     flows(&mut text, counts.flows);
     let name = "weft_build_info";
     head(&mut text, name, "gauge", "Version of the daemon.");
-    let _ = writeln!(text, "{name}{{version=\"{}\"}} 1", escape(&counts.version));
+    let _ = writeln!(
+        text,
+        "{name}{{version=\"{}\"}} 1",
+        escape(status.daemon.version)
+    );
     gauge(
         &mut text,
         "weft_peers",
@@ -169,15 +57,15 @@ pub fn render(counts: &Counts) -> String {
         "counter",
         "Transactions committed to the state file.",
     );
-    let _ = writeln!(text, "{name} {}", counts.state_commits);
+    let _ = writeln!(text, "{name} {}", status.daemon.state_commits);
     let name = "weft_wrong_passphrases_total";
     let help = "Handshakes that failed because the peer has a different passphrase.";
     head(&mut text, name, "counter", help);
     let _ = writeln!(text, "{name} {}", counts.wrong_passphrases);
-    datapath::render(&mut text, &counts.datapath, &counts.traffic);
-    tunnels(&mut text, counts);
-    troubles(&mut text, &counts.troubles);
-    questions(&mut text, counts.questions);
+    datapath::render(&mut text, &status.datapath, &counts.traffic);
+    tunnels(&mut text, status);
+    troubles(&mut text, &status.conditions);
+    questions(&mut text, &status.dns);
     process(&mut text, &counts.process);
     text
 }
@@ -191,9 +79,14 @@ fn flows(text: &mut String, flows: Option<usize>) {
 }
 
 /// Of the neighbours that have counters of their own, which are of a bounded number.
-fn tunnels(text: &mut String, counts: &Counts) {
-    let has_own = |tunnel: &&Tunnel| counts.traffic.contains_key(&tunnel.peer);
-    let tunnels: Vec<&Tunnel> = counts.tunnels.iter().filter(has_own).collect();
+fn tunnels(text: &mut String, status: &Status) {
+    let mut tunnels = Vec::from_iter(&status.node.tunnels);
+    tunnels.retain(|tunnel| {
+        status
+            .totals
+            .traffic
+            .contains_key(&tunnel.remote.to_string())
+    });
     let name = "weft_connection_mtu_bytes";
     if !tunnels.is_empty() {
         head(
@@ -203,19 +96,15 @@ fn tunnels(text: &mut String, counts: &Counts) {
             "MTU to each directly connected peer, with the tunnel type and the reason it was chosen.",
         );
     }
-    for Tunnel {
-        peer,
-        kind,
-        reason,
-        mtu_bytes,
-    } in tunnels
-    {
+    for tunnel in tunnels {
+        let (peer, kind, reason, mtu_bytes) =
+            (tunnel.remote, tunnel.name, &tunnel.reason, tunnel.mtu_bytes);
         let labels = format!("peer=\"{peer}\",reason=\"{reason}\",type=\"{kind}\"");
         let _ = writeln!(text, "{name}{{{labels}}} {mtu_bytes}");
     }
 }
 
-fn questions(text: &mut String, counts: Questions) {
+fn questions(text: &mut String, counts: &ServerStatus) {
     let name = "weft_dns_questions_total";
     head(
         text,
@@ -235,14 +124,30 @@ fn questions(text: &mut String, counts: Questions) {
 }
 
 /// By state, kind and encryption; both values of encryption for each state and kind present.
-fn connections(text: &mut String, connections: &[Connections]) {
+fn connections(text: &mut String, totals: &Totals) {
     let name = "weave_connections";
     head(text, name, "gauge", "Number of peer-to-peer connections.");
     let mut counts = BTreeMap::new();
-    for some in connections.iter().filter(|some| some.count > 0) {
+    let links = totals.links.iter();
+    let links = links.map(|(class, count)| {
+        (
+            link_state(class.established),
+            class.tunnel,
+            class.encrypted,
+            *count,
+        )
+    });
+    let targets = [
+        ("connecting", totals.targets.connecting),
+        ("retrying", totals.targets.retrying),
+        ("failed", totals.targets.failed),
+        ("waiting", totals.targets.waiting),
+    ];
+    let targets = targets.map(|(state, count)| (state, "unknown", false, count));
+    for (state, kind, encrypted, count) in links.chain(targets).filter(|(.., count)| *count > 0) {
         for value in ["", "yes"] {
-            let count = counts.entry((some.state, some.kind, value)).or_insert(0);
-            *count += some.count * u64::from(some.encrypted == (value == "yes"));
+            *counts.entry((state, kind, value)).or_insert(0) +=
+                count * u64::from(encrypted == (value == "yes"));
         }
     }
     for ((state, kind, encryption), count) in counts {
@@ -297,7 +202,7 @@ fn process(text: &mut String, process: &Process) {
 }
 
 /// Those of address allocation; zero while it is off, as dashboards expect them to exist.
-fn allocation(text: &mut String, counts: &Allocation) {
+fn allocation(text: &mut String, counts: &AllocationTotals) {
     let name = "weave_ips";
     head(text, name, "gauge", "Number of IP addresses.");
     let _ = writeln!(text, "{name}{{state=\"local-used\"}} {}", counts.active_ips);
@@ -339,7 +244,7 @@ fn allocation(text: &mut String, counts: &Allocation) {
 }
 
 /// Those of address allocation that the original has not.
-fn own_allocation(text: &mut String, counts: &Allocation) {
+fn own_allocation(text: &mut String, counts: &AllocationTotals) {
     gauge(
         text,
         "weft_ipam_contested_ranges",
@@ -372,7 +277,7 @@ fn own_allocation(text: &mut String, counts: &Allocation) {
     );
 }
 
-fn troubles(text: &mut String, troubles: &[Trouble]) {
+fn troubles(text: &mut String, conditions: &[Condition]) {
     let name = "weft_trouble";
     head(
         text,
@@ -380,8 +285,8 @@ fn troubles(text: &mut String, troubles: &[Trouble]) {
         "gauge",
         "1 while this problem is present, otherwise 0.",
     );
-    for kind in Kind::ALL {
-        let is_so = u8::from(kind.is_among(troubles));
+    for kind in Kind::monitored() {
+        let is_so = u8::from(conditions.iter().any(|condition| condition.kind == kind));
         let _ = writeln!(text, "{name}{{id=\"{}\"}} {is_so}", kind.id());
     }
 }
@@ -404,26 +309,23 @@ fn escape(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use node::ConnectionClass;
+
     use super::*;
 
-    fn sample() -> Counts {
-        let connections = |state, kind, encrypted, count| Connections {
-            state,
-            kind,
-            encrypted,
-            count,
+    fn sample() -> Status {
+        let mut status = Status::default();
+        let class = |established| ConnectionClass {
+            established,
+            tunnel: "sleeve",
+            encrypted: true,
         };
-        Counts {
-            version: "2.8.1".to_owned(),
-            connections: vec![
-                connections("pending", "sleeve", true, 0),
-                connections("established", "sleeve", true, 1),
-                connections("failed", "unknown", false, 1),
-            ],
-            peers: 2,
-            datapath: BTreeMap::from([("frames_in".to_owned(), 7)]),
-            ..Counts::default()
-        }
+        status.totals.links = BTreeMap::from([(class(false), 0), (class(true), 1)]);
+        status.totals.targets.failed = 1;
+        status.totals.peers = 2;
+        status.daemon.version = "2.8.1";
+        status.datapath = BTreeMap::from([("frames_in".to_owned(), 7)]);
+        status
     }
 
     #[test]
@@ -448,28 +350,24 @@ mod tests {
 
     #[test]
     fn flows_are_told_only_where_there_is_a_fast_datapath() {
-        let mut counts = sample();
-        assert!(!render(&counts).contains("weave_flows"));
-        counts.flows = Some(0);
-        assert!(render(&counts).contains("\nweave_flows 0\n"));
+        let mut status = sample();
+        assert!(!render(&status).contains("weave_flows"));
+        status.totals.flows = Some(0);
+        assert!(render(&status).contains("\nweave_flows 0\n"));
     }
 
     #[test]
     fn the_documented_families_are_those_there_are() {
-        let mut counts = sample();
-        counts.flows = Some(0);
-        counts.datapath = datapath::sample();
-        counts.traffic = BTreeMap::from([("p".to_owned(), datapath::sample())]);
-        counts.tunnels = vec![Tunnel {
-            peer: "p".to_owned(),
-            kind: "sleeve",
-            reason: String::new(),
-            mtu_bytes: 1376,
-        }];
-        let text = render(&counts);
+        let mut status = sample();
+        status.totals.flows = Some(0);
+        status.datapath = datapath::sample();
+        status.node = crate::status::tests::node(false);
+        let peer = status.node.tunnels[0].remote.to_string();
+        status.totals.traffic = BTreeMap::from([(peer, datapath::sample())]);
+        let text = render(&status);
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let mut families: Vec<String> = types.map(str::to_owned).collect();
-        let page = include_str!("../../../docs/reference/metrics.md");
+        let page = include_str!("../../../../docs/reference/metrics.md");
         let family = |row: &str| {
             let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
             let (kind, _) = rest.split_once(" |")?;
@@ -486,15 +384,15 @@ mod tests {
 
     #[test]
     fn metrics_are_the_recorded_text_byte_for_byte() {
-        let mut counts = sample();
-        counts.allocation = Allocation {
+        let mut status = sample();
+        status.totals.allocation = AllocationTotals {
             active_ips: 3,
             range_num_ips: 4096,
             unreachable_peers: 1,
             unreachable_ips: 1024,
             ring_entries: 4,
-            ..Allocation::default()
+            ..AllocationTotals::default()
         };
-        assert_eq!(render(&counts), include_str!("../testdata/metrics.txt"));
+        assert_eq!(render(&status), include_str!("../../testdata/metrics.txt"));
     }
 }

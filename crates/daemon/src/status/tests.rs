@@ -1,12 +1,23 @@
 //! The situation of the samples in docs/protocol/cli-api.md 5, and the report made from it.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::report::Report;
+use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
+use node::NodeStatus;
+use overlay::TunnelStatus;
 use overlay::protection::Cipher;
 use overlay::switch::Reason;
-use wire::LinkId;
 use wire::ethernet::MacAddr;
 use wire::topology::{ConnectionSummary, PeerSummary};
+use wire::{LinkId, PeerName};
 
-use super::*;
+use super::connections::Connections;
+use super::model::{LearnedMac, Status};
+use super::report::report;
+use super::topology::Topology;
+use crate::base::clock;
 
 fn peer(
     name: PeerName,
@@ -31,7 +42,7 @@ fn peer(
 }
 
 /// Two peers with one connection, and one target that cannot be reached.
-fn status(encryption: bool) -> NodeStatus {
+pub(super) fn node(encryption: bool) -> NodeStatus {
     let one = PeerName::from_u64(1);
     let two = PeerName::from_u64(2);
     let no_route = "dial tcp :0->192.168.70.9:6783: connect: no route to host";
@@ -92,35 +103,45 @@ fn status(encryption: bool) -> NodeStatus {
     }
 }
 
-/// The report of `status`.
+/// The status of a daemon with this node and an idle data plane.
+fn status_of(node: NodeStatus) -> Status {
+    Status {
+        connections: Connections::new(&node, &[], &BTreeMap::new(), clock::now()),
+        node,
+        ..Status::default()
+    }
+}
+
+/// The report of [`node`], without the section that Weave Net lacks.
 fn sample(encryption: bool) -> Report {
-    let facts = Facts {
-        version: "2.8.1".to_owned(),
-        ready: true,
-        port: 6783,
-        interface: "vethwe-bridge (via tap)".to_owned(),
-        unix_time: Duration::from_secs(1_795_291_196),
-        macs: vec![LearnedMac {
-            mac: MacAddr([2, 0, 0, 0, 0, 9]),
-            owner: PeerName::from_u64(2),
-            age: Duration::from_secs(60),
-        }],
-        ..Facts::default()
-    };
-    report(&status(encryption), &facts)
+    let mut status = status_of(node(encryption));
+    status.daemon.version = "2.8.1";
+    status.daemon.has_started = true;
+    status.daemon.port = 6783;
+    status.interface = "vethwe-bridge (via tap)".to_owned();
+    status.unix_time = Duration::from_secs(1_795_291_196);
+    status.macs = vec![LearnedMac {
+        mac: MacAddr([2, 0, 0, 0, 0, 9]),
+        owner: PeerName::from_u64(2),
+        age: Duration::from_secs(60),
+    }];
+    Report {
+        host: None,
+        ..report(&status)
+    }
 }
 
 #[test]
 fn report_of_two_peers_is_the_recorded_json() {
-    let encrypted = include_str!("../../../../report/testdata/report-encrypted.json");
+    let encrypted = include_str!("../../../report/testdata/report-encrypted.json");
     assert_eq!(sample(true).to_json(), encrypted.trim_end());
-    let plain = include_str!("../../../../report/testdata/report.json");
+    let plain = include_str!("../../../report/testdata/report.json");
     assert_eq!(sample(false).to_json(), plain.trim_end());
 }
 
 /// The same with peers 3 and 4 behind 2, which has these links to them: address, and whether it dialled.
 fn with_relayed(links: [(&str, bool); 2]) -> NodeStatus {
-    let mut status = status(false);
+    let mut status = node(false);
     let mesh = &mut status.mesh;
     for (number, (address, outbound)) in (3..).zip(links) {
         let name = PeerName::from_u64(number);
@@ -145,7 +166,7 @@ fn with_relayed(links: [(&str, bool); 2]) -> NodeStatus {
 fn a_relayed_peer_is_told_at_its_target_or_else_by_itself() {
     let relay = Some("00:00:00:00:00:02(host2)");
     let told = |links| {
-        let router = report(&with_relayed(links), &Facts::default()).router;
+        let router = report(&status_of(with_relayed(links))).router;
         let [live, target] = &router.connections[..] else {
             panic!("there are as many as before");
         };
@@ -185,11 +206,11 @@ fn a_peer_is_meant_by_its_name_its_nickname_or_its_address() {
 #[test]
 fn targets_show_what_is_happening_to_them() {
     let target = |state| {
-        let address = "192.168.70.9:6783".parse().expect("an address");
-        target_connection(
-            &TargetStatus { address, state },
-            Duration::from_secs(86_400),
-        )
+        let mut node = node(false);
+        node.mesh.targets[0].state = state;
+        let mut status = status_of(node);
+        status.unix_time = Duration::from_secs(86_400);
+        report(&status).router.connections.remove(1)
     };
     let never = target(TargetState::Failed {
         error: "cannot connect to ourself".to_owned(),
@@ -215,57 +236,41 @@ fn targets_show_what_is_happening_to_them() {
 }
 
 #[test]
-fn metrics_count_what_the_report_lists() {
-    let established = node::ConnectionClass {
-        established: true,
-        tunnel: "sleeve",
-        encrypted: true,
+fn connections_from_one_address_are_told_apart_by_their_link() {
+    let mut node = node(false);
+    let second = ConnectionStatus {
+        link: LinkId::inbound(2),
+        remote: PeerName::from_u64(3),
+        remote_nickname: "host3".to_owned(),
+        ..node.mesh.connections[0].clone()
     };
-    let counted = counts(&NodeCounts {
-        tunnels: Vec::new(),
-        addresses: BTreeSet::new(),
-        sure: BTreeSet::new(),
-        told: BTreeSet::new(),
-        peers: 2,
-        connections: BTreeMap::from([(established, 1)]),
-        targets: mesh::status::TargetCounts {
-            failed: 1,
-            ..Default::default()
-        },
-        termination_count: 0,
-        wrong_passphrases: 0,
-        ipam: None,
-        names: None,
-        has_clone: false,
-    });
-    let report = sample(true);
-    for connection in &report.router.connections {
-        let attrs = connection.attrs.as_ref();
-        let expected = Connections {
-            state: live_state(true),
-            kind: "sleeve",
-            encrypted: true,
-            count: 1,
-        };
-        let expected = match attrs {
-            Some(attrs) => {
-                assert_eq!(
-                    (attrs.name.as_str(), attrs.encrypted),
-                    ("sleeve", Some(true))
-                );
-                expected
-            }
-            None => Connections {
-                state: "failed",
-                kind: "unknown",
-                encrypted: false,
-                ..expected
-            },
-        };
-        assert_eq!(connection.state, expected.state);
-        assert!(counted.connections.contains(&expected), "{counted:?}");
+    node.mesh.connections.push(second);
+    let connections = super::v1::status(&status_of(node)).connections;
+    let shown = |at: usize| {
+        let tunnel = connections[at].tunnel.as_ref().expect("a link");
+        (connections[at].nickname.as_deref(), tunnel.kind.as_str())
+    };
+    assert_eq!(
+        [shown(0), shown(1)],
+        [(Some("host2"), "sleeve"), (Some("host3"), "none")]
+    );
+}
+
+#[test]
+fn v1_names_a_relayed_peer_and_its_relay() {
+    let node = with_relayed([("192.168.70.9:6783", true), ("192.168.70.8:6783", true)]);
+    let connections = super::v1::status(&status_of(node)).connections;
+    let states: Vec<&str> = connections.iter().map(|it| it.state.as_str()).collect();
+    assert_eq!(states, ["established", "failed", "relayed"]);
+    for (connection, name) in connections[1..]
+        .iter()
+        .zip(["00:00:00:00:00:03", "00:00:00:00:00:04"])
+    {
+        assert_eq!(connection.name.as_deref(), Some(name));
+        assert_eq!(
+            connection.relay.as_ref().map(|it| it.nickname.as_str()),
+            Some("host2")
+        );
     }
-    let all: u64 = counted.connections.iter().map(|some| some.count).sum();
-    assert_eq!(all, report.router.connections.len() as u64);
-    assert_eq!(counted.peers, report.router.peers.len());
+    assert_eq!(connections[2].address, None);
 }

@@ -6,29 +6,29 @@
 use std::collections::BTreeMap;
 
 /// So many peers have counters of their own.
-pub const PEERS_MAX: usize = 64;
+pub(crate) const PEERS_MAX: usize = 64;
 /// What all other peers are called together.
-pub const OTHERS: &str = "other";
+pub(crate) const OTHERS: &str = "other";
 
 /// Counts by the names the data plane has for them.
-pub type Counters = BTreeMap<String, u64>;
+pub(crate) type Counters = BTreeMap<String, u64>;
 
 /// What the data plane says of one connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Carried {
+pub(crate) struct Carried {
     /// Name of the other end.
-    pub peer: String,
+    pub(crate) peer: String,
     /// Tells this connection from others to the same peer.
-    pub link: u64,
+    pub(crate) link: u64,
     /// Since the connection began.
-    pub by_threads: Counters,
+    pub(crate) by_threads: Counters,
     /// Since the kernel knows the peer, which may be longer or shorter; empty while it does not.
-    pub by_kernel: Counters,
+    pub(crate) by_kernel: Counters,
 }
 
 /// The accounts.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// By peer, and that of [`OTHERS`].
     accounts: BTreeMap<String, Counters>,
     /// What was booked last, of those who are connected or have an account.
@@ -37,7 +37,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Books what all connections there are have counted meanwhile, and returns the accounts.
-    pub fn book(&mut self, connections: Vec<Carried>) -> BTreeMap<String, Counters> {
+    pub(crate) fn book(&mut self, connections: Vec<Carried>) -> BTreeMap<String, Counters> {
         let connections: BTreeMap<String, Carried> = connections
             .into_iter()
             .map(|now| (now.peer.clone(), now))

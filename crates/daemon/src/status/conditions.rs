@@ -1,37 +1,32 @@
-//! What is wrong with this daemon at the moment, by the kinds of the catalogue (`report::troubles`), and telling the log
-//! when that changes.
+//! Finds the health conditions in the node's status, and logs when a kind appears or ends.
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::report::Trouble;
-use host::Resource;
 use ipam::refusal::Peer;
-use ipam::status::IpamStatus;
+use ipam::status::{IpamStatus, Phase};
 use names::Skew;
 use node::NodeStatus;
 use overlay::switch::Reason;
-use report::troubles::{Kind, line, listed};
+use report::health::{Condition, Kind, line, listed};
 use wire::quote::printable;
 
 use crate::base::clock::Calendar;
-
-/// A trouble as it is found: its kind, and what exactly is so.
-pub type Found = (Kind, String);
+use crate::base::store;
 
 /// All there are, as they are shown: those of the node, and what was found `outside` of it.
-pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Found>) -> Vec<Trouble> {
+pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Condition>) -> Vec<Condition> {
     outside.extend(of_node(status));
     listed(outside)
 }
 
-fn of_node(status: &NodeStatus) -> Vec<Found> {
+fn of_node(status: &NodeStatus) -> Vec<Condition> {
     let clash = status.namesake.iter();
-    let clash = clash.map(|namesake| (Kind::NameClash, namesake.to_string()));
+    let clash = clash.map(|namesake| Condition::new(Kind::NameClash, namesake));
     let unresolved = status.mesh.unresolved.iter().map(|text| {
         let what = format!("cannot resolve peer {}", printable(text));
-        (Kind::PeersUnresolved, what)
+        Condition::new(Kind::PeersUnresolved, what)
     });
     let skews = status.names.iter().flat_map(|names| names.skews());
     clash
@@ -42,7 +37,7 @@ fn of_node(status: &NodeStatus) -> Vec<Found> {
         .collect()
 }
 
-fn of_addresses(status: &IpamStatus) -> Vec<Found> {
+fn of_addresses(status: &IpamStatus) -> Vec<Condition> {
     let contested = status.contested.iter().map(|contest| {
         let (ours, theirs) = (contest.ours, contest.theirs);
         let range = range_in_words(contest.range);
@@ -54,8 +49,8 @@ fn of_addresses(status: &IpamStatus) -> Vec<Found> {
         Some(printable(&format!("{address} of {ident}: {clash}")))
     });
     let contested = contested.chain(clashes);
-    let contested = contested.map(|what| (Kind::AddressesContested, what));
-    let refused = refused_rings(status).map(|what| (Kind::RangesDiffer, what));
+    let contested = contested.map(|what| Condition::new(Kind::AddressesContested, what));
+    let refused = refused_rings(status).map(|what| Condition::new(Kind::RangesDiffer, what));
     contested
         .chain(owned_elsewhere(status))
         .chain(refused)
@@ -63,7 +58,7 @@ fn of_addresses(status: &IpamStatus) -> Vec<Found> {
 }
 
 /// Addresses in use here whose owner has neither given them to us nor refused them.
-fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Found> {
+fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
     let open = status.displaced.iter().filter(|it| it.clash.is_none());
     open.filter_map(|displaced| {
         let (cidr, ident) = (displaced.cidr, &displaced.ident);
@@ -74,7 +69,10 @@ fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Found> {
         let what = format!(
             "{cidr} of {ident} belongs to peer {name}({nickname}), which has not released it"
         );
-        Some((Kind::AddressOwnedElsewhere, printable(&what)))
+        Some(Condition::new(
+            Kind::AddressOwnedElsewhere,
+            printable(&what),
+        ))
     })
 }
 
@@ -105,7 +103,7 @@ pub(crate) fn range_in_words(range: wire::Range) -> String {
     }
 }
 
-fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Found> {
+fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Condition> {
     status.tunnels.iter().filter_map(|tunnel| {
         let way = match tunnel.reason {
             Reason::BlockedOut => "to",
@@ -127,93 +125,90 @@ fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Found> {
         let (name, nickname) = (connection.remote, &connection.remote_nickname);
         let address = connection.remote_address.ip();
         let what = format!("UDP traffic {way} {name}({nickname}) at {address} is blocked");
-        Some((Kind::UdpBlocked, what))
+        Some(Condition::new(Kind::UdpBlocked, what))
     })
 }
 
 /// Originals end links for less.
-fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Found {
+fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Condition {
     let [theirs, ours] = [*theirs, *ours].map(|secs| {
         let secs = u64::try_from(secs).unwrap_or_default();
         Calendar::from_unix(Duration::from_secs(secs)).rfc3339()
     });
     let what = format!("the clock of {peer} reads {theirs}, but this host's reads {ours}");
-    (Kind::ClockSkew, what)
+    Condition::new(Kind::ClockSkew, what)
 }
 
-/// Something on this host that is not as it should be.
-pub(crate) fn of_host(
-    host::Trouble {
-        resource,
-        why,
-        error,
-    }: host::Trouble,
-) -> Found {
-    let kind = match resource {
-        Resource::Table | Resource::Forwarding => Kind::FirewallNotOurs,
-        Resource::Bridge(_)
-        | Resource::Port(_)
-        | Resource::Container(_)
-        | Resource::Inside(_)
-        | Resource::Exposed(_) => Kind::BridgeNotOurs,
-    };
-    match error {
-        Some(error) => (kind, format!("{resource} {why}: {error}")),
-        None => (kind, format!("{resource} {why}")),
-    }
-}
-
-/// Why the directory of state cannot be written, if its file system says so.
-pub fn of_state(directory: &Path) -> Option<Found> {
+/// Returns the condition if the file system says that the state directory cannot be written.
+pub fn of_state(directory: &Path) -> Option<Condition> {
     let no_inodes = || {
-        let what = format!(
+        let evidence = format!(
             "the file system of {} is out of inodes",
             directory.display()
         );
-        crate::base::store::is_out_of_inodes(directory).then_some(what)
+        store::is_out_of_inodes(directory).then_some(evidence)
     };
-    Some((
-        Kind::StateNotWritable,
-        crate::base::store::obstacle(directory).or_else(no_inodes)?,
-    ))
+    let evidence = store::obstacle(directory).or_else(no_inodes)?;
+    Some(Condition::new(Kind::StateNotWritable, evidence))
 }
 
-/// Writes a trouble to the log, as `status` has it.
-pub fn log(trouble: &Trouble) {
-    tracing::warn!("Trouble: {}", line(trouble));
+/// Describes the phase of address allocation as Weave Net does.
+pub(crate) fn phase_line(phase: Phase) -> String {
+    match phase {
+        Phase::OwnersUnreachable => format!("{phase} - {}", Kind::OwnersUnreachable.remedy()),
+        Phase::Idle
+        | Phase::Priming
+        | Phase::AwaitingConsensus { .. }
+        | Phase::AwaitingSpace
+        | Phase::Ready => phase.to_string(),
+    }
 }
 
-/// The troubles of the last look. The log hears of a kind when it comes and when it goes, so that nobody fills it by
-/// changing the particulars.
+/// Returns why requests for addresses wait, if they do.
+pub(crate) fn why_addresses_wait(status: &NodeStatus) -> Option<String> {
+    let ipam = status.ipam.as_ref()?;
+    match (&status.namesake, ipam.phase) {
+        (Some(namesake), _) => Some(Condition::new(Kind::NameClash, namesake).to_string()),
+        (None, Phase::Idle | Phase::Ready) => {
+            let (_, address) = ipam.pending_claims.first()?;
+            Some(format!("waiting for the owner of {address}"))
+        }
+        (None, other) => Some(phase_line(other)),
+    }
+}
+
+/// Logs a condition in the form that `status` shows.
+pub fn log(condition: &Condition) {
+    tracing::warn!("Trouble: {}", line(&condition.to_trouble()));
+}
+
+/// Logs each kind of condition when it appears and when it ends, so that changing evidence cannot flood the log.
 #[derive(Debug, Default)]
-pub(crate) struct Known(Mutex<(Option<Instant>, Vec<Trouble>)>);
+pub(crate) struct ConditionLog(Mutex<Logged>);
 
-impl Known {
-    /// These are the troubles by a look that began `at`. Looks overtake each other; the older is passed over.
-    pub(crate) fn note(&self, now: &[Trouble], at: Instant) {
-        let (looked_at, known) = &mut *self.lock();
-        if Some(at) < *looked_at {
+#[derive(Debug, Default)]
+struct Logged {
+    checked_at: Option<Instant>,
+    kinds: Vec<Kind>,
+}
+
+impl ConditionLog {
+    /// Records the result of a check that began `at`. Checks run concurrently, so one that was overtaken is ignored.
+    pub(crate) fn update(&self, found: &[Condition], at: Instant) {
+        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if Some(at) < logged.checked_at {
             return;
         }
-        *looked_at = Some(at);
-        for kind in Kind::ALL {
-            let first = now.iter().find(|trouble| trouble.id == kind.id());
-            match (kind.is_among(known), first) {
-                (false, Some(trouble)) => log(trouble),
+        for kind in Kind::monitored() {
+            let first = found.iter().find(|condition| condition.kind == kind);
+            match (logged.kinds.contains(&kind), first) {
+                (false, Some(condition)) => log(condition),
                 (true, None) => tracing::info!("Trouble is over: [{}]", kind.id()),
                 (true, Some(_)) | (false, None) => {}
             }
         }
-        *known = now.to_vec();
-    }
-
-    /// As of the last look.
-    pub(crate) fn get(&self) -> Vec<Trouble> {
-        self.lock().1.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Option<Instant>, Vec<Trouble>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        logged.checked_at = Some(at);
+        logged.kinds = found.iter().map(|condition| condition.kind).collect();
     }
 }
 
@@ -222,11 +217,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_that_was_overtaken_changes_nothing() {
-        let (known, earlier) = (Known::default(), crate::base::clock::now());
-        let troubles = [Kind::ClockSkew.trouble("a day".to_owned())];
-        known.note(&troubles, earlier + Duration::from_secs(1));
-        known.note(&[], earlier);
-        assert_eq!(known.get(), troubles);
+    fn a_check_that_was_overtaken_changes_nothing() {
+        let (log, earlier) = (ConditionLog::default(), crate::base::clock::now());
+        let found = [Condition::new(Kind::ClockSkew, "a day")];
+        log.update(&found, earlier + Duration::from_secs(1));
+        log.update(&[], earlier);
+        assert_eq!(log.0.lock().expect("not poisoned").kinds, [Kind::ClockSkew]);
+    }
+
+    #[test]
+    fn the_phase_has_a_remedy_if_all_owners_are_unreachable() {
+        assert_eq!(
+            phase_line(Phase::OwnersUnreachable),
+            "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
+        );
+        assert_eq!(phase_line(Phase::Ready), "ready");
     }
 }

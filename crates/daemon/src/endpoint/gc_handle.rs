@@ -1,0 +1,54 @@
+//! The queue of liveness reports to the garbage collector.
+
+use std::collections::BTreeSet;
+
+use host::LivenessEvent;
+use tokio::sync::mpsc;
+
+/// How many reports may wait for the garbage collector.
+const REPORTS_MAX: usize = 256;
+
+/// A report about the liveness of endpoints.
+pub(super) enum Report {
+    /// An endpoint got its interface just now.
+    Attached(String),
+    Event {
+        runtime: &'static str,
+        id: String,
+        event: LivenessEvent,
+    },
+    Running {
+        runtime: &'static str,
+        ids: BTreeSet<String>,
+    },
+}
+
+/// Sends reports to the garbage collector; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct GcHandle(mpsc::Sender<Report>);
+
+impl GcHandle {
+    pub(super) fn new() -> (Self, mpsc::Receiver<Report>) {
+        let (sender, receiver) = mpsc::channel(REPORTS_MAX);
+        (Self(sender), receiver)
+    }
+
+    pub(super) async fn attached(&self, id: &str) {
+        self.send(Report::Attached(id.to_owned())).await;
+    }
+
+    /// Reports an event of one of the runtime's containers.
+    pub(crate) async fn event(&self, runtime: &'static str, id: String, event: LivenessEvent) {
+        self.send(Report::Event { runtime, id, event }).await;
+    }
+
+    /// Reports all running containers of a runtime. The endpoints of other runtimes are not affected.
+    pub(crate) async fn running(&self, runtime: &'static str, ids: BTreeSet<String>) {
+        self.send(Report::Running { runtime, ids }).await;
+    }
+
+    async fn send(&self, report: Report) {
+        // The receiver ends only with the daemon.
+        let _ = self.0.send(report).await;
+    }
+}

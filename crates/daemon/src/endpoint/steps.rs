@@ -1,0 +1,412 @@
+//! The steps of a worker: obtain an address, put addresses and names in place, take them away, and release them.
+//!
+//! Addresses, interface and DNS names change together here, so no caller of the service can forget one of them.
+
+use std::net::Ipv4Addr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use host::{Outcome, Step};
+use ipam::{Delete, Free};
+use tokio::sync::{Notify, Semaphore};
+use wire::{Cidr, Ipv4Cidr};
+
+use super::addresses::{AddressError, Allocator, Owner, Wanted, refuse_other_prefix};
+use super::changes::Changes;
+use super::gc_handle::GcHandle;
+use super::names::Names;
+use super::request::{Interface, Request};
+use super::sandbox::OpenSandbox;
+use super::veth::Veths;
+use crate::base::task;
+use crate::host::{Host, HostError, HostHandle};
+
+/// Who has no address after this time is shown an interface without one.
+const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
+/// After which time that is tried again if it did not work.
+const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
+/// Containers whose interfaces are changed at a time.
+const PLUGGED_AT_ONCE: usize = 8;
+
+/// What a job is about.
+#[derive(Debug)]
+pub(super) struct Spec {
+    pub(super) owner: Owner,
+    pub(super) request: Request,
+    pub(super) place: Place,
+}
+
+/// Where addresses are put or taken from.
+#[derive(Debug)]
+pub(super) enum Place {
+    /// The interface of a sandbox.
+    Sandbox(Arc<OpenSandbox>),
+    /// The interface of a sandbox, which stays down and without addresses for now.
+    Reserved(Arc<OpenSandbox>),
+    /// Whichever sandbox has the owner's interface, if any. All addresses are taken away.
+    AnySandbox,
+    /// The bridge, with or without masquerading of traffic that leaves the subnet.
+    Bridge { masquerade: bool },
+    /// No interface: the addresses are only allocated.
+    Nowhere,
+    /// The allocator alone releases one address, or all, whatever the interfaces have.
+    List(Option<Ipv4Addr>),
+}
+
+impl Place {
+    fn sandbox(&self) -> Option<&Arc<OpenSandbox>> {
+        match self {
+            Self::Sandbox(sandbox) | Self::Reserved(sandbox) => Some(sandbox),
+            Self::AnySandbox | Self::Bridge { .. } | Self::Nowhere | Self::List(_) => None,
+        }
+    }
+}
+
+/// The result of a step.
+pub(super) struct Performed {
+    pub(super) outcome: Outcome,
+    pub(super) interface: Option<Interface>,
+    pub(super) warnings: Vec<String>,
+    pub(super) error: Option<AddressError>,
+}
+
+impl From<Outcome> for Performed {
+    fn from(outcome: Outcome) -> Self {
+        Self {
+            outcome,
+            interface: None,
+            warnings: Vec::new(),
+            error: None,
+        }
+    }
+}
+
+impl Performed {
+    fn failed(outcome: Outcome, error: AddressError) -> Self {
+        Self {
+            error: Some(error),
+            ..outcome.into()
+        }
+    }
+
+    /// The addresses could not be put in place, and the interface has only those that are `present`.
+    fn not_plugged(error: HostError, present: &[Cidr]) -> Self {
+        let present = present
+            .iter()
+            .filter_map(|cidr| Some(cidr.ipv4()?.address()));
+        Self::failed(Outcome::NotPlugged(present.collect()), error.into())
+    }
+}
+
+/// Everything that the steps use; cheap to clone.
+#[derive(Clone)]
+pub(super) struct Steps {
+    pub(super) allocator: Allocator,
+    pub(super) host: HostHandle,
+    pub(super) veths: Veths,
+    pub(super) names: Names,
+    pub(super) changes: Changes,
+    gc: GcHandle,
+    turns: Arc<Semaphore>,
+}
+
+impl Steps {
+    pub(super) fn new(host: HostHandle, names: Names, gc: GcHandle) -> Self {
+        Self {
+            allocator: Allocator::new(names.driver.clone()),
+            veths: Veths {
+                bridge: host.bridge().to_owned(),
+                containers: host.containers().clone(),
+            },
+            host,
+            names,
+            changes: Changes::new(),
+            gc,
+            turns: Arc::new(Semaphore::new(PLUGGED_AT_ONCE)),
+        }
+    }
+
+    /// Performs one step. A wait for an address ends when `unwanted` is notified.
+    pub(super) async fn perform(
+        self,
+        spec: Arc<Spec>,
+        step: Step,
+        unwanted: Arc<Notify>,
+    ) -> Performed {
+        match step {
+            Step::Ask(nth) => self.ask(&spec, nth, &unwanted).await,
+            Step::Plug(cidrs) => match self.other_prefix(&spec, &cidrs).await {
+                Some(refused) => refused,
+                None => self.add(&spec, &cidrs).await,
+            },
+            Step::Unplug => match self.unplug(&spec).await {
+                Ok(cidrs) => Outcome::Unplugged(cidrs).into(),
+                Err(error) => Performed::failed(Outcome::NotUnplugged, error),
+            },
+            Step::Free(cidrs) => {
+                self.release(&spec.owner.ident, &cidrs).await;
+                Outcome::Freed.into()
+            }
+            Step::End(_) => unreachable!("the worker handles the end of a job itself"),
+        }
+    }
+
+    /// Registers the names and then configures the interface, so that a container finds its name once it is up.
+    async fn add(&self, spec: &Arc<Spec>, cidrs: &[Ipv4Cidr]) -> Performed {
+        let (id, request) = (&spec.owner.ident, &spec.request);
+        let mut addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
+        let mut warnings = Vec::new();
+        let pid = spec.place.sandbox().and_then(|sandbox| sandbox.pid);
+        if let Some(pid) = pid.filter(|_| request.register_hostname) {
+            warnings.extend(self.names.add_hostname(id, pid, &addresses).await);
+        }
+        for alias in &request.aliases {
+            warnings.extend(self.names.add_alias(id, alias, &addresses).await);
+        }
+        let mut performed = self
+            .plug(spec, cidrs.iter().copied().map(Cidr::from).collect())
+            .await;
+        performed.warnings.append(&mut warnings);
+        if let Outcome::NotPlugged(present) = &performed.outcome {
+            for address in addresses.extract_if(.., |address| !present.contains(address)) {
+                self.names.remove(id, address).await;
+            }
+        }
+        if !matches!(spec.place, Place::Reserved(_)) {
+            self.changes.add(id, &addresses);
+        }
+        performed
+    }
+
+    async fn plug(&self, spec: &Arc<Spec>, addresses: Vec<Cidr>) -> Performed {
+        match &spec.place {
+            Place::AnySandbox | Place::Nowhere | Place::List(_) => Outcome::Plugged.into(),
+            Place::Reserved(sandbox) => match self.announce(sandbox).await {
+                Ok(()) => Outcome::Plugged.into(),
+                Err(error) => Performed::not_plugged(error, &[]),
+            },
+            &Place::Bridge { masquerade } => {
+                let exposed = self.host.call(move |host| {
+                    Ok(
+                        match addresses
+                            .iter()
+                            .try_for_each(|cidr| host.expose(*cidr, masquerade))
+                        {
+                            Ok(()) => Outcome::Plugged.into(),
+                            Err(error) => Performed::not_plugged(error, &host.exposed()),
+                        },
+                    )
+                });
+                exposed
+                    .await
+                    .unwrap_or_else(|error| Performed::not_plugged(error, &[]))
+            }
+            Place::Sandbox(sandbox) => {
+                let (veths, sandbox, request) = (
+                    self.veths.clone(),
+                    Arc::clone(sandbox),
+                    spec.request.clone(),
+                );
+                let attach = move || {
+                    let attached = veths.overlaps(&addresses).and_then(|warnings| {
+                        let interface = Some(veths.attach(&sandbox, &addresses, &request)?);
+                        Ok(Performed {
+                            interface,
+                            warnings,
+                            ..Outcome::Plugged.into()
+                        })
+                    });
+                    attached.unwrap_or_else(|error| {
+                        Performed::not_plugged(error, &veths.addresses(&sandbox))
+                    })
+                };
+                let performed = self.in_turn(attach).await;
+                if performed.error.is_none() {
+                    self.gc.attached(&spec.owner.ident).await;
+                }
+                performed
+            }
+        }
+    }
+
+    /// Takes the requested addresses off their interface, and returns them to be released.
+    async fn unplug(&self, spec: &Spec) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        let id = &spec.owner.ident;
+        let sandbox = match &spec.place {
+            &Place::List(address) => return self.forget(id, address).await.map(|()| Vec::new()),
+            Place::AnySandbox => return self.delete_interface(id).await,
+            Place::Sandbox(sandbox) | Place::Reserved(sandbox) => Some(Arc::clone(sandbox)),
+            Place::Bridge { .. } | Place::Nowhere => None,
+        };
+        let chosen = self.allocator.look_up(id, &spec.request.addresses).await?;
+        let addresses: Option<Vec<Cidr>> = chosen
+            .as_ref()
+            .map(|cidrs| cidrs.iter().copied().map(Cidr::from).collect());
+        let unplugged = match sandbox {
+            Some(sandbox) => {
+                let veths = self.veths.clone();
+                self.in_turn(move || veths.detach(&sandbox, addresses))
+                    .await
+            }
+            None if matches!(spec.place, Place::Nowhere) => Ok(addresses.unwrap_or_default()),
+            None => {
+                let hide = |host: &mut Host| {
+                    let addresses = addresses.unwrap_or_else(|| host.exposed());
+                    addresses.iter().try_for_each(|cidr| host.hide(*cidr))?;
+                    Ok(addresses)
+                };
+                self.host.call(hide).await
+            }
+        };
+        if unplugged.as_ref().is_err_and(HostError::is_link_gone) {
+            // Without an interface nobody uses the addresses.
+            self.release(id, &chosen.unwrap_or_default()).await;
+        }
+        Ok(unplugged?.into_iter().filter_map(Cidr::ipv4).collect())
+    }
+
+    /// Deletes an endpoint's interface, and returns the addresses that it had or that are allocated to it.
+    async fn delete_interface(&self, id: &str) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        let mut cidrs = self
+            .allocator
+            .holding(id)
+            .await?
+            .map(|it| it.cidrs)
+            .unwrap_or_default();
+        let (veths, own) = (self.veths.clone(), id.to_owned());
+        let removed = self.in_turn(move || veths.delete(&own)).await?;
+        for cidr in removed.into_iter().filter_map(Cidr::ipv4) {
+            if !cidrs.contains(&cidr) {
+                cidrs.push(cidr);
+            }
+        }
+        Ok(cidrs)
+    }
+
+    /// Has the allocator release one address, or all. The interface and its names stay, as in Weave Net.
+    async fn forget(&self, id: &str, address: Option<Ipv4Addr>) -> Result<(), AddressError> {
+        let ident = id.to_owned();
+        match address {
+            Some(address) => self.allocator.ask(Free { ident, address }).await?,
+            None => self.allocator.ask(Delete { ident }).await?,
+        }
+        self.changes
+            .remove(id, |known| address.is_none_or(|address| address == *known));
+        let (veths, id) = (self.veths.clone(), id.to_owned());
+        self.in_turn(move || veths.release(&id, address)).await;
+        Ok(())
+    }
+
+    /// Removes the names of these addresses, and then releases them.
+    async fn release(&self, id: &str, cidrs: &[Ipv4Cidr]) {
+        for cidr in cidrs {
+            self.names.remove(id, cidr.address()).await;
+        }
+        self.changes.remove(id, |known| {
+            cidrs.iter().any(|cidr| cidr.address() == *known)
+        });
+        self.allocator.free(id, cidrs).await;
+    }
+
+    async fn ask(&self, spec: &Spec, nth: usize, unwanted: &Notify) -> Performed {
+        let ended = async {
+            match spec.place.sandbox() {
+                Some(sandbox) => sandbox.ended().await,
+                None => std::future::pending().await,
+            }
+        };
+        let is_over = async {
+            tokio::select! {
+                () = unwanted.notified() => {}
+                () = ended => {}
+            }
+        };
+        let granted = self.allocator.grant(
+            &spec.owner,
+            spec.request.addresses[nth],
+            spec.request.wait,
+            is_over,
+        );
+        let mut granted = pin!(granted);
+        let mut pause = ANNOUNCED_AFTER;
+        let answer = loop {
+            if let Ok(answer) = tokio::time::timeout(pause, &mut granted).await {
+                break answer;
+            }
+            let Some(sandbox) = spec.place.sandbox() else {
+                break granted.await;
+            };
+            match self.announce(sandbox).await {
+                Ok(()) => break granted.await,
+                Err(error) if error.is_death() => {}
+                Err(error) => {
+                    let who = &sandbox.tag;
+                    tracing::warn!(%who, %error, "cannot create interface yet");
+                }
+            }
+            pause = ANNOUNCED_AGAIN;
+        };
+        let performed = match answer {
+            Ok(grant) => return Outcome::Granted(grant).into(),
+            Err(AddressError::Cancelled) => Outcome::TakenBack.into(),
+            Err(error) => Performed::failed(Outcome::Refused, error),
+        };
+        self.withdraw(spec).await;
+        performed
+    }
+
+    /// Who waits for an address sees an interface that is down: the program in a container that waits for
+    /// it knows that it is not forgotten (docs/protocol/docker.md B).
+    async fn announce(&self, sandbox: &Arc<OpenSandbox>) -> Result<(), HostError> {
+        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        self.in_turn(move || veths.announce(&sandbox)).await
+    }
+
+    async fn withdraw(&self, spec: &Spec) {
+        if let Some(sandbox) = spec.place.sandbox() {
+            let sandbox = Arc::clone(sandbox);
+            let withdrawn = self.in_turn(move || Veths::withdraw(&sandbox)).await;
+            if let Err(error) = withdrawn {
+                tracing::debug!(%error, "interface without address not removed");
+            }
+        }
+    }
+
+    /// The refusal, if an address that was named is there with another prefix length. The allocator may not know of
+    /// it, or be off.
+    async fn other_prefix(&self, spec: &Spec, cidrs: &[Ipv4Cidr]) -> Option<Performed> {
+        spec.request
+            .addresses
+            .iter()
+            .find(|wanted| matches!(wanted, Wanted::Exactly(_)))?;
+        let present = match &spec.place {
+            Place::Sandbox(sandbox) => {
+                let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+                self.in_turn(move || veths.addresses(&sandbox)).await
+            }
+            Place::Bridge { .. } => self.host.call(|host| Ok(host.exposed())).await.ok()?,
+            Place::Reserved(_) | Place::AnySandbox | Place::Nowhere | Place::List(_) => {
+                return None;
+            }
+        };
+        let present: Vec<Ipv4Cidr> = present.into_iter().filter_map(Cidr::ipv4).collect();
+        let all = || present.iter().chain(cidrs).copied();
+        let error = cidrs
+            .iter()
+            .find_map(|cidr| refuse_other_prefix(all(), *cidr).err())?;
+        let present = present.iter().map(|cidr| cidr.address()).collect();
+        Some(Performed::failed(Outcome::NotPlugged(present), error))
+    }
+
+    /// Does work that blocks, beside not too much other.
+    async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let turn = Arc::clone(&self.turns).acquire_owned().await;
+        let turn = turn.expect("it is never closed");
+        task::aside(move || {
+            let _turn = turn;
+            work()
+        })
+        .await
+    }
+}

@@ -1,0 +1,76 @@
+//! The routes that change the connection targets: `connect` and `forget`.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
+use axum::routing::post;
+use node::{Connect, Forget};
+
+use super::state::{Api, Shared};
+use super::text::{failure, form, text};
+use crate::cluster::resolve;
+
+pub(super) fn routes() -> Router<Arc<Api>> {
+    Router::new()
+        .route("/connect", post(connect))
+        .route("/forget", post(forget))
+}
+
+async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
+    let form = match form(&uri, &body) {
+        Ok(form) => form,
+        Err(error) => return failure(400, &error),
+    };
+    let replace = form
+        .get("replace")
+        .is_some_and(|values| values.iter().any(|v| v == "true"));
+    let mut texts = form.get("peer").cloned().unwrap_or_default();
+    let mut taken = Vec::new();
+    if !replace {
+        // They need not wait for the names of others.
+        let peers = resolve::take_addresses(&mut texts);
+        taken.extend(peers.iter().map(|peer| peer.text.clone()));
+        if let Err(error) = app.driver.ask(Connect { peers, replace }).await {
+            return failure(503, &error);
+        }
+    }
+    let (mut peers, mut errors) = resolve::resolve_all(&texts).await;
+    for passing in errors.extract_if(.., |error| error.is_passing()) {
+        tracing::warn!(error = %passing, "cannot resolve peer, will retry");
+        peers.extend(passing.later());
+    }
+    taken.extend(peers.iter().map(|peer| peer.text.clone()));
+    if let Err(error) = app.driver.ask(Connect { peers, replace }).await {
+        return failure(503, &error);
+    }
+    if replace || !taken.is_empty() {
+        tracing::info!(peer = taken.join(","), replace, "asked to connect");
+    }
+    if errors.is_empty() {
+        return text(StatusCode::OK, String::new());
+    }
+    let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    failure(400, &lines.join("\n"))
+}
+
+async fn forget(State(app): Shared, uri: Uri, body: Bytes) -> Response {
+    let peers = match form(&uri, &body) {
+        Ok(mut form) => form.remove("peer").unwrap_or_default(),
+        Err(error) => return failure(400, &error),
+    };
+    let peer = peers.join(",");
+    match app.driver.ask(Forget { peers }).await {
+        Ok(unknown) => {
+            tracing::info!(peer, "asked to forget");
+            let lines = unknown
+                .iter()
+                .map(|peer| format!("{peer} is not a connection target\n"));
+            text(StatusCode::OK, lines.collect())
+        }
+        Err(error) => failure(503, &error),
+    }
+}

@@ -1,0 +1,36 @@
+//! The state that HTTP handlers share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use mesh::Password;
+use plane::Plane;
+
+use super::commands::Commands;
+use crate::base::store::Store;
+use crate::cluster::driver::Handle;
+use crate::dns::Dns;
+use crate::endpoint::Endpoints;
+use crate::status::collector::Collector;
+
+/// The services behind the HTTP API.
+pub(crate) struct Api {
+    pub(crate) driver: Handle,
+    pub(crate) plane: Arc<Plane>,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) status: Arc<Collector>,
+    pub(crate) store: Arc<Store>,
+    /// Absent with `--no-dns`.
+    pub(crate) dns: Option<Dns>,
+    /// The name of the bridge.
+    pub(crate) bridge: String,
+    /// The running requests that change something.
+    pub(crate) commands: Arc<Commands>,
+    /// The passphrase, to compare with that of a second `launch`.
+    pub(crate) password: Option<Password>,
+    /// The flags and peers of this daemon, without secrets.
+    pub(crate) settings: BTreeMap<String, String>,
+}
+
+pub(super) type Shared = State<Arc<Api>>;

@@ -1,0 +1,273 @@
+//! The one assembly of a daemon, for a fresh start and for a handover.
+//!
+//! Steps that can fail without touching the host come first, so that a launch that cannot work leaves nothing behind.
+//! Local variables are dropped in reverse order, which is the order of the shutdown.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use linux::inherited;
+use plane::Plane;
+use tokio::sync::watch;
+
+use super::configure::add_services;
+use super::guards::{FastdpGuard, LeftoverGuard, StoreGuard};
+use super::listeners::{HttpListeners, Listeners};
+use super::origin::{Opened, Origin, Taken};
+use super::peers;
+use super::signals::Signals;
+use crate::base::config::Config;
+use crate::base::notify::notify;
+use crate::base::restart::{forget_launch, forget_user_stop, is_stopped_by_user, mark_launch};
+use crate::base::store::{self, Lock, Store};
+use crate::base::task::{Task, Tasks};
+use crate::cluster::driver::{Driver, Handle};
+use crate::cluster::links::{self, Links};
+use crate::dns::{self, Dns};
+use crate::endpoint::Endpoints;
+use crate::host::{self, HostHandle};
+use crate::http::Api;
+use crate::lifecycle::handover::{
+    self, Client, HandoverListener, HandoverState, RestartOnlySettings,
+};
+use crate::runtime::{self, Runtimes};
+use crate::status::collector::Collector;
+use crate::status::model::{DaemonInfo, Sources};
+
+/// What a daemon holds before it serves anybody.
+pub(super) struct Resources {
+    lock: Lock,
+    store: Arc<Store>,
+    listeners: Listeners,
+    dns_sockets: Option<dns::Sockets>,
+    runtimes: Runtimes,
+    taken: Taken,
+}
+
+/// Binds the sockets, opens the state, and takes the host.
+pub(super) async fn acquire<O: Origin>(
+    origin: O,
+    config: &Config,
+    tasks: &Tasks,
+) -> anyhow::Result<Resources> {
+    // It is declared first so that it is released last: a guard must not act on the host of the next daemon.
+    let lock;
+    let mut runtimes = Runtimes::new(config, tasks)?;
+    let listeners = Listeners::bind(config).await?;
+    let leftovers = O::guard_leftovers(config)?;
+    let dns_sockets = dns::Sockets::of(config.dns.as_ref())?;
+    runtimes.bind(config).await?;
+    let (store, mut node_config, prepared);
+    Opened {
+        lock,
+        store,
+        node_config,
+        prepared,
+    } = origin.open_state(config)?;
+    add_services(&mut node_config, config, &store)?;
+    let taken = O::take_host(prepared, config, node_config, &store, &lock)?;
+    leftovers.into_iter().for_each(LeftoverGuard::disarm);
+    Ok(Resources {
+        lock,
+        store,
+        listeners,
+        dns_sockets,
+        runtimes,
+        taken,
+    })
+}
+
+/// Starts all services, and runs until the daemon is stopped or hands over.
+pub(super) async fn run(
+    resources: Resources,
+    config: &Config,
+    settings: RestartOnlySettings,
+    signals: Signals,
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    let Resources {
+        lock,
+        store,
+        listeners,
+        dns_sockets,
+        runtimes,
+        taken,
+    } = resources;
+    let _store = StoreGuard(Arc::clone(&store));
+    let plane = Arc::clone(&taken.plane.plane);
+    let _fastdp = FastdpGuard(Arc::clone(&plane));
+    let Taken {
+        node,
+        plane: host_plane,
+        host,
+        mtu_bytes,
+        offer,
+        resumed,
+        peers,
+    } = taken;
+    let host = HostHandle::start(host, tasks)?;
+    let mut links = Links::new(config.mesh.listen, tasks.clone());
+    let link_events = links.0.events();
+    for (link, stream, unsent) in resumed.links {
+        links
+            .0
+            .resume(link, tokio::net::TcpStream::from_std(stream)?, unsent)?;
+    }
+    let (dns, names) = dns::start(
+        config.dns.clone(),
+        dns_sockets,
+        resumed.names,
+        &config.host,
+        tasks,
+    )?;
+    let name = node.name();
+    let (driver, handle) =
+        Driver::new(node, links, Box::new(host_plane), names, Arc::clone(&store));
+    let _driver = tasks.apart().keep("driver", driver.run());
+    let (known_peers, peers_now) = watch::channel(BTreeSet::new());
+    let _accept = links::accept(listeners.mesh, link_events, peers_now, tasks);
+    let _resolver = peers::connect(peers, &config.mesh, &handle, &store, tasks).await?;
+    host::follow(host.clone(), handle.clone(), known_peers, tasks);
+    let core = Core {
+        driver: handle,
+        host: host.clone(),
+        plane: Arc::clone(&plane),
+        store: Arc::clone(&store),
+        dns,
+        mtu_bytes,
+    };
+    let (api, _front_ends) = core.serve(config, listeners.http, runtimes, tasks).await?;
+    host::watch(host, Arc::clone(&plane), tasks)?;
+    let state = HandoverState {
+        settings,
+        name,
+        offer,
+        password: config.mesh.password.clone(),
+        lock: &lock,
+        store: &store,
+        plane: &plane,
+        driver: api.driver.clone(),
+        commands: &api.commands,
+    };
+    run_until_stopped(config, &api.status, &state, resumed.client, signals, tasks).await
+}
+
+/// The running parts on which the front ends are built.
+struct Core {
+    driver: Handle,
+    host: HostHandle,
+    plane: Arc<Plane>,
+    store: Arc<Store>,
+    dns: Option<Dns>,
+    mtu_bytes: usize,
+}
+
+impl Core {
+    /// Restores the endpoints, and then starts the HTTP API and the runtimes. They serve while the returned tasks live.
+    async fn serve(
+        self,
+        config: &Config,
+        listeners: HttpListeners,
+        runtimes: Runtimes,
+        tasks: &Tasks,
+    ) -> anyhow::Result<(Arc<Api>, Vec<Task>)> {
+        let Self {
+            driver,
+            host,
+            plane,
+            store,
+            dns,
+            mtu_bytes,
+        } = self;
+        let (endpoints, gc) = Endpoints::new(
+            driver.clone(),
+            host.clone(),
+            runtimes.for_endpoints(),
+            dns.is_some(),
+            tasks,
+        );
+        let keeps_extern_names =
+            handover::is_successor() || !is_stopped_by_user(&config.host.state_dir);
+        let restored = endpoints
+            .restore(gc, &store, keeps_extern_names, tasks)
+            .await;
+        record_start(config, &store, tasks)?;
+        let status = Collector::new(Sources {
+            info: DaemonInfo::new(config, mtu_bytes),
+            driver: driver.clone(),
+            host: host.clone(),
+            plane: Arc::clone(&plane),
+            store: Arc::clone(&store),
+            dns: dns.clone(),
+            runtimes: runtimes.for_status(),
+            has_started: false.into(),
+            ledger: std::sync::Mutex::default(),
+        });
+        let api = Arc::new(Api {
+            driver,
+            plane,
+            endpoints: endpoints.clone(),
+            status,
+            store: Arc::clone(&store),
+            dns: dns.clone(),
+            bridge: config.host.bridge.clone(),
+            commands: Arc::default(),
+            password: config.mesh.password.clone(),
+            settings: config.settings(),
+        });
+        let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
+        let state_dir = config.host.state_dir.clone();
+        kept.extend(runtimes.start(&runtime::Context {
+            endpoints,
+            dns,
+            host,
+            store,
+            state_dir,
+            tasks: tasks.clone(),
+        })?);
+        kept.extend(restored);
+        Ok((api, kept))
+    }
+}
+
+/// Records the start. Call it after the names are restored, because the next start then looks like a continuation.
+fn record_start(config: &Config, store: &Store, tasks: &Tasks) -> anyhow::Result<()> {
+    peers::remember_configured(&config.mesh, store)?;
+    let state_dir = config.host.state_dir.clone();
+    if forget_user_stop(&state_dir).is_err() {
+        // The mark would make the next start discard what is changed once the disk is writable again.
+        tasks.detach("recording the start", async move {
+            while forget_user_stop(&state_dir).is_err() {
+                tokio::time::sleep(store::RETRY_PAUSE).await;
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Reports that the daemon is ready, also to the `client` of a handover, and waits for a signal or the next handover.
+async fn run_until_stopped(
+    config: &Config,
+    status: &Arc<Collector>,
+    state: &HandoverState<'_>,
+    client: Option<Client>,
+    signals: Signals,
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    let run_dir = &config.host.run_dir;
+    let listener = HandoverListener::open(run_dir).await?;
+    inherited::close_rest();
+    mark_launch(run_dir).context("recording the launch")?;
+    let _conditions = tasks.spawn("health conditions", Arc::clone(status).watch());
+    status.set_started();
+    notify("READY=1");
+    client.into_iter().for_each(|client| client.answer(Ok(())));
+    tokio::select! {
+        stopped = signals.until_stopped(tasks) => stopped?,
+        error = listener.serve(state) => return Err(error),
+    }
+    notify("STOPPING=1");
+    forget_launch(run_dir);
+    Ok(())
+}

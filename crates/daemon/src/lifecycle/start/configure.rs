@@ -1,0 +1,101 @@
+//! Translates the daemon's settings into the configuration of the node and of the host reconciler.
+
+use ipam::{Ipam, IpamConfig};
+use mesh::{Credentials, MeshConfig};
+use names::NamesConfig;
+use overlay::capabilities::Capability;
+use report::health::{Condition, Kind};
+use wire::PeerName;
+use wire::ethernet::MacAddr;
+
+use super::listeners::guarded_ports;
+use crate::base::config::{Config, IpamOptions, MeshOptions};
+use crate::base::store::Store;
+use crate::base::{clock, random};
+use crate::cluster::data_plane;
+use crate::cluster::links::Descriptors;
+use crate::host::HostConfig;
+
+pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
+    tracing::info!(%name, nickname = mesh.nickname, "our name");
+    let mut config = MeshConfig::new(name, mesh.nickname.clone());
+    config.password = mesh.password.clone().map(Credentials::stretch);
+    config.port = mesh.port;
+    config.min_protocol_version = mesh.min_protocol_version;
+    config.max_protocol_version = mesh.max_protocol_version;
+    config.trusted_subnets = mesh.trusted_subnets.clone();
+    config.conn_limit = mesh.conn_limit;
+    config.discovery = mesh.discovery;
+    let attempts_max = Descriptors::allowed().attempts_max();
+    config.attempts_max = config.attempts_max.min(attempts_max);
+    if mesh.password.is_some() {
+        tracing::info!("Communication between peers via untrusted networks is encrypted.");
+    } else {
+        tracing::info!("Communication between peers is unencrypted.");
+    }
+    let mut config = node::Config::new(config);
+    let offered = mesh.sleeve_cipher.offers_aes_gcm();
+    let offered = offered.then_some(Capability::AesGcm).into_iter();
+    config.capabilities = offered.collect();
+    config.renewal_interval = mesh.renewal_interval.unwrap_or(config.renewal_interval);
+    config
+}
+
+/// Addresses as they were left, and names.
+pub(super) fn add_services(
+    node: &mut node::Config,
+    config: &Config,
+    store: &Store,
+) -> anyhow::Result<()> {
+    let restore = |options| restore_ipam(options, node.mesh.name, &config.mesh.nickname, store);
+    node.ipam = config.ipam.as_ref().map(restore).transpose()?;
+    node.names = config.dns.as_ref().map(|dns| NamesConfig {
+        domain: dns.domain.clone(),
+        unix_time: clock::unix_time(),
+    });
+    Ok(())
+}
+
+pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
+    let Config {
+        mesh, host, http, ..
+    } = config;
+    HostConfig {
+        bridge: host::Bridge {
+            name: host.bridge.clone(),
+            mac: MacAddr(name.to_bytes()),
+            mtu_bytes: host.mtu_bytes,
+            gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
+        },
+        ports: guarded_ports(mesh, host, http),
+    }
+}
+
+/// The allocator as the last run left it. Damaged rows are an error: a ring that was silently empty
+/// would give out addresses that are in use.
+fn restore_ipam(
+    options: &IpamOptions,
+    name: PeerName,
+    nickname: &str,
+    store: &Store,
+) -> anyhow::Result<Ipam> {
+    let config = IpamConfig {
+        name,
+        nickname: nickname.to_owned(),
+        uid: u64::from_le_bytes(random::bytes()?).max(1),
+        universe: options.universe,
+        default_subnet: options.default_subnet,
+        init: options.init.clone(),
+        reclaim_after: options.reclaim_after,
+    };
+    let rows = store.rows(ipam::rows::PREFIX)?;
+    let mut ipam = Ipam::new(config, rows, random::bytes()?, clock::now())
+        .map_err(|error| anyhow::anyhow!(Condition::new(Kind::AddressDataDamaged, error)))?;
+    // After a handover some rows may be in memory only.
+    if store.unsaved().changes(ipam::rows::PREFIX)
+        && let Err(error) = store.ensure_saved()
+    {
+        ipam.handle_write_failure(&error.to_string(), clock::now());
+    }
+    Ok(ipam)
+}

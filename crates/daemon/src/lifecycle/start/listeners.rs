@@ -1,0 +1,141 @@
+//! The listening sockets for peers and for the HTTP API, and the ports that the firewall keeps containers from.
+
+use std::io;
+use std::sync::Arc;
+
+use anyhow::Context;
+use axum::Router;
+use linux::kernel::Ports;
+
+use crate::base::config::{self, Config, HostOptions, HttpOptions, MeshOptions};
+use crate::base::net::{bind_error, mesh_bind_error};
+use crate::base::task::{Task, Tasks};
+use crate::cluster::links;
+use crate::http::{self, Api, listen};
+
+/// What a listener serves.
+#[derive(Debug, Clone, Copy)]
+enum Scope {
+    Control,
+    Status,
+    Metrics,
+}
+
+impl Scope {
+    /// Name of the task that serves it.
+    const fn server(self) -> &'static str {
+        match self {
+            Self::Control => "HTTP control",
+            Self::Status => "HTTP status",
+            Self::Metrics => "HTTP metrics",
+        }
+    }
+
+    fn router(self, api: Arc<Api>, runtime_routes: &Router) -> Router {
+        match self {
+            Self::Control => http::control(api, runtime_routes.clone()),
+            Self::Status => http::status_only(api),
+            Self::Metrics => http::metrics_only(api),
+        }
+    }
+}
+
+/// All listening sockets, bound before anything on the host is changed.
+pub(super) struct Listeners {
+    pub(super) mesh: Vec<tokio::net::TcpListener>,
+    pub(super) http: HttpListeners,
+}
+
+impl Listeners {
+    pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
+        let (mesh, host, options) = (&config.mesh, &config.host, &config.http);
+        let listeners = links::listen(mesh.listen, mesh.port)
+            .map_err(|error| mesh_bind_error(error, mesh.port))
+            .with_context(|| format!("unable to listen for peers on port {}", mesh.port))?;
+        let mut http = Vec::new();
+        let group = options.control_group.as_ref();
+        let socket = host.run_dir.join(api::SOCKET_NAME);
+        let socket = socket
+            .to_str()
+            .context("the run directory's name is not valid UTF-8")?
+            .to_owned();
+        for (address, scope, what) in [
+            (Some(socket.as_str()), Scope::Control, "control"),
+            (options.control.as_deref(), Scope::Control, "control"),
+            (options.status.as_deref(), Scope::Status, "status"),
+            (options.metrics.as_deref(), Scope::Metrics, "metrics"),
+        ] {
+            let Some(address) = address else { continue };
+            let bound = listen::bind(address, group).await;
+            let listener = bound.map_err(|error| http_bind_error(error, what, address))?;
+            match scope {
+                Scope::Control => tracing::info!(address, "listening for HTTP control messages"),
+                Scope::Status | Scope::Metrics => {
+                    tracing::info!("Listening for HTTP {what} messages on {address}");
+                }
+            }
+            http.push((listener, scope));
+        }
+        Ok(Self {
+            mesh: listeners,
+            http: HttpListeners(http),
+        })
+    }
+}
+
+/// What containers are kept from: all we listen on but names, and what the operator lets others read.
+pub(super) fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpOptions) -> Ports {
+    let control = http.control.as_deref().map_or(0, port_of);
+    let readable = [&http.status, &http.metrics].into_iter().flatten();
+    let private = readable.filter(|address| !config::is_beyond_loopback(address));
+    let tcp = private
+        .map(|address| port_of(address))
+        .chain([control, mesh.port]);
+    Ports {
+        docker_bridge: Some(host.docker_bridge.clone()).filter(|name| *name != host.bridge),
+        control,
+        tcp: tcp.filter(|port| *port != 0).collect(),
+        udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
+    }
+}
+
+pub(super) fn port_of(address: &str) -> u16 {
+    address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok())
+        .unwrap_or(0)
+}
+
+/// The HTTP sockets, bound but not serving yet.
+pub(super) struct HttpListeners(Vec<(listen::Listener, Scope)>);
+
+impl HttpListeners {
+    /// Serves requests for as long as the returned tasks live.
+    pub(super) fn serve(
+        self,
+        api: &Arc<Api>,
+        runtime_routes: &Router,
+        options: &HttpOptions,
+        tasks: &Tasks,
+    ) -> Vec<Task> {
+        let serving = self.0.into_iter().map(|(listener, scope)| {
+            let router = scope.router(Arc::clone(api), runtime_routes);
+            listen::serve(
+                tasks,
+                scope.server(),
+                listener,
+                router,
+                options.control_group.clone(),
+            )
+        });
+        serving.collect()
+    }
+}
+
+/// Explains a failed bind of the address for `control`, `status` or `metrics` requests.
+fn http_bind_error(error: io::Error, what: &str, address: &str) -> anyhow::Error {
+    let flag = if what == "control" { "http" } else { what };
+    bind_error(error, port_of(address), &format!("another --{flag}-addr")).context(format!(
+        "unable to listen for HTTP {what} requests on {address}"
+    ))
+}

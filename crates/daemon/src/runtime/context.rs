@@ -1,0 +1,21 @@
+//! The services of the daemon that a container runtime may use.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crate::base::store::Store;
+use crate::base::task::Tasks;
+use crate::dns::Dns;
+use crate::endpoint::Endpoints;
+use crate::host::HostHandle;
+
+/// What a runtime gets when it starts.
+pub(crate) struct Context {
+    pub(crate) endpoints: Endpoints,
+    /// Absent with `--no-dns`.
+    pub(crate) dns: Option<Dns>,
+    pub(crate) host: HostHandle,
+    pub(crate) store: Arc<Store>,
+    pub(crate) state_dir: PathBuf,
+    pub(crate) tasks: Tasks,
+}

@@ -1,0 +1,311 @@
+//! The status model: the daemon's state at one moment in typed form, and how each field is read from its source.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ipam::snapshot::IpamCounts;
+use mesh::status::TargetCounts;
+use node::{ConnectionClass, NodeCounts, NodeStatus};
+use plane::{Plane, Traffic};
+use report::health::{Condition, Kind};
+use wire::PeerName;
+use wire::ethernet::MacAddr;
+
+use super::conditions;
+use super::connections::Connections;
+use super::metrics::ledger::{Carried, Counters, Ledger};
+use super::process::{self, Process};
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::passphrase::stray_characters;
+use crate::base::store::Store;
+use crate::cluster::driver::Handle;
+use crate::dns::{Dns, ServerStatus};
+use crate::host::HostHandle;
+
+/// The state of the daemon at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    /// The health conditions, in the order of the catalogue.
+    pub(crate) conditions: Vec<Condition>,
+    pub(crate) daemon: DaemonStatus,
+    /// The mesh, the allocator and the name table.
+    pub(crate) node: NodeStatus,
+    pub(crate) connections: Connections,
+    /// The interface at which container frames enter and leave.
+    pub(crate) interface: String,
+    /// The counters of the data plane.
+    pub(crate) datapath: Counters,
+    /// All defaults if DNS is off.
+    pub(crate) dns: ServerStatus,
+    pub(crate) runtimes: RuntimeStatus,
+    /// The learned MAC addresses. Only [`Sources::read_full`] reads them.
+    pub(crate) macs: Vec<LearnedMac>,
+    /// Only [`Sources::read_for_metrics`] reads these.
+    pub(crate) totals: Totals,
+    /// The wall-clock time, since 1970.
+    pub(crate) unix_time: Duration,
+}
+
+/// The daemon itself.
+#[derive(Debug, Default)]
+pub(crate) struct DaemonStatus {
+    pub(crate) version: &'static str,
+    pub(crate) has_started: bool,
+    /// The TCP port of the mesh.
+    pub(crate) port: u16,
+    pub(crate) udp_ports: Vec<u16>,
+    pub(crate) mtu_bytes: u32,
+    pub(crate) uptime: Duration,
+    /// The number of endpoints that have an interface.
+    pub(crate) endpoints: usize,
+    /// The log file, if the log goes to one.
+    pub(crate) log_path: Option<String>,
+    /// Transactions committed to the state file since the start.
+    pub(crate) state_commits: u64,
+}
+
+/// What the container runtimes report about themselves.
+#[derive(Debug, Default)]
+pub(crate) struct RuntimeStatus {
+    /// The addresses of the Docker proxy.
+    pub(crate) proxy: Option<Vec<String>>,
+    /// The Docker network plugin.
+    pub(crate) plugin: Option<api::report::Plugin>,
+}
+
+/// A MAC address and the peer that has it.
+#[derive(Debug)]
+pub(crate) struct LearnedMac {
+    pub(crate) mac: MacAddr,
+    pub(crate) owner: PeerName,
+    /// The time since the last frame from it.
+    pub(crate) age: Duration,
+}
+
+/// Counts that the node and the kernel provide without a copy of the topology.
+#[derive(Debug, Default)]
+pub(crate) struct Totals {
+    /// The known peers, including this one.
+    pub(crate) peers: usize,
+    pub(crate) links: BTreeMap<ConnectionClass, u64>,
+    pub(crate) targets: TargetCounts,
+    pub(crate) wrong_passphrases: u64,
+    /// All zero if address allocation is off.
+    pub(crate) allocation: AllocationTotals,
+    /// The live names that this host registered.
+    pub(crate) own_names: usize,
+    /// The counters of the data plane by peer, which outlast a connection ([`Ledger`]).
+    pub(crate) traffic: BTreeMap<String, Counters>,
+    /// The MAC addresses in the fast datapath's table; `None` without the fast datapath.
+    pub(crate) flows: Option<usize>,
+    pub(crate) process: Process,
+}
+
+/// The counts of address allocation.
+#[derive(Debug, Default)]
+pub(crate) struct AllocationTotals {
+    pub(crate) active_ips: u64,
+    pub(crate) range_num_ips: u64,
+    /// Peers that own addresses and cannot be reached.
+    pub(crate) unreachable_peers: usize,
+    pub(crate) unreachable_ips: u64,
+    pub(crate) pending_allocates: usize,
+    pub(crate) pending_claims: usize,
+    pub(crate) contested: usize,
+    pub(crate) unconfirmed: usize,
+    pub(crate) displaced: usize,
+    pub(crate) ring_entries: usize,
+    /// Whether another machine has this peer's name.
+    pub(crate) has_clone: bool,
+}
+
+/// A container runtime's part of the status.
+pub(crate) trait RuntimeSource: Send + Sync {
+    /// Fills in the runtime's fields.
+    fn describe(&self, status: &mut RuntimeStatus);
+
+    /// Returns the runtime's health conditions.
+    fn conditions(&self) -> Vec<Condition>;
+}
+
+/// The facts that do not change while a daemon runs.
+pub(crate) struct DaemonInfo {
+    port: u16,
+    state_dir: PathBuf,
+    mtu_bytes: u32,
+    /// What is suspicious about the passphrase.
+    stray_characters: Vec<String>,
+    started: Instant,
+}
+
+impl DaemonInfo {
+    /// Describes a daemon that starts now, and whose bridge has an MTU of `mtu_bytes`.
+    pub(crate) fn new(config: &Config, mtu_bytes: usize) -> Self {
+        let Config { mesh, host, .. } = config;
+        Self {
+            port: mesh.port,
+            state_dir: host.state_dir.clone(),
+            mtu_bytes: mtu_bytes.try_into().unwrap_or(host.mtu_bytes),
+            stray_characters: mesh.password.iter().flat_map(stray_characters).collect(),
+            started: clock::now(),
+        }
+    }
+}
+
+/// Everything that the status is read from. Reading blocks.
+pub(crate) struct Sources {
+    pub(crate) info: DaemonInfo,
+    pub(crate) driver: Handle,
+    pub(crate) host: HostHandle,
+    pub(crate) plane: Arc<Plane>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) dns: Option<Dns>,
+    pub(crate) runtimes: Vec<Arc<dyn RuntimeSource>>,
+    pub(crate) has_started: AtomicBool,
+    pub(crate) ledger: Mutex<Ledger>,
+}
+
+impl Sources {
+    /// Reads the status with the MAC table. `node` has the whole topology.
+    pub(super) fn read_full(&self, node: NodeStatus) -> Status {
+        let macs = self.plane.macs(clock::now()).into_iter();
+        Status {
+            macs: macs
+                .map(|(mac, owner, age)| LearnedMac { mac, owner, age })
+                .collect(),
+            ..self.read(node, &self.plane.traffic(clock::now()))
+        }
+    }
+
+    /// Reads the status with its totals. `node` lacks the topology, so the cost does not grow with the network.
+    pub(super) fn read_for_metrics(&self, node: NodeStatus, counts: &NodeCounts) -> Status {
+        // The lock comes first, so that no thread books older counters after newer ones.
+        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        let traffic = self.plane.traffic(clock::now());
+        let by_peer = ledger.book(traffic.iter().map(carried).collect());
+        drop(ledger);
+        let allocation = counts.ipam.as_ref();
+        let allocation = allocation.map(|ipam| AllocationTotals::new(ipam, counts.has_clone));
+        let totals = Totals {
+            peers: counts.peers,
+            links: counts.connections.clone(),
+            targets: counts.targets,
+            wrong_passphrases: counts.wrong_passphrases,
+            allocation: allocation.unwrap_or_default(),
+            own_names: counts.names.map_or(0, |names| names.own),
+            traffic: by_peer,
+            flows: self.plane.kernel_macs(),
+            process: process::read(),
+        };
+        Status {
+            totals,
+            ..self.read(node, &traffic)
+        }
+    }
+
+    fn read(&self, node: NodeStatus, traffic: &[Traffic]) -> Status {
+        let mut runtimes = RuntimeStatus::default();
+        for runtime in &self.runtimes {
+            runtime.describe(&mut runtimes);
+        }
+        Status {
+            conditions: self.conditions(&node),
+            daemon: self.daemon(),
+            connections: Connections::new(&node, traffic, &self.plane.sessions(), clock::now()),
+            node,
+            interface: self.plane.interface(),
+            datapath: self.plane.counters(),
+            dns: self.dns.as_ref().map(Dns::status).unwrap_or_default(),
+            runtimes,
+            macs: Vec::new(),
+            totals: Totals::default(),
+            unix_time: clock::unix_time(),
+        }
+    }
+
+    fn daemon(&self) -> DaemonStatus {
+        let port = self.info.port;
+        let vxlan = self.plane.has_fastdp().then(|| port.saturating_add(1));
+        let wireguard = self
+            .plane
+            .wireguard()
+            .map(|_| overlay::wireguard::port(port));
+        let log = std::fs::read_link("/proc/self/fd/2").ok();
+        DaemonStatus {
+            version: env!("CARGO_PKG_VERSION"),
+            has_started: self.has_started.load(Ordering::Acquire),
+            port,
+            udp_ports: [port].into_iter().chain(vxlan).chain(wireguard).collect(),
+            mtu_bytes: self.info.mtu_bytes,
+            uptime: clock::now() - self.info.started,
+            endpoints: self.host.plugged().borrow().len(),
+            log_path: log
+                .filter(|path| path.is_file())
+                .map(|path| path.display().to_string()),
+            state_commits: self.driver.commits(),
+        }
+    }
+
+    /// Collects the health conditions of all sources.
+    pub(super) fn conditions(&self, node: &NodeStatus) -> Vec<Condition> {
+        let mut found = self.host.conditions();
+        let hindrances = self.plane.troubles().into_iter();
+        found.extend(hindrances.map(|what| Condition::new(Kind::FastdpHindered, what)));
+        found.extend(self.dns.iter().flat_map(Dns::conditions));
+        found.extend(
+            self.runtimes
+                .iter()
+                .flat_map(|runtime| runtime.conditions()),
+        );
+        for what in &self.info.stray_characters {
+            found.push(Condition::new(
+                Kind::PassphraseSuspect,
+                format!("the passphrase {what}"),
+            ));
+        }
+        let failure = self.store.failure().borrow().clone();
+        let failure = failure.map(|what| Condition::new(Kind::StateNotWritable, what));
+        found.extend(conditions::of_state(&self.info.state_dir).or(failure));
+        conditions::all(node, found)
+    }
+}
+
+impl AllocationTotals {
+    fn new(counts: &IpamCounts, has_clone: bool) -> Self {
+        let unreachable = counts.shares.unreachable();
+        Self {
+            active_ips: counts.active,
+            range_num_ips: counts.universe,
+            unreachable_peers: unreachable.peers,
+            unreachable_ips: unreachable.addresses,
+            pending_allocates: counts.pending_allocates,
+            pending_claims: counts.pending_claims,
+            contested: counts.contested,
+            unconfirmed: counts.unconfirmed,
+            displaced: counts.displaced,
+            ring_entries: counts.shares.entries(),
+            has_clone,
+        }
+    }
+}
+
+/// Splits a link's counters into what the kernel forwarded and what the threads did.
+fn carried(traffic: &Traffic) -> Carried {
+    let mut carried = Carried {
+        peer: traffic.peer.to_string(),
+        link: traffic.link.number(),
+        by_threads: traffic.counters.clone(),
+        by_kernel: Counters::new(),
+    };
+    for (&name, &count) in &traffic.by_kernel {
+        carried.by_kernel.insert(name.to_owned(), count);
+        if let Some(sum) = carried.by_threads.get_mut(name) {
+            *sum -= count;
+        }
+    }
+    carried
+}

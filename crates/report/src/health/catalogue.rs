@@ -1,0 +1,189 @@
+//! The catalogue of health conditions: one entry for each kind, with its id, severity and remedy.
+//!
+//! An id never changes. A remedy can have placeholders such as `{port}`, which [`Kind::remedy_with`] fills in.
+
+/// How serious a condition is, and so where it is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Severity {
+    /// Containers cannot count on being attached. Status, log and metrics report it while it lasts.
+    Critical,
+    /// Something else does not work as it should. Status, log and metrics report it while it lasts.
+    Warning,
+    /// A command or a start fails. Only its caller is told.
+    Error,
+}
+
+impl Severity {
+    /// Returns the word that `/v1/status` uses.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Error => "error",
+        }
+    }
+}
+
+macro_rules! catalogue {
+    ($(#[$doc:meta] $kind:ident, $id:literal, $severity:ident, $remedy:literal;)*) => {
+        /// A kind of health condition. `status` lists conditions in this order.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind {
+            $(#[$doc] $kind,)*
+        }
+
+        impl Kind {
+            /// All kinds, in order.
+            pub const ALL: &[Self] = &[$(Self::$kind),*];
+
+            /// Returns the id that scripts and alerts match.
+            pub const fn id(self) -> &'static str {
+                match self { $(Self::$kind => $id,)* }
+            }
+
+            /// Returns how serious this kind is.
+            pub const fn severity(self) -> Severity {
+                match self { $(Self::$kind => Severity::$severity,)* }
+            }
+
+            /// Returns what an operator can do about it.
+            pub const fn remedy(self) -> &'static str {
+                match self { $(Self::$kind => $remedy,)* }
+            }
+        }
+    };
+}
+
+catalogue! {
+    /// The state file cannot be written.
+    StateNotWritable, "state-not-writable", Critical,
+        "free space on that file system, or mount it writable";
+    /// Another machine has this peer's name.
+    NameClash, "name-clash", Critical,
+        "launch one of the two hosts with a different --name, or reset it if it is a clone";
+    /// Two peers claim to own the same range, or use the same address.
+    AddressesContested, "addresses-contested", Critical,
+        "see 'weft status ipam'; detach the conflicting address, or reset the host that was removed or restored";
+    /// An address in use here is in the range of another peer, which has not answered the request for it.
+    AddressOwnedElsewhere, "address-owned-elsewhere", Warning,
+        "connect that peer, remove it with 'weft rmpeer' if it is gone, or detach the address";
+    /// A peer reports a ring that does not match ours.
+    RangesDiffer, "ranges-differ", Critical,
+        "reset the hosts of one group, then launch them with the other group's --ipalloc-range and one of its peers";
+    /// Another program keeps changing the bridge or one of its ports.
+    BridgeNotOurs, "bridge-not-ours", Critical,
+        "configure other programs to ignore the interfaces weave and vethwe*";
+    /// Weft's firewall rules are missing or changed.
+    FirewallNotOurs, "firewall-not-ours", Warning,
+        "check that nft and iptables work and that no other program changes Weft's rules";
+    /// The Docker proxy has a TCP port that does not verify clients.
+    ProxyUnauthenticated, "proxy-unauthenticated", Warning,
+        "launch with --tlsverify, or without -H tcp://";
+    /// The Docker proxy serves nothing on its TCP port, because it does not know whether it must verify clients.
+    ProxyPortClosed, "proxy-port-closed", Warning,
+        "start or restart Docker, or launch with --tlsverify, --tls or --no-detect-tls";
+    /// The passphrase has characters that an editor or a shell probably added.
+    PassphraseSuspect, "passphrase-suspect", Warning,
+        "if peers do not connect, remove the extra characters and restart; all hosts need the same bytes";
+    /// The TCP connection to a peer works, but UDP does not.
+    UdpBlocked, "udp-blocked", Warning,
+        "allow UDP ports 6783-6785 between the two hosts (with --port, that port and the next two)";
+    /// A peer's host name does not resolve.
+    PeersUnresolved, "peers-unresolved", Warning,
+        "fix the host name or the resolver, or remove the peer with 'weft forget'";
+    /// Another peer's clock is far from ours.
+    ClockSkew, "clock-skew", Warning,
+        "synchronize the clocks, for example with NTP";
+    /// The DNS server cannot listen.
+    NamesNotAnswered, "names-not-answered", Warning,
+        "free that address, or launch with another --dns-listen-address";
+    /// An upstream resolver forwards queries back to Weft.
+    ResolverLoop, "resolver-loop", Warning,
+        "list a resolver in that file that does not forward to Weft";
+    /// There is no resolver for names outside the network.
+    NoUpstreamResolver, "no-upstream-resolver", Warning,
+        "add a nameserver line to that file, or name another file with --resolv-conf";
+    /// The fast datapath does not work as it should.
+    FastdpHindered, "fastdp-hindered", Warning,
+        "fix the cause, or launch with WEFT_FASTDP=off to turn the fast datapath off";
+    /// Several peers have the nickname that `rmpeer` was given.
+    PeerAmbiguous, "ambiguous-peer", Error,
+        "use the peer name instead of the nickname";
+    /// `rmpeer` names a peer that is reachable.
+    PeerReachable, "peer-in-reach", Error,
+        "run 'weft reset' on that host to hand them over, or run 'weft stop' there and try again; a peer that crashed is detected within {seconds} s; with --force, addresses in use there may be allocated twice";
+    /// `rmpeer` names this peer.
+    PeerIsSelf, "is-us", Error,
+        "use 'weft reset' to hand its addresses to another peer";
+    /// The other peers allocate from a different range.
+    OtherRange, "other-range", Error,
+        "launch all peers with the same --ipalloc-range";
+    /// Only unreachable peers own addresses.
+    OwnersUnreachable, "peers-unreachable", Error,
+        "use 'rmpeer' if they are dead";
+    /// A request needs address allocation, which is off.
+    AllocationDisabled, "disabled", Error,
+        "launch with --ipalloc-range, or give an address such as 10.32.1.5/12";
+    /// An address is already assigned with another prefix length.
+    PrefixDiffers, "prefix-differs", Error,
+        "to change the prefix, detach or hide {address} first";
+    /// No address is available yet.
+    AddressPending, "address-pending", Error,
+        "use --wait to keep waiting";
+    /// The stored address data cannot be read.
+    AddressDataDamaged, "address-data-damaged", Error,
+        "'weft reset' discards the stored data";
+    /// Another process listens on a port that the daemon needs.
+    PortInUse, "port-in-use", Error,
+        "stop the process that uses it (see 'ss -tulpn sport = :{port}'), or launch with {alternative}";
+    /// Another daemon listens on the control address.
+    ControlAddressInUse, "control-address-in-use", Error,
+        "stop it, or choose another address with --http-addr";
+    /// A request names a container, but the daemon does not use Docker.
+    DockerNotUsed, "docker-not-used", Error,
+        "launch with --docker-api={address}, or use --netns or --pid";
+    /// The Docker Engine does not respond.
+    DockerUnreachable, "docker-unreachable", Error,
+        "is Docker running? for anything other than a Docker container, use --netns or --pid";
+    /// The target of `ping` is neither a peer nor an address.
+    PingTargetUnknown, "ping-target-unknown", Error,
+        "'weft status peers' lists the peers; to ping a container, give its address, such as 10.32.0.5";
+    /// The target of `ping` matches several peers.
+    PingTargetAmbiguous, "ping-target-ambiguous", Error,
+        "use the peer name";
+    /// An HTTP client may not use the control API.
+    ControlDenied, "control-denied", Error,
+        "run it as root, or launch with --control-group";
+    /// A command needs root.
+    NotRoot, "not-root", Error,
+        "run it as root";
+    /// The DNS server has no address that containers can reach.
+    DnsUnreachable, "dns-unreachable", Error,
+        "'{program} expose' gives it an address they can reach";
+    /// Containers cannot reach the address given by `--dns-listen-address`.
+    DnsAddressUnreachable, "dns-address-unreachable", Error,
+        "'{program} launch' without --dns-listen-address picks an address they can reach";
+    /// `reset` cannot hand over addresses, because no daemon runs.
+    ResetWithoutDaemon, "reset-without-daemon", Error,
+        "launch it first, or clean up this host only with 'weft reset --force'";
+    /// `reset` left addresses with this peer.
+    AddressesNotHandedOver, "addresses-not-handed-over", Error,
+        "When all remaining peers are reachable, run '{program} rmpeer {peer}' on one of them, unless another host has the same peer name.";
+}
+
+impl Kind {
+    /// Returns the kinds that status, log and metrics report.
+    pub fn monitored() -> impl Iterator<Item = Self> {
+        let all = Self::ALL.iter().copied();
+        all.filter(|kind| kind.severity() != Severity::Error)
+    }
+
+    /// Returns the remedy with its placeholders replaced by these values.
+    pub fn remedy_with(self, values: &[(&str, &dyn std::fmt::Display)]) -> String {
+        values
+            .iter()
+            .fold(self.remedy().to_owned(), |remedy, (name, value)| {
+                remedy.replace(&format!("{{{name}}}"), &value.to_string())
+            })
+    }
+}
