@@ -173,7 +173,7 @@ impl Sandbox {
         let mut host = Netlink::open()?;
         let bridge = need_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
-        let known = containers.of(&pair.port, (&self.netns, self.id), config);
+        let known = containers.of(&pair.port, &self.netns, self.id, config);
         let mut given = known.lock();
         given.note_route(config.multicast_route);
         let done = self.complete(&mut host, &bridge, &pair, config, created);

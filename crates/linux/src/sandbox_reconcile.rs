@@ -203,7 +203,8 @@ impl Containers {
     pub(crate) fn of(
         &self,
         port: &Link,
-        (netns, id): (&Netns, NamespaceId),
+        netns: &Netns,
+        id: NamespaceId,
         config: &AttachConfig,
     ) -> Container {
         let mut known = self.lock();
@@ -251,8 +252,8 @@ impl Containers {
 
     /// Takes for given what a container has that was attached before this process began: `config` says how its
     /// interface was made, and which of its addresses it was given.
-    pub fn adopt(&self, port: &Link, netns: (&Netns, NamespaceId), config: &AttachConfig) {
-        let container = self.of(port, netns, config);
+    pub fn adopt(&self, port: &Link, netns: &Netns, id: NamespaceId, config: &AttachConfig) {
+        let container = self.of(port, netns, id, config);
         let mut given = container.lock();
         given.add(&config.addresses);
         given.note_route(config.multicast_route);
@@ -538,7 +539,7 @@ mod tests {
         };
         let containers = Containers::default();
         let id = namespace_id(&netns, netns_cookie());
-        containers.adopt(&port, (&netns, id), &config);
+        containers.adopt(&port, &netns, id, &config);
         assert_eq!(containers.ports_of(id, "ethwe"), [port.index]);
         (containers, port)
     }

@@ -98,7 +98,7 @@ impl IpsecAssociations {
                 let find = |inward: &Association<'_>, outward: &Association<'_>| {
                     ipsec.find(&mut all, inward, outward)
                 };
-                let found = with_associations(lane, esp, (table.us, neighbour.remote), find);
+                let found = with_associations(lane, esp, table.us, neighbour.remote, find);
                 self.tried.insert(neighbour.link, found.flatten());
             }
         }
@@ -121,7 +121,7 @@ impl IpsecAssociations {
         peer: PeerName,
     ) -> Result<Seal, IpsecError> {
         let sealed = self.ipsec.as_ref().and_then(|ipsec| {
-            with_associations(lane, esp, (us, peer), |inward, outward| {
+            with_associations(lane, esp, us, peer, |inward, outward| {
                 ipsec.seal(inward, outward)
             })
         });
@@ -133,7 +133,8 @@ impl IpsecAssociations {
 fn with_associations<T>(
     lane: &FastdpLane,
     esp: Esp,
-    (us, peer): (PeerName, PeerName),
+    us: PeerName,
+    peer: PeerName,
     work: impl FnOnce(&Association<'_>, &Association<'_>) -> T,
 ) -> Option<T> {
     let session = lane.protection.key()?;

@@ -158,7 +158,6 @@ impl Veths {
         let Attachment {
             port, netns, id, ..
         } = attachment;
-        let netns = (netns, *id);
         let own = EndpointId::parse(label.ident());
         // Its host end gets the name again that it has.
         let name = port.name.strip_prefix(PORT_PREFIX).unwrap_or(&port.name);
@@ -175,7 +174,7 @@ impl Veths {
             multicast_route: attachment.multicast_route,
             hairpin: true,
         };
-        self.containers.adopt(port, netns, &config);
+        self.containers.adopt(port, netns, *id, &config);
     }
 
     /// The addresses an occupant has on its interface; none when it is gone.

@@ -3,10 +3,13 @@
 use std::rc::Rc;
 
 use lab::control::request;
-use lab::docker::Engine;
+use lab::docker::{Engine, Place};
 use lab::host::Host;
 use lab::polling::wait_until;
 use lab::{Lab, PASSWORD};
+use serde_json::json;
+
+use crate::netns_endpoints::{id, owners, post};
 
 /// Launches with the engine's address; returns the arguments that make the command line find it too.
 fn launch(host: &Rc<Host>, engine: &Engine, peers: &[&str]) {
@@ -200,4 +203,37 @@ fn names_come_and_go_with_containers_that_are_attached_by_hand() {
     engine.docker(&["rm", "-f", "web"]);
     wait_until("its name to go", || found("web").is_empty());
     assert_eq!(found("client"), "10.32.0.2");
+}
+
+#[test]
+fn docker_and_another_runtime_do_not_free_each_others_addresses() {
+    let Some(Place { engine, host, .. }) = &mut Place::new(1, &[]) else {
+        return;
+    };
+    let web = engine.run_idle("web", &[]);
+    let gone = engine.run_idle("gone", &[]);
+    host.weft(&["attach", "web"]).ok();
+    host.weft(&["attach", "gone"]).ok();
+    // It has no interface, so only its runtime can say that it has ended.
+    let pod = "pod@cni/weave/eth0";
+    post(host, "add", &id(pod));
+
+    host.weft(&["stop"]).ok();
+    engine.docker(&["rm", "-f", &gone]);
+    wait_until("the interface is gone", || {
+        host.namespace.interfaces("vethwepl").len() == 1
+    });
+    host.launch(&[]);
+    assert_eq!(
+        owners(host),
+        [web.trim(), pod],
+        "Docker's list ends only its own"
+    );
+
+    post(
+        host,
+        "gc",
+        &json!({"runtime": "cni", "network": "weave", "keep": []}),
+    );
+    assert_eq!(owners(host), [web.trim()]);
 }

@@ -225,3 +225,16 @@ fn a_network_may_have_its_own_subnet_addresses_and_multicast() {
         "{refused:?}"
     );
 }
+
+#[test]
+fn a_name_ends_when_its_container_is_disconnected() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    let place = Place::new(&host, 1, &[]);
+    let address = place.start("web", "weave", &[]);
+    host.wait_status("dns", |names| names.contains(&address));
+    place
+        .engine
+        .docker(&["network", "disconnect", "weave", "web"]);
+    assert_eq!(host.status("dns").trim(), "");
+}

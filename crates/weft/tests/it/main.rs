@@ -36,6 +36,7 @@ mod netns_crash;
 mod netns_dns;
 mod netns_dns_faults;
 mod netns_encrypted_paths;
+mod netns_endpoints;
 mod netns_fastdp;
 mod netns_fixed_addresses;
 mod netns_full_disk;
