@@ -38,9 +38,9 @@ use text::failure;
 pub(crate) use text::not_found;
 pub(crate) use text::text;
 
-/// Largest request body, bytes: thousands of peers fit.
+/// The maximum size of a request body, in bytes. Thousands of peers fit.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// How long a request body may take.
+/// The timeout for reading a request body.
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Returns the routes of the control listener, with those of the container runtimes.

@@ -1,4 +1,4 @@
-//! Addresses as they are asked of the allocator: for whom, not where. Whoever asks needs no sandbox.
+//! The allocator client: allocates, looks up and releases the addresses of an owner. It needs no sandbox.
 
 use std::future::Future;
 use std::net::Ipv4Addr;
@@ -12,16 +12,16 @@ use wire::cidr::ParseCidrError;
 use crate::cluster::driver::{Handle, Stopped};
 use crate::host::HostError;
 
-/// An address somebody asks for.
+/// A requested address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
-    /// Exactly this one.
+    /// Exactly this address.
     Exactly(Ipv4Cidr),
-    /// Any in a subnet; `None` is the default subnet.
+    /// Any address in a subnet; `None` is the default subnet.
     In(Option<Subnet>),
 }
 
-/// A text is no address to ask for.
+/// Why a requested address cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WantedError {
     /// Not an address with a prefix length.
@@ -33,7 +33,7 @@ pub(crate) enum WantedError {
 }
 
 impl Wanted {
-    /// `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2).
+    /// Parses `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2).
     pub(crate) fn parse(text: &str) -> Result<Self, WantedError> {
         Ok(match text.strip_prefix("net:") {
             Some("default") => Self::In(None),
@@ -43,30 +43,30 @@ impl Wanted {
     }
 }
 
-/// Why addresses were not given, plugged in or taken away.
+/// Why addresses were not allocated, configured or removed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AddressError {
-    /// The allocator does not serve it, for good or for now.
+    /// The allocator refused the request, permanently or temporarily.
     #[error("{}", super::refusal::explain(.0))]
     Refused(Refusal),
     /// The caller, the container or the daemon is going away.
     #[error("cancelled")]
     Cancelled,
-    /// Somebody waits for an address of the same holder.
+    /// Another request of the same owner is waiting for an address.
     #[error("another request for the same container is waiting for an address")]
     Busy,
-    /// The holder has the address with another prefix length.
+    /// The owner has the address with another prefix length.
     #[error("cannot assign {wanted}: the address is already assigned as {had}")]
     OtherPrefix {
-        /// What it has.
+        /// The address that the owner has.
         had: Ipv4Cidr,
-        /// What was asked for.
+        /// The requested address.
         wanted: Ipv4Cidr,
     },
-    /// Nobody allocates addresses here.
+    /// Address allocation is off.
     #[error("IP address allocation must be enabled to use 'net:'")]
     NotEnabled,
-    /// This host's side.
+    /// An operation on this host failed.
     #[error(transparent)]
     Host(#[from] HostError),
     /// The daemon is stopping.
@@ -75,7 +75,7 @@ pub(crate) enum AddressError {
 }
 
 impl AddressError {
-    /// The allocator's word for the condition, if it is one of its own.
+    /// Returns the allocator's error code, if the error comes from the allocator.
     pub(crate) fn code(&self) -> Option<&'static str> {
         match self {
             Self::Refused(refusal) => Some(refusal.code()),
@@ -98,12 +98,12 @@ impl From<Refusal> for AddressError {
     }
 }
 
-/// Who is to have addresses, and how they are asked for.
+/// The owner of addresses.
 #[derive(Debug, Clone)]
 pub(super) struct Owner {
-    /// How the allocator knows it.
+    /// The owner's id in the allocator.
     pub(super) ident: String,
-    /// Whether its end is seen, and its addresses are then given back.
+    /// Whether its addresses are released when it ends.
     pub(super) is_container: bool,
 }
 
@@ -116,24 +116,24 @@ impl Owner {
     }
 }
 
-/// Asks the allocator; cheap to clone.
+/// A client of the allocator; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Allocator {
     driver: Handle,
 }
 
 impl Allocator {
-    /// Of this node.
+    /// Returns a client of this node's allocator.
     pub(super) fn new(driver: Handle) -> Self {
         Self { driver }
     }
 
-    /// Asks for something. Dropping the future takes the request back.
+    /// Sends a request. Dropping the future cancels it.
     pub(super) async fn ask<Q: Ask>(&self, request: Q) -> Result<Q::Answer, AddressError> {
         Ok(self.driver.ask(node::Addresses(request)).await??)
     }
 
-    /// Who holds what; `None` where no addresses are allocated.
+    /// Returns the addresses of all owners, or `None` if allocation is off.
     pub(super) async fn holdings(&self) -> Result<Option<Vec<Holding>>, AddressError> {
         match self.ask(List).await {
             Ok(holdings) => Ok(Some(holdings)),
@@ -148,8 +148,8 @@ impl Allocator {
         Ok(holdings.find(|holding| holding.ident == id))
     }
 
-    /// Gets an address for somebody, unless that becomes unwanted first: then the request is taken back,
-    /// and what is returned is certain.
+    /// Obtains an address for an owner. If `unwanted` completes first, the request is cancelled, and the result still
+    /// says reliably whether an address was granted.
     pub(super) async fn grant(
         &self,
         owner: &Owner,
@@ -162,7 +162,7 @@ impl Allocator {
             Wanted::Exactly(cidr) => Some(around(cidr.address())),
             Wanted::In(subnet) => subnet,
         };
-        // Both are on their way before either is answered, and are answered in order.
+        // Both requests are sent before either is answered, and are answered in order.
         let lookup = Lookup {
             ident: ident.clone(),
             subnet,
@@ -175,7 +175,7 @@ impl Allocator {
         if let Wanted::Exactly(wanted) = wanted {
             refuse_other_prefix(had, wanted)?;
         }
-        // It keeps the prefix length it was given with, whatever subnet is asked for now.
+        // An address keeps the prefix length it was allocated with, whatever subnet is requested now.
         Ok(Grant {
             cidr: had.unwrap_or(cidr),
             is_new: had.is_none(),
@@ -222,7 +222,7 @@ impl Allocator {
         }
     }
 
-    /// The addresses meant by what the user typed; `None`: all, for want of an allocator to ask.
+    /// Resolves what the user typed to addresses. Returns `None`, meaning all, if none is named and allocation is off.
     pub(super) async fn look_up(
         &self,
         ident: &str,
@@ -249,7 +249,7 @@ impl Allocator {
         Ok(Some(cidrs))
     }
 
-    /// Gives addresses back, as far as they are held.
+    /// Releases those of the addresses that the owner holds.
     pub(super) async fn free(&self, ident: &str, cidrs: &[Ipv4Cidr]) {
         for cidr in cidrs {
             let free = Free {
@@ -266,7 +266,7 @@ impl Allocator {
     }
 }
 
-/// An address is had with one prefix length.
+/// Fails if the wanted address is present with another prefix length.
 pub(super) fn refuse_other_prefix(
     present: impl IntoIterator<Item = Ipv4Cidr>,
     wanted: Ipv4Cidr,
@@ -278,12 +278,12 @@ pub(super) fn refuse_other_prefix(
     }
 }
 
-/// A subnet wide enough that an address is not at its edge, where no host is.
+/// Returns the /8 around an address: so wide that the address is not its network or broadcast address.
 fn around(address: Ipv4Addr) -> Subnet {
     let [first, ..] = address.octets();
     let cidr = Ipv4Cidr::new(Ipv4Addr::new(first, 0, 0, 0), 8);
     let subnet = cidr.and_then(|cidr| Subnet::new(cidr).ok());
-    // The last of them holds the broadcast address, and nobody's host.
+    // The last /8 contains the broadcast address, and no hosts.
     subnet.unwrap_or_else(|| "224.0.0.0/8".parse().expect("a subnet"))
 }
 

@@ -19,17 +19,17 @@ use crate::base::store::Store;
 use crate::base::task::{self, Task, Tasks};
 use crate::host::{HostError, HostHandle};
 
-/// Name of the record in which older Wefts kept whose attachments are, by their host ends.
+/// The name of the record in which older Weft versions stored the owner of each interface, by its host end.
 const OLD_TAGS: &str = "attachments";
 
-/// One of those.
+/// An entry of the `OLD_TAGS` record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct OldTag {
-    /// Container id, namespace or `pid:N`, as the user called it.
+    /// The container id, namespace or `pid:N`, as the user gave it.
     id: String,
-    /// Container name.
+    /// The container name.
     name: Option<String>,
-    /// The identifier of its addresses; the first Wefts derived it from the words above.
+    /// The owner's id in the allocator. The earliest Weft versions derived it from the fields above.
     #[serde(default)]
     ident: Option<String>,
 }
@@ -49,7 +49,7 @@ impl From<OldTag> for IfaliasTag {
     }
 }
 
-/// What finding out who is there needs.
+/// Finds the existing endpoints and claims their addresses.
 #[derive(Clone)]
 pub(super) struct Restorer {
     pub(super) allocator: Allocator,
@@ -59,8 +59,8 @@ pub(super) struct Restorer {
 }
 
 impl Restorer {
-    /// Writes down whose every attachment is, and takes what the allocator remembers of it for given. Returns the
-    /// claims to make, and who is there.
+    /// Tags every interface with its owner, and adopts the addresses that the allocator remembers for it. Returns the
+    /// claims to make, and the ids of the owners that are present.
     pub(super) async fn adopt(
         &self,
         store: &Store,
@@ -84,7 +84,7 @@ impl Restorer {
             for (attachment, label) in found {
                 let (believed, rest) = believed(&attachment, &label, &held);
                 left_out += rest;
-                // What a container gave itself beside is its own to take away again.
+                // Addresses that a container added itself are not adopted, so it may remove them again.
                 let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
                 let given = believed.iter().filter(|cidr| remembered.contains(cidr));
                 let addresses: Vec<Cidr> = given.copied().map(Cidr::from).collect();
@@ -98,7 +98,7 @@ impl Restorer {
         Ok((Claims::new(in_use, left_out), idents))
     }
 
-    /// Finds out which attachments are those of the engine's containers where that was not written down.
+    /// Returns each interface with its tag. Untagged ones are tagged from the old record, the runtimes, or a guess.
     async fn label(
         &self,
         found: Vec<Attachment>,
@@ -122,7 +122,7 @@ impl Restorer {
                 let identity = attachment.netns.identity();
                 let known = known.or_else(|| of_runtimes.get(&identity).cloned());
                 let label = known.unwrap_or_else(|| veth::tag_of(&attachment));
-                // Also where an engine that is away would know it better: by its label a holder is seen to live.
+                // Tag it even if an unreachable runtime would know better: the tag shows that its owner is alive.
                 if let Err(error) = veth::set_tag(&attachment, &label) {
                     tracing::warn!(%label, %error, "cannot label container interface");
                 }
@@ -161,7 +161,7 @@ impl Restorer {
         Ok(holdings.into_iter().map(by_ident).collect())
     }
 
-    /// The host's own addresses.
+    /// Returns the host's own addresses.
     async fn exposed(&self) -> Result<Vec<InUse>, HostError> {
         let exposed = self.host.call(|host| Ok(host.exposed())).await?;
         let exposed = exposed.into_iter().filter_map(Cidr::ipv4);
@@ -173,7 +173,7 @@ impl Restorer {
         Ok(in_use.collect())
     }
 
-    /// Every address in use now.
+    /// Returns every address that is in use now.
     async fn in_use(&self) -> Result<BTreeSet<InUse>, HostError> {
         let veths = self.veths.clone();
         let found = task::aside(move || veths.found()).await?;
@@ -184,12 +184,12 @@ impl Restorer {
         Ok(containers.chain(self.exposed().await?).collect())
     }
 
-    /// Tells the allocator of every address in use. Returns when it knows all, with the task that goes on with those that
-    /// two have.
+    /// Claims every address in use. Returns once the allocator has answered all claims, with the task that retries the
+    /// conflicting ones.
     pub(super) async fn claim(self, claims: Claims, tasks: &Tasks) -> Task {
         let (settled, is_settled) = tokio::sync::oneshot::channel();
         let task = tasks.spawn("claims of containers", self.keep_claiming(claims, settled));
-        // It ends with the daemon.
+        // The sender is dropped early only if allocation is off or the daemon stops.
         let _ = is_settled.await;
         task
     }
@@ -197,7 +197,7 @@ impl Restorer {
     async fn keep_claiming(self, mut claims: Claims, settled: tokio::sync::oneshot::Sender<()>) {
         let mut settled = Some(settled);
         loop {
-            // All at once: they share a wait for the disk.
+            // The claims run concurrently, so that they share one disk write.
             let mut asked = JoinSet::new();
             while let Some(claim) = claims.poll_claim() {
                 let allocator = self.allocator.clone();
@@ -208,13 +208,13 @@ impl Restorer {
             }
             for (claim, answer) in asked.join_all().await {
                 match answer {
-                    // Or its holder has ended.
+                    // A claim is cancelled if its owner has ended.
                     Ok(()) | Err(AddressError::Cancelled) => {}
                     Err(AddressError::Refused(refusal)) => {
                         let reason = super::refusal::explain(&refusal).to_string();
                         claims.handle_refused(claim, reason, clock::now());
                     }
-                    // Nobody allocates, or the daemon is stopping.
+                    // Allocation is off, or the daemon is stopping.
                     Err(_) => return,
                 }
             }
@@ -237,7 +237,7 @@ impl Restorer {
     }
 }
 
-/// After how long containers are looked at again when that failed.
+/// The delay before the containers are inspected again after a failure.
 const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
 
 fn keep(claim: &InUse) -> Keep {
@@ -248,7 +248,7 @@ fn keep(claim: &InUse) -> Keep {
     }
 }
 
-/// The addresses of an attachment that are taken for given, and how many are not.
+/// Returns the addresses of an interface that are accepted for claiming, and the number of those left out.
 fn believed(
     attachment: &Attachment,
     label: &IfaliasTag,

@@ -22,14 +22,14 @@ use super::veth::Veths;
 use crate::base::task;
 use crate::host::{Host, HostError, HostHandle};
 
-/// Who has no address after this time is shown an interface without one.
+/// How long a sandbox waits for an address before it gets a placeholder interface without one.
 const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
-/// After which time that is tried again if it did not work.
+/// The delay before a failed attempt to create the placeholder is repeated.
 const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
-/// Containers whose interfaces are changed at a time.
+/// The most containers whose interfaces are changed concurrently.
 const PLUGGED_AT_ONCE: usize = 8;
 
-/// What a job is about.
+/// The parameters of a job.
 #[derive(Debug)]
 pub(super) struct Spec {
     pub(super) owner: Owner,
@@ -356,8 +356,8 @@ impl Steps {
         performed
     }
 
-    /// Who waits for an address sees an interface that is down: the program in a container that waits for
-    /// it knows that it is not forgotten (docs/protocol/docker.md B).
+    /// Gives a sandbox that waits for an address an interface that is down. The program that waits in the container
+    /// then knows that the request is in progress (docs/protocol/docker.md B).
     async fn announce(&self, sandbox: &Arc<OpenSandbox>) -> Result<(), HostError> {
         let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
         self.in_turn(move || veths.announce(&sandbox)).await
@@ -373,8 +373,8 @@ impl Steps {
         }
     }
 
-    /// The refusal, if an address that was named is there with another prefix length. The allocator may not know of
-    /// it, or be off.
+    /// Returns a failure if a requested address is present with another prefix length. The allocator may not know of
+    /// the address, or may be off.
     async fn other_prefix(&self, spec: &Spec, cidrs: &[Ipv4Cidr]) -> Option<Performed> {
         spec.request
             .addresses
@@ -399,7 +399,7 @@ impl Steps {
         Some(Performed::failed(Outcome::NotPlugged(present), error))
     }
 
-    /// Does work that blocks, beside not too much other.
+    /// Runs blocking work, with a limit on concurrency.
     async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = Arc::clone(&self.turns).acquire_owned().await;
         let turn = turn.expect("it is never closed");

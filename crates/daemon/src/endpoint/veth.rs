@@ -17,16 +17,16 @@ use super::request::{Endpoint, Interface, Request};
 use super::sandbox::OpenSandbox;
 use crate::host::HostError;
 
-/// How long the processes of a container that was started again are given to go.
+/// How often `lives_on` polls for the old processes of a restarted container to exit.
 const ENDING_LOOKS: u32 = 20;
 const ENDING_PAUSE: Duration = Duration::from_millis(50);
 
-/// The containers on one bridge.
+/// The veth pairs on one bridge.
 #[derive(Debug, Clone)]
 pub(super) struct Veths {
-    /// Name of the bridge.
+    /// The name of the bridge.
     pub(super) bridge: String,
-    /// What each of them was given.
+    /// The desired configuration of each container's interface.
     pub(super) containers: Containers,
 }
 
@@ -56,18 +56,18 @@ impl Veths {
         })
     }
 
-    /// Shows a namespace that an interface is on its way, while its address is waited for.
+    /// Creates a placeholder interface in a sandbox that waits for its address.
     pub(super) fn announce(&self, sandbox: &OpenSandbox) -> Result<(), HostError> {
         let config = self.config(sandbox);
         Ok(sandbox.lock().announce(&self.containers, &config)?)
     }
 
-    /// Takes the interface away of somebody who gets no address and has none.
+    /// Removes the placeholder interface of a sandbox that did not get an address and has none.
     pub(super) fn withdraw(sandbox: &OpenSandbox) -> Result<(), HostError> {
         Ok(sandbox.lock().withdraw(&sandbox.interface)?)
     }
 
-    /// The interface without any address.
+    /// Returns the configuration of the sandbox's interface, without addresses.
     fn config(&self, sandbox: &OpenSandbox) -> AttachConfig {
         let handle = fstat(sandbox.lock().netns()).expect("an open handle has a state");
         let interface = &sandbox.interface;
@@ -99,7 +99,7 @@ impl Veths {
         Ok(warnings)
     }
 
-    /// Takes addresses away, all if none are named, and the interface with the last one. Returns them.
+    /// Removes addresses (all if none are named), and the interface with the last one. Returns the addresses.
     pub(super) fn detach(
         &self,
         sandbox: &OpenSandbox,
@@ -148,18 +148,18 @@ impl Veths {
         Ok(addresses)
     }
 
-    /// What a holder no longer keeps is not put back on its interfaces.
+    /// Stops the reconciler from restoring one address of an owner, or all of them.
     pub(super) fn release(&self, ident: &str, address: Option<Ipv4Addr>) {
         self.containers.release(ident, address.map(IpAddr::V4));
     }
 
-    /// Takes for given what an attachment has that was there before us, of its addresses these.
+    /// Adopts an interface that predates this daemon: its state, with only these addresses, becomes the desired state.
     pub(super) fn adopt(&self, attachment: &Attachment, label: &IfaliasTag, addresses: Vec<Cidr>) {
         let Attachment {
             port, netns, id, ..
         } = attachment;
         let own = EndpointId::parse(label.ident());
-        // Its host end gets the name again that it has.
+        // If the pair is created again, the host end keeps its name.
         let name = port.name.strip_prefix(PORT_PREFIX).unwrap_or(&port.name);
         let config = AttachConfig {
             id: name.to_owned(),
@@ -177,7 +177,7 @@ impl Veths {
         self.containers.adopt(port, netns, *id, &config);
     }
 
-    /// The addresses an occupant has on its interface; none when it is gone.
+    /// Returns the addresses on a sandbox's interface, or none if the interface is gone.
     pub(super) fn addresses(&self, sandbox: &OpenSandbox) -> Vec<Cidr> {
         let state = sandbox.lock().state(&sandbox.interface);
         state
@@ -187,12 +187,12 @@ impl Veths {
             .unwrap_or_default()
     }
 
-    /// Whether somebody goes on in a namespace that a holder is attached in. One that nobody is in any more is
-    /// gone, though the kernel may take seconds to remove its interfaces.
+    /// Returns whether a namespace in which the owner is attached is still in use. A namespace without processes counts
+    /// as gone, although the kernel may take seconds to remove its interfaces.
     pub(super) fn lives_on(&self, ident: &str) -> Result<bool, HostError> {
         let is_meant = |label: &IfaliasTag| label.ident() == ident;
         for _ in 0..ENDING_LOOKS {
-            // To look for the namespaces of all is dear where there are many.
+            // Check the tags first: finding every namespace is expensive if there are many.
             if !tags()?.iter().any(is_meant) {
                 return Ok(false);
             }
@@ -206,20 +206,20 @@ impl Veths {
         Ok(true)
     }
 
-    /// Everything attached to the bridge.
+    /// Lists the interfaces that are attached to the bridge.
     pub(super) fn attachments(&self) -> Result<Vec<Attachment>, HostError> {
         Ok(find_attachments(&self.bridge)?)
     }
 
-    /// Everything attached to the bridge, as users know it.
+    /// Lists the interfaces that are attached to the bridge, as endpoints.
     pub(super) fn found(&self) -> Result<Vec<Endpoint>, HostError> {
         let found = self.attachments()?.into_iter();
         Ok(found.map(Endpoint::from).collect())
     }
 }
 
-/// What the host end of an interface is named by, and what instead where that is taken: by the process for
-/// `ethwe`, as in the original, which may have an older namesake.
+/// Returns the id in the name of the host end, and a fallback if that name is taken. For `ethwe` the id is the process
+/// id, as in Weave Net, which an older interface may still use.
 fn port_ids(inode: u64, pid: Option<u32>, interface: &str) -> (String, String) {
     if interface != DEFAULT_INTERFACE {
         let mut hasher = DefaultHasher::new();
@@ -227,7 +227,7 @@ fn port_ids(inode: u64, pid: Option<u32>, interface: &str) -> (String, String) {
         let own = format!("i{:06x}", hasher.finish() & 0x00ff_ffff);
         return (own.clone(), own);
     }
-    // The last 24 bits tell all living namespaces apart.
+    // The low 24 bits of the inode are unique among the existing namespaces.
     let own = format!("n{:06x}", inode & 0x00ff_ffff);
     (pid.map_or_else(|| own.clone(), |pid| pid.to_string()), own)
 }
@@ -260,7 +260,7 @@ fn routes(addresses: &[Cidr], has_multicast: bool) -> Vec<Cidr> {
         .collect()
 }
 
-/// Whose an attachment is; a guess where that was never written down.
+/// Returns the ifalias tag of an interface, or a guess if it was never tagged.
 pub(super) fn tag_of(attachment: &Attachment) -> IfaliasTag {
     attachment.port.label.clone().unwrap_or_else(|| {
         let called = match attachment.pid {
@@ -271,13 +271,13 @@ pub(super) fn tag_of(attachment: &Attachment) -> IfaliasTag {
     })
 }
 
-/// Writes down whose an attachment is.
+/// Writes the ifalias tag that names the owner of an interface.
 pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(), HostError> {
     let mut netlink = Netlink::open()?;
     Ok(netlink.change(&attachment.port, &[LinkProperty::IfaliasTag(label)])?)
 }
 
-/// Whose interfaces this host has.
+/// Lists the ifalias tags of this host's interfaces.
 pub(super) fn tags() -> Result<Vec<IfaliasTag>, HostError> {
     let links = Netlink::open()?.links()?.into_iter();
     Ok(links.filter_map(|link| link.label).collect())

@@ -21,19 +21,19 @@ use crate::base::clock;
 use crate::base::task::Tasks;
 use crate::host::HostError;
 
-/// How often those are looked at who wait for their turn.
+/// The interval between checks of the queued requests for timeouts and callers that have gone.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 type Answer = Result<EndpointResult, AddressError>;
 
-/// What a lane hears.
+/// A message to a worker.
 enum Message {
     Job(Job, Spec, oneshot::Sender<Answer>),
-    /// The holder has ended.
+    /// The owner has ended.
     Death,
 }
 
-/// All lanes; cheap to clone.
+/// All workers; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Workers {
     workers: Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<Message>>>>,
@@ -50,8 +50,8 @@ impl Workers {
         }
     }
 
-    /// Has a job done after those wanted before of the same holder. One that waits for an address is
-    /// taken back when the caller goes away.
+    /// Runs a job after the earlier jobs of the same owner. A job that waits for an address is cancelled if the caller
+    /// goes away.
     pub(super) async fn run(&self, job: Job, spec: Spec) -> Answer {
         let (reply, answer) = oneshot::channel();
         let ident = spec.owner.ident.clone();
@@ -59,27 +59,27 @@ impl Workers {
         answer.await.map_err(|_| HostError::Stopped)?
     }
 
-    /// Tells a lane, which is begun if there is none. Lanes end under the same lock, so none ends with a message. There
-    /// are no more of them than callers, who are counted where they come in: who wants the holder to leave must be heard
-    /// however many wait.
+    /// Sends a message to a worker, and starts one if there is none. Workers exit under the same lock, so no message is
+    /// lost. The queue is unbounded because a detach must get through however many requests wait. It holds no more
+    /// requests than there are callers, which the listeners limit.
     fn tell(&self, ident: &str, message: Message) {
         let mut workers = self.lock();
         let worker = workers
             .entry(ident.to_owned())
             .or_insert_with(|| self.begin(ident));
-        // It ends early only with the daemon.
+        // A worker exits early only if the daemon stops.
         let _ = worker.send(message);
     }
 
-    /// Holders that something is done for.
+    /// Returns the ids of the owners that have a worker.
     pub(super) fn ids(&self) -> Vec<String> {
         self.lock().keys().cloned().collect()
     }
 
-    /// The holder has ended: what waits for it is taken back.
+    /// Reports that an owner has ended, which cancels its pending requests.
     pub(super) fn tell_death(&self, ident: &str) {
         if let Some(worker) = self.lock().get(ident) {
-            // It ends early only with the daemon.
+            // A worker exits early only if the daemon stops.
             let _ = worker.send(Message::Death);
         }
     }
@@ -112,13 +112,13 @@ struct Worker {
     next: u64,
 }
 
-/// A job and who waits for it.
+/// A job and the caller that waits for it.
 struct PendingRequest {
     job: Job,
     spec: Arc<Spec>,
     reply: oneshot::Sender<Answer>,
     has_hung_up: bool,
-    /// When it was wanted.
+    /// When the request was queued.
     since: Instant,
     is_under_way: bool,
     interface: Option<Interface>,
@@ -127,7 +127,7 @@ struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// The one line it leaves when it is done, whoever wanted it and whether or not they still wait.
+    /// Logs one line for a completed request, from any caller and even if the caller has gone.
     fn log(&self, cidrs: &[Ipv4Cidr]) {
         let addresses: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
         let addresses = addresses.join(",");
@@ -161,7 +161,7 @@ impl Worker {
         }
     }
 
-    /// Leaves the list of lanes, unless somebody is on the way here.
+    /// Unregisters this worker, unless a message is queued. Returns whether it did.
     fn close(&mut self) -> bool {
         let mut workers = self.workers.lock();
         let is_idle = self.messages.is_empty();
@@ -194,7 +194,7 @@ impl Worker {
         }
     }
 
-    /// Does one step, and listens meanwhile: others may come, or who waits may go.
+    /// Performs one step. Meanwhile it accepts new requests and notices callers that go away.
     async fn perform(&mut self, id: JobId, step: Step) {
         let Some(pending) = self.jobs.get_mut(&id) else {
             return;
@@ -205,7 +205,7 @@ impl Worker {
         let steps = self.workers.steps.clone();
         let mut performing = pin!(steps.perform(spec, step, Arc::clone(&unwanted)));
         let mut is_heard = true;
-        // It goes on whatever is heard meanwhile.
+        // The interval is created outside the loop, so that messages do not reset it.
         let mut look = tokio::time::interval(LOOK_PERIOD);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let performed = loop {
@@ -244,7 +244,7 @@ impl Worker {
         self.attachment.handle_outcome(performed.outcome);
     }
 
-    /// Of those who wait for their turn, drops who has gone, and who would not wait so long for an address.
+    /// Cancels the queued requests whose caller has gone, or whose wait for an address has timed out.
     fn give_up_late(&mut self) {
         for (id, pending) in &mut self.jobs {
             let is_short = pending.spec.request.wait == WaitPolicy::Short;
@@ -256,7 +256,7 @@ impl Worker {
         }
     }
 
-    /// Answers jobs that ended before they began, without waiting for the one under way.
+    /// Answers the jobs that were cancelled before they began, without waiting for the running one.
     fn answer_dropped(&mut self) {
         while let Some(id) = self.attachment.poll_dropped() {
             self.answer(id, End::Cancelled);
@@ -279,7 +279,7 @@ impl Worker {
             End::Failed => Err(pending.error.unwrap_or(AddressError::Cancelled)),
             End::Cancelled => Err(pending.error.unwrap_or(AddressError::Cancelled)),
         };
-        // Whoever asked may be gone.
+        // The caller may have gone.
         let _ = pending.reply.send(answer);
     }
 }

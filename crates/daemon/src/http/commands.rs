@@ -11,20 +11,20 @@ use axum::middleware::Next;
 use axum::response::Response;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 
-/// How long a handover waits for them. Some wait without limit, such as `attach --wait`.
+/// How long a handover waits for running requests. Some wait without limit, such as `attach --wait`.
 const FINISHING_MAX: Duration = Duration::from_secs(2);
 
 /// The requests that change something.
 #[derive(Default)]
 pub(crate) struct Commands {
-    /// Each passes this to begin.
+    /// Each request acquires this briefly before it begins.
     entrance: RwLock<()>,
-    /// Each holds this until its response is ready.
+    /// Each request holds this until its response is ready.
     running: RwLock<()>,
 }
 
 impl Commands {
-    /// Waits for the running ones. No other begins until the result is dropped.
+    /// Waits for the running requests. No other begins until the result is dropped.
     pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
         let paused = self.entrance.write().await;
         if tokio::time::timeout(FINISHING_MAX, self.running.write())

@@ -1,7 +1,7 @@
-//! Who may do more than look: root of this host, and a group if the operator names one.
+//! Authorisation: only root on this host, and the admin group if there is one, may do more than read the status.
 //!
-//! A Unix socket is guarded by its file. By TCP anybody on the host can come, and from a container whoever finds a
-//! way: there the kernel says whose socket is at the other end, when the connection is accepted.
+//! A Unix socket is protected by its file permissions. Any local user can connect by TCP, and so may a container. For
+//! those connections, the kernel is asked at accept time which user owns the client's socket.
 
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request};
@@ -15,7 +15,8 @@ use tokio::sync::Semaphore;
 use super::response_budget::budgeted;
 use crate::base::admin_group::AdminGroup;
 
-/// What anybody may `GET`: none of it changes anything, opens a file the caller names, or renders what the caller wrote.
+/// The routes that any client may `GET`. None changes anything, opens a file that the caller names, or renders the
+/// caller's input.
 const OPEN: [&str; 18] = [
     "/status",
     "/status/targets",
@@ -36,20 +37,20 @@ const OPEN: [&str; 18] = [
     "/dns-address-port",
     "/v1/status",
 ];
-/// With a query it is a template.
+/// The report route. With a query, it renders a template.
 const REPORT: &str = "/report";
 
-/// Who is at the other end of a connection.
+/// The privilege of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// Somebody who may do everything.
+    /// A client that may do everything.
     Controller,
-    /// Anybody else.
+    /// Any other client, which may only read the `OPEN` routes.
     Visitor,
 }
 
 impl Caller {
-    /// Asks the kernel. Blocks for a moment.
+    /// Classifies a client by the owner of its socket, which the kernel reports. Blocks briefly.
     pub(super) fn of(connection: &Connection, group: Option<&AdminGroup>) -> Self {
         let user = socket_owner::owner_of(connection).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot identify local TCP clients, so control requests over TCP are refused");
@@ -63,7 +64,7 @@ impl Caller {
     }
 }
 
-/// Lets visitors look, and nothing else.
+/// Middleware that restricts unprivileged clients to the `OPEN` routes.
 pub(super) async fn check(request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Caller>();
     if caller == Some(&Caller::Controller) {
@@ -85,13 +86,13 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
     (StatusCode::FORBIDDEN, format!("{error}: {hint}\n")).into_response()
 }
 
-/// Answers that visitors have not read yet, all together, KiB.
+/// The budget for all responses that unprivileged clients have not read yet, in KiB.
 static UNREAD: Semaphore = Semaphore::const_new(64 << 10);
 
-/// Refuses an answer if visitors let too many lie.
+/// Charges a response to the `UNREAD` budget, or returns 503 if that is exhausted.
 async fn counted(answer: Response) -> Response {
     let (head, body) = answer.into_parts();
-    // All answers are there as a whole.
+    // None of these responses is streamed.
     let Ok(bytes) = axum::body::to_bytes(body, usize::MAX).await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
@@ -123,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// Two of them are too much.
+    /// Two responses of this size exceed the budget.
     const LARGE: usize = 40 << 20;
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use crate::endpoint::{AddressError, EndpointError, RuntimeError, TargetError};
 use crate::host::HostError;
 use crate::status::ping::PingError;
 
-/// A refusal: status and body.
+/// An error response: its status and body.
 pub(crate) struct Refusal(StatusCode, Failure);
 
 impl Refusal {
@@ -29,24 +29,24 @@ impl Refusal {
         )
     }
 
-    /// The request cannot be carried out as it is.
+    /// Returns the error for an invalid request.
     pub(crate) fn bad(error: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
-    /// The state cannot be written.
+    /// Returns the error for a state that cannot be written.
     pub(crate) fn not_saved(reason: String) -> Self {
         let mut refusal = Self::new(StatusCode::SERVICE_UNAVAILABLE, reason);
         refusal.1.code = Some(Kind::StateNotWritable.id().to_owned());
         refusal
     }
 
-    /// There is no name service.
+    /// Returns the error for a request that needs DNS while it is off.
     pub(crate) fn no_names() -> Self {
         Self::new(StatusCode::NOT_FOUND, "DNS is disabled (--no-dns)")
     }
 
-    /// The daemon goes away.
+    /// Returns the error for a daemon that is stopping.
     pub(crate) fn stopping(error: &Stopped) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
     }

@@ -1,8 +1,8 @@
-//! The original's routes of address allocation (docs/protocol/ipam.md 11).
+//! Weave Net's routes for address allocation (docs/protocol/ipam.md 11).
 //!
-//! A request that cannot be served is answered 503 with the reason after five seconds, and waits
-//! for ever with `wait=true`; the original always does. A caller that hangs up takes its request
-//! back: hyper then drops the handler, and with it the request to the node.
+//! A request that cannot be served gets a 503 with the reason after five seconds. With `wait=true` it waits forever, as
+//! it always does in Weave Net. A client that disconnects cancels its request: hyper then drops the handler, and with
+//! it the request to the node.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::state::{Api, Shared};
 use super::text::{BadForm, failure, form, not_found, text};
 use crate::endpoint::AddressError;
 
-/// Routes relative to the root.
+/// Returns the routes, relative to the root.
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/ipinfo/defaultsubnet", get(default_subnet))
@@ -39,7 +39,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/peer/{name}", delete(take_over))
 }
 
-/// Options of a request, of the query or of a form.
+/// The options of a request, from its query or form.
 #[derive(Debug, Clone, Copy)]
 struct Options {
     check_alive: bool,
@@ -69,7 +69,7 @@ impl Options {
 }
 
 impl Api {
-    /// Asks the allocator; what is no success is a response already.
+    /// Sends a request to the allocator, and converts an error to a response.
     async fn ask<Q: Ask>(&self, request: Q) -> Result<Q::Answer, Response> {
         self.endpoints
             .ask(request)
@@ -77,7 +77,7 @@ impl Api {
             .map_err(|error| refusal(&error, ""))
     }
 
-    /// Refuses what was not understood: as unknown where no addresses are allocated.
+    /// Returns the response to a malformed request: 400, or 404 if allocation is off.
     async fn misunderstood(&self, error: String) -> Response {
         match self.endpoints.is_allocating().await {
             Ok(false) => not_found().await,
@@ -93,8 +93,8 @@ impl Api {
     }
 }
 
-/// The answer to a request that was not served. `action` precedes the reason of a refusal. Programs
-/// find the allocator's word for it in a header, as the text is the original's.
+/// Returns the response to a failed request. `action` precedes the reason of a refusal. The text is Weave Net's, so the
+/// allocator's error code goes in a header.
 fn refusal(error: &AddressError, action: &str) -> Response {
     let response = match error {
         AddressError::Refused(ipam::Refusal::NotSaved(_)) => failure(503, error),
@@ -112,7 +112,7 @@ fn refusal(error: &AddressError, action: &str) -> Response {
     with_code(response, error)
 }
 
-/// Adds the allocator's word for an error.
+/// Adds the allocator's error code as a header.
 fn with_code(mut response: Response, error: &AddressError) -> Response {
     if let Some(code) = error.code() {
         let headers = response.headers_mut();
@@ -139,7 +139,7 @@ async fn default_subnet(State(app): Shared) -> Response {
     }
 }
 
-/// Nothing tracks ranges yet.
+/// Returns an empty name, because Weft has no range tracker.
 async fn tracker(State(app): Shared) -> Response {
     match app.endpoints.is_allocating().await {
         Ok(true) => text(StatusCode::OK, "\n".to_owned()),
@@ -230,7 +230,7 @@ async fn claim(
         let claimed = app.endpoints.ask(request).await;
         // The caller uses the address although its owner may be unknown, so a conflict must show in the status.
         if let (Ok(()), Some(kept)) = (&claimed, kept) {
-            // This is refused only if the address has a holder here already.
+            // This is refused only if the address already has an owner on this host.
             let _ = app.endpoints.ask(kept).await;
         }
         match claimed {
@@ -266,7 +266,7 @@ async fn look_up_for(
     Ok(text(StatusCode::OK, texts.join(" ")))
 }
 
-/// The original's list of who holds what.
+/// Weave Net's list of owners and their addresses.
 #[derive(Serialize)]
 struct Owned {
     owned: Option<Vec<Owner>>,
@@ -323,7 +323,7 @@ async fn delete_all(State(app): Shared, Path(ident): Path<String>) -> Response {
     flatten(delete.await)
 }
 
-/// Hands everything over; never fails, so that a reset goes on.
+/// Donates all ranges to another peer. It fails only if the state cannot be written, so that a reset can continue.
 async fn leave(State(app): Shared) -> Response {
     match app.endpoints.ask(Leave).await {
         Ok(()) | Err(AddressError::NotEnabled) => {}
@@ -365,7 +365,7 @@ fn taken_over(name: &str, taken: Result<u64, AddressError>) -> Response {
         Err(error @ AddressError::NotEnabled) => {
             with_code(text(StatusCode::OK, String::new()), error)
         }
-        // The original's clients ask for peers that are gone and had nothing. Ours goes by the code.
+        // Weave Net's clients also remove peers that are gone and owned nothing. Weft's client checks the code.
         Err(error @ AddressError::Refused(ipam::Refusal::UnknownPeer { .. })) => {
             with_code(count(0), error)
         }

@@ -1,4 +1,4 @@
-//! Sockets of the HTTP API, and what a client may take of them: connections, time, bytes.
+//! The listeners of the HTTP API, and their limits on connections, time and bytes.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,30 +34,30 @@ use super::write_timeout::{Timeouts, WriteTimeout};
 use crate::base::admin_group::AdminGroup;
 use crate::base::task::{self, Task, Tasks, pass_panic_on};
 
-/// Most connections of one listener. Requests for addresses may wait for long, and whoever comes to
-/// help them has to be let in.
+/// The most connections per listener. It is high because address requests may wait for long, and the request that
+/// unblocks them must still be accepted.
 const CONNECTIONS_MAX: usize = 1024;
-/// How long the head of the next request may take, idle time included.
+/// The timeout for reading the head of the next request, including idle time.
 const HEADER_MAX: Duration = Duration::from_secs(10);
-/// Largest head of a request, bytes; a template in the path fits.
+/// The maximum size of a request head, in bytes. A template in the URL fits.
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// How long a client may take nothing of an answer.
+/// How long a client may read nothing of a response.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long a client may take an answer, however slowly.
+/// How long a client may take to read a whole response.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// Clients of a Unix socket that the kernel holds for us before we accept them.
+/// The listen backlog of a Unix socket.
 const BACKLOG: i32 = 1024;
 
 /// A bound socket that does not serve yet.
 #[derive(Debug)]
 pub(crate) enum Listener {
-    /// Loopback or another address.
+    /// A TCP socket, on loopback or another address.
     Tcp(TcpListener),
-    /// A socket file, removed when the listener goes.
+    /// A Unix socket, whose file is removed when the listener is dropped.
     Unix(UnixListener, SocketFile),
 }
 
-/// A socket file of ours.
+/// The file of a Unix socket that this daemon listens on.
 #[derive(Debug)]
 pub(crate) struct SocketFile(PathBuf);
 
@@ -70,7 +70,7 @@ impl Drop for SocketFile {
     }
 }
 
-/// Binds an address: `host:port`, or an absolute path for a Unix socket that only root may use, and a group.
+/// Binds `host:port`, or an absolute path for a Unix socket that only root and `group` may use.
 pub(crate) async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Result<Listener> {
     if address.starts_with('/') {
         return bind_unix(Path::new(address), group);
@@ -116,8 +116,7 @@ fn bind_unix(path: &Path, group: Option<&AdminGroup>) -> io::Result<Listener> {
     Ok(Listener::Unix(listener, file))
 }
 
-/// Binds a socket file that is its owner's alone from its first moment on: the kernel gives it the mode that the
-/// socket has.
+/// Binds a Unix socket whose file has mode 0600 from the start: the kernel gives the file the mode of the socket.
 fn listen_in_private(path: &Path) -> io::Result<UnixListener> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     fchmod(&socket, Mode::RUSR | Mode::WUSR)?;
@@ -144,8 +143,8 @@ pub(crate) fn serve(
                     .is_ok_and(|address| address.ip().is_loopback());
                 let stall_max_ms = u32::try_from(STALL_MAX.as_millis()).expect("some seconds");
                 let listener = listener.tap_io(move |stream| {
-                    // What the kernel still has for a client when we are done with it ends as well. Without it
-                    // that is merely kept longer.
+                    // This also expires data that the kernel still queues after the socket is closed. If it fails, that
+                    // data is only kept longer.
                     let _ = set_tcp_user_timeout(stream, stall_max_ms);
                 });
                 let group = Arc::new(group);
@@ -154,7 +153,7 @@ pub(crate) fn serve(
                     let group = Arc::clone(&group);
                     task::aside(move || match connection {
                         Ok(connection) => Caller::of(&connection, (*group).as_ref()),
-                        // It is over already.
+                        // The connection is already closed.
                         Err(_) => Caller::Visitor,
                     })
                 };
@@ -168,7 +167,7 @@ pub(crate) fn serve(
     })
 }
 
-/// Refuses a head that is too large; hyper lets pass what came with its last piece.
+/// Refuses a request head that is too large. hyper lets the last read exceed its limit.
 async fn check_head(request: Request, next: Next) -> Response {
     let uri = request.uri().to_string().len();
     let first_line = request.method().as_str().len() + uri + "  HTTP/1.1\r\n".len();
@@ -180,7 +179,7 @@ async fn check_head(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Accepts while there are few enough connections; the others wait in the kernel.
+/// Accepts connections up to the limit. Further ones wait in the listen backlog.
 async fn run<L, F>(
     mut listener: L,
     router: Router,
@@ -246,8 +245,7 @@ mod tests {
     use super::*;
     use crate::base::scratch::Scratch;
 
-    /// Also where new files are everybody's, and without a moment at which somebody else could connect: its mode is
-    /// never changed.
+    /// The file is private even with a umask of 0. Its mode never changes, so no other user can connect in between.
     #[tokio::test]
     async fn the_socket_file_is_its_owners_alone_from_the_beginning() {
         let directory = Scratch::new("private-socket");
@@ -293,7 +291,7 @@ mod tests {
         assert_gives_up_its_room(timeouts, Duration::from_millis(1)).await;
     }
 
-    /// Who asked first takes a byte of its answer after each pause. There is room for one at a time.
+    /// The first client reads one byte of its response after each pause. The budget allows one response at a time.
     async fn assert_gives_up_its_room(timeouts: Timeouts, pause: Duration) {
         let rooms = Arc::new(Semaphore::new(1));
         let text = async move || {

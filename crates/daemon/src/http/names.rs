@@ -24,7 +24,7 @@ use crate::cluster::given_names::EXTERN;
 use crate::dns::Dns;
 use crate::endpoint::{ADDRESSES_MAX, Endpoint, hostname_of};
 
-/// All of them, relative to the root.
+/// Returns the routes, relative to the root.
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/v1/names/add", post(add_names))
@@ -38,7 +38,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/name/{container}/{ip}", put(add).delete(delete_address))
 }
 
-/// Answers from the name service, or that there is none.
+/// Responds with a text about the DNS server, or with 404 if DNS is off.
 async fn from_dns(app: &Api, make: impl FnOnce(&Dns) -> String) -> Response {
     match &app.dns {
         Some(dns) => text(StatusCode::OK, make(dns)),
@@ -81,7 +81,7 @@ async fn server(State(app): Shared) -> Response {
     Json(server).into_response()
 }
 
-/// An entry as the original writes it.
+/// A DNS entry in Weave Net's format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listed {
@@ -115,7 +115,7 @@ async fn list(State(app): Shared, headers: HeaderMap) -> Response {
     }
     let made = app.status.names(|names| {
         let entries: Vec<Listed> = names.entries().into_iter().map(Listed::from).collect();
-        // The original has nothing where there is none.
+        // Weave Net writes `null` for an empty list.
         let entries = (!entries.is_empty()).then_some(entries);
         api::json::compact(&entries) + "\n"
     });
@@ -212,7 +212,7 @@ async fn delete_some(
     let fqdn = form.get("fqdn").and_then(|values| values.first());
     let fqdn = fqdn.filter(|fqdn| !fqdn.is_empty());
     let Ok(hostname) = fqdn.map(|fqdn| Hostname::parse(fqdn)).transpose() else {
-        // Nobody has such a name.
+        // An invalid name cannot be registered.
         return StatusCode::NO_CONTENT.into_response();
     };
     let remove = Remove {
@@ -230,7 +230,7 @@ async fn delete(app: &Api, remove: Remove) -> Response {
     }
 }
 
-/// Whose names are meant: their holder, its addresses in the network, and its own name.
+/// The owner of the names in a request: its id, its addresses in the network, and its own host name.
 struct Owner {
     ident: String,
     addresses: Vec<Ipv4Addr>,

@@ -1,4 +1,4 @@
-//! Requests that a web page of another origin made: a browser on this host sends them for anybody.
+//! CSRF and DNS rebinding protection: refuses requests that a browser on this host sends for another origin's page.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-/// Scraped by whatever name a host has; it says nothing a page could use.
+/// Metrics may be scraped by any host name. They reveal nothing that a page could use.
 const METRICS: &str = "/metrics";
 
 /// Adds the checks of TCP listeners to a router.
@@ -18,8 +18,8 @@ pub(super) fn guarded(router: Router, loopback: bool) -> Router {
     ))
 }
 
-/// Serves what no page of another origin made. Names are refused, as a page's own may lead here; `loopback`
-/// listeners serve loopback addresses only.
+/// Refuses cross-origin requests. Host names other than `localhost` are refused, because a page's own name may resolve
+/// to this host. A `loopback` listener serves only loopback addresses.
 async fn check(loopback: bool, request: Request, next: Next) -> Response {
     let is_scrape = !loopback && request.uri().path() == METRICS;
     match objection(request.headers(), loopback, is_scrape) {
@@ -71,7 +71,7 @@ fn is_served(host: &str, loopback: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// The status that a request with these headers is refused with.
+    /// Returns the status with which a request with these headers is refused.
     fn refusal(pairs: &[(&'static str, &str)], loopback: bool, is_scrape: bool) -> Option<u16> {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {

@@ -31,7 +31,7 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
     let mut texts = form.get("peer").cloned().unwrap_or_default();
     let mut taken = Vec::new();
     if !replace {
-        // They need not wait for the names of others.
+        // Literal addresses need not wait for the other peers' names to resolve.
         let peers = resolve::take_addresses(&mut texts);
         taken.extend(peers.iter().map(|peer| peer.text.clone()));
         if let Err(error) = app.driver.ask(Connect { peers, replace }).await {

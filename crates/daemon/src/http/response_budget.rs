@@ -1,4 +1,4 @@
-//! Answers that take room until they are sent: a client may leave them unread.
+//! The response budget: a response holds its share until it is sent, because a client may leave it unread.
 
 use axum::body::Bytes;
 
@@ -13,7 +13,7 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Budgeted<T, R> {
     }
 }
 
-/// The bytes of an answer, which give back their room when they are gone.
+/// Returns the bytes of a response, which release `room` when they are dropped.
 pub(super) fn budgeted<T, R>(content: T, room: R) -> Bytes
 where
     T: AsRef<[u8]> + Send + 'static,

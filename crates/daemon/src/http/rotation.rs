@@ -1,4 +1,4 @@
-//! `POST /v1/rotate-keys`: has the keys of all connections between Wefts renewed, and waits for that.
+//! Key rotation (`POST /v1/rotate-keys`): renews the keys of all connections between Weft peers, and waits for that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,12 +13,13 @@ use crate::base::task;
 use crate::cluster::driver::{Handle, Stopped};
 use crate::status::topology::Topology;
 
-/// After so long nothing is waited for any more: clients give up after five seconds.
+/// The timeout for the whole request. Clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(4);
-/// Between two looks.
+/// The polling interval.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// What became of each encrypted connection. One that ends meanwhile has lost its keys, and is left out.
+/// Rotates the keys and returns the result for each encrypted connection. One that closes meanwhile has discarded its
+/// keys, and is left out.
 pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, Stopped> {
     let end = clock::now() + TIME_MAX;
     driver.ask(RotateKeys).await?;

@@ -140,7 +140,7 @@ async fn show_report(
         Err(error @ NotRendered::Exec(_)) => failure(500, &error),
         Err(error @ (NotRendered::Busy | NotRendered::Stopped(_))) => failure(503, &error),
     };
-    // What such a request left in the buffers of its connection goes with it.
+    // Closing the connection frees the buffers that such a request has filled.
     ([(header::CONNECTION, "close")], answer).into_response()
 }
 

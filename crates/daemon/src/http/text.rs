@@ -15,7 +15,7 @@ pub(crate) async fn not_found() -> Response {
 #[error("invalid form data")]
 pub(crate) struct BadForm;
 
-/// Fields of the query and of a form body, by name.
+/// Returns the fields of the query and of a form body, by name.
 pub(crate) fn form(uri: &Uri, body: &[u8]) -> Result<BTreeMap<String, Vec<String>>, BadForm> {
     let body = std::str::from_utf8(body).map_err(|_| BadForm)?;
     // A form body has the syntax of a query.
@@ -40,7 +40,7 @@ pub(crate) fn text(status: StatusCode, body: String) -> Response {
         .into_response()
 }
 
-/// A refusal in the original's form: one line of text.
+/// Returns an error response in Weave Net's format: one line of text.
 pub(crate) fn failure(status: u16, error: &dyn std::fmt::Display) -> Response {
     let status = StatusCode::from_u16(status).expect("status codes here are constants");
     text(status, format!("{error}\n"))

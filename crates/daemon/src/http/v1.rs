@@ -16,7 +16,7 @@ use crate::base::{clock, task};
 use crate::status::conditions::why_addresses_wait;
 use crate::status::ping::Means;
 
-/// Routes relative to `/v1`.
+/// Returns the routes, relative to `/v1`.
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/status", get(status))
@@ -38,7 +38,7 @@ async fn status(State(app): Shared) -> Answer<Status> {
         .map_err(|error| Refusal::stopping(&error))
 }
 
-/// Answers if the node does.
+/// The liveness probe: responds only if the node does.
 async fn pulse(State(app): Shared) -> Answer<Pulse> {
     let snapshot = app.driver.snapshot().await;
     let snapshot = snapshot.map_err(|error| Refusal::stopping(&error))?;

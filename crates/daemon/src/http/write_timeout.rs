@@ -1,4 +1,4 @@
-//! A connection whose other end has to take what it asked for: an answer that nobody reads takes room.
+//! Write timeouts: a client must read its response in time, because an unread response occupies memory.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
@@ -8,22 +8,22 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// How long an answer may wait for the other end.
+/// How long a response may wait for the client to read it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timeouts {
-    /// While it takes nothing.
+    /// The timeout while the client reads nothing.
     pub(super) stall: Duration,
-    /// Until it has taken all.
+    /// The timeout for the whole response.
     pub(super) whole: Duration,
 }
 
-/// Fails when the other end takes nothing for too long, or is too long about a whole answer.
+/// A stream whose writes fail if the client reads nothing for too long, or takes too long for a whole response.
 pub(super) struct WriteTimeout<S> {
     stream: S,
     timeouts: Timeouts,
-    /// Runs while the other end takes nothing.
+    /// The timer that runs while the client reads nothing.
     stall: Option<Pin<Box<Sleep>>>,
-    /// Runs from the first time that it did not take all there was, until it has.
+    /// The timer that runs from the first blocked write until the response is written.
     whole: Option<Pin<Box<Sleep>>>,
 }
 
@@ -92,7 +92,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // hyper does it when nothing is left to be written.
+        // hyper flushes when nothing is left to write.
         self.whole = None;
         Pin::new(&mut self.stream).poll_flush(context)
     }

@@ -15,7 +15,7 @@ use wire::quote::printable;
 use crate::base::clock::Calendar;
 use crate::base::store;
 
-/// All there are, as they are shown: those of the node, and what was found `outside` of it.
+/// Returns all conditions in display order: those of the node, and those found `outside` it.
 pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Condition>) -> Vec<Condition> {
     outside.extend(of_node(status));
     listed(outside)
@@ -57,7 +57,7 @@ fn of_addresses(status: &IpamStatus) -> Vec<Condition> {
         .collect()
 }
 
-/// Addresses in use here whose owner has neither given them to us nor refused them.
+/// Returns the conditions for addresses in use here whose owner has neither donated nor refused them.
 fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
     let open = status.displaced.iter().filter(|it| it.clash.is_none());
     open.filter_map(|displaced| {
@@ -76,7 +76,7 @@ fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
     })
 }
 
-/// Why rings are none of ours, each reason once, and who told them.
+/// Returns each distinct reason why a ring was rejected, with the peers that sent it.
 pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String> {
     let mut tellers = std::collections::BTreeMap::<&str, Vec<&Peer>>::new();
     for (peer, text) in &status.refused {
@@ -90,7 +90,7 @@ pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String>
     lines.map(|line| printable(&line))
 }
 
-/// A range as people read it: one prefix where it is one, else first and last address.
+/// Formats a range as a CIDR prefix if it is one, and otherwise as its first and last address.
 pub(crate) fn range_in_words(range: wire::Range) -> String {
     let address = std::net::Ipv4Addr::from_bits;
     match range.as_cidr() {
@@ -129,7 +129,7 @@ fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Condition> {
     })
 }
 
-/// Originals end links for less.
+/// Returns the condition for a clock skew. Weave Net peers close connections for a smaller one.
 fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Condition {
     let [theirs, ours] = [*theirs, *ours].map(|secs| {
         let secs = u64::try_from(secs).unwrap_or_default();

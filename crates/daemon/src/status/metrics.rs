@@ -70,7 +70,7 @@ pub(super) fn render(status: &Status) -> String {
     text
 }
 
-/// The original has a flow for each pair of machines that talk; we have an entry for each machine.
+/// Writes `weave_flows`. Weave Net has a flow for each pair of communicating machines, Weft an entry for each machine.
 fn flows(text: &mut String, flows: Option<usize>) {
     if let Some(flows) = flows {
         let help = "Number of MAC addresses in the fast datapath's forwarding table.";
@@ -78,7 +78,7 @@ fn flows(text: &mut String, flows: Option<usize>) {
     }
 }
 
-/// Of the neighbours that have counters of their own, which are of a bounded number.
+/// Writes the tunnel metrics, only for the bounded set of neighbours that have counters of their own.
 fn tunnels(text: &mut String, status: &Status) {
     let mut tunnels = Vec::from_iter(&status.node.tunnels);
     tunnels.retain(|tunnel| {
@@ -123,7 +123,7 @@ fn questions(text: &mut String, counts: &ServerStatus) {
     );
 }
 
-/// By state, kind and encryption; both values of encryption for each state and kind present.
+/// Writes the connection counts by state, type and encryption. Each state and type has both encryption values.
 fn connections(text: &mut String, totals: &Totals) {
     let name = "weave_connections";
     head(text, name, "gauge", "Number of peer-to-peer connections.");
@@ -201,7 +201,7 @@ fn process(text: &mut String, process: &Process) {
     }
 }
 
-/// Those of address allocation; zero while it is off, as dashboards expect them to exist.
+/// Writes the allocation metrics. They are zero while allocation is off, because dashboards expect them to exist.
 fn allocation(text: &mut String, counts: &AllocationTotals) {
     let name = "weave_ips";
     head(text, name, "gauge", "Number of IP addresses.");
@@ -243,7 +243,7 @@ fn allocation(text: &mut String, counts: &AllocationTotals) {
     own_allocation(text, counts);
 }
 
-/// Those of address allocation that the original has not.
+/// Writes the allocation metrics that Weave Net lacks.
 fn own_allocation(text: &mut String, counts: &AllocationTotals) {
     gauge(
         text,

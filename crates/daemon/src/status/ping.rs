@@ -1,5 +1,5 @@
-//! `POST /v1/ping` (types: `api::ping`): has a tunnel tested, asks the kernel about its link, and asks on the bridge who
-//! has an address. Nothing is kept.
+//! Ping (`POST /v1/ping`, types in `api::ping`): probes a tunnel, reads the kernel's statistics of its link, and
+//! locates an address by ARP on the bridge. It keeps no state.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,32 +24,32 @@ use crate::cluster::driver::{Handle, Stopped};
 use crate::status::connections::micros;
 use crate::status::topology::Topology;
 
-/// After so long nothing is waited for any more: clients give up after five seconds.
+/// The timeout for the whole request. Clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_millis(3500);
-/// Between two looks whether a test was answered; it is timed by the node, not by these.
+/// The interval between polls for a probe's response. The node measures the RTT, so polling does not affect it.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Why nothing was measured.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PingError {
-    /// Neither a peer nor an address.
+    /// The target is neither a peer nor an address.
     #[error("unknown peer {0}")]
     Unknown(String),
-    /// The word, and those it may mean.
+    /// The target, and the peers that it matches.
     #[error("{0} is ambiguous: it matches {1}")]
     Ambiguous(String, String),
-    /// Nobody can be asked for it.
+    /// The address is IPv6, so ARP cannot locate it.
     #[error("no known peer has the address {0}, and containers can be pinged only by IPv4 address")]
     NotIpv4(IpAddr),
-    /// The kernel refuses.
+    /// The kernel returned an error.
     #[error("sending ARP probes on the bridge: {0}")]
     Bridge(#[from] io::Error),
-    /// The node is gone.
+    /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// What a ping goes by.
+/// The services that a ping uses.
 pub(crate) struct Means<'a> {
     pub(crate) driver: &'a Handle,
     pub(crate) plane: &'a Arc<Plane>,
@@ -57,7 +57,7 @@ pub(crate) struct Means<'a> {
 }
 
 impl Means<'_> {
-    /// Measures the way to whom `word` means.
+    /// Measures the path to the peer or container that `word` names.
     pub(crate) async fn ping(&self, word: &str) -> Result<Ping, PingError> {
         let end = clock::now() + TIME_MAX;
         let snapshot = self.driver.snapshot().await?;
@@ -108,7 +108,7 @@ impl Means<'_> {
         Ok(ping)
     }
 
-    /// Behind which peer an address is, and who has it there unless that is this host itself.
+    /// Returns the peer behind which an address is, and the container that has it, unless it is this host's own.
     async fn find(
         &self,
         address: Ipv4Addr,
@@ -125,7 +125,7 @@ impl Means<'_> {
             let Some(found) = ask(&bridge, address)? else {
                 return Ok(None);
             };
-            // An answer from elsewhere has passed the data plane, which has learned from it.
+            // A remote reply has passed the data plane, which has learned its MAC address.
             let mut macs = plane.macs(clock::now()).into_iter();
             let place = macs.find(|(mac, ..)| *mac == found.mac);
             let container = Container {
@@ -140,7 +140,8 @@ impl Means<'_> {
         task::aside(find).await
     }
 
-    /// Has a tunnel tested until that is timed or it is too late; with why it is the one in use. `None` if it is gone.
+    /// Probes a tunnel until its RTT is measured or `end` passes. Returns the tunnel and why it was chosen, or `None`
+    /// if it is gone.
     async fn test(&self, link: LinkId, end: Instant) -> Result<Option<(Tunnel, String)>, Stopped> {
         let start = clock::now();
         let mut due = start;
@@ -172,7 +173,7 @@ impl Means<'_> {
     }
 }
 
-/// Carries out a survey. Blocks until it is over.
+/// Runs an ARP and path MTU probe. Blocks until it is done.
 fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Found>> {
     let mac = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let frames = Frames::open(bridge.index, arp_probe::NOBODY)?;
@@ -189,7 +190,7 @@ fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Fo
     Ok(probe.found())
 }
 
-/// A tunnel, with nothing that was measured before `start`.
+/// Describes a tunnel, ignoring measurements from before `start`.
 fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
     let answered = status.pulse.answered_at >= Some(start);
     let trip = status.pulse.round_trip.filter(|_| answered);
@@ -207,7 +208,7 @@ fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
     }
 }
 
-/// Of an address that nobody has.
+/// Returns the result for an address that did not respond.
 fn silence(address: Ipv4Addr, mesh: &MeshStatus) -> Ping {
     let mut targets = mesh.targets.iter();
     let why = if targets.any(|target| target.address.ip() == address) {

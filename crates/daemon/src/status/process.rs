@@ -1,29 +1,29 @@
-//! What the kernel says about this process, for metrics.
+//! Process metrics: this process's resource usage, as the kernel reports it.
 
 use rustix::process::{Resource, getrlimit};
 
-/// What the kernel says about this process.
+/// The resource usage of this process.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Process {
-    /// Processor time used, seconds.
+    /// The CPU time used, in seconds.
     pub(crate) cpu_secs: f64,
-    /// Memory in use, bytes.
+    /// The resident memory, in bytes.
     pub(crate) resident_bytes: u64,
-    /// Open files.
+    /// The number of open file descriptors.
     pub(crate) open_files: u64,
-    /// Their limit.
+    /// The limit on open file descriptors.
     pub(crate) open_files_max: u64,
-    /// Address space in use, bytes.
+    /// The virtual memory size, in bytes.
     pub(crate) virtual_bytes: u64,
-    /// Its limit, bytes.
+    /// The limit on virtual memory, in bytes.
     pub(crate) virtual_bytes_max: u64,
-    /// Threads.
+    /// The number of threads.
     pub(crate) threads: u64,
-    /// When it started, seconds since 1970.
+    /// The start time, in seconds since 1970.
     pub(crate) start_secs: u64,
 }
 
-/// Reads `/proc`; what cannot be read is zero.
+/// Reads `/proc`. A value that cannot be read is zero.
 pub(super) fn read() -> Process {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
@@ -35,7 +35,7 @@ pub(super) fn read() -> Process {
     }
 }
 
-/// Of the `stat` of a process, whose fields are numbered as in proc(5), and that of the system.
+/// Parses the `stat` files of a process and of the system. Fields are numbered as in proc(5).
 fn parse(stat: &str, system: &str) -> Process {
     let ticks_per_sec = rustix::param::clock_ticks_per_second();
     let after_name = stat.rsplit(") ").next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The situation of the samples in docs/protocol/cli-api.md 5, and the report made from it.
+//! Tests of the report, with the network of the samples in docs/protocol/cli-api.md 5.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -139,7 +139,7 @@ fn report_of_two_peers_is_the_recorded_json() {
     assert_eq!(sample(false).to_json(), plain.trim_end());
 }
 
-/// The same with peers 3 and 4 behind 2, which has these links to them: address, and whether it dialled.
+/// Returns [`node`] with peers 3 and 4 behind peer 2. `links` are its links to them: address, and whether it dialled.
 fn with_relayed(links: [(&str, bool); 2]) -> NodeStatus {
     let mut status = node(false);
     let mesh = &mut status.mesh;

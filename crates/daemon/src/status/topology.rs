@@ -1,4 +1,4 @@
-//! Who is who in the mesh, and through which neighbour each peer is reached.
+//! Topology lookups: the peers by name, nickname or address, and the next hop to each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -7,23 +7,23 @@ use api::ping::Peer;
 use mesh::status::MeshStatus;
 use wire::{PeerName, canonical};
 
-/// Peers by what people call them, and the routes to them.
+/// An index of the peers and the routes to them.
 pub(crate) struct Topology<'a> {
     nicknames: BTreeMap<PeerName, &'a str>,
     hops: BTreeMap<PeerName, PeerName>,
-    /// Where anybody has a link to each peer, and whether it listens there.
+    /// The peers that any link reaches at each IP address, with the listening port if it is known.
     places: BTreeMap<IpAddr, Vec<(PeerName, Option<u16>)>>,
 }
 
 impl<'a> Topology<'a> {
-    /// As the topology has them.
+    /// Builds the index from the mesh status.
     pub(crate) fn new(mesh: &'a MeshStatus) -> Self {
         let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for link in mesh.peers.iter().flat_map(|peer| &peer.connections) {
             if let Ok(address) = link.remote_address.parse().map(canonical) {
                 let place = (link.remote, link.outbound.then_some(address.port()));
                 let known = places.entry(address.ip()).or_default();
-                // In a full mesh all say the same.
+                // In a full mesh, all peers report the same address.
                 if known.last() != Some(&place) {
                     known.push(place);
                 }
@@ -38,17 +38,17 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// Empty if the peer is not known.
+    /// Returns a peer's nickname, which is empty if the peer is unknown.
     pub(crate) fn nickname(&self, peer: PeerName) -> &'a str {
         self.nicknames.get(&peer).copied().unwrap_or_default()
     }
 
-    /// `name(nick)`.
+    /// Formats a peer as `name(nickname)`.
     pub(crate) fn label(&self, peer: PeerName) -> String {
         format!("{peer}({})", self.nickname(peer))
     }
 
-    /// Name and nickname, for JSON.
+    /// Returns a peer's name and nickname, for JSON.
     pub(crate) fn named(&self, peer: PeerName) -> Peer {
         Peer {
             name: peer.to_string(),
@@ -56,29 +56,29 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// The neighbour that frames for a peer are handed to, if there is a way.
+    /// Returns the next hop to a peer, if there is a route.
     pub(crate) fn hop(&self, peer: PeerName) -> Option<PeerName> {
         self.hops.get(&peer).copied()
     }
 
-    /// The same, unless that is the peer itself.
+    /// Returns the next hop to a peer, unless that is the peer itself.
     pub(crate) fn relay(&self, peer: PeerName) -> Option<PeerName> {
         self.hop(peer).filter(|hop| *hop != peer)
     }
 
-    /// All peers that are reached through another.
+    /// Returns all peers that are reached through a relay.
     pub(crate) fn relayed(&self) -> impl Iterator<Item = PeerName> {
         let others = self.hops.iter().filter(|(peer, hop)| peer != hop);
         others.map(|(peer, _)| *peer)
     }
 
-    /// Who listens at an address, unless that is in doubt.
+    /// Returns the peer that listens at an address, unless that is ambiguous.
     pub(crate) fn listener(&self, address: SocketAddr) -> Option<PeerName> {
         let there = self.at(address.ip(), Some(address.port()));
         there.first().copied().filter(|_| there.len() == 1)
     }
 
-    /// Whom a word means: a name, else a nickname, else an address with or without port.
+    /// Returns the peers that `word` matches: as a name, else as a nickname, else as an address with an optional port.
     pub(crate) fn meant_by(&self, word: &str) -> BTreeSet<PeerName> {
         let name = word.parse().ok();
         if let Some(name) = name.filter(|name| self.nicknames.contains_key(name)) {
@@ -93,7 +93,7 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// Those known to listen at the port, else those at the address whose port nobody knows.
+    /// Returns the peers known to listen at the port, or else those at the address whose port is unknown.
     fn at(&self, ip: IpAddr, port: Option<u16>) -> BTreeSet<PeerName> {
         let with = |fits: &dyn Fn(Option<u16>) -> bool| -> BTreeSet<PeerName> {
             let places = self.places.get(&ip.to_canonical()).into_iter().flatten();

@@ -1,9 +1,9 @@
-//! Marked frames, and what the packets that leave the host say of them (docs/security.md, "Verifying encryption"). Pure:
-//! `http::verification` sends and captures.
+//! The encryption tripwire: builds marked frames, and checks the packets that leave the host for them
+//! (docs/security.md, "Verifying encryption"). It does no I/O: `status::verification` sends and captures.
 //!
-//! That the mark is in no packet shows nothing while no frame was looked at. So each has a length drawn by chance, and
-//! [`Evidence`] grows when a packet to match goes to the neighbour. Frames are flooded and sent to a machine behind each
-//! neighbour in turn, as forwarders treat the two apart.
+//! The absence of the mark proves nothing unless the frames were actually captured. So each frame has a random length,
+//! and [`Evidence`] grows when a packet of matching length goes to the neighbour. Rounds alternate between a flood and
+//! unicast to a machine behind each neighbour, because forwarders treat the two differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -11,54 +11,56 @@ use std::net::{IpAddr, SocketAddr};
 use api::verification::Verdict;
 use wire::ethernet::{Ipv4View, Ipv6View, MacAddr, UdpView, protocol};
 
-/// "Local experimental" (IEEE Std 802, 9.2.3): whoever gets such a frame drops it.
+/// The "local experimental" EtherType (IEEE Std 802, 9.2.3). Receivers drop such frames.
 pub(crate) const ETHERTYPE: u16 = 0x88b5;
 /// The shortest packet that carries a marked frame alone, bytes. Acknowledgements are shorter.
 pub(crate) const PACKET_MIN_BYTES: u16 = 240;
-/// The longest.
+/// The longest packet that carries a marked frame alone, in bytes.
 pub(crate) const PACKET_MAX_BYTES: u16 = frame_bytes(LENGTHS - 1) + OVERHEAD_MAX_BYTES;
 
 /// How many lengths a frame may have. The longest fits a path of 576 bytes.
 const LENGTHS: u8 = 16;
-/// No tunnel makes a frame longer by more, with the IP header around it.
+/// The most bytes that any tunnel adds to a frame, including the IP header.
 const OVERHEAD_MAX_BYTES: u16 = 160;
-/// Other traffic passes for marked frames once in so many tries at most, whatever it is like.
+/// The false positive bound: other traffic of any kind passes for marked frames at most once in this many runs.
 const ODDS: f32 = 100_000.0;
-/// Addresses that are noted as having got the mark: whoever receives it can send it anywhere.
+/// The most addresses recorded as having received the mark. Any receiver of the mark can send it anywhere.
 const LEAKS_MAX: usize = 4096;
-/// In place of a port: what goes to an address and to no neighbour's sleeve, so VXLAN and ESP.
+/// The wildcard port, for packets to a neighbour's address but not its sleeve port, such as VXLAN and ESP.
 const ANY_PORT: u16 = 0;
 
 /// A peer to which frames are sent directly.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Neighbour {
-    /// Where its link ends, and the kernel sends to.
+    /// The remote address of its link, to which the kernel also sends.
     pub(crate) address: IpAddr,
-    /// Where sleeve sends to, once that is known.
+    /// The destination of its sleeve tunnel, once that is known.
     pub(crate) sleeve: Option<SocketAddr>,
-    /// Somebody whose frames it is handed, if anybody is known.
+    /// A MAC address that is reached through it, if one is known.
     pub(crate) machine: Option<MacAddr>,
 }
 
-/// One verification: send [`Self::next_frames`] and show it what leaves for a moment, until there are none or time is up.
+/// One verification. Send [`Self::next_frames`] and pass it the outgoing packets for a moment. Repeat until there are
+/// no more frames or time is up.
 #[derive(Debug)]
 pub(crate) struct Tripwire {
     mark: [u8; 16],
     us: MacAddr,
-    /// Each with what is known of floods, and of unicast.
+    /// Each neighbour with its evidence for floods and for unicast.
     neighbours: Vec<(Neighbour, [Evidence; 2])>,
-    /// Which of the two the last frames were, and which length they had.
+    /// Whether the last frames were a flood (0) or unicast (1), and the index of their length.
     last: Option<(usize, u8)>,
-    /// The lengths of the packets that went to each place of a neighbour since.
+    /// The lengths of the packets sent to each destination of a neighbour since the last frames.
     lengths: BTreeMap<SocketAddr, BTreeSet<u16>>,
-    /// Where the mark went, and by which interface.
+    /// The addresses to which the mark was sent in clear, each with the outgoing interface.
     leaks: BTreeMap<IpAddr, u32>,
 }
 
-/// That packets carry our frames: a bet on each overhead that a tunnel may have, in multiples of its stake.
+/// The evidence that packets carry the marked frames: a bet on each possible tunnel overhead, in multiples of its stake.
 ///
-/// Half of it is put on the length that was drawn, at the odds that chance would give among those that were seen. Against traffic that does not depend
-/// on the draw that is fair, so it comes to `n` stakes once in `n` tries at most (Ville's inequality).
+/// Each round puts half of the bet on the drawn length, at the odds that chance gives among the lengths seen. That is
+/// fair against traffic that is independent of the draw, so the bet reaches `n` stakes at most once in `n` runs
+/// (Ville's inequality).
 #[derive(Debug, Clone)]
 enum Evidence {
     Open(Vec<f32>),
@@ -66,7 +68,7 @@ enum Evidence {
 }
 
 impl Tripwire {
-    /// For frames from this Ethernet address, filled with a mark that nobody else knows.
+    /// Creates a tripwire whose frames come from the MAC address `us` and are filled with the secret `mark`.
     pub(crate) fn new(mark: [u8; 16], us: MacAddr, neighbours: &[Neighbour]) -> Self {
         let mut lengths = BTreeMap::new();
         for place in neighbours.iter().flat_map(Neighbour::places) {
@@ -85,8 +87,8 @@ impl Tripwire {
         }
     }
 
-    /// Judges what was seen of the last, and makes the next from a random byte: at most one for each neighbour, since two would
-    /// share a packet. `None`: there is a verdict on all.
+    /// Scores the last round, and builds the next frames from a random byte: at most one for each neighbour, since two
+    /// would share a packet. Returns `None` once every neighbour has a verdict.
     pub(crate) fn next_frames(&mut self, draw: u8) -> Option<Vec<Vec<u8>>> {
         let (mut series, length) = (0, draw % LENGTHS);
         if let Some((last, drawn)) = self.last {
@@ -107,7 +109,7 @@ impl Tripwire {
         Some(machines.map(|to| self.frame(to, length)).collect())
     }
 
-    /// An IP packet has left by the interface with this index.
+    /// Handles an IP packet that has left through the interface with this index.
     pub(crate) fn handle_packet(&mut self, packet: &[u8], interface: u32) {
         let Some(to) = destination(packet) else {
             return;
@@ -125,12 +127,12 @@ impl Tripwire {
         }
     }
 
-    /// Whether these bytes are of one of our frames.
+    /// Returns whether these bytes contain the mark.
     pub(crate) fn is_marked(&self, bytes: &[u8]) -> bool {
         has(bytes, &self.mark)
     }
 
-    /// What is known by now of the neighbours, in their order.
+    /// Returns the current verdict on each neighbour, in their order.
     pub(crate) fn verdicts(&self) -> impl Iterator<Item = Verdict> {
         self.neighbours.iter().map(|(of, evidence)| match evidence {
             _ if self.has_leaked(of) => Verdict::Clear,
@@ -139,7 +141,7 @@ impl Tripwire {
         })
     }
 
-    /// Where the mark went in clear, and by which interface.
+    /// Returns the addresses to which the mark was sent in clear, each with the outgoing interface.
     pub(crate) const fn leaks(&self) -> &BTreeMap<IpAddr, u32> {
         &self.leaks
     }
@@ -148,7 +150,7 @@ impl Tripwire {
         of.places().any(|to| self.leaks.contains_key(&to.ip()))
     }
 
-    /// Those of whom floods (0) or unicast (1) have more to tell.
+    /// Returns the neighbours that need more evidence for floods (0) or unicast (1).
     fn lacking(&self, series: usize) -> impl Iterator<Item = &Neighbour> {
         self.neighbours.iter().filter_map(move |(of, evidence)| {
             let is_open = matches!(evidence[series], Evidence::Open(_));
@@ -171,10 +173,10 @@ impl Neighbour {
 }
 
 impl Evidence {
-    /// A frame of the length `drawn` was sent, and packets of so many bytes were `seen`.
+    /// Updates the bets after a frame of length index `drawn` was sent and packets of the `seen` lengths left.
     fn weigh(&mut self, drawn: u8, seen: &[&BTreeSet<u16>]) {
         let Self::Open(bets) = self else { return };
-        // For each overhead a bit for each length that fits a packet.
+        // For each overhead, a bit for each frame length that matches a packet.
         let mut fits = vec![0_u16; bets.len()];
         for bytes in seen.iter().copied().flatten() {
             for length in 0..LENGTHS {
@@ -195,12 +197,12 @@ impl Evidence {
     }
 }
 
-/// Multiples of 16 apart, so that padding adds the same to each.
+/// Returns the size of a frame. Sizes are multiples of 16 apart, so that padding adds the same to each.
 const fn frame_bytes(length: u8) -> u16 {
     PACKET_MIN_BYTES + 16 * length as u16
 }
 
-/// With the port, if it is a datagram.
+/// Returns the destination of an IP packet, with the port if it is UDP.
 fn destination(packet: &[u8]) -> Option<SocketAddr> {
     let (ip, next, payload) = if let Some(view) = Ipv4View::new(packet) {
         (view.destination().into(), view.protocol(), view.payload())

@@ -1,6 +1,7 @@
 //! The response of `GET /v1/status`, derived from the status model.
 //!
-//! Only the deprecated fields, which repeat Weave Net's report, come from [`report`](super::report).
+//! Only the deprecated fields, which repeat Weave Net's report, and the IPAM status line come from
+//! [`report`](super::report).
 
 use std::net::Ipv4Addr;
 

@@ -1,5 +1,5 @@
-//! `POST /v1/verify-encryption` (types: `api::verification`): sends the frames of a `Tripwire` on the bridge, and shows it
-//! what leaves the host meanwhile. Nothing is kept.
+//! Encryption verification (`POST /v1/verify-encryption`, types in `api::verification`): sends the marked frames of a
+//! `Tripwire` on the bridge, and feeds it the packets that leave the host meanwhile. It keeps no state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,14 +19,14 @@ use crate::base::random;
 use crate::status::topology::Topology;
 use crate::status::tripwire::{ETHERTYPE, Neighbour, PACKET_MAX_BYTES, PACKET_MIN_BYTES, Tripwire};
 
-/// After so long nothing is sent any more: clients give up after five seconds.
+/// The time limit for sending. Clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(3);
-/// The first frames get so long to leave, and each next ones a millisecond more, for hosts on which they queue.
+/// The capture time after the first frames. Each round adds a millisecond, for hosts on which frames queue.
 const FIRST_PAUSE: Duration = Duration::from_millis(4);
-/// For a copy that is still in a queue after the last.
+/// The capture time after the last round, for copies that are still queued.
 const LAST_PAUSE: Duration = Duration::from_millis(200);
 
-/// Tries all connections that carry frames. Blocks until that is over.
+/// Verifies all connections that carry frames. Blocks until it is done.
 pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Result<Verification> {
     let topology = Topology::new(&node.mesh);
     let is_used = |of: &&ConnectionStatus| topology.hop(of.remote) == Some(of.remote);
@@ -61,7 +61,7 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
     })
 }
 
-/// The other ends of these connections, each with the machine behind it that was heard last.
+/// Returns the remote ends of these connections, each with the most recently seen MAC address behind it.
 fn neighbours(
     used: &[&ConnectionStatus],
     topology: &Topology<'_>,
@@ -87,14 +87,14 @@ fn neighbours(
 struct Watch {
     tripwire: Tripwire,
     capture: Capture,
-    /// The interfaces that sent marked frames as they are.
+    /// The interfaces that sent marked frames without encapsulation.
     ports: BTreeSet<u32>,
-    /// The kernel's WireGuard: what it is given leaves sealed, by another interface.
+    /// The kernel's WireGuard interface. Its packets leave encrypted, through another interface.
     sealing: Option<u32>,
 }
 
 impl Watch {
-    /// Sends until the tripwire has enough. Returns how many packets it was not shown.
+    /// Sends frames until the tripwire has its verdicts or time is up. Returns how many packets the capture missed.
     fn carry_out(&mut self, sender: &Sender) -> io::Result<u32> {
         let (end, mut pause) = (clock::now() + TIME_MAX, FIRST_PAUSE);
         while let Some(frames) = self.tripwire.next_frames(random::bytes::<1>()?[0])
@@ -120,7 +120,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Takes the next that was captured; whether there was anything.
+    /// Processes the next captured packet. Returns false if there was none.
     fn look(&mut self) -> io::Result<bool> {
         let Some(seen) = self.capture.receive()? else {
             return Ok(false);
@@ -145,7 +145,7 @@ impl Watch {
                 interface: link.map_or_else(|| format!("#{index}"), |link| link.name.clone()),
             }
         });
-        // What these are given stays on this host, or leaves in packets that were looked at.
+        // Frames on these interfaces stay on this host, or leave in packets that were inspected.
         let is_inner = |kind: &LinkKind| {
             use LinkKind::{Bridge, Tun, Veth, Vxlan};
             matches!(kind, Bridge | Veth | Tun | Vxlan)

@@ -1,4 +1,4 @@
-//! Lanes over a running driver, for holders that need no namespace.
+//! Tests of the workers with a running driver, for owners that need no namespace.
 
 use ipam::List;
 
@@ -10,7 +10,7 @@ use crate::endpoint::names::Names;
 use crate::endpoint::{GcHandle, Request, Wanted};
 use crate::host::HostHandle;
 
-/// Lanes of a peer that allocates alone, or has to wait for others first.
+/// Returns the workers of a peer that allocates alone, or that has no quorum yet.
 fn workers(has_quorum: bool) -> Workers {
     let names = Names {
         driver: fake::alone(has_quorum),
@@ -36,11 +36,11 @@ fn join(workers: &Workers, ident: &str, wanted: &str) -> impl Future<Output = An
     async move { workers.run(Job::Join { count: 1 }, spec).await }
 }
 
-/// Has it done beside what follows, until the task is dropped.
+/// Runs a request in the background until the task is dropped.
 fn begin(spec: impl Future<Output = Answer> + Send + 'static) -> (Task, oneshot::Receiver<Answer>) {
     let (sender, receiver) = oneshot::channel();
     let spec = async {
-        // The test may not want to know.
+        // The test may have dropped the receiver.
         let _ = sender.send(spec.await);
     };
     (Tasks::default().spawn("a request", spec), receiver)
@@ -77,7 +77,7 @@ async fn who_waits_for_an_address_keeps_others_of_other_holders_from_nothing() {
     let quick = join(&workers, "quick", "10.3.0.9/24").await;
     assert_eq!(quick.expect("it is claimed").cidrs.len(), 1);
     assert!(waiting.try_recv().is_err());
-    // One who is to leave does not wait behind one who waits.
+    // A detach does not queue behind a request that waits for an address.
     let left = workers.run(Job::Leave, spec("slow", &["10.32.0.8/24"], Place::Nowhere));
     left.await.expect("there is nothing in its way");
     let waited = waiting.await.expect("an answer");
@@ -112,7 +112,7 @@ async fn however_many_wait_for_an_address_who_wants_the_holder_to_leave_is_heard
     tokio::time::sleep(Duration::from_millis(20)).await;
     let left = workers.run(Job::Leave, spec("web", &[], Place::Nowhere));
     let left = tokio::time::timeout(Duration::from_secs(10), left).await;
-    // Nobody allocates yet, so what it has is not known.
+    // The allocator is not ready, so the owner's addresses are unknown.
     assert!(left.is_ok(), "it waits behind them");
     for answer in all {
         let answer = answer.await.expect("the request ends");

@@ -1,4 +1,4 @@
-//! The counters of the data plane, sorted into families of one unit each.
+//! The metrics of the data plane: its counters, grouped into families of one unit each.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,9 +8,9 @@ use super::ledger::Counters;
 /// Which counters a family has.
 #[derive(Clone, Copy)]
 enum Members {
-    /// The one of this name.
+    /// The counter with this name.
     One(&'static str),
-    /// Those of these names, as `direction` in and out.
+    /// The two counters with these names, as `direction` in and out.
     Ways(&'static str, &'static str),
     /// Drops of frames, by `cause`.
     DroppedFrames,
@@ -20,7 +20,7 @@ enum Members {
     All,
 }
 
-/// Name, members and help.
+/// A metric family: its name, members and help text.
 type Family = (&'static str, Members, &'static str);
 
 const OF_HOST: [Family; 15] = [
@@ -136,9 +136,9 @@ const OF_PEER: [Family; 5] = [
     ),
 ];
 
-/// The one counter of drops that counts neither frames nor datagrams.
+/// The only drop counter that counts neither frames nor datagrams.
 const DROPPED_EVENTS: &str = "dropped_event_queue_full";
-/// Causes for which whole datagrams are dropped; for all others it is frames.
+/// The causes for which whole datagrams are dropped. All other causes count frames.
 const OF_DATAGRAMS: [&str; 8] = [
     "counter_exhausted",
     "malformed_datagram",
@@ -150,7 +150,7 @@ const OF_DATAGRAMS: [&str; 8] = [
     "unknown_sender",
 ];
 
-/// Writes the families that have a member, of this host and by peer.
+/// Writes the host's and the per-peer families, except empty ones.
 pub(super) fn render(text: &mut String, host: &Counters, peers: &BTreeMap<String, Counters>) {
     for of_host in OF_HOST {
         family(text, of_host, [(None, host)].into_iter());
@@ -184,7 +184,7 @@ fn family<'a>(
 }
 
 impl Members {
-    /// The labels of a counter; `None` if it is no member.
+    /// Returns the labels of a counter, or `None` if it is not a member.
     fn labels_of(self, counter: &str) -> Option<Vec<String>> {
         let label = |name, value| vec![format!("{name}=\"{value}\"")];
         let dropped = |are_datagrams| {
@@ -203,7 +203,7 @@ impl Members {
     }
 }
 
-/// Counters that give every family a member.
+/// Returns counters that give every family a member.
 #[cfg(test)]
 pub(super) fn sample() -> Counters {
     let members = OF_HOST.into_iter().chain(OF_PEER);

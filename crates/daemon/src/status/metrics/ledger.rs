@@ -1,42 +1,42 @@
-//! What went to and came from each peer, for a bounded number of them and never counting backwards.
+//! Per-peer traffic counters, which are monotonic and kept for a bounded number of peers.
 //!
-//! The data plane counts for connections, which end and begin anew. The ledger books what each has counted since it
-//! was last looked at; what a connection carried between that and its end is not booked.
+//! The data plane counts per connection, and connections end and restart. The ledger adds what each has counted since
+//! the last reading. Traffic between that reading and the end of a connection is not counted.
 
 use std::collections::BTreeMap;
 
-/// So many peers have counters of their own.
+/// The most peers that have counters of their own.
 pub(crate) const PEERS_MAX: usize = 64;
-/// What all other peers are called together.
+/// The name under which all other peers are summed.
 pub(crate) const OTHERS: &str = "other";
 
-/// Counts by the names the data plane has for them.
+/// Counters, by their names in the data plane.
 pub(crate) type Counters = BTreeMap<String, u64>;
 
-/// What the data plane says of one connection.
+/// The data plane's counters for one connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Carried {
-    /// Name of the other end.
+    /// The name of the remote peer.
     pub(crate) peer: String,
-    /// Tells this connection from others to the same peer.
+    /// The number that distinguishes this connection from others to the same peer.
     pub(crate) link: u64,
-    /// Since the connection began.
+    /// The userspace counters, since the connection began.
     pub(crate) by_threads: Counters,
-    /// Since the kernel knows the peer, which may be longer or shorter; empty while it does not.
+    /// The kernel's counters, since it learned of the peer, which may be earlier or later. Empty until it has.
     pub(crate) by_kernel: Counters,
 }
 
-/// The accounts.
+/// The accumulated counters of all peers.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// By peer, and that of [`OTHERS`].
+    /// The totals by peer, and those of [`OTHERS`].
     accounts: BTreeMap<String, Counters>,
-    /// What was booked last, of those who are connected or have an account.
+    /// The last reading of each peer that is connected or has an account.
     booked: BTreeMap<String, Carried>,
 }
 
 impl Ledger {
-    /// Books what all connections there are have counted meanwhile, and returns the accounts.
+    /// Adds what the current connections have counted since the last call, and returns the totals.
     pub(crate) fn book(&mut self, connections: Vec<Carried>) -> BTreeMap<String, Counters> {
         let connections: BTreeMap<String, Carried> = connections
             .into_iter()
@@ -58,7 +58,7 @@ impl Ledger {
         self.accounts.clone()
     }
 
-    /// Whether another account can be opened; that of a peer that is gone is closed for it.
+    /// Returns whether another account can be opened. At the limit, it evicts that of a disconnected peer.
     fn make_room(&mut self, connected: &BTreeMap<String, Carried>) -> bool {
         let mut peers = self.accounts.keys().filter(|peer| *peer != OTHERS);
         if peers.clone().count() < PEERS_MAX {
@@ -72,7 +72,7 @@ impl Ledger {
 fn add_growth(account: &mut Counters, booked: &mut Counters, now: &Counters) {
     let has_shrunk = |(name, count)| booked.get(name).is_some_and(|before| before > count);
     if now.iter().any(has_shrunk) {
-        // They began anew.
+        // The counters were reset.
         booked.clear();
     }
     for (name, count) in now {
@@ -92,9 +92,9 @@ mod tests {
             (vec![carried(0, 1, 10, 100)], 110),
             (vec![carried(0, 1, 10, 100)], 110),
             (vec![], 110),
-            // The kernel has gone on counting, the threads began anew.
+            // The kernel has kept counting, and the userspace counters were reset.
             (vec![carried(0, 2, 15, 120)], 145),
-            // Now the kernel did.
+            // Now the kernel's counters were reset.
             (vec![carried(0, 2, 15, 5)], 150),
         ] {
             assert_eq!(ledger.book(connections)["p000"]["bytes_in"], expected);
@@ -110,7 +110,7 @@ mod tests {
         let first = ledger.book(all(0..PEERS_MAX + 10, 1));
         assert_eq!(first.len(), PEERS_MAX + 1);
         assert_eq!(first[OTHERS]["bytes_in"], 10);
-        // One with an account goes, whose place the next one gets, and so do five of the others.
+        // A peer with an account leaves, and the next peer takes its place. Five of the others leave too.
         let second = ledger.book(all(1..PEERS_MAX + 5, 3));
         assert_eq!(second.len(), PEERS_MAX + 1);
         assert!(!second.contains_key("p000"));

@@ -10,7 +10,7 @@ use wire::quote::printable;
 use crate::status::conditions::{phase_line, range_in_words, refused_rings};
 use crate::status::model::Status;
 
-/// Most reasons shown why rings are none of ours.
+/// The most reasons for rejected rings that are shown.
 const REASONS_MAX: usize = 8;
 
 /// Describes the state of address allocation in one line.

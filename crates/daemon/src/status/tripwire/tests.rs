@@ -1,4 +1,4 @@
-//! Tunnels that seal, leak, lose and are crowded, as a tripwire sees them.
+//! Tests of the tripwire with tunnels that encrypt, leak, drop frames or carry other traffic.
 
 use std::cell::Cell;
 
@@ -7,7 +7,7 @@ use super::*;
 const INTERFACE: u32 = 2;
 const MACHINE: MacAddr = MacAddr([2, 0, 0, 0, 0, 9]);
 const SLEEVE: &str = "192.0.2.2:6783";
-/// As many as there is time for.
+/// The number of rounds that fit in the time limit.
 const STEPS_MAX: usize = 75;
 
 #[test]
@@ -101,7 +101,8 @@ fn towards(places: &[&str]) -> Tripwire {
     Tripwire::new(mark, us, &neighbours.collect::<Vec<_>>())
 }
 
-/// The verdicts when the first of these neighbours gets what `carry` makes of a frame of each step; and how many steps there were.
+/// Returns the verdicts and the number of rounds. In each round, the first neighbour gets the packets that `carry`
+/// makes of one frame.
 fn watch(
     places: &[&str],
     seed: u64,
@@ -120,7 +121,7 @@ fn watch(
     (tripwire.verdicts().collect(), steps)
 }
 
-/// With padding and a tag.
+/// Returns a stand-in for an encrypted frame, with padding and an authentication tag.
 fn sealed(frame: &[u8]) -> Vec<u8> {
     vec![0; (frame.len() + 36).next_multiple_of(16) + 32]
 }
