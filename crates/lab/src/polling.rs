@@ -1,21 +1,21 @@
-//! Waiting for facts. The only place of the lab that reads the clock.
+//! Polling: waits for conditions in tests. This is the only module of the lab that reads the clock.
 
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Longer than anything a daemon promises (it gives a silent peer 60 s), so that a busy machine fails
-/// no test.
+/// The default timeout. It exceeds every daemon timeout (60 s for a silent peer), so that a busy machine does not
+/// fail tests.
 pub const LONG: Duration = Duration::from_secs(100);
 
-/// Pause between two looks.
+/// The interval between two polls.
 const STEP: Duration = Duration::from_millis(100);
 
-/// Time since its making.
+/// Measures the time since its creation.
 #[derive(Debug, Clone, Copy)]
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Begins to count.
+    /// Starts a stopwatch.
     #[expect(
         clippy::disallowed_methods,
         reason = "tests and trials wait for real daemons"
@@ -24,7 +24,7 @@ impl Stopwatch {
         Self(Instant::now())
     }
 
-    /// The time since.
+    /// Returns the time since the start.
     pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
@@ -36,7 +36,7 @@ impl fmt::Display for Stopwatch {
     }
 }
 
-/// The time of day, which several processes can compare.
+/// Returns the time since the Unix epoch, which is comparable across processes.
 #[expect(
     clippy::disallowed_methods,
     reason = "benchmarks compare timestamps of real processes"
@@ -46,7 +46,7 @@ pub fn since_1970() -> Duration {
     now.unwrap_or_default()
 }
 
-/// Looks until `fact` gives a value, for `limit` at most. `Err` holds what it saw last, for the message.
+/// Polls `fact` until it returns a value, for at most `limit`. `Err` is a message that includes its last error.
 pub fn try_for<T>(
     what: &str,
     limit: Duration,
@@ -64,17 +64,17 @@ pub fn try_for<T>(
     }
 }
 
-/// As [`try_for`], for [`LONG`]; then it fails the test.
+/// Like [`try_for`] with a limit of [`LONG`], but fails the test on timeout.
 pub fn wait_for<T>(what: &str, fact: impl FnMut() -> Result<T, String>) -> T {
     try_for(what, LONG, fact).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Looks until `fact` holds.
+/// Polls until `fact` is true.
 pub fn wait_until(what: &str, mut fact: impl FnMut() -> bool) {
     wait_for(what, || if fact() { Ok(()) } else { Err(String::new()) });
 }
 
-/// Looks for `time` that `fact` goes on holding.
+/// Asserts that `fact` stays true for `time`.
 pub fn holds_for(time: Duration, what: &str, mut fact: impl FnMut() -> bool) {
     let watch = Stopwatch::start();
     while watch.elapsed() < time {
@@ -83,7 +83,7 @@ pub fn holds_for(time: Duration, what: &str, mut fact: impl FnMut() -> bool) {
     }
 }
 
-/// Does `work` while another thread does `load` again and again; that ends with it, also after a panic.
+/// Runs `work` while another thread calls `load` in a loop. The loop ends when `work` returns or panics.
 pub fn during<T>(load: impl Fn() + Send, work: impl FnOnce() -> T) -> T {
     let (working, ended) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {

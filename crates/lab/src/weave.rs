@@ -1,5 +1,5 @@
-//! The original router as a peer, for the interop tests: on a host of the lab, asked over
-//! its own HTTP interface, and its log read for complaints.
+//! A Weave Net peer for the interop tests. It runs on a lab host, is queried over its HTTP API, and its log is
+//! checked for errors and warnings.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -16,10 +16,10 @@ use crate::program::in_front_of;
 use crate::require;
 use crate::weaver::{self, Launch, Setting, VARIABLE};
 
-/// Programs it runs, and those that put it and its containers in their place.
+/// The programs that Weave Net runs, and those needed to set up the router and its containers.
 const NEEDED: [&str; 4] = ["iptables", "ethtool", "unshare", "nice"];
 
-/// Words that make a line of its log a complaint.
+/// Substrings that mark a log line as an error or warning.
 const COMPLAINTS: [&str; 14] = [
     "ERRO",
     "WARN",
@@ -37,34 +37,34 @@ const COMPLAINTS: [&str; 14] = [
     "collision",
 ];
 
-/// Complaints that originals cause among themselves, by a part of the line.
+/// Substrings of errors and warnings that also occur among Weave Net peers alone.
 const HARMLESS: [&str; 1] = [
-    // It looks for the ipset program at every start, and does without.
+    // Weave Net checks for the ipset program at every start, and works without it.
     "disabling comment support",
 ];
 
-/// What originals say about each other while peers come and go: frames can be faster than the news
-/// that makes a route.
+/// Messages that Weave Net peers log while peers join and leave: frames can arrive before the topology update that
+/// creates their route.
 const HARMLESS_UNSETTLED: [&str; 4] = [
-    // Of two links made at once, one is ended.
+    // One of two simultaneous connections is closed.
     "connection shutting down due to error: EOF",
     "Received packet for unknown destination",
     "Unable to find connection to relay peer",
     "awaiting contact",
 ];
 
-/// An original router on a host of the lab.
+/// A Weave Net router on a lab host.
 pub struct WeavePeer {
     host: Rc<Host>,
     binary: PathBuf,
     number: usize,
     password: Option<String>,
     process: RefCell<Option<Child>>,
-    /// Lines of its log when the network was last seen to be whole.
+    /// The number of log lines when the network was last seen to have converged.
     settled_lines: Cell<usize>,
 }
 
-/// The path of Weave Net's router; `None`, and the test is skipped, if it was not given.
+/// Returns the path of Weave Net's router, or `None` if it was not given, in which case the test is skipped.
 pub fn find_weaver() -> Option<PathBuf> {
     let path = require::given(VARIABLE)?;
     require::programs(&NEEDED);
@@ -72,7 +72,7 @@ pub fn find_weaver() -> Option<PathBuf> {
 }
 
 impl WeavePeer {
-    /// A router that does not run yet. `number` becomes its peer name.
+    /// Creates a router without starting it. `number` becomes its peer name.
     pub fn new(host: Rc<Host>, binary: PathBuf, number: usize, password: Option<String>) -> Self {
         let process = RefCell::new(None);
         Self {
@@ -85,12 +85,12 @@ impl WeavePeer {
         }
     }
 
-    /// Where it runs.
+    /// Returns the host that the router runs on.
     pub fn host(&self) -> &Rc<Host> {
         &self.host
     }
 
-    /// Starts it and waits until it answers.
+    /// Starts the router and waits until its HTTP API responds.
     pub fn launch(&self, arguments: &[&str]) {
         let launch = Launch {
             program: &self.binary,
@@ -113,7 +113,7 @@ impl WeavePeer {
         );
     }
 
-    /// Ends it the polite way.
+    /// Stops the router with SIGTERM and waits for it to exit.
     pub fn stop(&self) {
         let mut process = self.process.borrow_mut();
         let child = process.as_mut().expect("it runs");
@@ -129,7 +129,7 @@ impl WeavePeer {
         *process = None;
     }
 
-    /// Whether it was started and has not ended.
+    /// Returns whether the router was started and has not exited.
     pub fn is_running(&self) -> bool {
         let mut process = self.process.borrow_mut();
         process
@@ -137,7 +137,7 @@ impl WeavePeer {
             .is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// A page of its HTTP interface.
+    /// Fetches `path` from the router's HTTP API.
     fn get(&self, path: &str) -> Result<String, String> {
         let said = self.host.namespace.within(|| request("GET", path))?;
         match said.status {
@@ -146,33 +146,32 @@ impl WeavePeer {
         }
     }
 
-    /// `status <what>` as its command line would show it.
+    /// Returns the output of `weave status <what>`.
     pub fn status(&self, what: &str) -> String {
         self.get(&format!("/status/{what}"))
             .unwrap_or_else(|error| error)
     }
 
-    /// A container on its bridge, plugged by hand.
+    /// Attaches a container to the router's bridge by setting up the veth pair manually.
     pub fn plug(&self, namespace: &Namespace, address: &str) {
         let host = self.host.namespace.name();
         weaver::plug(host, namespace.name(), address).expect("a container can be plugged");
     }
 
-    /// Everything it has said, in all its runs.
+    /// Returns the router's log of all its runs.
     pub fn log(&self) -> String {
         std::fs::read(self.log_path())
             .map(|bytes| text(&bytes))
             .unwrap_or_default()
     }
 
-    /// All peers know all others: from now on, what only happens while they come and go is not
-    /// harmless.
+    /// Records that the topology has converged. From now on, [`HARMLESS_UNSETTLED`] messages count as errors.
     pub(crate) fn settled(&self) {
         self.settled_lines.set(self.log().lines().count());
     }
 
-    /// Lines of its log that another original would not have caused. `expected` are parts of lines
-    /// the test itself provokes.
+    /// Returns the logged errors and warnings that another Weave Net peer would not have caused. `expected` lists
+    /// substrings of lines that the test itself provokes.
     pub fn complaints(&self, expected: &[&str]) -> Vec<String> {
         let is_harmless = |number: usize, line: &str| {
             let is_unsettled = number < self.settled_lines.get();
@@ -189,7 +188,7 @@ impl WeavePeer {
             .collect()
     }
 
-    /// A file the lab shows when a test fails.
+    /// Returns the path of the log, which the lab prints when a test fails.
     fn log_path(&self) -> PathBuf {
         self.host.path("original").join(weaver::LOG)
     }
@@ -198,14 +197,14 @@ impl WeavePeer {
 impl Drop for WeavePeer {
     fn drop(&mut self) {
         if let Some(child) = self.process.borrow_mut().as_mut() {
-            // Both fail only when it has ended by itself.
+            // Both fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// The peer name of the `number`th peer of a mix.
+/// Returns the peer name of the `number`th peer in a mixed network.
 pub fn peer_name(number: usize) -> String {
     format!("00:00:00:00:00:{number:02x}")
 }

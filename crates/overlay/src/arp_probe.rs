@@ -1,16 +1,16 @@
-//! Who has an IPv4 address in the overlay, how long it takes to answer, and how large a packet gets there: found by a
-//! host that has no address itself. Pure; the daemon sends the frames on its bridge (docs/troubleshooting.md).
+//! ARP and path MTU probe: finds the owner of an IPv4 address in the overlay, the round-trip time and the path MTU,
+//! from a host without an address. It does no I/O; the daemon sends the frames on its bridge (docs/troubleshooting.md).
 //!
 //! ```text
-//!  seek ── answered ──► narrow ── answered, no complaint ──► confirm ── answered ──► done
-//!                        ▲  │                                   │
-//!                        └──┴──── "fragmentation needed" ◄──────┘
+//!  seek ── reply ──► narrow ── reply, no ICMP error ──► confirm ── reply ──► done
+//!                     ▲  │                                 │
+//!                     └──┴──── "fragmentation needed" ◄────┘
 //! ```
 //!
-//! Every question is an ARP probe (RFC 5227, 2.1.1): its sender has no address, so nobody remembers it, and no host
-//! answers it for another. *Seek* asks all. *Narrow* sends before its probe a packet that must not be fragmented, of which
-//! a tunnel that is too narrow complains; it is an echo reply, which its receiver drops. *Confirm* pads the probe to the
-//! size that nobody complained of.
+//! Every request is an ARP probe (RFC 5227, 2.1.1): it has no sender address, so it is neither cached nor answered by
+//! proxy ARP. *Seek* broadcasts it. *Narrow* precedes it with a don't-fragment packet, for which a tunnel with a smaller
+//! MTU returns an ICMP error; the packet is an echo reply, which its receiver drops. *Confirm* pads the probe to the
+//! size that caused no error.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -21,33 +21,33 @@ use wire::ethernet::{
     protocol,
 };
 
-/// No survey takes longer.
+/// The maximum duration of a whole probe run.
 pub const TIME_MAX: Duration = Duration::from_secs(3);
-/// A question is asked again so much later.
+/// The retransmission interval of a request.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// What every link of IPv4 carries, bytes; a complaint that names less is none.
+/// The minimum IPv4 MTU in bytes. An ICMP error that reports less is ignored.
 const MTU_MIN_BYTES: usize = 68;
-/// What a TAP takes, bytes: a bridge with a larger MTU drops more without a word, before any tunnel can complain.
+/// The maximum MTU of a TAP in bytes. A bridge silently drops larger packets before any tunnel can report an error.
 const MTU_MAX_BYTES: usize = 65_521;
-/// Source of our packets, to which complaints come: the address of who has none (RFC 7600).
+/// The source of our packets, to which ICMP errors return: the IPv4 dummy address (RFC 7600).
 pub const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
-/// Type of the frame, then ARP for Ethernet and IPv4 up to the last byte of the operation (RFC 826).
+/// The EtherType, then the ARP header for Ethernet and IPv4 without the last byte of the operation (RFC 826).
 const ARP: [u8; 9] = [8, 6, 0, 1, 8, 0, 6, 4, 0];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
-/// ARP without padding, bytes.
+/// The size of an ARP packet without padding, in bytes.
 const ARP_BYTES: usize = 28;
 
-/// What was found.
+/// The result of a probe run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found {
-    /// Who has the address.
+    /// The MAC address of the owner.
     pub mac: MacAddr,
-    /// The quickest of its answers.
+    /// The shortest round-trip time of its replies.
     pub round_trip: Duration,
-    /// The largest IP packet that no tunnel on the way there complains of, bytes.
+    /// The path MTU in bytes: the largest IP packet for which no tunnel on the path returns an ICMP error.
     pub mtu_bytes: usize,
-    /// Whether it answered a frame of that size.
+    /// Whether the owner replied to a frame of that size.
     pub is_confirmed: bool,
 }
 
@@ -59,14 +59,14 @@ enum Step {
     Done,
 }
 
-/// One survey. Drain [`Self::poll_frame`] after each call, until [`Self::poll_timeout`] is `None`.
+/// One probe run. Drain [`Self::poll_frame`] after each call, until [`Self::poll_timeout`] is `None`.
 #[derive(Debug)]
 pub struct ArpProbe {
     us: MacAddr,
     address: Ipv4Addr,
     mtu_bytes: usize,
     step: Step,
-    /// Whether the MTU was lowered since the last question.
+    /// Whether the MTU was lowered since the last request.
     is_narrowed: bool,
     owner: Option<(MacAddr, Duration)>,
     is_confirmed: bool,
@@ -76,7 +76,7 @@ pub struct ArpProbe {
 }
 
 impl ArpProbe {
-    /// Begins to ask for `address`, from an interface with this Ethernet address and MTU.
+    /// Starts probing `address` from an interface with this MAC address and MTU.
     pub fn new(address: Ipv4Addr, us: MacAddr, mtu_bytes: usize, now: Instant) -> Self {
         let mut probe = Self {
             us,
@@ -94,7 +94,7 @@ impl ArpProbe {
         probe
     }
 
-    /// A frame arrived, whatever it is; its first hundred bytes are enough.
+    /// Handles any received frame. Its first hundred bytes are enough.
     pub fn handle_frame(&mut self, frame: &[u8], now: Instant) {
         let is_ours = EthernetView::new(frame).is_some_and(|view| view.destination() == self.us);
         if !is_ours || self.step == Step::Done {
@@ -108,7 +108,7 @@ impl ArpProbe {
         }
     }
 
-    /// Asks again or gives up, if that is due.
+    /// Retransmits or gives up, if either is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         if now >= self.end {
             self.step = Step::Done;
@@ -117,17 +117,17 @@ impl ArpProbe {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called; `None` when all is over.
+    /// Returns when to call [`Self::handle_timeout`], or `None` once the run has finished.
     pub fn poll_timeout(&self) -> Option<Instant> {
         (self.step != Step::Done).then(|| self.end.min(self.asked_at + PATIENCE))
     }
 
-    /// The next frame to send.
+    /// Returns the next frame to send.
     pub fn poll_frame(&mut self) -> Option<Vec<u8>> {
         self.frames.pop_front()
     }
 
-    /// What is known by now; `None` if nobody has answered.
+    /// Returns the result so far, or `None` if there has been no reply.
     pub fn found(&self) -> Option<Found> {
         self.owner.map(|(mac, round_trip)| Found {
             mac,
@@ -169,7 +169,7 @@ impl ArpProbe {
         self.frames.push_back(probe);
     }
 
-    /// An echo reply of the size in question that must not be fragmented.
+    /// Builds a don't-fragment echo reply as large as the current MTU estimate.
     fn whole_packet(&self, to: MacAddr) -> Vec<u8> {
         let [high, low] = u16::try_from(self.mtu_bytes)
             .unwrap_or(u16::MAX)
@@ -178,14 +178,14 @@ impl ArpProbe {
         let mut header = [&start[..], &NOBODY.octets(), &self.address.octets()].concat();
         let check = checksum(&header);
         header[10..12].copy_from_slice(&check.to_be_bytes());
-        // The checksum of nothing but zeros.
+        // The checksum of an all-zero message.
         let icmp = [0, 0, 0xff, 0xff];
         let mut frame = [&to.0[..], &self.us.0, &[8, 0], &header, &icmp].concat();
         frame.resize(ETHERNET_BYTES + self.mtu_bytes, 0);
         frame
     }
 
-    /// Who says that the address is theirs, to one who has none.
+    /// Returns the sender's MAC address if the frame is a reply to an ARP probe for the address.
     fn read_answer(&self, frame: &[u8]) -> Option<MacAddr> {
         let arp = frame
             .get(12..)?
@@ -196,7 +196,7 @@ impl ArpProbe {
         Some(MacAddr(*mac)).filter(|mac| is_to_nobody && !mac.is_group())
     }
 
-    /// The MTU that a complaint of our packet names, if that is news.
+    /// Returns the MTU in a "fragmentation needed" error for our packet, if it is valid and below the current estimate.
     fn read_complaint(&self, frame: &[u8]) -> Option<usize> {
         let packet = EthernetView::new(frame)?.ipv4()?;
         let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == NOBODY;
@@ -262,7 +262,7 @@ mod tests {
         Instant::now()
     }
 
-    /// What is found, and how soon, through tunnels of these MTUs of an owner that takes packets up to a size.
+    /// Returns the result and duration of a run through tunnels with these MTUs, to an owner that accepts `owner_bytes`.
     fn probe(tunnels: &[usize], owner_bytes: usize) -> (Option<Found>, Duration) {
         let start = base();
         let mut now = start;

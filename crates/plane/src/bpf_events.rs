@@ -1,5 +1,5 @@
-//! The thread that hears what the kernel's programs tell, in batches: machines that are new or have moved, neighbours that get
-//! frames, and answers to look into. It sleeps while they tell nothing.
+//! BPF events: the thread that reads the eBPF programs' ring buffers in batches. They report new or moved MAC
+//! addresses, neighbours that are sent frames, and proxy-ARP replies to verify. It sleeps while there are no events.
 
 use std::io;
 use std::sync::Arc;
@@ -23,12 +23,13 @@ use crate::shared::Shared;
 use crate::threads::run_to_its_end;
 
 const NAME: &str = "weft-news";
-/// Between two batches.
+/// The interval between two batches.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Answers that are looked into at a time. Others wait in their ring, and when that is full questions travel.
+/// The maximum number of proxy-ARP replies verified at a time. Others wait in their ring buffer; when that is full,
+/// requests are forwarded instead of answered locally.
 const INQUIRIES_MAX: usize = 128;
 
-/// Starts it, with the last of the wakers. If that fails, all other threads end.
+/// Starts the thread, which uses the last waker. If that fails, all other threads are stopped.
 pub(crate) fn spawn(shared: &Arc<Shared>, news: News, port: Port) -> io::Result<JoinHandle<()>> {
     let own = Arc::clone(shared);
     let thread = Builder::new().name(NAME.to_owned());
@@ -84,7 +85,7 @@ fn hear(shared: &Shared, mut news: News, mut port: Port) -> io::Result<()> {
     Ok(())
 }
 
-/// For news, or else for a pause; and for the end.
+/// Waits for events if `news` is given, otherwise for [`PAUSE`]. Shutdown ends either wait.
 fn wait(shared: &Shared, news: Option<&News>) -> io::Result<()> {
     let waker = shared.wakers.last().map(AsFd::as_fd);
     let all = waker

@@ -1,43 +1,41 @@
-//! What a thread expects next, from what came before. Two programs that ask and answer in turns send
-//! one small packet at a time, and each packet waits for the one before: what counts is how soon it
-//! leaves, not what it costs.
+//! Busy polling: predicts a thread's next batch from the previous ones. In request-response traffic two programs send
+//! one small packet at a time, and each packet waits for the previous one, so latency matters more than CPU cost.
 //!
 //! ```text
-//!   frame out ── answer ──► frame in ── question ──► frame out ...        a conversation
+//!   frame out ── response ──► frame in ── request ──► frame out ...        a conversation
 //! ```
 //!
-//! * Where the last batches, whichever way they went, were one small packet each and some time has
-//!   passed, the next batch is expected to be one too: it leaves at once, and nobody asks the kernel for
-//!   a second one before. Only the thread that serves both ways can tell: acknowledgements of a bulk transfer are small too, but what is between them
-//!   is not, and the thread of one way does not see it. They are taken together, and what they let go is
-//!   looked for at once.
-//! * In a conversation, after a frame was sent and before the answer, this core has nothing to do. To
-//!   sleep and be woken takes longer than the answer needs, so the thread looks for it, for a moment.
-//!   An answer that does not come in time, or another program that wants the core, ends that.
+//! * If the last batches in either direction were one small packet each and some time has passed, the next batch is
+//!   expected to be one too: it is forwarded at once, without first trying to read a second packet. Only a thread that
+//!   serves both directions can detect this: the ACKs of a bulk transfer are small too, and a one-direction thread
+//!   does not see the large packets between them. Such ACKs are batched, and the data they release is read at once.
+//! * In a conversation, this core is idle between sending a frame and receiving the response. Sleeping and waking up
+//!   takes longer than the response does, so the thread busy-polls briefly. It stops if a response is late or another
+//!   program needs the core.
 //!
-//! No clock is read here.
+//! This module never reads the clock.
 
 use std::time::{Duration, Instant};
 
-/// More than this is no question and no answer, bytes.
+/// The maximum size of a packet that counts as a request or response, in bytes.
 const SMALL_BYTES: usize = 1024;
-/// Batches closer than this are a stream: looking for more is cheaper than being woken for more.
+/// Batches closer together than this are a stream: reading on is cheaper than another wakeup.
 const STREAM_GAP: Duration = Duration::from_micros(20);
-/// Small packets after which another one is expected; between bulk there are one or two.
+/// The number of consecutive small packets after which another is expected. Bulk transfers have one or two in a row.
 const LONES_MIN: u32 = 4;
-/// Turns further apart than this are no conversation: sleeping costs little beside them.
+/// The maximum interval between turns of a conversation. For slower traffic the cost of sleeping is negligible.
 const TURN_MAX: Duration = Duration::from_micros(400);
-/// Turns that make a conversation.
+/// The number of turns (changes of direction) that make a conversation.
 const TURNS_MIN: u32 = 16;
-/// How long an answer is looked for.
+/// How long to busy-poll for a response.
 const PATIENCE: Duration = Duration::from_micros(200);
-/// A look takes some microseconds; one that took this long was interrupted by who wants the core too.
+/// A poll takes a few microseconds. One that took this long was preempted by another task that needs the core.
 const HELD_UP: Duration = Duration::from_micros(100);
-/// How long nothing is looked for after that, at first and at most.
+/// The initial and maximum backoff from busy polling after a preemption.
 const REST_MIN: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(5);
 
-/// The way of a packet.
+/// The direction of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
     /// From the TAP to a socket.
@@ -46,58 +44,58 @@ pub(crate) enum Way {
     In,
 }
 
-/// What one batch had.
+/// The size of one batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Batch {
-    /// Frames read, or receive calls that gave something.
+    /// The number of frames read, or of receive calls that returned data.
     pub(crate) items: usize,
-    /// Bytes of all of them.
+    /// Their total size in bytes.
     pub(crate) bytes: usize,
 }
 
 impl Batch {
-    /// Counts one more.
+    /// Counts one more item.
     pub(crate) const fn add(&mut self, bytes: usize) {
         self.items += 1;
         self.bytes += bytes;
     }
 
-    /// Whether it is one small packet.
+    /// Returns whether the batch is a single small packet.
     pub(crate) const fn is_lone(self) -> bool {
         self.items == 1 && self.bytes <= SMALL_BYTES
     }
 }
 
-/// How much a batch should ask for.
+/// How much a batch should try to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expect {
-    /// One packet, and then to be told.
+    /// Read one packet, then wait for the poller.
     One,
-    /// One packet that is on its way.
+    /// Busy-poll for one packet that is on its way.
     Answer,
-    /// All there is.
+    /// Read everything available.
     Many,
 }
 
-/// The memory of a thread.
+/// The recent traffic pattern of one thread.
 #[derive(Debug)]
 pub(crate) struct BusyPoll {
-    /// Whether it sees both ways.
+    /// Whether the thread serves both directions.
     is_whole: bool,
-    /// When each way last had a batch.
+    /// The time of the last batch in each direction.
     last: [Option<Instant>; 2],
-    /// The way of the last batch of all.
+    /// The direction of the most recent batch.
     way: Option<Way>,
-    /// Batches of one small packet since the last other one.
+    /// The number of consecutive batches that were a single small packet.
     lones: u32,
     /// Turns of the conversation so far.
     turns: u32,
-    /// When to look for answers again, and how long that was.
+    /// When busy polling may resume, and the length of that backoff.
     rest: Option<(Instant, Duration)>,
 }
 
 impl BusyPoll {
-    /// Of a thread that has seen nothing; `is_whole`: it serves both ways.
+    /// Creates the state of a thread that has seen no traffic. `is_whole` says that it serves both directions.
     pub(crate) const fn new(is_whole: bool) -> Self {
         Self {
             is_whole,
@@ -109,7 +107,7 @@ impl BusyPoll {
         }
     }
 
-    /// What the next batch of a way is likely to have.
+    /// Predicts the next batch in direction `way`.
     pub(crate) fn expects(&self, way: Way, now: Instant) -> Expect {
         match self.last[way as usize] {
             Some(last) if now - last >= STREAM_GAP && self.is_sparse() => Expect::One,
@@ -117,18 +115,18 @@ impl BusyPoll {
         }
     }
 
-    /// Whether packets come one at a time.
+    /// Returns whether packets arrive one at a time.
     pub(crate) const fn is_sparse(&self) -> bool {
         self.is_whole && self.lones >= LONES_MIN
     }
 
-    /// Whether the container has often answered by the time a frame was given to it: programs run in
-    /// place of this thread as soon as they have something to read.
+    /// Returns whether the container has probably replied by the time a write to it returns: programs preempt this
+    /// thread as soon as they have something to read.
     pub(crate) const fn is_answered_at_once(&self) -> bool {
         !self.is_sparse() || self.turns >= TURNS_MIN
     }
 
-    /// Remembers a batch; one without anything is none.
+    /// Records a batch. Empty batches are ignored.
     pub(crate) fn took(&mut self, way: Way, batch: Batch, now: Instant) {
         if batch.items == 0 {
             return;
@@ -147,21 +145,21 @@ impl BusyPoll {
         self.last[way as usize] = Some(now);
     }
 
-    /// Until when to look for an answer instead of sleeping, if at all.
+    /// Returns the deadline for busy-polling for a response, or `None` if the thread should sleep.
     pub(crate) fn answer_due(&self, now: Instant) -> Option<Instant> {
         let is_resting = self.rest.is_some_and(|(until, _)| now < until);
         let is_asked = self.way == Some(Way::Out) && self.turns >= TURNS_MIN;
         (is_asked && !is_resting).then(|| now + PATIENCE)
     }
 
-    /// It did not come.
+    /// Records that the response did not arrive in time, which ends the conversation.
     pub(crate) const fn in_vain(&mut self) {
         self.turns = 0;
     }
 
-    /// Whether somebody else used the core between two looks; then nothing is looked for in a while,
-    /// and twice as long if that happens again before as much time has passed. So who works is soon left
-    /// alone, and who wakes up now and then ends no conversation.
+    /// Returns whether another task used the core between two polls. If so, busy polling backs off, for twice as long
+    /// if the last backoff ended less than its own length ago. So a busy task soon has the core to itself, while one
+    /// that wakes only occasionally does not end a conversation.
     pub(crate) fn is_held_up(&mut self, before: Instant, now: Instant) -> bool {
         if now - before < HELD_UP {
             return false;
@@ -194,7 +192,7 @@ mod tests {
         Duration::from_micros(count)
     }
 
-    /// A rhythm and its virtual time.
+    /// A `BusyPoll` and its virtual time.
     struct Scene {
         busy_poll: BusyPoll,
         now: Instant,
@@ -214,7 +212,7 @@ mod tests {
             self.busy_poll.took(way, batch, self.now);
         }
 
-        /// Questions of the container with their answers; the last word is a question.
+        /// Simulates the container's requests and their responses, ending with a request.
         fn converse(&mut self, turns: u32, apart: Duration) {
             for _ in 0..turns {
                 self.take(Way::In, LONE, apart);
@@ -313,7 +311,7 @@ mod tests {
         }
         assert_eq!(rests[..4], [10, 20, 40, 80]);
         assert_eq!(rests[9..], [5000, 5000, 5000]);
-        // After a long time without, it begins again.
+        // After a long time without preemption, the backoff resets.
         scene.now += Duration::from_secs(60);
         for _ in 0..12 {
             assert!(
@@ -331,7 +329,7 @@ mod tests {
     #[test]
     fn acknowledgements_of_a_bulk_transfer_are_taken_together() {
         let mut scene = Scene::new();
-        // At either end, and at a peer in the middle, where all come in.
+        // At either end, and at a relaying peer, where all packets are inbound.
         for (bulk, small) in [(Way::Out, Way::In), (Way::In, Way::Out), (Way::In, Way::In)] {
             scene.take(bulk, BULK, micros(100));
             for _ in 0..2 {

@@ -1,12 +1,14 @@
-//! What the kernel's programs and the threads say of a frame to each other (`struct label` of `bpf/fastdp.c`).
+//! Frame metadata: the header that the eBPF programs and the packet threads exchange with each frame (`struct label`
+//! of `bpf/fastdp.c`).
 //!
 //! ```text
-//! from them  label | frame
-//! to them    addresses of the frame (12) | type they can move (2) | label | rest of the frame
-//! label      type of the frame (2) | what (2) | origin (6) | destination (6) | flags of the address (4) | address (16) | ours (16)
+//! from eBPF  metadata | frame
+//! to eBPF    MAC addresses (12) | EtherType that eBPF can move (2) | metadata | rest of the frame
+//! metadata   EtherType (2) | what (2) | origin (6) | destination (6) | address flags (4) | remote IP (16) | local IP (16)
 //! ```
 //!
-//! From them the type is that of a VLAN tag, or 0. Types, names and IPv6 addresses are in network order, the rest in that of this machine.
+//! From eBPF, the EtherType is that of a VLAN tag, or 0. EtherTypes, peer names and IPv6 addresses are in network byte
+//! order, the rest in host byte order.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,12 +16,12 @@ use overlay::forward::Envelope;
 use overlay::frame::segment::VnetHeader;
 use wire::PeerName;
 
-/// Bytes of a label.
+/// The size of the metadata in bytes.
 pub(crate) const LABEL_BYTES: usize = 52;
-/// The type of IPv4, under which the programs can take a label out of any frame.
+/// The IPv4 EtherType, under which the eBPF programs can strip the metadata from any frame.
 const IPV4: [u8; 2] = [8, 0];
 const IPV6: [u8; 2] = [0x86, 0xdd];
-/// `KEY_IPV6` and `KEY_NO_CHECKSUM`, and that packets must not be fragmented.
+/// The address flags: `KEY_IPV6`, `KEY_NO_CHECKSUM` and don't-fragment.
 const IS_IPV6: u32 = 1;
 const HAS_NO_CHECKSUM: u32 = 2;
 const MUST_NOT_BE_FRAGMENTED: u32 = 4;
@@ -27,43 +29,43 @@ const MUST_NOT_BE_FRAGMENTED: u32 = 4;
 /// What is to be done with a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum What {
-    /// It is from and for these.
+    /// An ordinary frame between the peers in the envelope.
     Frame = 1,
-    /// Copies to the neighbours that sleeve carries.
+    /// Flood to the neighbours that are reached over sleeve.
     Flood = 2,
-    /// All copies.
+    /// Send all copies of the flood, not only those over sleeve.
     FloodAll = 3,
     /// A heartbeat of the fast datapath.
     Probe = 4,
-    /// To the programs only: as if it came out of the bridge.
+    /// To eBPF only: process the frame as if it came from the bridge.
     AsFromBridge = 5,
-    /// To the programs only: into the bridge, and nothing is learned of it.
+    /// To eBPF only: deliver the frame to the bridge without learning from it.
     ForBridge = 6,
 }
 
-/// The other end of a probe.
+/// The remote end of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) ip: IpAddr,
-    /// The address of ours that it expects.
+    /// The local address that the remote end expects.
     pub(crate) local: Option<IpAddr>,
-    /// Whether packets there have UDP checksums.
+    /// Whether packets to it have UDP checksums.
     pub(crate) has_checksums: bool,
 }
 
-/// What is said of one frame.
+/// The metadata of one frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameMetadata {
     pub(crate) what: What,
     pub(crate) envelope: Envelope,
-    /// The other end, if it is a probe.
+    /// The remote end, if the frame is a probe.
     pub(crate) address: Option<Address>,
 }
 
 impl FrameMetadata {
-    /// Parts what the programs hand over into label and frame.
+    /// Splits a packet from the eBPF programs into metadata and frame.
     ///
-    /// The kernel keeps a VLAN tag beside a frame, and a TAP writes it behind the first twelve bytes: into the label.
+    /// The kernel stores a VLAN tag out of band, and a TAP inserts it after the first twelve bytes, inside the metadata.
     pub(crate) fn split(bytes: &mut [u8]) -> Option<(Self, &mut [u8])> {
         const TAG_AT: usize = 12;
         const TAG_BYTES: usize = 4;
@@ -106,7 +108,7 @@ impl FrameMetadata {
         })
     }
 
-    /// Type and label that stand behind the addresses of a frame of this type.
+    /// Returns the EtherType and metadata to insert after the MAC addresses of a frame of type `frame_type`.
     pub(crate) fn write(&self, frame_type: [u8; 2]) -> [u8; 2 + LABEL_BYTES] {
         let mut bytes = [0; 2 + LABEL_BYTES];
         let is_movable = [IPV4, IPV6].contains(&frame_type);
@@ -134,7 +136,7 @@ impl FrameMetadata {
     }
 }
 
-/// An address as a tunnel key has it.
+/// Encodes an IP address as in a tunnel key.
 fn key(ip: IpAddr) -> [u8; 16] {
     match ip {
         IpAddr::V4(ip) => {
@@ -146,7 +148,7 @@ fn key(ip: IpAddr) -> [u8; 16] {
     }
 }
 
-/// What is said of a frame with a label in it, if this is said of it without.
+/// Returns the virtio-net header adjusted for metadata inserted into the frame.
 pub(crate) const fn behind(header: &VnetHeader) -> VnetHeader {
     VnetHeader {
         header_bytes: header.header_bytes + LABEL_BYTES as u16,
@@ -155,7 +157,7 @@ pub(crate) const fn behind(header: &VnetHeader) -> VnetHeader {
     }
 }
 
-/// What is said of a frame without the label that was in front of it.
+/// Returns the virtio-net header adjusted for metadata stripped from the front of the frame.
 pub(crate) const fn without(header: &VnetHeader) -> VnetHeader {
     VnetHeader {
         header_bytes: header.header_bytes.saturating_sub(LABEL_BYTES as u16),

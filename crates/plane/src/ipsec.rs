@@ -1,4 +1,4 @@
-//! Which encrypted lanes the kernel seals by IPsec. Of the others its programs never hear.
+//! IPsec associations for encrypted fast datapath tunnels. A tunnel without them is hidden from the eBPF programs.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -14,10 +14,10 @@ use wire::{LinkId, PeerName};
 
 use crate::events::Sender;
 
-/// The seals of all connections.
+/// The IPsec associations of all connections.
 pub(crate) struct IpsecAssociations {
     ipsec: Option<Ipsec>,
-    /// `None`: the kernel refused, and is not asked again.
+    /// The set-up result for each connection. `None` means that it failed and is not retried.
     tried: BTreeMap<LinkId, Option<Seal>>,
 }
 
@@ -29,13 +29,13 @@ impl IpsecAssociations {
         }
     }
 
-    /// Removes all of IPsec that is ours. Safe to repeat, also when the next daemon has begun.
+    /// Removes all of Weft's IPsec state. Safe to repeat, even after the next daemon has started.
     pub(crate) fn end(&mut self) -> Result<(), IpsecError> {
         self.tried.clear();
         self.ipsec.take().map_or(Ok(()), |_| ipsec::remove_all())
     }
 
-    /// The table without the encrypted lanes that have no seal.
+    /// Returns the table without the encrypted fast datapath tunnels that have no associations.
     pub(crate) fn safe(&self, table: &Arc<ForwardingTable>) -> Arc<ForwardingTable> {
         let mut safe = Arc::clone(table);
         for neighbour in table
@@ -54,8 +54,8 @@ impl IpsecAssociations {
         safe
     }
 
-    /// Removes the seals of connections that are gone, of which the programs must know nothing any more, and makes those of
-    /// new ones. Whether there were new ones.
+    /// Removes the associations of closed connections, which must already be gone from the BPF maps, and creates those
+    /// of new connections. Returns whether there were new ones.
     pub(crate) fn follow(&mut self, table: &ForwardingTable, events: &Sender) -> bool {
         let mut old = std::mem::take(&mut self.tried);
         let staying = table
@@ -84,8 +84,8 @@ impl IpsecAssociations {
         self.tried.len() > before
     }
 
-    /// Takes over those that the daemon before us made for this table. Returns what else it made, which goes when that is
-    /// dropped.
+    /// Adopts the associations that the previous daemon created for this table. Returns its remaining IPsec objects,
+    /// which are removed when the result is dropped.
     pub(crate) fn inherit(&mut self, table: &ForwardingTable) -> Result<Seal, IpsecError> {
         let Some(ipsec) = &self.ipsec else {
             return Ok(Seal::default());
@@ -105,7 +105,7 @@ impl IpsecAssociations {
         Ok(all)
     }
 
-    /// Puts right what can be. Whether all seals are whole.
+    /// Repairs what can be repaired. Returns whether all associations are intact.
     pub(crate) fn reconcile(&self) -> Result<bool, IpsecError> {
         let seals = self.tried.values().flatten();
         self.ipsec
@@ -129,7 +129,7 @@ impl IpsecAssociations {
     }
 }
 
-/// Does something with those of a lane, to us and from us. `None`: it cannot have any.
+/// Calls `work` with a tunnel's inbound and outbound associations. Returns `None` if the tunnel cannot have any.
 fn with_associations<T>(
     lane: &FastdpLane,
     esp: Esp,
@@ -158,7 +158,7 @@ fn with_associations<T>(
     Some(work(&inward, &outward))
 }
 
-/// Whether it has a lane by the kernel that is not in clear.
+/// Returns whether the neighbour has an encrypted fast datapath tunnel.
 pub(crate) fn needs_seal(neighbour: &Neighbour) -> bool {
     neighbour
         .lanes

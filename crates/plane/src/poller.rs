@@ -1,5 +1,5 @@
-//! Where a thread waits for its descriptors. They are registered once: a wait that names them anew
-//! each time costs as much as a small packet.
+//! Poller: an epoll instance on which a thread waits for its descriptors. They are registered once, because passing
+//! them to every wait costs as much as a small packet.
 
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
 
-/// What can wake a thread. Only the waker is never named as seen: whoever writes to it has said
-/// elsewhere what he wants.
+/// An event source that can wake a thread. The waker is not one and is never reported: its writer passes the
+/// request by other means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// Frames on the TAP.
     Tap,
-    /// Datagrams on the socket that has this place among those of a thread.
+    /// Datagrams on the thread's socket with this index.
     Socket(usize),
-    /// Time to let old addresses expire.
+    /// The timer for expiring old addresses.
     Sweep,
 }
 
-/// Sockets of a thread at most.
+/// The maximum number of sockets per thread.
 pub(crate) const SOCKETS: usize = 5;
-/// The numbers under which the others are registered.
+/// The epoll tokens of the descriptors that are not sockets.
 const TAP: u64 = SOCKETS as u64;
 const SWEEP: u64 = TAP + 1;
 const WAKER: u64 = SWEEP + 1;
@@ -49,12 +49,12 @@ impl Source {
     }
 }
 
-/// Whether a look may last.
+/// Whether a poll may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// Until there is something.
+    /// Block until a descriptor is ready.
     UntilSeen,
-    /// Not at all.
+    /// Return immediately.
     Never,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    /// Waits for the waker alone.
+    /// Creates a poller with only the waker registered.
     pub(crate) fn new(waker: BorrowedFd<'_>) -> Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let poller = Self { epoll, timer: None };
@@ -73,12 +73,12 @@ impl Poller {
         Ok(poller)
     }
 
-    /// Waits for this one too, until it is closed.
+    /// Registers `fd` as `source` until it is closed.
     pub(crate) fn add(&self, source: Source, fd: BorrowedFd<'_>) -> Result<()> {
         self.register(fd, source.number())
     }
 
-    /// Sees [`Source::Sweep`] this often.
+    /// Starts a timer that reports [`Source::Sweep`] at this interval.
     pub(crate) fn add_sweep(&mut self, every: Duration) -> Result<()> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
@@ -101,7 +101,7 @@ impl Poller {
         epoll::add(&self.epoll, fd, data, epoll::EventFlags::IN)
     }
 
-    /// Names everything that has something to read, or an end to report.
+    /// Calls `seen` for each source that is readable or has an error or hangup to report.
     pub(crate) fn look(&self, wait: Wait, mut seen: impl FnMut(Source)) -> Result<()> {
         let now = Timespec {
             tv_sec: 0,
@@ -124,7 +124,7 @@ impl Poller {
         for event in &events[..count] {
             let source = Source::of(event.data.u64());
             if let (Some(Source::Sweep), Some(timer)) = (source, &self.timer) {
-                // Fails only if another look has read it, and then it was seen.
+                // Fails only if another poll has read the timer, and then that poll reported it.
                 let _ = rustix::io::read(timer, &mut [0; 8]);
             }
             if let Some(source) = source {

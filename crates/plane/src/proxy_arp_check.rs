@@ -1,10 +1,10 @@
-//! Whether an answer that the kernel's programs gave for an owner elsewhere was right: an address may have moved without a word
-//! (docs/internals/datapath.md, "ARP and neighbour discovery").
+//! Proxy-ARP check: verifies a reply that the eBPF programs sent on behalf of a remote owner, because the address may
+//! have moved unannounced (docs/internals/datapath.md, "ARP and neighbour discovery").
 //!
 //! ```text
-//!  answered ── the question, to that owner alone ──► it answers: done
-//!                 │ silence
-//!                 └── the question, to all ──► another answers: the asker is told
+//!  replied ── request, to that owner only ──► it replies: done
+//!                 │ no reply
+//!                 └── request, to all ──► another owner replies: the requester is corrected
 //! ```
 
 use std::ops::Range;
@@ -15,11 +15,11 @@ use wire::ethernet::MacAddr;
 
 use crate::frame_metadata::What;
 
-/// Between two looks at who has answered, and how many there are: all is over within a second.
+/// The interval between checks for a reply, and the number of checks. Verification ends within a second.
 const PAUSE: Duration = Duration::from_millis(200);
 const LOOKS: u32 = 4;
 
-// A frame with ARP (RFC 826).
+// The layout of an ARP frame (RFC 826).
 const DESTINATION: Range<usize> = 0..6;
 const SOURCE: Range<usize> = 6..12;
 const OPERATION: usize = 21;
@@ -28,10 +28,10 @@ const SENDER: Range<usize> = 28..32;
 const TARGET_MAC: Range<usize> = 32..38;
 const TARGET: Range<usize> = 38..42;
 const REPLY: u8 = 2;
-/// Length of a frame with a neighbour solicitation that names its sender (RFC 4861, 4.3), bytes.
+/// The length in bytes of a neighbour solicitation frame with a source link-layer address (RFC 4861, 4.3).
 const SOLICITATION_BYTES: usize = 86;
 
-/// One answer that is in doubt.
+/// The verification of one proxy-ARP reply.
 pub(crate) struct ProxyArpCheck {
     pub(crate) answer: Answer,
     /// When [`Self::look`] is to be called.
@@ -40,7 +40,7 @@ pub(crate) struct ProxyArpCheck {
 }
 
 impl ProxyArpCheck {
-    /// Asks who was said to be the owner. `send` takes frames for the programs.
+    /// Starts by sending the request to the presumed owner. `send` passes frames to the eBPF programs.
     pub(crate) fn begin(answer: Answer, now: Instant, send: &mut impl FnMut(What, &[u8])) -> Self {
         let inquiry = Self {
             answer,
@@ -53,14 +53,14 @@ impl ProxyArpCheck {
         inquiry
     }
 
-    /// Goes on, now that `owner` has claimed the address since the answer, or nobody. Whether there is more to do.
+    /// Advances the check. `owner` has claimed the address since the proxy reply. Returns whether the check continues.
     pub(crate) fn look(
         &mut self,
         owner: Option<MacAddr>,
         now: Instant,
         send: &mut impl FnMut(What, &[u8]),
     ) -> bool {
-        // An owner's advertisement overrides ours by itself, and one on this host has heard the solicitation.
+        // In IPv6 the owner's advertisement overrides ours by itself, and a local owner has seen the solicitation.
         let is_arp = self.is_arp();
         match owner {
             Some(owner) if is_arp && owner != self.answer.mac => {
@@ -92,7 +92,8 @@ impl ProxyArpCheck {
         self.answer.question[..bytes].to_vec()
     }
 
-    /// Has an owner on this host answer where the programs hear it: to the former one (RFC 5227, 2.1.1).
+    /// Builds an ARP probe from the former owner, so that a local owner's reply passes the eBPF programs
+    /// (RFC 5227, 2.1.1).
     fn probe(&self) -> Vec<u8> {
         let mut frame = self.question();
         frame[SOURCE].copy_from_slice(&self.answer.mac.0);
@@ -101,8 +102,8 @@ impl ProxyArpCheck {
         frame
     }
 
-    /// Gratuitous ARP, to the asker alone: for a second Linux heeds no other reply. From the former owner, whom the bridge knows to be
-    /// behind our port.
+    /// Builds a gratuitous ARP for the requester only: Linux ignores any other reply for a second. Its source is the
+    /// former owner, which the bridge has already learned on our port.
     fn correction(&self, owner: MacAddr) -> Vec<u8> {
         let mut frame = self.question();
         frame.copy_within(SOURCE, DESTINATION.start);
@@ -133,7 +134,7 @@ mod tests {
         };
         let head = [&[0xff; 6][..], &ASKER.0, &[8, 6]].concat();
         answer.question[..head.len()].copy_from_slice(&head);
-        // The heir is heard at once, or just before the last look.
+        // The new owner replies at once, or just before the last check.
         for silent_looks in 1..LOOKS {
             let (start, mut sent) = (crate::clock::now(), Vec::new());
             let mut send = |_, frame: &[u8]| sent.push(frame.to_vec());

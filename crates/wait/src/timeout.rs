@@ -1,46 +1,45 @@
-//! How long to wait, and when to give up.
+//! Timeout: how long a container waits for its interface before giving up.
 
-/// How long a container waits while it has no interface at all, seconds.
+/// The default time that a container waits while it has no interface, in seconds.
 const LIMIT_SECS: u64 = 20;
-/// The variable that says otherwise; 0 is for ever.
+/// The environment variable that overrides the default; 0 disables the timeout.
 pub const VARIABLE: &[u8] = b"WEAVE_WAIT_SECS=";
 
-/// What the interface is like.
+/// The state of the interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interface {
-    /// There is none.
+    /// The interface does not exist.
     Absent,
-    /// It is there, and its addresses are still to come.
+    /// The interface exists but has no addresses yet.
     Down,
-    /// It works, but more is waited for.
+    /// The interface is up, but another condition is not met yet.
     Up,
-    /// All that is waited for is there.
+    /// All conditions are met.
     Ready,
 }
 
 /// What to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Become the program of the container.
+    /// Exec the container's program.
     Run,
-    /// Look again.
+    /// Check again.
     Wait,
-    /// Say that there is no interface, and end.
+    /// Report that there is no interface, and exit.
     GiveUp,
 }
 
-/// Waits for as long as is sensible: for ever for an interface that is there, since somebody is at work on it.
+/// A timeout that runs only while the interface is absent. One that exists is being set up, so the wait is unlimited.
 #[derive(Debug)]
 pub struct Timeout {
-    /// Milliseconds without an interface; `None` is for ever.
+    /// The maximum time without an interface, in milliseconds; `None` means no limit.
     limit_ms: Option<u64>,
-    /// Since when there has been none, in milliseconds of the caller's clock.
+    /// When the interface was last seen, or the wait began, in milliseconds on the caller's clock.
     absent_since_ms: u64,
 }
 
 impl Timeout {
-    /// From now on, with what the environment says about [`VARIABLE`]. What is no number is as if it were
-    /// not there.
+    /// Starts the timeout at `now_ms`. `value` is that of [`VARIABLE`], and is ignored if it is not a number.
     pub fn new(value: Option<&[u8]>, now_ms: u64) -> Self {
         Self {
             limit_ms: limit_ms(value),
@@ -48,7 +47,7 @@ impl Timeout {
         }
     }
 
-    /// Judges what was seen.
+    /// Returns the next step for the observed state of the interface.
     pub fn step(&mut self, seen: Interface, now_ms: u64) -> Step {
         match seen {
             Interface::Ready => Step::Run,
@@ -65,14 +64,14 @@ impl Timeout {
     }
 }
 
-/// How long a container waits without an interface, milliseconds, by what its environment says about [`VARIABLE`];
-/// `None` is for ever.
+/// Returns how long a container waits without an interface, in milliseconds, given the value of [`VARIABLE`].
+/// `None` means no limit.
 pub fn limit_ms(value: Option<&[u8]>) -> Option<u64> {
     let limit_secs = value.and_then(number).unwrap_or(LIMIT_SECS);
     (limit_secs != 0).then(|| limit_secs.saturating_mul(1000))
 }
 
-/// A number of seconds; `None` for what is none, or too large to be meant.
+/// Parses a number of seconds. Returns `None` if the text is not a number or is implausibly large.
 fn number(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 9 {
         return None;

@@ -1,19 +1,19 @@
-//! The name we go by, and the exit statuses that go with a verb.
+//! `argv[0]` and exit codes: the name the binary was invoked by, and the exit statuses of each command.
 
 use std::fmt;
 use std::path::Path;
 
-/// The name the binary was called by: it speaks of itself by it.
+/// The name the binary was invoked by, which it uses in its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CalledAs {
-    /// Our own; texts are ours.
+    /// `weft`: messages are Weft's own.
     Weft,
-    /// The original's; texts are the original's wherever docs/protocol/cli-api.md quotes one.
+    /// `weave`: messages are Weave Net's wherever docs/protocol/cli-api.md quotes one.
     Weave,
 }
 
 impl CalledAs {
-    /// The program called by this first word of the command line.
+    /// Determines the name from `argv[0]`.
     pub(crate) fn called(argument_zero: Option<&str>) -> Self {
         let name = argument_zero.map(Path::new).and_then(Path::file_name);
         if name.is_some_and(|name| name == "weave") {
@@ -23,7 +23,7 @@ impl CalledAs {
         }
     }
 
-    /// The name.
+    /// Returns the name as a string.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Weft => "weft",
@@ -32,7 +32,7 @@ impl CalledAs {
     }
 }
 
-/// The verb that a name stands for: `wg-quick` calls a program with the name of an interface alone.
+/// Returns the command that `argv[0]` implies: `wg-quick` passes its program only an interface name.
 pub(crate) fn verb(argument_zero: Option<&str>) -> Option<&'static str> {
     let name = argument_zero.map(Path::new).and_then(Path::file_name);
     name.is_some_and(|name| name == "weft-wg").then_some("wg")
@@ -44,10 +44,10 @@ impl fmt::Display for CalledAs {
     }
 }
 
-/// Exit statuses of a verb; whatever else fails is 1, what is done is 0.
+/// The exit statuses of a command. Any other failure is 1, and success is 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Codes {
-    /// The words are wrong.
+    /// The arguments are invalid.
     pub(crate) usage: u8,
     /// The daemon does not have what was asked for.
     pub(crate) not_found: u8,
@@ -55,26 +55,26 @@ pub(crate) struct Codes {
     pub(crate) unreachable: u8,
 }
 
-/// The original's (docs/protocol/cli-api.md 2); its status for an unreachable daemon is curl's.
+/// Weave Net's exit statuses (docs/protocol/cli-api.md 2). The one for an unreachable daemon is curl's.
 pub(crate) const ORIGINAL: Codes = Codes {
     usage: 1,
     not_found: 4,
     unreachable: 7,
 };
-/// Those of verbs that only Weft has.
+/// The exit statuses of commands that only Weft has.
 const OURS: Codes = Codes {
     usage: 2,
     not_found: 1,
     unreachable: 3,
 };
-/// Those of verbs that take the flags of the daemon, whose mistakes have a status of their own
+/// The exit statuses of commands that take the daemon's flags, where usage errors have their own status
 /// (docs/protocol/cli-api.md 3).
 pub(crate) const DAEMON: Codes = Codes {
     usage: 125,
     ..ORIGINAL
 };
 
-/// The exit statuses of a verb, known or not.
+/// Returns the exit statuses of a command, which may be unknown.
 pub(crate) fn codes(verb: Option<&str>) -> Codes {
     match verb {
         Some(

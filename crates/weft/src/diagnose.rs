@@ -1,4 +1,4 @@
-//! Why a daemon does not answer: it hangs, it has died, or it is one with other directories.
+//! Diagnosis of an unreachable daemon: it hangs, has died, or uses other directories.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::hints;
 use crate::timeout::{Silence, TIMEOUT};
 use crate::variables::{RUN_DIR, STATE_DIR, Variable, run_dir, state_dir};
 
-/// What is said when nothing came of a `request`, such as `GET /status`.
+/// Returns the error message for a `request`, such as `GET /status`, that timed out.
 pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> String {
     let (why, hint) = match Lock::holder(&state_dir()) {
         _ if silence.lives => (
@@ -33,7 +33,7 @@ pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> Str
     format!("{program}: the daemon has not answered {request} for {secs} s: {why}\n{hint}")
 }
 
-/// What the kernel says that a silent process does, and what to do about it.
+/// Returns the state of an unresponsive process according to `/proc`, and a hint on what to do.
 pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
     if is_stopped(pid) {
         let hint = format!("resume it with 'kill -CONT {pid}'");
@@ -53,18 +53,18 @@ pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
     (format!("process {pid} is running"), hint)
 }
 
-/// Whether a signal keeps a process from going on.
+/// Returns whether the process is stopped by a signal.
 pub(crate) fn is_stopped(pid: u32) -> bool {
     state(Path::new(&format!("/proc/{pid}"))) == Some('T')
 }
 
-/// The letter for the state of a process or thread, by its directory (proc(5)).
+/// Returns the state letter of a process or thread, given its `/proc` directory (proc(5)).
 fn state(directory: &Path) -> Option<char> {
     let stat = fs::read_to_string(directory.join("stat")).ok()?;
     stat.rsplit(") ").next()?.chars().next()
 }
 
-/// What is said when nobody listens.
+/// Returns the error message for when no daemon is listening.
 pub(crate) fn not_listening(program: CalledAs) -> String {
     if let Some(elsewhere) = elsewhere(program) {
         return elsewhere;
@@ -85,12 +85,12 @@ pub(crate) fn not_listening(program: CalledAs) -> String {
     }
 }
 
-/// What a line of the log says behind level, date and time.
+/// Returns the text of a log line after the level, date and time.
 pub(crate) fn message(line: &str) -> Option<&str> {
     line.splitn(4, ' ').nth(3)
 }
 
-/// What is said if a daemon runs in this network namespace that has other directories than we were given.
+/// Returns an error message if a daemon in this network namespace uses other directories than this command.
 pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     let network = fs::read_link("/proc/self/ns/net").ok()?;
     let processes = fs::read_dir("/proc").ok()?.flatten();
@@ -113,7 +113,8 @@ pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     ))
 }
 
-/// The directories for run files and state of a process, if it is a daemon. Only root's are believed: anybody can look like one.
+/// Returns the PID and the run and state directories of a process if it is a daemon. Only root's processes are
+/// trusted, because any user can imitate one.
 fn directories(pid: u32) -> Option<(u32, PathBuf, PathBuf)> {
     let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let verb = words.split(|byte| *byte == 0).nth(1)?;

@@ -1,13 +1,13 @@
-//! Why a verb did not do what was asked.
+//! The error type of CLI commands.
 
 mod usage_error;
 
 pub(crate) use usage_error::UsageError;
 
-/// Why a verb did not do what was asked.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// Wrong words.
+    /// The command line is invalid.
     #[error("invalid arguments")]
     Wrong(UsageError),
     /// A message for standard error and an exit status.
@@ -18,26 +18,26 @@ pub(crate) enum Failure {
         /// Exit status.
         code: u8,
     },
-    /// Nobody listens. Some verbs do without a daemon.
+    /// No daemon is listening. Some commands can continue without one.
     #[error("{message}")]
     Absent {
-        /// Why not, as far as that is known.
+        /// The reason, as far as it is known.
         message: String,
         /// Exit status.
         code: u8,
     },
-    /// A part was done that cannot be undone, or found out all the same.
+    /// The command failed after it had made an irreversible change or obtained a partial result.
     #[error("{rest}")]
     Partly {
-        /// Fields of JSON that tell of it; in words it was told as it happened.
+        /// JSON fields that describe the completed part. In text mode it was printed as it happened.
         done: serde_json::Value,
-        /// What became of the rest.
+        /// Why the rest failed.
         rest: Box<Self>,
     },
-    /// The daemon refuses: exit status 1.
+    /// The daemon refused the request: exit status 1.
     #[error("{}", .0.error)]
     Refused(api::v1::Failure),
-    /// What was printed says why: exit status 1.
+    /// The reason has already been printed: exit status 1.
     #[error("the command failed")]
     Printed,
     /// Anything else: exit status 1.
@@ -46,7 +46,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// A message and an exit status.
+    /// Creates a failure with a message and an exit status.
     pub(crate) fn exit(code: u8, message: impl Into<String>) -> Self {
         Self::Exit {
             message: message.into(),
@@ -61,5 +61,5 @@ impl From<UsageError> for Failure {
     }
 }
 
-/// Result of a verb.
+/// The result of a command.
 pub(crate) type Outcome = Result<(), Failure>;

@@ -1,5 +1,5 @@
-//! How the program ends when a verb did not do what was asked: with words on standard error, or with `--json` one object
-//! on standard output.
+//! Error reporting on exit: a failed command prints text on standard error or, with `--json`, one object on standard
+//! output.
 
 use std::process::ExitCode;
 
@@ -11,12 +11,12 @@ use crate::error::Failure;
 use crate::output::print_json;
 use crate::{hints, usage};
 
-/// Tells of a failure, and gives the exit status.
+/// Prints a failure and returns the exit status.
 pub(crate) fn report(client: &Client, verb: Option<&str>, failure: Failure) -> ExitCode {
     report_with(client, verb, failure, json!({}))
 }
 
-/// The same, with fields that an answer in JSON has besides.
+/// Like [`report`], with additional fields for the JSON output in `object`.
 fn report_with(
     client: &Client,
     verb: Option<&str>,
@@ -61,7 +61,7 @@ fn report_with(
         object["hint"] = hint.into();
         object["code"] = code.into();
         object["exit_status"] = status.into();
-        // Nobody is left to tell.
+        // There is nowhere left to report a write error.
         let _ = print_json(&object);
     } else if !text.is_empty() {
         eprintln!("{}", text.trim_end());
@@ -69,7 +69,7 @@ fn report_with(
     ExitCode::from(status)
 }
 
-/// The form of all our errors: `weft: cause`, and perhaps a line with a hint.
+/// Formats an error in the standard form: `weft: cause`, and an optional hint line.
 fn in_words(program: CalledAs, cause: &str, hint: Option<&str>) -> String {
     match hint {
         Some(hint) => format!("{program}: {cause}\n{}", hints::line(hint)),
@@ -77,7 +77,7 @@ fn in_words(program: CalledAs, cause: &str, hint: Option<&str>) -> String {
     }
 }
 
-/// Cause and hint of a text in that form; the original's texts are all cause.
+/// Splits a message from [`in_words`] into cause and hint. A Weave Net message is treated as all cause.
 fn in_parts(program: CalledAs, text: &str) -> (String, Option<String>) {
     let text = text.trim_end();
     let text = text.strip_prefix(&format!("{program}: ")).unwrap_or(text);
@@ -87,7 +87,7 @@ fn in_parts(program: CalledAs, text: &str) -> (String, Option<String>) {
     }
 }
 
-/// Whether our reader went away, as `head` does.
+/// Returns whether the reader of our output closed the pipe, as `head` does.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<std::io::Error>()

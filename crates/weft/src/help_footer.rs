@@ -1,4 +1,4 @@
-//! What the overview and the manual page tell beside verbs: the environment, and exit statuses.
+//! Help footer: the environment variables and exit statuses listed in the top-level help and the manual page.
 
 use std::fmt::Write;
 
@@ -6,16 +6,16 @@ use clap::Command;
 
 use crate::variables;
 
-/// A list of the overview and of the manual page.
+/// A section of the top-level help and of the manual page.
 pub(crate) struct List {
-    /// Its heading.
+    /// The section heading.
     pub(crate) title: &'static str,
-    /// Words and what they mean.
+    /// The terms and their descriptions.
     pub(crate) entries: Vec<(String, String)>,
 }
 
 impl List {
-    /// As the overview shows it.
+    /// Formats the section for the top-level help.
     pub(crate) fn text(&self) -> String {
         let mut text = format!("{}:\n", self.title);
         for (word, meaning) in &self.entries {
@@ -25,12 +25,12 @@ impl List {
     }
 }
 
-/// All of them.
+/// Returns all sections of the footer.
 pub(crate) fn lists(command: &Command) -> Vec<List> {
     vec![environment(command), exit_statuses()]
 }
 
-/// Variables that stand for flags, under the names of those, then the others.
+/// Returns the environment variables, sorted by name. Those equivalent to a `launch` flag refer to that flag.
 fn environment(command: &Command) -> List {
     let launch = command.find_subcommand("launch");
     let flags = launch.into_iter().flat_map(Command::get_arguments);

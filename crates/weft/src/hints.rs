@@ -1,4 +1,5 @@
-//! Messages of the command line that depend on the name it is called by. Remedies come from `report::health`.
+//! Hints and CLI messages, many of which depend on the name the binary was invoked by. Remedies come from
+//! `report::health`.
 
 use std::path::Path;
 
@@ -8,10 +9,10 @@ use report::health::Kind;
 
 use crate::argv0::CalledAs;
 
-/// Who may open the control socket.
+/// The hint for a user who may not open the control socket.
 pub(crate) const RUN_AS_ROOT: &str = Kind::NotRoot.remedy();
 
-/// A line of advice under an error.
+/// Formats the hint line below an error.
 pub(crate) fn line(hint: &str) -> String {
     format!("hint: {hint}")
 }
@@ -23,17 +24,17 @@ pub(crate) fn warn(warnings: impl IntoIterator<Item = String>) {
     }
 }
 
-/// For a word that looks like another.
+/// Returns the hint that suggests `word` for a likely typo.
 pub(crate) fn did_you_mean(word: &str) -> String {
     format!("did you mean {word}?")
 }
 
-/// For a word that is none of those it could be.
+/// Returns the hint that lists the valid choices.
 pub(crate) fn one_of(words: &[String]) -> String {
     format!("use one of {}", words.join(", "))
 }
 
-/// Where to read on.
+/// Returns the pointer to `--help`.
 pub(crate) fn more(program: CalledAs, verb: Option<&str>) -> String {
     match verb {
         Some(verb) => format!("See '{program} {verb} --help'."),
@@ -41,7 +42,7 @@ pub(crate) fn more(program: CalledAs, verb: Option<&str>) -> String {
     }
 }
 
-/// What to do when there is no daemon.
+/// Returns the message for when no daemon is running.
 pub(crate) fn not_running(program: CalledAs) -> &'static str {
     match program {
         CalledAs::Weave => "weave container is not present. Have you launched it?",
@@ -49,13 +50,14 @@ pub(crate) fn not_running(program: CalledAs) -> &'static str {
     }
 }
 
-/// When only this host itself can ask for names.
+/// Returns the warning that only this host can reach the DNS server.
 pub(crate) fn names_out_of_reach(program: CalledAs, is_fixed: bool) -> String {
     let advice = way_to_names(program, is_fixed);
     format!("the DNS server listens only on this host: containers cannot reach it\n{advice}")
 }
 
-/// Where namespaces ask that have no way to the address containers ask.
+/// Returns the DNS server address for attached namespaces that cannot reach the one containers use, or a warning if
+/// there is none.
 pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> String {
     let NameServer {
         address,
@@ -82,7 +84,7 @@ fn way_to_names(program: CalledAs, is_fixed: bool) -> String {
     line(&kind.remedy_with(&[("program", &program)]))
 }
 
-/// What was found where a daemon runs whose supervisor was killed, and whether it is watched again.
+/// Returns the message for a running daemon whose supervisor was killed, including whether it is supervised again.
 pub(crate) fn orphaned(
     program: CalledAs,
     orphan: &Orphan,
@@ -102,12 +104,12 @@ pub(crate) fn orphaned(
     )
 }
 
-/// What to do when there is one already.
+/// Returns the message for when a daemon is already running.
 pub(crate) fn already_running(program: CalledAs) -> String {
     format!("{program} is already running; you can stop it with '{program} stop'.")
 }
 
-/// Words of the original that the daemon uses, and ours. (`weave` also is the bridge, by either name.)
+/// Weave Net phrases in the daemon's messages, and Weft's replacements. (The bridge is `weave` under either name.)
 const WORDS: [(&str, &str); 3] = [
     (
         "Link not found",
@@ -117,7 +119,7 @@ const WORDS: [(&str, &str); 3] = [
     ("connected to weave", "connected to weft"),
 ];
 
-/// What the daemon said, in the words of the name we go by.
+/// Rewords a message from the daemon for the name the binary was invoked by.
 pub(crate) fn in_words_of(program: CalledAs, said: &str) -> String {
     let ours = |said: String, (theirs, ours): &(&str, &str)| said.replace(theirs, ours);
     match program {
@@ -126,7 +128,7 @@ pub(crate) fn in_words_of(program: CalledAs, said: &str) -> String {
     }
 }
 
-/// When another daemon answers where ours would.
+/// Returns the message for when another daemon is listening on our control address.
 pub(crate) fn address_is_taken(program: CalledAs, address: &str) -> String {
     match program {
         CalledAs::Weave => "Weave Net is already running".to_owned(),
@@ -137,7 +139,7 @@ pub(crate) fn address_is_taken(program: CalledAs, address: &str) -> String {
     }
 }
 
-/// Where to read why a daemon died; the original has one log, of its container.
+/// Returns the message that points to a dead daemon's log. Weave Net's only log is that of its container.
 pub(crate) fn has_died(program: CalledAs, log_path: &Path) -> String {
     let log = log_path.display();
     match program {
@@ -149,7 +151,7 @@ pub(crate) fn has_died(program: CalledAs, log_path: &Path) -> String {
     }
 }
 
-/// For who would change this host and may not.
+/// Returns the message for a non-root user who runs a command that changes the host.
 pub(crate) fn needs_root(program: CalledAs) -> &'static str {
     match program {
         CalledAs::Weave => "weave must be run as 'root' when run locally",
@@ -159,7 +161,7 @@ pub(crate) fn needs_root(program: CalledAs) -> &'static str {
     }
 }
 
-/// When there is no daemon to stop, which is no error.
+/// Returns the message for when there is no daemon to stop, which is not an error.
 pub(crate) fn nothing_to_stop(program: CalledAs) -> &'static str {
     match program {
         CalledAs::Weave => "Weave is not running (ignore on Kubernetes).",
@@ -167,7 +169,7 @@ pub(crate) fn nothing_to_stop(program: CalledAs) -> &'static str {
     }
 }
 
-/// When containers stay on the network that Docker has of us.
+/// Returns the warning that containers are still attached to Weft's Docker network.
 pub(crate) fn still_on_network(program: CalledAs, containers: &[String]) -> String {
     let names = containers.join("\n");
     let program = match program {
@@ -180,7 +182,7 @@ pub(crate) fn still_on_network(program: CalledAs, containers: &[String]) -> Stri
     )
 }
 
-/// A reset leaves so many addresses with this peer.
+/// Returns the warning that a reset left `count` addresses with this peer.
 pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> String {
     let remedy =
         Kind::AddressesNotHandedOver.remedy_with(&[("program", &program), ("peer", &peer)]);
@@ -189,7 +191,7 @@ pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> Stri
     )
 }
 
-/// What to do when a reset cannot tell the others.
+/// Returns the message for a reset that cannot notify the other peers.
 pub(crate) fn reset_needs_force(program: CalledAs) -> String {
     match program {
         CalledAs::Weave => "ERROR: weave is not running; unable to remove from cluster.\n\

@@ -1,10 +1,10 @@
-//! Waiting for an answer of the daemon, and never for one that will not come.
+//! Request timeout: waits for the daemon's response, with liveness checks so that a hung daemon is detected.
 //!
 //! ```text
-//!   0 s   the request
-//!   1 s   on a second connection: does it live?
-//!   5 s   the end, unless it lives and the verb waits by its nature
-//!   6 s   does it live? What is waited for is said; and so on, every 5 s
+//!   0 s   send the request
+//!   1 s   liveness check on a second connection
+//!   5 s   time out, unless the daemon is alive and the command is one that waits
+//!   6 s   liveness check, and report what the daemon is waiting for; repeated every 5 s
 //! ```
 
 use std::sync::mpsc::{Sender, channel};
@@ -13,12 +13,12 @@ use std::time::Duration;
 use api::v1::Pulse;
 use daemon::base::clock;
 
-/// How long a daemon may be silent.
+/// How long the daemon may take to respond.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
-/// After so long it is asked for the first time whether it lives, so that the answer is known when patience ends.
+/// The delay before the first liveness check, chosen so that its result is known when the timeout expires.
 const FIRST_PULSE: Duration = Duration::from_secs(1);
 
-/// No answer came in time.
+/// The error for a request that timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Silence {
     /// Whether the daemon answered on the second connection.
@@ -30,8 +30,8 @@ enum Heard<T> {
     Pulse(Option<Pulse>),
 }
 
-/// Waits for what `request` gives. `pulse` asks whether the daemon lives. With `tell` the wait goes on while it does, and
-/// `tell` hears of it. Threads that were given up on end with the process.
+/// Waits for the result of `request`. `pulse` is the liveness check. If `tell` is given, the wait continues while the
+/// daemon is alive, and `tell` gets the check results after the timeout. Abandoned threads end with the process.
 pub(crate) fn wait<T: Send + 'static>(
     request: impl FnOnce() -> T + Send + 'static,
     pulse: fn() -> Option<Pulse>,
@@ -69,6 +69,6 @@ pub(crate) fn wait<T: Send + 'static>(
 
 fn aside<T: Send + 'static>(sender: &Sender<T>, work: impl FnOnce() -> T + Send + 'static) {
     let sender = sender.clone();
-    // Nobody listens any more if it took too long.
+    // The receiver is gone if the work took too long.
     std::thread::spawn(move || drop(sender.send(work())));
 }

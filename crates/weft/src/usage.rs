@@ -1,5 +1,5 @@
-//! What standard error says about a wrong use: the original's words when called by its name
-//! (docs/protocol/cli-api.md 2 and 3), ours otherwise.
+//! Usage error output: Weave Net's wording when invoked as `weave`
+//! (docs/protocol/cli-api.md 2 and 3), Weft's otherwise.
 
 use crate::args::absent;
 use crate::argv0::{self, CalledAs};
@@ -7,14 +7,14 @@ use crate::error::UsageError;
 use crate::help;
 use crate::hints;
 
-/// What standard error says about a mistake in the words of a verb, and the exit status.
+/// Returns the text for standard error and the exit status for a usage error.
 pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &UsageError) -> (String, u8) {
     if let UsageError::Verb { word, .. } = mistake
         && let Some(text) = absent::verb(program, word)
     {
         return (format!("{text}\n"), 1);
     }
-    // No word of the command line is wrong.
+    // The error is in the environment, not in the arguments.
     if let UsageError::Variable { .. } | UsageError::VariableNotText(_) = mistake {
         return (format!("{}\n", mistake.message(program)), 1);
     }
@@ -29,7 +29,7 @@ pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &UsageError
 fn in_words_of_weave(verb: Option<&str>, mistake: &UsageError) -> String {
     let program = CalledAs::Weave;
     let message = mistake.message(program);
-    // The daemon's own parser points to the help, the script shows it.
+    // In Weave Net, the daemon's flag parser points to the help, while the script prints it.
     if argv0::codes(verb) == argv0::DAEMON {
         format!("{message}\n{}\n", hints::more(program, None))
     } else {

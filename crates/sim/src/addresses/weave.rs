@@ -1,9 +1,9 @@
-//! An allocator that does what those of Weave Net 2.8 do (docs/protocol/ipam.md), as far as others notice. It compares versions and
-//! nothing else, uses at once whatever a ring gives it, takes over by a hundred versions, never votes, and waits for
-//! nobody's word.
+//! A model of Weave Net 2.8's IPAM allocator (docs/protocol/ipam.md), as far as other peers can observe it. It compares
+//! only versions, immediately uses any range that a ring gives it, adds 100 to the version on takeover, never votes,
+//! and never waits for confirmation.
 //!
-//! Left out: elections (its cluster has seeds), claims, that it drops links whose rings it cannot merge, and that two who
-//! wait can hand useless addresses back and forth as fast as the network lets them: it asks for each subnet once per tick.
+//! Not modelled: elections (its cluster is seeded), claims, closing connections whose rings cannot be merged, and two
+//! waiting peers donating useless addresses back and forth at network speed: it asks for each subnet once per tick.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -26,9 +26,9 @@ use wire::{Ipv4Cidr, Namesake, PeerName, Range};
 
 use super::allocator::Allocator;
 
-/// How often it tries again what waits.
+/// The interval between retries of pending requests.
 const TICK: Duration = Duration::from_secs(5);
-/// So much newer is what it takes over.
+/// The version increment of a transferred ring entry.
 const TRANSFER_VERSIONS: u32 = 100;
 const RING_ROW: &str = "original/ring";
 const HELD_ROW: &str = "original/held";
@@ -40,7 +40,7 @@ struct Held {
     dead_since: Option<Instant>,
 }
 
-/// See the module.
+/// The allocator of a simulated Weave Net peer.
 pub struct WeavePeer {
     config: IpamConfig,
     ring: Ring,
@@ -48,25 +48,25 @@ pub struct WeavePeer {
     held: BTreeMap<String, Held>,
     known: BTreeSet<PeerName>,
     nicknames: BTreeMap<PeerName, String>,
-    /// Allocations, and who only waits for a ring.
+    /// Pending allocations, and requests that only wait for a ring (`None`).
     pending: Vec<(Ticket, Option<Allocate>)>,
     effects: Vec<IpamOutput>,
     outputs: VecDeque<IpamOutput>,
     stored: BTreeMap<&'static str, Vec<u8>>,
     told: Vec<Range>,
     next_tick: Instant,
-    /// What it asked for since the last tick.
+    /// The ranges requested since the last tick.
     asked: Vec<Range>,
     is_leaving: bool,
     rng: StdRng,
 }
 
 impl WeavePeer {
-    /// One that goes on from what it stored, or begins.
+    /// Creates an allocator from its persisted `rows`, or a fresh one if there are none.
     ///
     /// # Errors
     ///
-    /// What it stored cannot be read.
+    /// Fails if the persisted state cannot be parsed.
     pub fn new(
         config: IpamConfig,
         rows: &BTreeMap<String, Vec<u8>>,
@@ -126,7 +126,7 @@ impl WeavePeer {
         Ok(())
     }
 
-    /// Stores what changed, and does what was decided.
+    /// Persists changed state, then emits the queued effects.
     fn finish(&mut self) {
         let space = &self.space;
         self.ring.report_free(|range| space.free_in(range));
@@ -295,7 +295,7 @@ impl WeavePeer {
         Ok(Answer::Done)
     }
 
-    /// Somebody asks for space.
+    /// Handles a space request from peer `to`.
     fn donate(&mut self, to: PeerName, range: Range) {
         if self.ring.is_empty() {
             return;
@@ -303,7 +303,7 @@ impl WeavePeer {
         if let Some(block) = self.space.donate(range) {
             let before: BTreeSet<u32> = self.ring.entries().iter().map(|e| e.token).collect();
             self.ring.grant(block, to);
-            // It knows no generations: what is cut begins at 0.
+            // Weave Net has no generations: entries created by a split start at version 0.
             let mut entries = self.ring.entries().to_vec();
             for entry in entries
                 .iter_mut()
@@ -325,7 +325,7 @@ impl WeavePeer {
         self.ring = ring.expect("it was a ring before");
     }
 
-    /// Makes everything of one peer another's; how many addresses that is.
+    /// Transfers all ranges of `from` to `to`. Returns the number of addresses.
     fn transfer(&mut self, from: PeerName, to: PeerName) -> u64 {
         let ranges = self.ring.owned_ranges(from);
         let mut entries = self.ring.entries().to_vec();
@@ -381,7 +381,7 @@ impl WeavePeer {
         }
     }
 
-    /// Takes what a ring says, or nothing of it.
+    /// Merges a received ring, either completely or not at all.
     fn merge(&mut self, theirs: &wire::ipam::Ring) {
         let (us, universe) = (self.config.name, self.ring.universe());
         let seeds = self.ring.seeds().to_vec();
@@ -413,7 +413,7 @@ impl WeavePeer {
         }
     }
 
-    /// Both lists as one, unless addresses in use here would be another's.
+    /// Returns the merged entries, or `None` if addresses in use here would pass to another peer.
     fn merged(&self, theirs: &[Entry]) -> Option<Vec<Entry>> {
         let (us, ours) = (self.config.name, self.ring.entries());
         let Some(last) = ours.last() else {
@@ -453,7 +453,7 @@ impl WeavePeer {
         Some(self.clipped(merged.into_values().collect()))
     }
 
-    /// Entries of ours that report no more than they have.
+    /// Caps the free count of each of this peer's entries at the size of its range.
     fn clipped(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         let universe = self.ring.universe();
         let first = entries.first().map_or(universe.start, |entry| entry.token);
@@ -593,7 +593,7 @@ impl Allocator for WeavePeer {
             self.release(&ident);
         }
         if self.ring.is_empty() && !self.pending.is_empty() {
-            // So that somebody tells one.
+            // Prompts another peer to send its ring.
             self.effects.push(IpamOutput::Broadcast);
         }
         self.settle();

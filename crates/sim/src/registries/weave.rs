@@ -1,4 +1,4 @@
-//! A peer that does with names what the original does (docs/protocol/dns.md 2 and 3), as far as others can tell.
+//! A model of Weave Net's DNS registry (docs/protocol/dns.md 2 and 3), as far as other peers can observe it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -9,40 +9,40 @@ use wire::nameserver::{self, Entry};
 
 use crate::violation::Violation;
 
-/// How far a message may be dated from our time, seconds.
+/// The maximum clock skew of a message, in seconds.
 const WINDOW_SECS: u64 = 900;
-/// How long deletions are kept at least, and how often they are looked at, seconds.
+/// The minimum lifetime of a tombstone, and the interval between expiry runs, in seconds.
 pub const TOMBSTONE_SECS: i64 = 1800;
 
-/// Its table: hostname as spelled, origin, container and address are what an entry is known by.
+/// The version and tombstone time of each entry, keyed by hostname as spelled, origin, container and address.
 type Table = BTreeMap<(String, PeerName, String, Ipv4Addr), (i64, i64)>;
 
-/// The peer.
+/// A simulated Weave Net peer.
 #[derive(Debug, Clone)]
 pub struct WeavePeer {
     us: PeerName,
     table: Table,
 }
 
-/// What a message brought.
+/// The result of merging a message.
 #[derive(Debug, Default)]
 pub struct Received {
-    /// How it was dated.
+    /// The timestamp of the message.
     pub timestamp: i64,
-    /// What was new: told to some neighbours if it came from one.
+    /// The new entries, which are gossiped to some neighbours if the message came from a neighbour.
     pub news: Vec<Entry>,
-    /// All of it: passed on if it was broadcast.
+    /// All accepted entries, which are relayed if the message was a broadcast.
     pub all: Vec<Entry>,
-    /// What an earlier run of ours left: to be broadcast as it is now.
+    /// Corrections to entries left by an earlier run of this peer, to be broadcast.
     pub corrected: Vec<Entry>,
 }
 
-/// Why a link ends.
+/// Excessive clock skew in seconds, which closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockSkew(pub i64);
 
 impl WeavePeer {
-    /// One that knows no name.
+    /// Creates a peer with an empty table.
     pub fn new(us: PeerName) -> Self {
         Self {
             us,
@@ -50,7 +50,7 @@ impl WeavePeer {
         }
     }
 
-    /// Registers a name; what is to be broadcast.
+    /// Registers a name. Returns the entries to broadcast.
     pub fn add(&mut self, hostname: String, container: String, address: Ipv4Addr) -> Vec<Entry> {
         let key = (hostname, self.us, container, address);
         let (version, tombstone) = self.table.entry(key.clone()).or_insert((-1, 1));
@@ -61,7 +61,7 @@ impl WeavePeer {
         vec![entry(&key, (*version, 0))]
     }
 
-    /// Deletes some of our own; what is to be broadcast.
+    /// Deletes this peer's entries that match `is_meant`. Returns the tombstones to broadcast.
     pub fn remove(&mut self, unix: i64, is_meant: impl Fn(&Entry) -> bool) -> Vec<Entry> {
         let mut deleted = Vec::new();
         for (key, state) in &mut self.table {
@@ -73,17 +73,17 @@ impl WeavePeer {
         deleted
     }
 
-    /// All it says every half minute, and to whom it meets.
+    /// Returns the full state, which is gossiped every 30 seconds and on each new connection.
     pub fn gossip(&self, unix: i64) -> Vec<u8> {
         let entries = self.table.iter().map(|(key, state)| entry(key, *state));
         nameserver::encode(unix, entries.collect())
     }
 
-    /// Hears a message.
+    /// Merges a received message.
     ///
     /// # Errors
     ///
-    /// When the message would end its process.
+    /// Fails if the message would crash a Weave Net peer.
     pub fn receive(
         &mut self,
         payload: &[u8],
@@ -138,18 +138,18 @@ impl WeavePeer {
         Ok(Ok(received))
     }
 
-    /// Peers are gone.
+    /// Removes the entries of peers that are no longer known.
     pub fn forget(&mut self, known: &BTreeSet<PeerName>) {
         self.table.retain(|key, _| known.contains(&key.1));
     }
 
-    /// Every half hour.
+    /// Removes expired tombstones. Called every 30 minutes.
     pub fn expire(&mut self, unix: i64) {
         self.table
             .retain(|_, state| state.1 == 0 || unix - state.1 <= TOMBSTONE_SECS);
     }
 
-    /// Names that live, once for each container that has one.
+    /// Returns the live names, once for each container that has the name.
     pub fn names(&self) -> Vec<Live> {
         let live = self.table.iter().filter(|(_, state)| state.1 == 0);
         let live = live.map(|((hostname, origin, container, address), _)| {
@@ -164,7 +164,7 @@ impl WeavePeer {
         distinct.into_keys().map(|(live, ..)| live).collect()
     }
 
-    /// Entries that are deleted and still told.
+    /// Returns the number of tombstones, which are still gossiped.
     pub fn tombstones(&self) -> usize {
         self.table.values().filter(|state| state.1 != 0).count()
     }

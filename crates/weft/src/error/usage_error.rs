@@ -1,5 +1,5 @@
-//! Wrong uses of the command line, and the words for them: the original's when called by its name
-//! (docs/protocol/cli-api.md 2 and 3), ours otherwise.
+//! Usage errors and their messages: Weave Net's wording when invoked as `weave`
+//! (docs/protocol/cli-api.md 2 and 3), Weft's otherwise.
 
 use std::ffi::OsString;
 
@@ -9,36 +9,36 @@ use crate::hints;
 /// What is wrong with a command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UsageError {
-    /// No verb, or none that is known.
+    /// The command is missing or unknown.
     Verb {
-        /// What stands in its place; may be empty.
+        /// The argument given as the command; may be empty.
         word: String,
-        /// A verb that looks like it.
+        /// A command with a similar name.
         suggestion: Option<String>,
     },
-    /// Nobody knows the flag.
+    /// The flag is unknown.
     Flag {
         /// The flag as typed, without a value.
         flag: String,
-        /// One that looks like it.
+        /// A flag with a similar name.
         suggestion: Option<String>,
     },
-    /// One word too many.
+    /// An unexpected extra argument.
     Word(String),
-    /// The line ends where the value of this flag should be.
+    /// The command line ends before the value of this flag.
     NoValue(String),
-    /// A value out of a list was expected.
+    /// The value is not one of the valid choices.
     Choice {
-        /// What it chooses.
+        /// The name of what is being chosen.
         what: String,
-        /// What was given.
+        /// The value given.
         value: String,
-        /// One that looks like it.
+        /// A similar valid choice.
         suggestion: Option<String>,
-        /// All that may be chosen.
+        /// All valid choices.
         choices: Vec<String>,
     },
-    /// A switch was given something else than true or false.
+    /// A boolean flag has a value other than true or false.
     Boolean {
         /// The flag as typed.
         flag: String,
@@ -52,27 +52,27 @@ pub(crate) enum UsageError {
         /// Its value.
         value: String,
     },
-    /// A variable of the environment has a value that cannot be.
+    /// An environment variable has an invalid value.
     Variable {
         /// Its name.
         name: OsString,
         /// Its value.
         value: String,
     },
-    /// A variable of the environment is no text. It may be a secret, so it is not repeated.
+    /// An environment variable is not valid UTF-8. Its value may be a secret, so it is not printed.
     VariableNotText(OsString),
-    /// A word is missing: what it would say.
+    /// A required argument is missing; the string describes it.
     Missing(String),
     /// Two flags exclude each other.
     Conflict([String; 2]),
-    /// This word, counted from one, is no text. It may be a secret, so it is not repeated.
+    /// The argument at this 1-based position is not valid UTF-8. It may be a secret, so it is not printed.
     NotText(usize),
-    /// The library refuses for a reason of its own.
+    /// Any other error from the argument parser.
     Other(String),
 }
 
 impl UsageError {
-    /// What is wrong, in the words of the program.
+    /// Returns the error message, worded for the name the binary was invoked by.
     pub(crate) fn message(&self, program: CalledAs) -> String {
         match (program, self) {
             (CalledAs::Weave, Self::Verb { word, .. }) => format!("Unknown weave command '{word}'"),
@@ -109,7 +109,7 @@ impl UsageError {
         }
     }
 
-    /// What to do instead.
+    /// Returns a hint on how to fix the error, if there is one.
     pub(crate) fn hint(&self) -> Option<String> {
         match self {
             Self::Verb { suggestion, .. }
