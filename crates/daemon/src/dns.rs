@@ -1,14 +1,13 @@
-//! Answers for containers: who has which name, and what other resolvers know (docs/protocol/dns.md).
+//! The DNS server: resolves container names, and forwards other queries to upstream resolvers (docs/protocol/dns.md).
 //!
 //! ```text
-//!   containers ── UDP ──► thread "dns" ◄── changes of names ── driver
-//!       │                 zone, upstream ◄─► other resolvers, UDP
-//!       └──────── TCP ──► task "dns streams" ◄─────────────► other resolvers, TCP
-//!                         thread "dns place": where to listen, whom to ask
+//!   containers ── UDP ──► thread "dns" ◄── name changes ── driver
+//!       │                 zone, upstream ◄─► upstream resolvers, UDP
+//!       └──────── TCP ──► task "dns streams" ◄─────────────► upstream resolvers, TCP
+//!                         thread "dns place": watches listen addresses and resolv.conf
 //! ```
 //!
-//! One thread owns all that an answer depends on, so no question waits for a lock, a task or the
-//! control plane.
+//! One thread owns all the state that a response depends on, so no query waits for a lock, a task or the control plane.
 
 mod feed;
 mod listen_address;
@@ -33,10 +32,10 @@ use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::NamesReader;
 use feed::Feed;
 
-/// Addresses to listen on that wait for the task that serves streams.
+/// The capacity of the queue of listener changes for the TCP task.
 const PLACES_MAX: usize = 8;
 
-/// Both sockets of an address.
+/// The UDP and TCP sockets of one listen address.
 #[derive(Debug)]
 pub struct Sockets {
     datagrams: ServerSocket,
@@ -44,7 +43,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Binds those of an address.
+    /// Binds both sockets to an address.
     fn bind(address: SocketAddr) -> anyhow::Result<Self> {
         let remedy = "another --dns-listen-address, or --no-dns";
         let unbound =
@@ -54,7 +53,8 @@ impl Sockets {
         Ok(Self { datagrams, streams })
     }
 
-    /// Those of the address that was asked for, if one was. It has to be free; it need not be there yet.
+    /// Binds the configured listen address, if there is one. Fails if it is in use, and returns `None` if no interface
+    /// has it yet.
     pub fn of(options: Option<&DnsOptions>) -> anyhow::Result<Option<Self>> {
         let Some(address) = options.and_then(|options| options.listen) else {
             return Ok(None);
@@ -79,7 +79,7 @@ fn listener(address: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
     Ok(streams)
 }
 
-/// Whether an address cannot be bound because no interface has it.
+/// Returns whether a bind failed because no interface has the address.
 fn is_absent(error: &anyhow::Error) -> bool {
     let mut causes = error
         .chain()
@@ -87,18 +87,18 @@ fn is_absent(error: &anyhow::Error) -> bool {
     causes.any(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// What others may know of the name service.
+/// The state that the DNS server publishes to other threads.
 #[derive(Debug, Clone, Default)]
 struct Shown {
-    /// Where it listens; `None` while it cannot.
+    /// The listen address; `None` while the server cannot listen.
     address: Option<SocketAddr>,
-    /// Where containers find it, if it listens on all addresses.
+    /// The address that containers use if the server listens on all addresses.
     inside: Option<IpAddr>,
-    /// Where whoever has an address in the network finds it.
+    /// The server's address in the Weft network.
     network: Option<IpAddr>,
-    /// Who else is asked.
+    /// The upstream resolvers and their health.
     upstream: Vec<(SocketAddr, Condition)>,
-    /// Why it does not listen.
+    /// Why the server cannot listen.
     trouble: Option<String>,
     /// Why there is no upstream resolver.
     no_upstream: Option<String>,
@@ -123,14 +123,14 @@ pub struct ServerStatus {
     pub waiting: u64,
 }
 
-/// What is counted of questions.
+/// The query counters.
 #[derive(Debug, Default)]
 struct Tally {
-    /// Answered out of the table.
+    /// Queries answered from the name table.
     answered: AtomicU64,
-    /// Passed on to other resolvers.
+    /// Queries forwarded to an upstream resolver.
     forwarded: AtomicU64,
-    /// Waiting for those.
+    /// Queries that wait for an upstream resolver.
     waiting: AtomicU64,
 }
 
@@ -138,18 +138,18 @@ fn change_shown(shown: &Shared, change: impl FnOnce(&mut Shown)) {
     change(&mut shown.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
-/// The name service, for those who tell it of names or ask about it.
+/// A handle to the DNS server, for sending it name changes and reading its status.
 #[derive(Debug, Clone)]
 pub struct Dns {
     options: Arc<DnsOptions>,
     feed: Arc<Feed>,
     shown: Shared,
     tally: Arc<Tally>,
-    /// Ends with the last who knows of the service.
+    /// The TCP task, which stops when the last handle is dropped.
     _streams: Arc<Task>,
 }
 
-/// Starts the service unless names are off, knowing some; and what tells it of those that appear and vanish.
+/// Starts the server with the `known` names, unless DNS is disabled. Also returns the callback for name changes.
 pub fn start(
     options: Option<DnsOptions>,
     sockets: Option<Sockets>,
@@ -160,7 +160,7 @@ pub fn start(
     let Some(options) = options else {
         return Ok((None, Box::new(drop)));
     };
-    // Containers can reach the addresses of either.
+    // Containers can reach the addresses of both bridges.
     let bridges = [host.docker_bridge.clone(), host.bridge.clone()];
     let dns = Dns::start(options, sockets, known, bridges, tasks)?;
     let feed = Arc::clone(&dns.feed);
@@ -201,7 +201,7 @@ impl Dns {
         Ok(dns)
     }
 
-    /// The domain of containers.
+    /// Returns the DNS domain of containers.
     pub fn domain(&self) -> &Hostname {
         &self.options.domain
     }
@@ -219,7 +219,7 @@ impl Dns {
         }
     }
 
-    /// Where containers find it; `None` while it cannot listen.
+    /// Returns the address that containers use, or `None` while the server cannot listen.
     pub fn address(&self) -> Option<SocketAddr> {
         let shown = self.shown();
         let address = shown.address?;
@@ -230,24 +230,24 @@ impl Dns {
         ))
     }
 
-    /// Whether it listens where it was told to, and nowhere else.
+    /// Returns whether the server listens only on an explicitly configured address.
     pub fn is_fixed(&self) -> bool {
         self.options.listen.is_some()
     }
 
-    /// Where everybody in the network finds it; `None` unless this host is exposed there.
+    /// Returns the server's address in the Weft network, or `None` unless this host is exposed there.
     pub fn network_address(&self) -> Option<IpAddr> {
         self.shown().network
     }
 
-    /// The other resolvers that are asked.
+    /// Returns the upstream resolvers in use.
     fn upstream(&self) -> Vec<String> {
         let all = self.shown().upstream.into_iter();
         let used = all.filter(|(_, condition)| *condition != Condition::LeadsBack);
         used.map(|(address, _)| name_of(address)).collect()
     }
 
-    /// What is wrong.
+    /// Returns the server's health conditions.
     pub fn conditions(&self) -> Vec<health::Condition> {
         let shown = self.shown();
         let loops = shown.upstream.iter();
@@ -273,7 +273,7 @@ impl Dns {
     }
 }
 
-/// A resolver as its configuration names it.
+/// Formats a resolver address as in `resolv.conf`, without the default port.
 fn name_of(server: SocketAddr) -> String {
     if server.port() == 53 {
         server.ip().to_string()

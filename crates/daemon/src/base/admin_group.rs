@@ -1,24 +1,24 @@
-//! The group whose members may control the daemon beside root.
+//! The admin group: the Unix group whose members may control the daemon in addition to root.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A group of users of this host.
+/// A Unix group on this host.
 #[derive(Debug, Clone)]
 pub struct AdminGroup {
     name: String,
-    /// Where `group` and `passwd` are.
+    /// The directory that contains `group` and `passwd`.
     directory: PathBuf,
     id: u32,
 }
 
-/// A group that is to control the daemon does not exist.
+/// Why the admin group cannot be found.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
-    /// Not in the file.
+    /// The group is not in the `group` file.
     #[error("no group {0:?} in {1}: create it with groupadd")]
     Unknown(String, PathBuf),
-    /// Nobody can tell.
+    /// The `group` file cannot be read.
     #[error("reading {0}: {1}")]
     File(PathBuf, #[source] io::Error),
 }
@@ -41,12 +41,12 @@ impl AdminGroup {
         })
     }
 
-    /// Its number.
+    /// Returns the group ID.
     pub const fn id(&self) -> u32 {
         self.id
     }
 
-    /// Whether a user is a member now.
+    /// Returns whether a user is currently a member.
     pub(crate) fn has(&self, user: u32) -> bool {
         let read = |name| read_database(&self.directory.join(name));
         let (Ok(users), Ok(groups)) = (read("passwd"), read("group")) else {
@@ -63,7 +63,7 @@ fn read_database(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Whether a user is in a group, by the texts of `/etc/passwd` and `/etc/group`.
+/// Returns whether a user is in a group, given the contents of `/etc/passwd` and `/etc/group`.
 fn is_member(users: &str, groups: &str, name: &str, user: u32) -> bool {
     let Some((id, members)) = group(groups, name) else {
         return false;
@@ -79,7 +79,7 @@ fn is_member(users: &str, groups: &str, name: &str, user: u32) -> bool {
     })
 }
 
-/// Number and members of a group.
+/// Returns the ID and the member list of a group.
 fn group<'a>(groups: &'a str, name: &str) -> Option<(u32, &'a str)> {
     groups.lines().find_map(|line| {
         let mut fields = line.split(':');

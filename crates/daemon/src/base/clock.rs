@@ -1,10 +1,10 @@
-//! The only place that reads the machine's clocks, and how times are written.
+//! Clocks and timestamp formats. This is the only module that reads the system clocks.
 //!
 //! Everything else gets time as an argument. Times are printed in UTC.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Monotonic time, for the node and for timers.
+/// Returns the monotonic time, for the node and for timers.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the monotonic clock"
@@ -13,7 +13,7 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Wall-clock time since 1970.
+/// Returns the wall-clock time since the Unix epoch.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the wall clock"
@@ -24,7 +24,7 @@ pub fn unix_time() -> Duration {
         .unwrap_or_default()
 }
 
-/// Waits until then; for ever if there is no such time.
+/// Sleeps until `at`, or forever if it is `None`.
 pub async fn sleep_until(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at.into()).await,
@@ -32,7 +32,7 @@ pub async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-/// Notices that the time of day was set: that it is not where the monotonic clock says.
+/// Detects steps of the wall clock by comparing it with the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Course {
     then: Instant,
@@ -40,10 +40,10 @@ pub struct Course {
 }
 
 impl Course {
-    /// What may go unnoticed. Both clocks are read one after the other, and slewing is no jump.
+    /// The largest deviation that is ignored. The clocks are not read at the same instant, and slewing is not a step.
     const TOLERANCE: Duration = Duration::from_secs(1);
 
-    /// The course from here on.
+    /// Creates a detector with these readings as its reference.
     pub const fn new(unix_time: Duration, now: Instant) -> Self {
         Self {
             then: now,
@@ -51,7 +51,7 @@ impl Course {
         }
     }
 
-    /// Whether the time of day left it; then its course begins anew.
+    /// Returns whether the wall clock was stepped. If so, these readings become the new reference.
     pub fn is_left(&mut self, unix_time: Duration, now: Instant) -> bool {
         let expected = self.unix_time + now.saturating_duration_since(self.then);
         let is_left = expected.abs_diff(unix_time) > Self::TOLERANCE;
@@ -82,7 +82,7 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// The calendar fields of a time since 1970 (proleptic Gregorian calendar).
+    /// Converts a time since the Unix epoch to calendar fields (proleptic Gregorian calendar).
     pub fn from_unix(time: Duration) -> Self {
         let secs = time.as_secs();
         let days = i64::try_from(secs / 86_400).expect("seconds of a u64 fit as days");
@@ -112,7 +112,7 @@ impl Calendar {
         }
     }
 
-    /// `2026/11/21 22:00:00.123456`, as log lines begin.
+    /// Formats the time for the start of a log line: `2026/11/21 22:00:00.123456`.
     pub fn log_stamp(&self) -> String {
         format!(
             "{:04}/{:02}/{:02} {:02}:{:02}:{:02}.{:06}",
@@ -126,7 +126,7 @@ impl Calendar {
         )
     }
 
-    /// `2026-11-21 19:59:57.54 +0000 UTC`, as the original prints times in status texts.
+    /// Formats the time as in Weave Net's status output: `2026-11-21 19:59:57.54 +0000 UTC`.
     pub fn status_stamp(&self) -> String {
         format!(
             "{} {}{} +0000 UTC",
@@ -136,7 +136,7 @@ impl Calendar {
         )
     }
 
-    /// `2026-11-21T19:59:57.54Z`.
+    /// Formats the time as in RFC 3339: `2026-11-21T19:59:57.54Z`.
     pub fn rfc3339(&self) -> String {
         format!("{}T{}{}Z", self.date(), self.time(), self.fraction())
     }
@@ -149,7 +149,7 @@ impl Calendar {
         format!("{:02}:{:02}:{:02}", self.hour, self.minute, self.second)
     }
 
-    /// The fraction of a second without trailing zeros; empty when there is none.
+    /// Returns the fraction of a second without trailing zeros, or an empty string if it is zero.
     fn fraction(&self) -> String {
         if self.nanos == 0 {
             return String::new();

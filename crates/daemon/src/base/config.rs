@@ -1,4 +1,4 @@
-//! What a daemon is told at start: validated, complete, and never changed.
+//! The daemon's configuration: validated at startup, complete and immutable.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -23,31 +23,31 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
 pub const DEFAULT_RUN_DIR: &str = "/run/weft";
 /// Address of the Docker Engine unless `DOCKER_HOST` says otherwise.
 pub const DEFAULT_DOCKER_ADDRESS: &str = "unix:///var/run/docker.sock";
-/// Mesh port of the original.
+/// The default mesh port, the same as Weave Net's.
 pub const DEFAULT_PORT: u16 = 6783;
-/// Container MTU when the user switches the fast datapath off, as in the original; path discovery
-/// does the rest.
+/// The container MTU when the user disables the fast datapath, as in Weave Net. Path MTU discovery finds the effective
+/// MTU.
 pub const MTU_WITHOUT_FASTDP_BYTES: u32 = 65_535;
 
-/// Everything a daemon is told. Holds the passphrase, hence no `Debug`.
+/// The complete configuration of a daemon. It holds the passphrase, so it does not implement `Debug`.
 pub struct Config {
-    /// The mesh.
+    /// The mesh options.
     pub mesh: MeshOptions,
-    /// This host.
+    /// The options of this host.
     pub host: HostOptions,
-    /// Listeners for people and programs.
+    /// The HTTP listeners.
     pub http: HttpOptions,
     /// Address allocation, unless it is off.
     pub ipam: Option<IpamOptions>,
-    /// Names, unless they are off.
+    /// The DNS server, unless it is off.
     pub dns: Option<DnsOptions>,
     /// The Docker API proxy, unless it is off.
     pub proxy: Option<ProxyOptions>,
-    /// Docker's network and address drivers, unless they are off.
+    /// The libnetwork network and IPAM drivers, unless they are off.
     pub plugin: Option<PluginOptions>,
     /// The flags that were given or read from the settings file, without secrets.
     pub flags: BTreeMap<String, String>,
-    /// The same, formatted for the log.
+    /// The flags, formatted for the log.
     pub shown_options: String,
 }
 
@@ -68,50 +68,50 @@ pub struct MeshOptions {
     pub listen: Option<IpAddr>,
     /// TCP and UDP port.
     pub port: u16,
-    /// Lowest protocol version accepted: 1, 2, or with a password 3.
+    /// Lowest protocol version accepted: 1, 2, or, with a passphrase, 3.
     pub min_protocol_version: u8,
-    /// Highest protocol version spoken: 3, or less to rehearse an old one.
+    /// Highest protocol version offered: 3, or less to test an older one.
     pub max_protocol_version: u8,
-    /// Name given by the user.
+    /// The peer name, if the user gave one.
     pub name: Option<PeerName>,
     /// Nickname; the host name by default.
     pub nickname: String,
     /// Passphrase.
     pub password: Option<Password>,
-    /// Whether the operator asked to run without one, even if this host had one before.
+    /// Whether the operator asked to run without a passphrase, even if this host had one before.
     pub no_encryption: bool,
-    /// What may seal datagrams between Wefts.
+    /// The cipher for sleeve datagrams between Weft peers.
     pub sleeve_cipher: SleeveCipher,
-    /// The path that is asked for between Wefts; else it goes by cost.
+    /// The preferred encrypted path between Weft peers; chosen by cost if absent.
     pub encrypted_path: Option<EncryptedPath>,
-    /// The addresses inside WireGuard.
+    /// The address range used inside WireGuard tunnels.
     pub tunnel_range: TunnelRange,
-    /// How often keys are renewed between Wefts, if not as usual.
+    /// The key renewal interval between Weft peers, if it is not the default.
     pub renewal_interval: Option<Duration>,
     /// Subnets in which connections are not encrypted.
     pub trusted_subnets: Vec<Cidr>,
     /// Whether to dial peers learned from others.
     pub discovery: bool,
-    /// Most connections; 0 means no limit.
+    /// The maximum number of connections; 0 means no limit.
     pub conn_limit: usize,
-    /// Use the remembered peers only.
+    /// Whether to use only the stored peers.
     pub resume: bool,
     /// Peers to connect to.
     pub peers: Vec<String>,
 }
 
-/// What may seal datagrams between Wefts (docs/protocol/extensions.md).
+/// The cipher for sleeve datagrams between Weft peers (docs/protocol/extensions.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SleeveCipher {
     /// AES-256-GCM where both processors have instructions for it, else secretbox.
     #[default]
     Auto,
-    /// The original's secretbox, as towards originals.
+    /// Always secretbox, as with Weave Net peers.
     Secretbox,
 }
 
 impl SleeveCipher {
-    /// Whether we offer AES-256-GCM. Without its instructions it would be slow.
+    /// Returns whether this peer offers AES-256-GCM, which would be slow without hardware support.
     pub fn offers_aes_gcm(self) -> bool {
         self == Self::Auto && has_aes_instructions()
     }
@@ -136,28 +136,28 @@ const fn has_aes_instructions() -> bool {
 /// Options of address allocation.
 #[derive(Debug, Clone)]
 pub struct IpamOptions {
-    /// Everything that is managed.
+    /// The whole allocation range.
     pub universe: Subnet,
-    /// Where addresses are allocated when no subnet is asked for.
+    /// The subnet for requests that do not name one.
     pub default_subnet: Subnet,
-    /// How the ring comes into being.
+    /// How the ring is initialized.
     pub init: Init,
-    /// After which absence the ranges of a peer may be taken over by vote.
+    /// How long a peer must be absent before its ranges may be reclaimed by vote.
     pub reclaim_after: Option<Duration>,
 }
 
-/// Options of the name service.
+/// Options of the DNS server.
 #[derive(Debug, Clone)]
 pub struct DnsOptions {
-    /// The domain of containers.
+    /// The DNS domain of containers.
     pub domain: Hostname,
-    /// Where to listen; chosen by what there is when absent.
+    /// The listen address; chosen from the bridge addresses if absent.
     pub listen: Option<SocketAddr>,
-    /// How long answers may be remembered, seconds.
+    /// The TTL of responses, in seconds.
     pub ttl_secs: u32,
-    /// How long other resolvers may take.
+    /// The timeout for upstream resolvers.
     pub fallback_timeout: Duration,
-    /// The list of other resolvers.
+    /// The file that lists the upstream resolvers.
     pub resolv_conf: PathBuf,
 }
 
@@ -168,35 +168,35 @@ pub struct ProxyOptions {
     pub listen: Vec<String>,
     /// Whether its TCP ports use TLS.
     pub tls: ProxyTls,
-    /// How containers are called; `None` if they are to do without names.
+    /// How containers get their DNS names; `None` if they get none.
     pub names: Option<Naming>,
     /// Whether a container that asks for no address gets one.
     pub gives_unasked: bool,
-    /// Whether multicast leaves containers by the network.
+    /// Whether containers get a multicast route through the Weft network.
     pub multicast_route: bool,
-    /// Whether `/etc/hosts` of containers is written.
+    /// Whether the proxy rewrites `/etc/hosts` in containers.
     pub rewrite_hosts: bool,
-    /// Whether descriptions of containers show their address in the network.
+    /// Whether `docker inspect` shows a container's address in the Weft network.
     pub rewrite_inspect: bool,
-    /// Seconds that a container waits without an interface, unless it is the usual time; 0 is for ever.
+    /// How long a container waits for its interface, in seconds, if not the default; 0 means forever.
     pub wait_secs: Option<u32>,
 }
 
-/// Options of Docker's network and address drivers.
+/// Options of the libnetwork network and IPAM drivers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PluginOptions {
-    /// Where an engine finds those of its own networks.
+    /// The socket of the drivers for networks that are local to one Docker Engine.
     pub mesh_socket: Option<PathBuf>,
-    /// Where it finds the one of networks that a cluster shares.
+    /// The socket of the driver for networks that span a Docker cluster.
     pub socket: Option<PathBuf>,
-    /// Whether the engine started us as a plugin of its own, which may not ask it anything.
+    /// Whether the daemon runs as a managed (v2) plugin, which must not call the Docker Engine.
     pub is_managed: bool,
-    /// Whether all networks have multicast then.
+    /// Whether a managed plugin enables multicast on all networks.
     pub multicast: bool,
 }
 
 impl ProxyOptions {
-    /// Whether it listens on TCP.
+    /// Returns whether the proxy listens on TCP.
     pub fn has_tcp_port(&self) -> bool {
         self.listen.iter().any(|address| !address.starts_with('/'))
     }
@@ -205,22 +205,22 @@ impl ProxyOptions {
 /// Whether the proxy's TCP ports use TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyTls {
-    /// As the Docker Engine does.
+    /// Use the TLS settings of the Docker Engine.
     LikeEngine,
-    /// Never.
+    /// Do not use TLS.
     Off,
-    /// With these files.
+    /// Use TLS with these files.
     On(TlsOptions),
 }
 
-/// Files with what TLS needs.
+/// The certificate and key files for TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// Our certificate.
+    /// The server certificate.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The server's private key.
     pub key: PathBuf,
-    /// Who has to have signed the certificates of clients; anybody may come if absent.
+    /// The CA that must have signed client certificates. If it is absent, any client may connect.
     pub authority: Option<PathBuf>,
 }
 
@@ -233,38 +233,38 @@ pub struct HostOptions {
     pub docker_bridge: String,
     /// MTU of bridge and containers, bytes.
     pub mtu_bytes: u32,
-    /// Whether the kernel is to forward what it can.
+    /// Whether the fast datapath is enabled.
     pub fastdp: bool,
-    /// Whether it then answers questions for known addresses on this host.
+    /// Whether the fast datapath answers ARP requests and neighbour solicitations for known addresses locally.
     pub arp_answers: bool,
-    /// Whether its WireGuard is used where it has one.
+    /// Whether kernel WireGuard is used if it is available.
     pub kernel_wireguard: bool,
-    /// Queues of the data plane's port, each with threads of its own.
+    /// The number of queues of the data plane's port. Each has its own threads.
     pub queues: usize,
-    /// Where the Docker engine is; `None` when Docker is not used.
+    /// The address of the Docker Engine; `None` when Docker is not used.
     pub docker_address: Option<String>,
-    /// Where the host's file system is seen.
+    /// The path at which the host's root file system is visible.
     pub host_root: PathBuf,
-    /// Durable state.
+    /// The directory of durable state.
     pub state_dir: PathBuf,
-    /// Sockets and run files.
+    /// The directory of sockets and run files.
     pub run_dir: PathBuf,
 }
 
-/// Listeners; absent means off. An absolute path is a Unix socket.
+/// The HTTP listen addresses. `None` disables a listener, and an absolute path is a Unix socket.
 #[derive(Debug, Clone)]
 pub struct HttpOptions {
-    /// Everything.
+    /// The listener for the whole API.
     pub control: Option<String>,
-    /// Status, report and metrics.
+    /// The listener for status, report and metrics.
     pub status: Option<String>,
-    /// Metrics only.
+    /// The listener for metrics only.
     pub metrics: Option<String>,
-    /// Who may use the control listeners beside root.
+    /// The group that may use the control listeners in addition to root.
     pub control_group: Option<AdminGroup>,
 }
 
-/// Whether others than this host can come to what listens at an address.
+/// Returns whether a listen address is reachable from other hosts.
 pub fn is_beyond_loopback(address: &str) -> bool {
     let address = address.strip_prefix("tcp://").unwrap_or(address);
     let Some((host, _)) = address

@@ -1,11 +1,11 @@
-//! Log lines in the original's form (docs/protocol/cli-api.md 11): `INFO: 2026/11/21 22:00:00.123456 text`.
+//! Logging in Weave Net's format (docs/protocol/cli-api.md 11): `INFO: 2026/11/21 22:00:00.123456 text`.
 //!
-//! Our code logs constant messages with fields. Here field `conn`, `->[address|name(nick)]`, becomes
-//! the prefix with a colon, and `error` the suffix `: error`, other fields follow as `key=value`,
-//! and a few messages users search for take the original's words. Characters that could forge a
-//! line or drive a terminal are escaped: nicknames come from strangers.
+//! Weft logs constant messages with fields. The field `conn`, `->[address|name(nick)]`, becomes a prefix with a colon,
+//! `error` becomes the suffix `: error`, and other fields follow as `key=value`. A few messages that users search for
+//! get Weave Net's wording. Characters that could forge a line or control a terminal are escaped, because nicknames are
+//! untrusted.
 //!
-//! What the node says [because of](because_of) others is counted where it repeats ([`limit`]).
+//! Lines that are logged inside [`because_of`] are rate limited (module `rate_limit`).
 
 mod rate_limit;
 
@@ -26,7 +26,7 @@ use crate::base::clock::{self, Calendar};
 pub use rate_limit::Cause;
 use rate_limit::{Line, RateLimit};
 
-/// Our constant messages and the original's lines users search for; `{field}` is replaced.
+/// Maps Weft's messages to the Weave Net lines that users search for. `{field}` is replaced by its value.
 const PHRASES: [(&str, &str); 6] = [
     (
         "overlay switched",
@@ -48,15 +48,15 @@ const PHRASES: [(&str, &str); 6] = [
     ),
 ];
 
-/// What is counted instead of written.
+/// The rate limiter for the whole process.
 static RATE_LIMIT: Mutex<RateLimit> = Mutex::new(RateLimit::new());
 
 thread_local! {
-    /// Why this thread does what it does; `None` if an operator or the daemon itself wants it.
+    /// The cause of this thread's current work; `None` if an operator or the daemon itself initiated it.
     static CAUSE: Cell<Option<Cause>> = const { Cell::new(None) };
 }
 
-/// Does something because of somebody else, who must not fill the log by it.
+/// Runs `act` and rate limits its log lines by `cause`, so that a remote host cannot flood the log.
 pub fn because_of<T>(cause: Cause, act: impl FnOnce() -> T) -> T {
     let before = CAUSE.replace(Some(cause));
     let result = act();
@@ -64,13 +64,13 @@ pub fn because_of<T>(cause: Cause, act: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Writes how often lines were only counted, if it is time for that.
+/// Writes the counts of suppressed lines if they are due.
 pub fn write_due_counts() {
     let counts = limit().take_due(clock::now());
     write_all(counts);
 }
 
-/// Writes how often lines were only counted until now.
+/// Writes the counts of suppressed lines now.
 pub fn write_counts() {
     let counts = limit().take(clock::now());
     write_all(counts);
@@ -97,12 +97,12 @@ pub fn init(filter: &str) -> Result<(), FilterError> {
     Ok(())
 }
 
-/// Whether `init` would take this filter.
+/// Checks that `init` would accept this filter.
 pub fn check(filter: &str) -> Result<(), FilterError> {
     parse_filter(filter).map(drop)
 }
 
-/// Writes the line a daemon ends with.
+/// Writes the fatal error with which the daemon exits.
 pub fn fatal(text: &str) {
     line("FATA", &escape_lines(text));
 }
@@ -112,7 +112,7 @@ pub fn warn_line(text: &str) {
     line("WARN", &escape_lines(text));
 }
 
-/// Keeps line ends, which texts of ours may have.
+/// Escapes control characters except line breaks, which Weft's own messages may contain.
 fn escape_lines(text: &str) -> String {
     text.lines().map(escape).collect::<Vec<_>>().join("\n")
 }
@@ -120,11 +120,11 @@ fn escape_lines(text: &str) -> String {
 fn line(level: &str, text: &str) {
     let stamp = Calendar::from_unix(clock::unix_time()).log_stamp();
     let line = format!("{level}: {stamp} {text}\n");
-    // Nothing can be done about a standard error that is gone.
+    // A failed write to standard error cannot be reported.
     let _ = std::io::stderr().lock().write_all(line.as_bytes());
 }
 
-/// The log level is not understood.
+/// The log level is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid log level {0:?}: use trace, debug, info, warning or error")]
 pub struct FilterError(String);
@@ -157,7 +157,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         let mut fields = Fields::default();
         event.record(&mut fields);
         let of = *event.metadata().level();
-        // Whoever wants to see more gets all of it.
+        // Debug and trace lines are never rate limited.
         let cause = CAUSE.get().filter(|_| of <= Level::INFO);
         let cause = cause.map(|cause| fields.remote().unwrap_or(cause));
         let text = fields.render();
@@ -207,7 +207,8 @@ impl Fields {
         }
     }
 
-    /// Whom the line is about, whatever it is said because of: time ends the links of those who are silent.
+    /// Returns the remote host that the line is about. It overrides the thread's cause, because it is a timer that
+    /// closes the links of silent peers.
     fn remote(&self) -> Option<Cause> {
         let conn = self.others.iter().find(|(name, _)| *name == "conn");
         conn.and_then(|(_, conn)| Cause::of_link(conn))
@@ -221,7 +222,7 @@ impl Fields {
     fn render(mut self) -> String {
         let mut line = String::new();
         if let Some(conn) = self.take("conn") {
-            // Before the remote is known the original leaves the colon out.
+            // Weave Net omits the colon until the remote peer is known.
             let colon = if conn.contains('|') { ":" } else { "" };
             let arrow = if conn.starts_with("->") { "" } else { "->" };
             let _ = write!(line, "{arrow}{conn}{colon} ");
@@ -270,7 +271,7 @@ fn escape(text: &str) -> String {
 pub(crate) mod tests {
     use super::*;
 
-    /// Leaves a count to be written.
+    /// Logs a line twice, so that a suppression count is pending.
     pub(crate) fn repeat_a_line() {
         for _ in 0..2 {
             let (level, text) = (Level::INFO, "again".to_owned());
@@ -279,7 +280,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Whether counts were left.
+    /// Takes the pending suppression counts and returns whether there were any.
     pub(crate) fn has_counts() -> bool {
         !limit().take(clock::now()).is_empty()
     }

@@ -1,22 +1,22 @@
-//! Words for whoever started this daemon: the service manager, or our own supervisor.
+//! Service notifications (sd_notify) to the service manager or to Weft's own supervisor.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
-/// Whether anybody listens.
+/// Returns whether a notification socket is configured.
 pub(crate) fn is_heard() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Says how we are (sd_notify(3)).
+/// Sends a state notification (sd_notify(3)) and logs a failure.
 pub(crate) fn notify(state: &str) {
     if let Err(error) = try_notify(state) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 
-/// Likewise, where it matters that it is heard.
+/// Sends a state notification and returns a failure to the caller.
 pub(crate) fn try_notify(state: &str) -> io::Result<()> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
         return Ok(());

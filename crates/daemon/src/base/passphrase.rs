@@ -1,10 +1,11 @@
-//! Finds characters in a passphrase that an editor or a shell probably added.
+//! Passphrase check: finds characters that an editor or a shell probably added.
 //!
 //! They stay part of the passphrase, because all hosts of a network may have the same file.
 
 use mesh::Password;
 
-/// Describes each finding as the rest of a sentence that begins with "the passphrase". Shows nothing else of it.
+/// Describes each finding as the rest of a sentence that begins with "the passphrase". Reveals nothing else about the
+/// passphrase.
 pub fn stray_characters(password: &Password) -> Vec<String> {
     let whole = password.expose();
     let text = whole.trim_start_matches('\u{feff}');

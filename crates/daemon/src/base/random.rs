@@ -1,4 +1,4 @@
-//! Random bytes of the system: seeds and names. Everything else draws from a seed.
+//! System randomness, for seeds and names. All other randomness is derived from a seed.
 
 use std::io;
 
@@ -6,14 +6,14 @@ use mesh::LinkSeed;
 use rustix::rand::{GetRandomFlags, getrandom};
 use zeroize::Zeroizing;
 
-/// As many bytes as are wanted.
+/// Returns `N` random bytes.
 pub(crate) fn bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     fill(&mut bytes)?;
     Ok(bytes)
 }
 
-/// What a new link is to have from the system.
+/// Returns the random seed for a new link.
 pub(crate) fn link_seed() -> io::Result<LinkSeed> {
     let mut seed = LinkSeed(Zeroizing::default());
     fill(&mut *seed.0)?;
@@ -37,7 +37,7 @@ mod tests {
         let seeds = [(); 2].map(|()| link_seed().expect("the system has some"));
         let [one, two] = seeds.each_ref().map(|seed| &*seed.0);
         assert_ne!(one, two);
-        // In every part: one that is left out is zero in both.
+        // Checks every chunk, because one that was not filled would be all zeros.
         let is_drawn = |part: &[u8]| part.iter().any(|byte| *byte != 0);
         assert!(one.chunks(8).chain(two.chunks(8)).all(is_drawn));
     }

@@ -1,7 +1,7 @@
-//! Files that tell a daemon how the previous one ended.
+//! Restart markers: files that record how the previous daemon ended.
 //!
-//! Those in the run directory are for a start after a crash, and do not outlast a reboot. The one in the state directory says
-//! that the user ran `weft stop`.
+//! The files in the run directory serve a start after a crash, and do not survive a reboot. The file in the state
+//! directory records that the user ran `weft stop`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 
 use overlay::table::ForwardingTable;
 
-/// In the state directory, from `weft stop` until the next start. It is not a record, because the command line must not open
-/// the database: that may be damaged, or belong to another release.
+/// Exists in the state directory from `weft stop` until the next start. It is not a store record, because the CLI must
+/// not open the database, which may be damaged or belong to another release.
 const STOPPED: &str = "weft.stopped";
-/// Exists while a launch has not been stopped.
+/// Exists from a launch until the daemon is stopped.
 const LAUNCHED: &str = "launched";
-/// The addresses of [`WeaveNeighbours`], one in each line.
+/// The file with the addresses of [`WeaveNeighbours`], one per line.
 const ORIGINALS: &str = "originals";
-/// These tell of the others.
+/// The maximum number of addresses kept. The other peers are discovered through these.
 const ORIGINALS_MAX: usize = 64;
 
 /// Makes the next start discard the effect of `connect`, `forget` and `dns-add`.
@@ -39,33 +39,34 @@ pub(crate) fn forget_user_stop(state_dir: &Path) -> io::Result<()> {
     File::open(state_dir)?.sync_all()
 }
 
-/// Has the next start count as a restart.
+/// Makes the next start count as a restart.
 pub(crate) fn mark_launch(run_dir: &Path) -> io::Result<()> {
     std::fs::write(run_dir.join(LAUNCHED), "")
 }
 
-/// Whether the daemon before us was not stopped.
+/// Returns whether the previous daemon ended without being stopped.
 pub(crate) fn is_restart(run_dir: &Path) -> bool {
     run_dir.join(LAUNCHED).exists()
 }
 
-/// Removes what makes the next start count as a restart.
+/// Removes the files that make the next start count as a restart.
 pub fn forget_launch(run_dir: &Path) {
     for name in [LAUNCHED, ORIGINALS] {
-        // Nothing to forget is the normal case.
+        // The file usually does not exist.
         let _ = std::fs::remove_file(run_dir.join(name));
     }
 }
 
-/// The neighbours that are originals with a fast datapath. The next daemon dials them: they forget us with the connection, and
-/// try again the later the longer we are away (docs/internals/datapath.md, "While there is no daemon").
+/// The neighbours that are Weave Net peers with a fast datapath. The next daemon dials them, because they forget this
+/// peer when the connection closes, and their backoff grows while it is down
+/// (docs/internals/datapath.md, "While there is no daemon").
 pub struct WeaveNeighbours {
     path: PathBuf,
     written: BTreeSet<IpAddr>,
 }
 
 impl WeaveNeighbours {
-    /// Begins anew. Also returns those of a daemon that has crashed.
+    /// Starts an empty list. Also returns the addresses that a crashed daemon left.
     pub(crate) fn open(run_dir: &Path) -> (Self, Vec<IpAddr>) {
         if !is_restart(run_dir) {
             forget_launch(run_dir);
@@ -77,7 +78,7 @@ impl WeaveNeighbours {
         (Self { path, written }, former.take(ORIGINALS_MAX).collect())
     }
 
-    /// Notes those of a snapshot.
+    /// Records the Weave Net neighbours in a snapshot of the forwarding table.
     pub(crate) fn follow(&mut self, table: &ForwardingTable) {
         let lanes = table.neighbours.values().filter_map(|n| n.lanes.fastdp());
         let lanes = lanes.filter(|lane| !lane.has_checksums).take(ORIGINALS_MAX);

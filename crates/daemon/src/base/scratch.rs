@@ -1,12 +1,12 @@
-//! Directories of tests.
+//! Temporary directories for tests.
 
 use std::path::{Path, PathBuf};
 
-/// A directory of one test, removed at its end.
+/// A test's temporary directory, removed on drop.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Named after the test, which has one of that name.
+    /// Creates an empty directory. `name` must be unique among the tests.
     pub(crate) fn new(name: &str) -> Self {
         let name = format!("weft-daemon-test-{}-{name}", std::process::id());
         let path = std::env::temp_dir().join(name);

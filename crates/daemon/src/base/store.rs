@@ -1,9 +1,10 @@
-//! Durable state: one redb file in the state directory, with all its records in memory.
+//! The persistent store: one redb file in the state directory, with all its records cached in memory.
 //!
-//! Each record is JSON under a name. The file carries a schema version and the release that opened it last. A release reads
-//! a new schema before the next one writes it, so one step back always works (docs/internals/upgrade.md); newer state is refused by
-//! name. Before another release or schema touches the file a copy is put aside, and never put back by us: an old ring gives
-//! addresses out twice. A lock file keeps a second daemon away.
+//! Each record is a named JSON value. The file holds a schema version and the release that last opened it. A release
+//! can read a new schema before the next release writes it, so a downgrade by one release always works
+//! (docs/internals/upgrade.md). Newer state is refused with an error that names its release. The file is backed up
+//! before another release or schema changes it. Weft never restores the backup, because an outdated ring would allocate
+//! addresses twice. A lock file keeps out a second daemon.
 //!
 //! While writes fail, [`Store::commit`] refuses a change and [`Store::commit_eventually`] keeps it in memory. The first write
 //! that succeeds brings the file up to date.
@@ -34,7 +35,7 @@ pub use lock::Lock;
 
 /// Name of the record that holds the schema version.
 const SCHEMA_KEY: &str = "schema";
-/// Name of the record with the release that opened it last.
+/// Name of the record with the release that last opened the file.
 const RELEASE_KEY: &str = "release";
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Records that describe the last start, and that release 0.1.0 does not update. They are outdated once it has run.
@@ -45,17 +46,17 @@ pub(crate) const CONFIGURED_PEERS: &str = "configured_peers";
 pub(crate) const ENCRYPTED: &str = "encrypted";
 /// Name of the state file.
 pub const FILE_NAME: &str = "weft.redb";
-/// Turns state of one schema version into the next.
+/// A migration from one schema version to the next.
 type Upgrade = fn(&mut Records);
 
-/// Step n upgrades from schema version n + 1. The schema version this program writes is one more
+/// The migrations; entry n upgrades from schema version n + 1. This release writes the schema version that is one more
 /// than their number.
 const UPGRADES: &[Upgrade] = &[];
-/// The newest schema that this program reads and keeps as it is: its own, or the one that the next release is to write.
+/// The newest schema that this release reads and preserves: its own, or the one that the next release will write.
 const SCHEMA_READ: u32 = 1;
 const _: () = assert!(matches!(SCHEMA_READ as usize - UPGRADES.len(), 1 | 2));
 
-/// Open state of one daemon.
+/// The open persistent state of a daemon.
 #[derive(Debug)]
 pub struct Store {
     path: PathBuf,
@@ -65,15 +66,14 @@ pub struct Store {
     failure: watch::Sender<Option<String>>,
 }
 
-/// Records that become durable together or not at all. A later one of a name replaces an earlier
-/// one.
+/// A set of records that is written atomically. A later record replaces an earlier one of the same name.
 #[derive(Debug)]
 pub struct Batch {
     schema: u32,
     records: Changes,
 }
 
-/// Why state cannot be used.
+/// Why the state cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process holds the lock.
@@ -81,10 +81,10 @@ pub enum StoreError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The other process, as it wrote it.
+        /// The PID of the other process, or `unknown`.
         pid: String,
     },
-    /// Written by a later program.
+    /// The state has a schema that is too new for this release.
     #[error(
         "state {path} has schema version {found}, written by weft {release}; this is {RELEASE} and knows up to \
          {known}: use that release or the one before it, or move the file away to start afresh",
@@ -93,9 +93,9 @@ pub enum StoreError {
     Newer {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The schema version of the file.
         found: u32,
-        /// Ours.
+        /// The newest schema version that this release reads.
         known: u32,
         /// The release that wrote it.
         release: String,
@@ -109,9 +109,9 @@ pub enum StoreError {
     Record {
         /// The file.
         path: PathBuf,
-        /// Its name.
+        /// The name of the record.
         name: String,
-        /// Why.
+        /// The parse error.
         cause: serde_json::Error,
     },
     /// The file cannot be opened or written.
@@ -119,7 +119,7 @@ pub enum StoreError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         cause: io::Error,
     },
     /// The state of another release cannot be copied before this one changes it.
@@ -128,12 +128,12 @@ pub enum StoreError {
         path = path.display()
     )]
     Backup {
-        /// The copy.
+        /// The backup file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         cause: io::Error,
     },
-    /// The file is not what we wrote.
+    /// The database cannot be opened, and may be damaged.
     #[error(
         "state {path} cannot be opened: {cause}; if it is damaged, move it away and launch with the same --name, \
          passphrase and a peer, which restores this host's addresses; or 'weft reset --force' removes it, \
@@ -143,20 +143,20 @@ pub enum StoreError {
     Open {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The database error.
         cause: redb::Error,
     },
-    /// The database cannot be written: the disk is full or read-only, say.
+    /// The database cannot be written, for example because the disk is full or read-only.
     #[error("state {path} cannot be written: {cause}; make room on its file system, or mount it writable", path = path.display())]
     Write {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason for the failure.
         cause: String,
     },
 }
 
-/// How a record is kept.
+/// The stored form of a record.
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
     schema: u32,
@@ -181,12 +181,12 @@ impl Store {
         Self::open_with(directory, UPGRADES, SCHEMA_READ, RELEASE)
     }
 
-    /// Opens a copy of a state file as it is.
+    /// Opens a copy of a state file without migrating it.
     pub fn look_at(copy: &Path) -> Result<Self, StoreError> {
         Self::of(copy, SCHEMA_READ)
     }
 
-    /// A store on another kind of disk, which is empty.
+    /// Creates an empty store on a custom storage backend.
     #[cfg(test)]
     pub(crate) fn on(disk: impl redb::StorageBackend) -> Result<Self, redb::DatabaseError> {
         let database = redb::Database::builder().create_with_backend(disk)?;
@@ -207,7 +207,7 @@ impl Store {
         store.make_ours(upgrades, known, ours).map(|()| store)
     }
 
-    /// Of a state that any release may have written: refused, or copied and brought up to date.
+    /// Adopts state that any release may have written: refuses a newer schema, or else backs up and migrates as needed.
     fn make_ours(&self, upgrades: &[Upgrade], known: u32, ours: &str) -> Result<(), StoreError> {
         let written = 1 + u32::try_from(upgrades.len()).expect("few upgrades");
         let path = self.path.clone();
@@ -256,7 +256,7 @@ impl Store {
             .and_then(|_| File::open(&fresh)?.sync_all())
             .and_then(|()| std::fs::rename(&fresh, backup));
         if copied.is_err() {
-            // A partial copy would only take room.
+            // A partial copy would only waste space.
             let _ = std::fs::remove_file(&fresh);
         }
         tracing::info!(backup = %backup.display(), "backed up the state written by another release");
@@ -287,14 +287,14 @@ impl Store {
         cache.close();
     }
 
-    /// After that, also if the other one was of another release.
+    /// Reopens the file after [`Self::close`], even if another release has used it since.
     pub fn reopen(&self) -> Result<(), StoreError> {
         if self.with(Cache::resume_unsaved) {
             return Ok(());
         }
         self.reload()?;
         match self.make_ours(UPGRADES, SCHEMA_READ, RELEASE) {
-            // The other one has just made a copy. A disk without room for more is no reason to end.
+            // The other process has just made a backup. A full disk is no reason to exit.
             Err(StoreError::Backup { .. } | StoreError::Write { .. }) => Ok(()),
             outcome => outcome,
         }
@@ -309,7 +309,7 @@ impl Store {
         Ok(())
     }
 
-    /// Works on the cache, and reports if writes have begun or ceased to fail.
+    /// Runs `work` on the cache, and reports when writes start or stop failing.
     fn with<T>(&self, work: impl FnOnce(&mut Cache) -> T) -> T {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let result = work(&mut cache);
@@ -329,17 +329,17 @@ impl Store {
         result
     }
 
-    /// Why the last write failed, until one succeeds.
+    /// Subscribes to the error of the last write, which is cleared when a write succeeds.
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.subscribe()
     }
 
-    /// Writes what an earlier write could not, if that is possible now.
+    /// Retries the changes that earlier writes could not save, if that is possible now.
     pub fn recover(&self) {
         self.with(|cache| cache.recover(&self.path));
     }
 
-    /// The changes that are only in memory.
+    /// Returns the changes that are only in memory.
     pub fn unsaved(&self) -> Batch {
         Batch {
             records: self.with(|cache| cache.unsaved()),
@@ -354,17 +354,17 @@ impl Store {
         failure.map_or(Ok(()), |cause| Err(self.not_written(cause)))
     }
 
-    /// Fails also if the next write will probably fail.
+    /// Fails if some change is not durable, or if the next write will probably fail.
     pub fn ensure_writable(&self) -> Result<(), StoreError> {
         self.ensure_saved()?;
         let obstacle = self.path.parent().and_then(obstacle);
         obstacle.map_or(Ok(()), |cause| Err(self.not_written(cause)))
     }
 
-    /// Lays this state beside as that of peer `was`, and opens what was laid beside for peer `now`, or
-    /// else new state. Returns where the old one is; nothing is ever overwritten.
+    /// Archives this state as that of peer `was`, and opens the archived state of peer `now`, or else a new state. Also
+    /// returns the path of the archive. No archive is ever overwritten.
     ///
-    /// State without a name has never been used, and gives way.
+    /// State without a peer name has never been used, and may be replaced.
     pub fn exchange(
         self,
         was: Option<PeerName>,
@@ -390,7 +390,7 @@ impl Store {
         Ok((Self::open(directory)?, aside))
     }
 
-    /// Where the state of a peer lies while this machine is another one.
+    /// Returns the path at which a peer's state is archived while this host has another peer name.
     pub fn beside(directory: &Path, peer: PeerName) -> PathBuf {
         let peer = peer.to_string().replace(':', "-");
         directory.join(format!("{FILE_NAME}.peer-{peer}"))
@@ -402,7 +402,7 @@ impl Store {
         bytes.map(|bytes| self.value(name, &bytes)).transpose()
     }
 
-    /// The records whose names begin with `prefix`, as JSON, ascending by name.
+    /// Returns the records whose names begin with `prefix`, as JSON, sorted by name.
     pub fn rows(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
         let found: Vec<_> = self.with(|cache| {
             let from = cache.records.range(prefix.to_owned()..);
@@ -429,11 +429,11 @@ impl Store {
     pub fn put_eventually<T: Serialize>(&self, name: &str, value: &T) {
         let mut batch = self.batch();
         batch.put(name, value);
-        // The store has logged it.
+        // The store has already logged the error.
         let _ = self.commit_eventually(&batch);
     }
 
-    /// Nothing to be written yet.
+    /// Returns an empty batch.
     pub fn batch(&self) -> Batch {
         Batch {
             schema: self.schema.load(Ordering::Relaxed),
@@ -448,7 +448,7 @@ impl Store {
         written.map_err(|cause| self.not_written(cause))
     }
 
-    /// As [`Self::commit`], but after an error the changes hold in memory, and are written as soon as that is possible.
+    /// Like [`Self::commit`], but after an error the changes stay in memory and are written as soon as possible.
     pub fn commit_eventually(&self, batch: &Batch) -> Result<(), StoreError> {
         let written = self.with(|cache| {
             let written = cache.write(&self.path, &batch.records);
@@ -457,12 +457,12 @@ impl Store {
         written.map_err(|cause| self.not_written(cause))
     }
 
-    /// Whether everything in a batch is durable already.
+    /// Returns whether everything in a batch is already durable.
     pub fn has(&self, batch: &Batch) -> bool {
         self.with(|cache| cache.has(&batch.records))
     }
 
-    /// Transactions that became durable since the file was opened.
+    /// Returns the number of transactions committed since the file was opened.
     pub fn commits(&self) -> u64 {
         self.with(|cache| cache.commits)
     }
@@ -484,12 +484,12 @@ impl Store {
 }
 
 impl Batch {
-    /// Whether it changes a record whose name begins with `prefix`.
+    /// Returns whether the batch changes a record whose name begins with `prefix`.
     pub fn changes(&self, prefix: &str) -> bool {
         self.records.keys().any(|name| name.starts_with(prefix))
     }
 
-    /// Writes it for the daemon that takes over.
+    /// Serializes the batch for the handover to the next daemon.
     pub fn hand_over(&self, out: &mut Writer) {
         out.put(&self.records.len());
         for (name, value) in &self.records {
@@ -499,7 +499,7 @@ impl Batch {
         }
     }
 
-    /// Adds the records that [`Self::hand_over`] wrote. `None` if there is no such list.
+    /// Adds the records that [`Self::hand_over`] wrote. Returns `None` if the input is malformed.
     pub fn resume(mut self, from: &mut Reader<'_>) -> Option<Self> {
         for _ in 0..from.take::<usize>()? {
             let (name, is_put, bytes) = (from.take()?, from.take::<bool>()?, from.bytes()?);
@@ -521,7 +521,7 @@ impl Batch {
         self.records.insert(name.to_owned(), None);
     }
 
-    /// Adds rows of a core, whose values are JSON already.
+    /// Adds row writes from a state machine such as IPAM. Their values are already JSON.
     pub fn apply(&mut self, changes: Vec<RowWrite>) {
         for RowWrite { name, value } in changes {
             let value = value.map(|value| {
@@ -533,7 +533,7 @@ impl Batch {
     }
 }
 
-/// The path, or the first with a number behind it that nothing has.
+/// Returns `path` if it does not exist, or else the first unused path with a numeric suffix.
 fn free(path: PathBuf) -> PathBuf {
     let numbered = (2..).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
     let mut paths = std::iter::once(path.clone()).chain(numbered);

@@ -1,8 +1,8 @@
-//! Named tasks and threads, and what becomes of their ends.
+//! Task supervision: named tasks and threads, and the handling of their exits.
 //!
-//! Every task is started by [`Tasks`]. Dropping its [`Task`] stops it, which is how a daemon shuts
-//! down. Any other end of one that is essential, and a panic of any at all, is an end of the daemon:
-//! whoever runs it waits for the first with [`Tasks::first_end`].
+//! Every task is started by [`Tasks`]. Dropping its [`Task`] cancels it, which is how the daemon shuts down. Any other
+//! exit of an essential task, and a panic in any task, is fatal to the daemon, which waits for the first such exit with
+//! [`Tasks::first_end`].
 
 use std::any::Any;
 use std::future::{Future, pending, poll_fn};
@@ -15,46 +15,46 @@ use std::task::{Poll, Waker};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
 
-/// How something ended that should not have.
+/// The unexpected exit of a task or thread.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum End {
-    /// It returned.
+    /// The task returned.
     #[error("{0} ended")]
     Returned(&'static str),
-    /// It met something it cannot go on with.
+    /// The task returned an error.
     #[error("{name}: {error}")]
     Failed {
-        /// Its name.
+        /// The name of the task.
         name: &'static str,
-        /// What it met.
+        /// The error message.
         error: String,
     },
-    /// It broke an invariant.
+    /// The task panicked.
     #[error("{name} panicked: {message}")]
     Panicked {
-        /// Its name.
+        /// The name of the task.
         name: &'static str,
-        /// What it said.
+        /// The panic message.
         message: String,
     },
 }
 
-/// Starts tasks and threads, and hears of the ends of those that should not end; clones hear the same.
+/// Starts tasks and threads, and records the first unexpected exit. Clones share that record.
 #[derive(Debug, Clone, Default)]
 pub struct Tasks {
     first_end: Arc<watch::Sender<Option<End>>>,
     gate: Arc<Gate>,
 }
 
-/// What tasks pass each time they go on.
+/// The pause gate that a task passes on every poll.
 #[derive(Debug, Default)]
 struct Gate {
-    /// Read for as long as one works.
+    /// Read-locked while a task is being polled.
     is_shut: RwLock<bool>,
     waiting: Mutex<Vec<Waker>>,
 }
 
-/// Tasks stand still until this is dropped.
+/// A guard that keeps the tasks paused until it is dropped.
 #[derive(Debug)]
 pub struct Pause(Arc<Gate>);
 
@@ -82,7 +82,7 @@ impl Tasks {
         })
     }
 
-    /// Starts a task that has an end of its own.
+    /// Starts a task that is allowed to finish.
     pub fn spawn(
         &self,
         name: &'static str,
@@ -91,20 +91,19 @@ impl Tasks {
         Task::start(self.clone().watched(name, future))
     }
 
-    /// Starts a task that ends by itself and must not be stopped half-way by whoever wanted its
-    /// result.
+    /// Starts a task that runs to completion, even if the caller that wanted its result is cancelled.
     pub fn detach(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         drop(start(self.clone().watched(name, future)));
     }
 
-    /// Tells of a panic.
+    /// Runs a future and reports a panic in it.
     async fn watched(self, name: &'static str, future: impl Future<Output = ()>) {
         if let Err(panic) = catch(&self.gate, future).await {
             self.tell(End::panicked(name, &*panic));
         }
     }
 
-    /// Has all tasks stand still at their next `.await`, and returns when they do. Not to be called by one of them.
+    /// Pauses all tasks at their next `.await`, and blocks until they have paused. Must not be called from one of them.
     pub fn pause(&self) -> Pause {
         *self
             .gate
@@ -114,7 +113,7 @@ impl Tasks {
         Pause(Arc::clone(&self.gate))
     }
 
-    /// For tasks that a pause of these does not hold up.
+    /// Returns a handle whose tasks keep running while these tasks are paused.
     pub fn apart(&self) -> Self {
         Self {
             gate: Arc::default(),
@@ -131,7 +130,7 @@ impl Tasks {
         let tasks = self.clone();
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
-            // What a panic leaves half-done is dropped here, or is of no use to anybody.
+            // State that a panic leaves inconsistent is either dropped here or never used again.
             let end = match catch_unwind(AssertUnwindSafe(work)) {
                 Ok(()) => End::Returned(name),
                 Err(panic) => End::panicked(name, &*panic),
@@ -141,7 +140,7 @@ impl Tasks {
         Ok(())
     }
 
-    /// Waits for the first end that should not have been.
+    /// Waits for the first unexpected exit.
     pub async fn first_end(&self) -> End {
         let mut ends = self.first_end.subscribe();
         let end = ends.wait_for(Option::is_some).await;
@@ -205,27 +204,27 @@ impl Drop for Task {
     }
 }
 
-/// What an essential task does when the one it serves is gone: that end is told already, or will be,
-/// and it is the reason of ours.
+/// Waits forever. An essential task calls this when the task that it serves is gone, so that the exit of that task is
+/// reported as the cause.
 pub async fn wait_to_be_stopped<T>() -> T {
     pending().await
 }
 
-/// Does work that blocks where it holds up no task. It goes on if nobody waits any more.
+/// Runs blocking work on the blocking thread pool. The work continues if the caller is cancelled.
 pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // Boxed, as in `start`.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match tokio::task::spawn_blocking(work).await {
         Ok(made) => *made.downcast().expect("it is what the work made"),
         Err(error) => {
-            // Without a panic the runtime is going away, and who waits with it.
+            // If it was not a panic, the runtime is shutting down and will drop the caller.
             pass_panic_on(Err(error));
             wait_to_be_stopped().await
         }
     }
 }
 
-/// Goes on with the panic of a task of a set, if it ended by one.
+/// Propagates the panic of a joined task, if it panicked.
 pub fn pass_panic_on(ended: Result<(), JoinError>) {
     if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
         std::panic::resume_unwind(panic);
@@ -234,12 +233,12 @@ pub fn pass_panic_on(ended: Result<(), JoinError>) {
 
 #[expect(clippy::disallowed_methods, reason = "the one place that starts tasks")]
 fn start(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    // The runtime's code for a task, some kilobytes, would else be in the binary once for each kind.
+    // Without boxing, the runtime's task code (several kilobytes) would be monomorphized for each future type.
     let future: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(future);
     tokio::spawn(future)
 }
 
-/// Runs a future to its end or its panic, while the gate is open.
+/// Runs a future until it completes or panics, polling it only while the gate is open.
 async fn catch<T>(gate: &Gate, future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut future = Box::pin(future);
     poll_fn(|context| {
@@ -268,7 +267,7 @@ mod tests {
 
     use super::*;
 
-    /// What the daemon would say when this is one of its essential tasks.
+    /// Returns the exit message of the daemon if `future` is one of its essential tasks.
     async fn said(future: impl Future<Output = io::Result<()>> + Send + 'static) -> String {
         let tasks = Tasks::default();
         let _task = tasks.keep("accept", future);

@@ -1,4 +1,4 @@
-//! What the thread that answers is told by others. It never waits for them.
+//! The message queue of the DNS server thread. The thread never waits for the senders.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,37 +13,37 @@ use names::upstream::ExchangeId;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::oneshot;
 
-/// Something other than a name.
+/// A message other than a name change.
 #[derive(Debug)]
 pub(super) enum News {
-    /// Listen here too.
+    /// Start listening on this socket.
     Listen(ServerSocket),
-    /// Listen here no more.
+    /// Stop listening on this address.
     Close(SocketAddr),
-    /// Ask these for what is not in the table.
+    /// Use these upstream resolvers.
     Servers(Vec<SocketAddr>),
-    /// A question came on a stream.
+    /// A query arrived over TCP.
     Question {
-        /// Of whom.
+        /// The client's address.
         from: IpAddr,
-        /// What.
+        /// The DNS query.
         message: Vec<u8>,
-        /// Where the answer goes. Dropped where there must be none.
+        /// The channel for the response. It is dropped if the query must not be answered.
         reply: oneshot::Sender<Vec<u8>>,
     },
-    /// An exchange with another resolver ended.
+    /// A TCP exchange with an upstream resolver ended.
     Exchanged(ExchangeId, Option<Vec<u8>>),
 }
 
-/// What waits to be taken. Changes are as many as names live, at most; questions and exchanges are limited by
-/// who brings them.
+/// The pending messages. Changes are bounded by the number of live names; queries and exchanges are limited by their
+/// senders.
 #[derive(Debug, Default)]
 struct Waiting {
     changes: VecDeque<Change>,
     news: Vec<News>,
 }
 
-/// A place where others put things, and a bell.
+/// A message queue with an eventfd that wakes the server thread.
 #[derive(Debug)]
 pub(super) struct Feed {
     waiting: Mutex<Waiting>,
@@ -61,7 +61,7 @@ impl Feed {
         })
     }
 
-    /// Whoever asks after this returned gets answers that know of it.
+    /// Queues name changes. The server thread applies them ahead of its next batch of queries, a limited number at a time.
     pub(super) fn tell(&self, changes: Vec<Change>) {
         self.put(|waiting| waiting.changes.extend(changes));
     }
@@ -75,12 +75,11 @@ impl Feed {
         put(&mut waiting);
         drop(waiting);
         self.has_news.store(true, Ordering::Release);
-        // A bell that cannot count higher is ringing.
+        // The write fails only if the counter is full, and then the eventfd is already readable.
         let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
     }
 
-    /// Takes what is there. `changes` and `news` must be empty. Whoever puts something there holds the lock
-    /// for some memory moves.
+    /// Takes all pending messages. `changes` and `news` must be empty. Senders hold the lock only to move memory.
     pub(super) fn take(&self, changes: &mut VecDeque<Change>, news: &mut Vec<News>) {
         if !self.has_news.load(Ordering::Acquire) {
             return;
@@ -91,10 +90,9 @@ impl Feed {
         std::mem::swap(&mut waiting.news, news);
     }
 
-    /// Makes the bell silent again. Whoever takes what is there afterwards misses nothing: it rings after
-    /// something was put there.
+    /// Resets the eventfd. A subsequent `take` misses nothing, because senders signal after they have queued a message.
     pub(super) fn hush(&self) {
-        // An error says that it does not ring.
+        // An error means that the eventfd was not signalled.
         let _ = rustix::io::read(&self.bell, &mut [0; 8]);
     }
 }

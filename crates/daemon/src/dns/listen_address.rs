@@ -1,4 +1,4 @@
-//! Where names are answered, and who is asked for the rest: looked after as both change.
+//! The listen-address watcher: keeps the DNS server's listen addresses and upstream resolvers up to date.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -17,50 +17,50 @@ use super::{Dns, DnsOptions, Shared, Sockets, change_shown};
 use crate::base::clock;
 use crate::base::task::Tasks;
 
-/// Port of name servers.
+/// The DNS port.
 const PORT: u16 = 53;
-/// How often it is looked whether the list of other resolvers changed. Addresses are told by the kernel.
+/// The interval between checks of `resolv.conf`. Address changes arrive as netlink events.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Least time between a look at addresses and the next.
+/// The minimum interval between two reads of the bridge addresses.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long an address is served that was left for another: whoever asked there before hears the answer.
+/// How long an old address is still served after a move, so that queries sent to it get their responses.
 const LINGER: Duration = Duration::from_secs(10);
 /// Size limit of `resolv.conf`.
 const LIST_BYTES_MAX: usize = 64 << 10;
 
-/// An address that is listened at.
+/// An address on which the server listens.
 struct Open {
     address: SocketAddr,
-    /// Since when others are to be asked at another one.
+    /// When another address replaced this one.
     left_at: Option<Instant>,
 }
 
 impl Open {
-    /// Whether this is the place that is wanted: a port that was left to the kernel is the one we got.
+    /// Returns whether this is the wanted address. Port 0 matches the port that the kernel chose.
     fn is_at(&self, wanted: SocketAddr) -> bool {
         self.address == wanted || wanted.port() == 0 && self.address.ip() == wanted.ip()
     }
 }
 
-/// What looks after it.
+/// Watches the bridge addresses and `resolv.conf`.
 pub(super) struct AddressWatcher {
     options: Arc<DnsOptions>,
-    /// Docker's and ours.
+    /// The names of Docker's bridge and Weft's bridge.
     bridges: [String; 2],
     feed: Arc<Feed>,
     places: mpsc::Sender<StreamPlace>,
     shown: Shared,
     open: Vec<Open>,
-    /// What tells one state of the list from another.
+    /// The modification time, inode and size of `resolv.conf`, to detect changes.
     list: Option<(i64, i64, u64, u64)>,
     servers: Vec<SocketAddr>,
-    /// What was said last, so that it is said once.
+    /// The last error logged, so that it is logged only once.
     trouble: Option<String>,
     list_trouble: Option<String>,
 }
 
 impl AddressWatcher {
-    /// Of a service that does not listen yet.
+    /// Creates the watcher for a server that is not listening yet.
     pub(super) fn new(dns: &Dns, bridges: [String; 2], places: mpsc::Sender<StreamPlace>) -> Self {
         Self {
             options: Arc::clone(&dns.options),
@@ -76,7 +76,7 @@ impl AddressWatcher {
         }
     }
 
-    /// Listens, on these sockets if they are given, and goes on looking.
+    /// Starts listening, on `sockets` if they are given, and starts the watcher thread.
     pub(super) fn start(mut self, sockets: Option<Sockets>, tasks: &Tasks) -> io::Result<()> {
         let watch = Watch::links().map_err(io::Error::other)?;
         if let Some(sockets) = sockets {
@@ -94,14 +94,14 @@ impl AddressWatcher {
                         ..netlink::News::default()
                     }
                 });
-                // What changes in a container is no matter of ours.
+                // Changes inside containers are irrelevant here.
                 if news.here || self.trouble.is_some() {
                     self.look_for_place();
                 }
                 self.close_left();
                 self.look_for_servers();
                 if !news.is_empty() {
-                    // Where one thing changes, more do.
+                    // Changes come in bursts.
                     std::thread::sleep(PAUSE);
                 }
             }
@@ -112,7 +112,7 @@ impl AddressWatcher {
         let bridges = match self.bridge_addresses() {
             Ok(bridges) => bridges,
             Err(error) if !self.open.is_empty() => {
-                // That nothing could be read is no reason to move.
+                // A failed read is no reason to change the listen address.
                 tracing::debug!(%error, "addresses not read");
                 return;
             }
@@ -143,7 +143,7 @@ impl AddressWatcher {
         let at = |wanted: &SocketAddr| self.open.iter().find(|open| open.is_at(*wanted));
         let address = wanted.iter().find_map(at).map(|open| open.address);
         let is_wanted = |open: &Open| wanted.iter().any(|wanted| open.is_at(*wanted));
-        // Better at an old address than nowhere.
+        // Keep the old addresses until a wanted one is bound.
         let left = self.open.iter_mut().filter(|open| !is_wanted(open));
         for open in left.filter(|_| address.is_some()) {
             open.left_at.get_or_insert_with(clock::now);
@@ -163,7 +163,7 @@ impl AddressWatcher {
         change_shown(&self.shown, |shown| {
             shown.inside = Some(inside);
             shown.network = network;
-            // Where it was answered before, it still may be.
+            // The server may still be listening on the previous address.
             shown.address = address.or(shown.address);
             shown.trouble = trouble;
         });
@@ -181,24 +181,24 @@ impl AddressWatcher {
             address,
             left_at: None,
         });
-        // It may be on the list of those to ask.
+        // Re-read `resolv.conf`, which may list the new address as a resolver.
         self.list = None;
     }
 
-    /// Closes what was left long enough ago.
+    /// Closes the old addresses that have lingered long enough.
     fn close_left(&mut self) {
         let now = clock::now();
         let is_over = |open: &mut Open| open.left_at.is_some_and(|at| now >= at + LINGER);
         for Open { address, .. } in self.open.extract_if(.., is_over) {
             self.feed.tell_news(News::Close(address));
-            // Who serves streams ends with all the rest.
+            // The TCP task ends only when the daemon does.
             let _ = self.places.blocking_send(StreamPlace::Close(address));
-            // Somebody else may answer there from now on.
+            // Another resolver may now listen on that address.
             self.list = None;
         }
     }
 
-    /// An address of each bridge that has one. Those we listen at stay as long as they are there.
+    /// Returns one address for each bridge that has any, preferring one on which the server already listens.
     fn bridge_addresses(&self) -> Result<[Option<Ipv4Addr>; 2], LinkError> {
         let mut netlink = Netlink::open()?;
         let mut found = [None, None];
@@ -226,7 +226,7 @@ impl AddressWatcher {
         Ok(found)
     }
 
-    /// Reads the list of other resolvers if it changed. While it cannot be read the old one holds.
+    /// Reads `resolv.conf` if it has changed. While it is unreadable, the previous resolvers stay in use.
     fn look_for_servers(&mut self) {
         let path = &self.options.resolv_conf;
         let read = || -> io::Result<Option<(_, String)>> {
@@ -287,8 +287,8 @@ impl AddressWatcher {
     }
 }
 
-/// Where containers can reach us, and whoever else is in the network once this host is exposed there; where
-/// nobody can, at least this host does. Containers are told the first.
+/// Returns the listen addresses: that of Docker's bridge, and that of Weft's bridge once this host is exposed. Falls
+/// back to loopback if there is neither. Containers are configured with the first.
 fn places([docker, own]: [Option<Ipv4Addr>; 2]) -> Vec<SocketAddr> {
     let other = own.filter(|own| docker != Some(*own));
     let mut all: Vec<Ipv4Addr> = docker.into_iter().chain(other).collect();

@@ -1,8 +1,8 @@
-//! The thread that answers questions.
+//! The DNS server thread: an epoll loop that answers queries.
 //!
-//! Each turn it takes what others told it, a batch of questions of each place it listens at, and what other
-//! resolvers answered. What the table knows is answered at once and for the whole batch, before anybody else is
-//! asked for the rest.
+//! Each iteration handles the messages from other threads, a batch of queries from each listening socket, and the
+//! responses from upstream resolvers. Queries that the name table can answer are answered first, for the whole batch,
+//! before the rest are forwarded.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -28,19 +28,20 @@ use super::{Dns, Shared, Tally, change_shown};
 use crate::base::clock;
 use crate::base::task::Tasks;
 
-/// Questions taken by one call.
+/// The maximum number of queries received in one system call.
 const BATCH: usize = 64;
-/// Largest question in a datagram, bytes: room for the longest name many times over.
+/// The maximum size of a UDP query, in bytes. It is several times the longest name.
 const QUESTION_BYTES_MAX: usize = 1280;
-/// Answers of another resolver taken by one call. Each may be as large as a datagram; memory is used for what came.
+/// The maximum number of upstream responses received in one system call. Each buffer fits the largest datagram, but
+/// uses memory only for the bytes received.
 const ANSWERS: usize = 32;
-/// Changes of names applied in one turn: a millisecond's work, so that a peer with a hundred thousand names keeps no
-/// question waiting.
+/// The maximum number of name changes applied per iteration. They take about a millisecond, so that a peer with 100,000
+/// names does not delay queries.
 const CHANGES_PER_TURN: usize = 1000;
-/// Sockets looked after in one turn.
+/// The maximum number of epoll events per iteration.
 const EVENTS: usize = 128;
 
-/// What the thread is told at start.
+/// The configuration of the server thread.
 pub(super) struct Config {
     pub(super) domain: Hostname,
     pub(super) ttl_secs: u32,
@@ -48,23 +49,23 @@ pub(super) struct Config {
     pub(super) seeds: [[u8; 32]; 2],
 }
 
-/// Where an answer goes.
+/// The destination of a response.
 #[derive(Clone, Debug, PartialEq)]
 enum ReplyTo {
-    /// From this place to there.
+    /// A UDP client, and the listening socket to reply from.
     Datagram { place: u64, to: Correspondent },
-    /// To who waits under this number.
+    /// The TCP client that waits under this ID.
     Stream(u64),
 }
 
-/// An address that is listened at.
+/// A listening UDP socket.
 struct Place {
     number: u64,
     socket: ServerSocket,
     outbox: Outbox,
 }
 
-/// What an event is about.
+/// The source of an epoll event.
 enum Source {
     Bell,
     Place(u64),
@@ -103,15 +104,15 @@ struct Server {
     places: Vec<Place>,
     places_made: u64,
     ports: HashMap<PortId, OwnedFd>,
-    /// Clients on streams that wait.
+    /// The TCP clients that wait for an upstream response.
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     streams_seen: u64,
     inbox: Inbox,
-    /// Questions of a batch that others have to answer, and how much their askers can take.
+    /// The queries of the current batch to forward: the index of each, and its client's response size limit.
     forwarded: Vec<(usize, usize)>,
-    /// What other resolvers say.
+    /// The receive buffers for upstream responses.
     heard: Inbox,
-    /// Questions to another resolver that leave together, and from which port.
+    /// The upstream queries to send as one batch, from the port `asked_from`.
     questions: Outbox,
     asked_from: Option<PortId>,
 }
@@ -175,7 +176,7 @@ impl Server {
             let now = clock::now();
             let is_bell = |event: &epoll::Event| event.data.u64() == Source::Bell.number();
             if events.iter().any(is_bell) {
-                // Before the news is taken: what comes later rings again.
+                // Reset the eventfd before draining the feed, so that a later message signals it again.
                 self.feed.hush();
             }
             self.take_news(now);
@@ -193,14 +194,14 @@ impl Server {
         }
     }
 
-    /// How long there is nothing to do unless somebody asks.
+    /// Returns the epoll timeout, or `None` to wait indefinitely.
     fn wait(&self) -> Option<Timespec> {
         if !self.changes.is_empty() {
             return Some(Timespec::default());
         }
         let next = self.upstream.poll_timeout()?;
         let wait = next.saturating_duration_since(clock::now());
-        // Times are rounded down to milliseconds by the kernel, and the end of this one must be over.
+        // The kernel rounds timeouts down to milliseconds, and the deadline must have passed on wakeup.
         let wait = wait + Duration::from_millis(1);
         wait.try_into().ok()
     }
@@ -238,7 +239,7 @@ impl Server {
     }
 
     fn listen(&mut self, socket: ServerSocket) {
-        // Questions may wait there that the daemon before us would have answered.
+        // Apply all changes first: the socket may hold queries that the previous daemon would have answered.
         for change in self.changes.drain(..) {
             self.zone.apply(change);
         }
@@ -255,7 +256,7 @@ impl Server {
         });
     }
 
-    /// Answers a batch of questions.
+    /// Answers a batch of queries from one listening socket.
     fn serve(&mut self, number: u64, now: Instant) {
         let Self {
             places,
@@ -271,7 +272,7 @@ impl Server {
             return;
         };
         let count = inbox.receive(&place.socket).unwrap_or_else(|error| {
-            // What an earlier answer met is reported here; questions are not lost by it.
+            // An error caused by an earlier response is reported here. No queries are lost.
             tracing::debug!(%error, "questions not received");
             0
         });
@@ -313,7 +314,7 @@ impl Server {
     ) {
         match self.answerer.answer(&self.zone, message, Transport::Stream) {
             Answer::Reply(answer) => {
-                // Who asked may have gone away.
+                // The client may have disconnected.
                 let _ = reply.send(answer.to_vec());
             }
             Answer::Forward { limit } => {
@@ -331,14 +332,14 @@ impl Server {
         }
     }
 
-    /// Another resolver answered, or its host said that it is not there.
+    /// Handles the responses from an upstream resolver, or the ICMP error that says it is unreachable.
     fn hear(&mut self, port: PortId, now: Instant) {
         let Some(socket) = self.ports.get(&port) else {
             return;
         };
         let first = self.heard.receive(socket);
         let is_gone = first.is_err();
-        // What was answered before that waits behind the error.
+        // Responses that arrived before the error are returned after it.
         let count = first.or_else(|_| self.heard.receive(socket)).unwrap_or(0);
         for (_, answer) in (0..count).filter_map(|at| self.heard.get(at)) {
             self.upstream.handle_answer(port, answer, now);
@@ -348,7 +349,7 @@ impl Server {
         }
     }
 
-    /// Does what the questions to others need.
+    /// Performs the I/O that the forwarder requests, and sends the pending responses.
     fn carry_out(&mut self, now: Instant) {
         loop {
             while let Some(output) = self.upstream.poll_output() {
@@ -357,7 +358,7 @@ impl Server {
             if self.questions.is_empty() {
                 break;
             }
-            // A resolver that is not there means more to do.
+            // A failed send can produce more output.
             self.send_questions(now);
         }
         for place in &mut self.places {
@@ -411,7 +412,7 @@ impl Server {
         }
     }
 
-    /// Sends the questions that leave from one port.
+    /// Sends the batch of queries for one upstream port.
     fn send_questions(&mut self, now: Instant) {
         let asked_from = self
             .asked_from
@@ -423,13 +424,13 @@ impl Server {
         };
         match self.questions.send(socket) {
             Ok(()) => {}
-            // Without room they are lost, as any datagram may be, and asked again.
+            // If the send buffer is full, the queries are dropped like any datagram, and retried later.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => self.upstream.handle_port_failure(port, now),
         }
     }
 
-    /// Opens a socket that takes datagrams of this server alone, on a port the kernel draws.
+    /// Opens a UDP socket on an ephemeral port, connected so that it receives only from `server`.
     fn open(&self, port: PortId, server: SocketAddr) -> io::Result<OwnedFd> {
         let family = match server {
             SocketAddr::V4(_) => AddressFamily::INET,
@@ -452,7 +453,7 @@ impl Server {
             }
             ReplyTo::Stream(number) => {
                 if let Some(reply) = self.streams.remove(&number) {
-                    // Who asked may have gone away.
+                    // The client may have disconnected.
                     let _ = reply.send(message);
                 }
             }

@@ -1,6 +1,6 @@
-//! Questions and answers on TCP (RFC 7766): of containers, and of us to other resolvers.
+//! DNS over TCP (RFC 7766): queries from containers, and queries to upstream resolvers.
 //!
-//! Whoever connects costs a bounded amount of memory for a bounded time, and leaves places to others.
+//! A client uses bounded memory for a bounded time, and cannot take all connection slots.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,52 +21,52 @@ use tokio::time::timeout;
 use super::feed::{Feed, News};
 use crate::base::task::pass_panic_on;
 
-/// Most exchanges with other resolvers at once.
+/// The maximum number of concurrent exchanges with upstream resolvers.
 pub(super) const EXCHANGES_MAX: usize = 256;
-/// Most connections of those who ask; one address can have half of them.
+/// The maximum number of client connections. One address can have half of them.
 const CONNECTIONS_MAX: usize = 2400;
-/// How long a question may take to arrive, and a connection stay without one.
+/// The timeout for receiving a query, which is also the idle timeout of a connection.
 const QUESTION_TIME: Duration = Duration::from_secs(10);
-/// Largest question, bytes: room for the longest name many times over.
+/// The maximum size of a query, in bytes. It is many times the longest name.
 const QUESTION_BYTES_MAX: usize = 4096;
-/// How long a client may leave an answer unread.
+/// The timeout for writing a response to a client.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
-/// How long to wait before accepting again when there are no descriptors.
+/// The backoff after a failed accept, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A question to another resolver.
+/// A TCP query to an upstream resolver.
 #[derive(Debug)]
 pub(super) struct Exchange {
-    /// What it is called.
+    /// The ID of the exchange.
     pub(super) id: ExchangeId,
-    /// Whom to ask.
+    /// The upstream resolver.
     pub(super) server: SocketAddr,
-    /// What.
+    /// The DNS query.
     pub(super) message: Vec<u8>,
 }
 
-/// What changes of the places to listen at.
+/// A change to the set of TCP listeners.
 #[derive(Debug)]
 pub(super) enum StreamPlace {
-    /// Here too.
+    /// Start accepting on this listener.
     Open(std::net::TcpListener),
-    /// Here no more.
+    /// Stop listening on this address.
     Close(SocketAddr),
 }
 
-/// Serves streams.
+/// The state of the DNS-over-TCP task.
 pub(super) struct Streams {
     feed: Arc<Feed>,
     patience: Duration,
-    /// Connections by address.
+    /// The number of connections per client address.
     held: BTreeMap<IpAddr, usize>,
     held_count: usize,
-    /// Connections, which end with their address, and exchanges.
+    /// The connection tasks, which return their client's address, and the exchange tasks.
     running: JoinSet<Option<IpAddr>>,
 }
 
 impl Streams {
-    /// `patience`: how long another resolver may take.
+    /// Creates the state. `patience` is the timeout for upstream resolvers.
     pub(super) fn new(feed: Arc<Feed>, patience: Duration) -> Self {
         Self {
             feed,
@@ -77,7 +77,7 @@ impl Streams {
         }
     }
 
-    /// Serves the places it is told.
+    /// Serves the listeners received on `places`, and runs the requested upstream exchanges.
     pub(super) async fn run(
         mut self,
         mut places: mpsc::Receiver<StreamPlace>,
@@ -118,7 +118,7 @@ impl Streams {
         }
     }
 
-    /// Lets a client in if it has fewer connections than are free.
+    /// Admits a client if it has fewer connections than there are free slots.
     fn take(&mut self, stream: TcpStream, from: IpAddr) {
         let held = self.held.get(&from).copied().unwrap_or(0);
         if held >= CONNECTIONS_MAX - self.held_count {
@@ -149,7 +149,7 @@ impl Streams {
     }
 }
 
-/// The next who connects to any of them.
+/// Accepts the next connection on any of the listeners.
 async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
     poll_fn(|context| {
         let mut all = listeners.iter().map(|place| place.poll_accept(context));
@@ -158,9 +158,9 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
     .await
 }
 
-/// Answers the questions of one client, one after the other.
+/// Answers the queries of one client, one at a time.
 async fn converse(mut stream: TcpStream, from: IpAddr, feed: &Feed) -> io::Result<()> {
-    // Without it an answer in two pieces may wait for an acknowledgement.
+    // With Nagle's algorithm, the second segment of a response may wait for an ACK.
     stream.set_nodelay(true)?;
     loop {
         let message = timeout(QUESTION_TIME, read(&mut stream, QUESTION_BYTES_MAX)).await??;
@@ -177,14 +177,14 @@ async fn converse(mut stream: TcpStream, from: IpAddr, feed: &Feed) -> io::Resul
     }
 }
 
-/// Asks another resolver.
+/// Sends a query to an upstream resolver and returns the response.
 async fn ask(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     write(&mut stream, message).await?;
     read(&mut stream, usize::from(u16::MAX)).await
 }
 
-/// Reads a message behind its length.
+/// Reads a length-prefixed message.
 async fn read(stream: &mut TcpStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
     if length > bytes_max {
@@ -195,7 +195,7 @@ async fn read(stream: &mut TcpStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-/// Writes a message behind its length, in one piece.
+/// Writes a length-prefixed message from a single buffer.
 async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     stream

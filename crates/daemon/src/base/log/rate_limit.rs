@@ -1,8 +1,7 @@
-//! Counts what would fill the log: lines that others can cause as often as they like.
+//! Log rate limiting for lines that remote hosts can trigger at will.
 //!
-//! A line that repeats is written once, and then once per [`PERIOD`] with a count. Lines are alike if the
-//! same place in the code says them because of the same peer: words in them may be a stranger's, and whoever
-//! connects anew is the same as before.
+//! A line that repeats is written once, and then once per [`PERIOD`] with a count. Lines are grouped by call site and
+//! peer, because their text may be untrusted and a peer that reconnects must stay in the same group.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,31 +13,31 @@ use wire::PeerName;
 
 use crate::base::net::source_of;
 
-/// How long lines are counted before the count is written.
+/// The interval between reports of how many lines were suppressed.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Lines alike but for their words that are written in a period; honest peers seldom have more news.
+/// The maximum number of distinct lines per group and period. A well-behaved peer seldom causes more.
 const DIFFERENT_MAX: usize = 5;
-/// Names of one source whose lines of one place are told apart: names can be made up.
+/// The maximum number of peer names per source and call site that get their own group. Names can be forged.
 const NAMES_MAX: usize = 20;
-/// Lines of one place that are written in a period before those of everybody else are counted together. So
-/// many connections a peer has at most, unless it is told otherwise.
+/// The maximum number of lines per call site and period; all further causes then share one counter. It equals the
+/// default connection limit.
 const LINES_MAX: usize = 200;
-/// Most that is remembered of what repeats from one period to the next.
+/// The maximum number of repeating lines that are remembered from one period to the next.
 const REPEATED_MAX: usize = 1000;
-/// Most of a line that is written, bytes.
+/// The length at which a line is truncated, in bytes.
 const LINE_BYTES_MAX: usize = 1024;
 
-/// Why the node does something that no operator asked for.
+/// The cause of an action that no operator requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Who is at the other end of a link: its source, and its name once it has introduced itself.
+    /// The remote end of a link: its source address, and its peer name once it has sent one.
     Remote(IpAddr, Option<PeerName>),
-    /// Time passed.
+    /// A timer expired.
     Time,
 }
 
 impl Cause {
-    /// Who is at the other end of a link that log lines call this: `->[address|name(nickname)]`.
+    /// Parses the remote end from a link's log prefix, `->[address|name(nickname)]`.
     pub fn of_link(conn: &str) -> Option<Self> {
         let ends = conn.strip_prefix("->[")?;
         let (address, name) = match ends.split_once('|') {
@@ -51,30 +50,30 @@ impl Cause {
     }
 }
 
-/// Lines written and counted in this period.
+/// The lines written and suppressed in the current period.
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
-    /// By the place in the code and the cause; `None` for those there was no room for.
+    /// The groups, by call site and cause. The cause `None` is the overflow group.
     alike: BTreeMap<(&'static str, Option<Cause>), Alike>,
-    /// How many were written, by place.
+    /// The number of lines written, by call site.
     written: BTreeMap<&'static str, usize>,
-    /// When the counts are written.
+    /// When the counts are next reported.
     due: Option<Instant>,
 }
 
-/// Lines of one place and cause.
+/// A group of lines with the same call site and cause.
 #[derive(Debug, Default)]
 struct Alike {
-    /// Hashes of those that need not be written again, and whether they came again in this period.
+    /// The hashes of lines already written, and whether each recurred in this period.
     known: BTreeMap<u64, bool>,
-    /// How many were written in this period.
+    /// The number of lines written in this period.
     written: usize,
     more: u64,
-    /// The last one that was only counted.
+    /// The last suppressed line.
     last: Option<Line>,
 }
 
-/// A line as it is written.
+/// A formatted log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) level: Level,
@@ -82,7 +81,7 @@ pub(super) struct Line {
 }
 
 impl RateLimit {
-    /// A tally of nothing.
+    /// Creates an empty rate limiter.
     pub(super) const fn new() -> Self {
         Self {
             alike: BTreeMap::new(),
@@ -105,7 +104,7 @@ impl RateLimit {
         let cause = self.counted_as(place, cause);
         let written = self.written.entry(place).or_default();
         let alike = self.alike.entry((place, cause)).or_default();
-        // What time brings is news of many.
+        // Timer lines concern many peers, so they get the higher limit.
         let most = if cause == Some(Cause::Time) {
             LINES_MAX
         } else {
@@ -127,8 +126,7 @@ impl RateLimit {
         None
     }
 
-    /// With whose lines one is counted: those of its cause, of the whole source, or of everybody there is no
-    /// more room for.
+    /// Returns the group that a line is counted in: that of its cause, that of its whole source, or the overflow group.
     fn counted_as(&self, place: &'static str, cause: Cause) -> Option<Cause> {
         if self.alike.contains_key(&(place, Some(cause))) {
             return Some(cause);
@@ -155,7 +153,7 @@ impl RateLimit {
         })
     }
 
-    /// The counts, if they are due. What still repeats is only counted from then on.
+    /// Returns the suppression counts if they are due. Lines that still repeat stay suppressed.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Line> {
         if self.due.is_some_and(|due| now >= due) {
             self.take(now)
@@ -164,7 +162,7 @@ impl RateLimit {
         }
     }
 
-    /// The counts so far.
+    /// Returns the suppression counts so far and starts a new period.
     pub(super) fn take(&mut self, now: Instant) -> Vec<Line> {
         let mut counts = Vec::new();
         self.alike.retain(|_, alike| {
@@ -194,7 +192,7 @@ mod tests {
     use super::*;
     use crate::base::clock;
 
-    /// What a log gets of lines noted one after the other.
+    /// A fake log that collects the lines that pass the rate limiter.
     struct Log {
         limit: RateLimit,
         now: Instant,
@@ -208,7 +206,7 @@ mod tests {
             Self { limit, now, lines }
         }
 
-        /// Something is said because of who is at the other end of a link, by the name of that link.
+        /// Logs a line caused by the remote end of the link `conn`.
         fn note(&mut self, place: &'static str, conn: &str, text: &str) {
             let cause = Cause::of_link(conn).expect("the name of a link");
             self.note_because_of(cause, place, text);
@@ -223,7 +221,7 @@ mod tests {
             self.lines.extend(line.map(|line| line.text));
         }
 
-        /// What was written since the last minute began.
+        /// Advances by one period and returns the lines written in it.
         fn minute(&mut self) -> Vec<String> {
             self.now += PERIOD;
             let counts = self.limit.take_due(self.now);
@@ -359,7 +357,7 @@ mod tests {
         }
     }
 
-    /// The line that stands for others.
+    /// Returns the summary line for `more` suppressed lines.
     fn counted(last: &str, more: usize) -> String {
         format!("{last} ({more} more like it)")
     }

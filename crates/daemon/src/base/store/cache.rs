@@ -1,4 +1,4 @@
-//! The records in memory, and how they get to the file again after a write has failed.
+//! The record cache: all records in memory, and recovery of the file after a failed write.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,19 +9,19 @@ use redb::Database;
 use super::file::{self, Changes, Records};
 use crate::base::clock;
 
-/// Opening the file reads all of it, so that is not tried more often.
+/// The minimum interval between recovery attempts, because opening the file reads all of it.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const CLOSED: &str = "the file is closed";
 
-/// All records, and the file.
+/// All records, and the state of the file.
 #[derive(Debug)]
 pub(super) struct Cache {
     pub(super) records: Records,
-    /// The names of those whose change is not durable.
+    /// The names of the records with changes that are not durable.
     unsaved: BTreeSet<String>,
     disk: Disk,
-    /// Transactions that became durable.
+    /// The number of committed transactions.
     pub(super) commits: u64,
 }
 
@@ -29,14 +29,14 @@ pub(super) struct Cache {
 enum Disk {
     /// The file has exactly the records in memory.
     Open(Database),
-    /// A write has failed, and it is unknown whether the file has it.
+    /// A write has failed, and may or may not have reached the file.
     Failed { cause: String, retry_at: Instant },
     /// Another process may open the file.
     Closed,
 }
 
 impl Cache {
-    /// Reads the file, also from a file system that takes no writes.
+    /// Reads the file, even if its file system refuses writes.
     pub(super) fn open(path: &Path) -> Result<Self, redb::Error> {
         file::without_panic(|| match file::open(path) {
             Ok((database, records)) => Ok(Self::of(database, records)),
@@ -65,7 +65,7 @@ impl Cache {
         self.disk = Disk::Closed;
     }
 
-    /// After [`Self::close`]: whether there are changes that only this process knows. They are then written at the next chance.
+    /// Returns whether there are unsaved changes after [`Self::close`], and if so schedules them to be written.
     pub(super) fn resume_unsaved(&mut self) -> bool {
         if !self.unsaved.is_empty() {
             self.disk = Disk::failed(&"an earlier write failed", Duration::ZERO);
@@ -73,13 +73,13 @@ impl Cache {
         !self.unsaved.is_empty()
     }
 
-    /// The changes that are not durable.
+    /// Returns the changes that are not durable.
     pub(super) fn unsaved(&self) -> Changes {
         let change = |name: &String| (name.clone(), self.records.get(name).cloned());
         self.unsaved.iter().map(change).collect()
     }
 
-    /// Why the last write failed, until one succeeds.
+    /// Returns why the last write failed, until one succeeds.
     pub(super) fn failure(&self) -> Option<&str> {
         match &self.disk {
             Disk::Failed { cause, .. } => Some(cause),
@@ -88,7 +88,7 @@ impl Cache {
         }
     }
 
-    /// Whether the file already has everything that these changes would write.
+    /// Returns whether the file already has everything that these changes would write.
     pub(super) fn has(&self, changes: &Changes) -> bool {
         changes.iter().all(|(name, value)| {
             self.records.get(name) == value.as_ref() && !self.unsaved.contains(name)

@@ -14,14 +14,14 @@ use redb::{
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 const RECORDS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("records");
-/// How often, and how far apart, a file is tried that another process has open.
+/// The number of attempts to open a file that another process has open, and the interval between them.
 const OPEN_TRIES: u32 = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(20);
 /// The store has all records in memory, so redb needs a cache only for the pages that a write passes through.
 const CACHE_BYTES: usize = 4 << 20;
 /// Largest file that is read into memory when it cannot be opened for writing.
 const COPY_BYTES_MAX: usize = 1 << 30;
-/// Free blocks that a full file system may still report: ext4 keeps so many even from root.
+/// Free blocks that a full file system may still report: ext4 reserves this many, even from root.
 const BLOCKS_KEPT_MAX: u64 = 4096;
 
 /// Records by name.
@@ -46,7 +46,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
     }
     let open = || Database::builder().set_cache_size(CACHE_BYTES).create(path);
     let mut database = open();
-    // A daemon that ends releases the directory a moment before the file.
+    // An exiting daemon releases the directory lock shortly before it closes the file.
     for _ in 0..OPEN_TRIES {
         if !matches!(database, Err(DatabaseError::DatabaseAlreadyOpen)) {
             break;
@@ -62,8 +62,8 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
     Ok((database, records))
 }
 
-/// Reads all records without a write. redb's own read-only mode refuses the file of a daemon that was killed, so this recovers a
-/// copy in memory.
+/// Reads all records without writing. redb's read-only mode refuses the file of a daemon that was killed, so this
+/// recovers a copy in memory.
 pub(super) fn read_copy(path: &Path) -> Result<Records, redb::Error> {
     let (bytes, copy) = (
         linux::file::read(path, COPY_BYTES_MAX)?,
@@ -105,7 +105,7 @@ pub(super) fn write(database: &Database, changes: &Changes) -> Result<(), redb::
     Ok(transaction.commit()?)
 }
 
-/// The changes that turn one set of records into another.
+/// Returns the changes that turn one set of records into another.
 pub(super) fn difference(from: &Records, to: &Records) -> Changes {
     let removed = from.keys().filter(|name| !to.contains_key(*name));
     let changed = to
@@ -118,13 +118,13 @@ pub(super) fn difference(from: &Records, to: &Records) -> Changes {
         .collect()
 }
 
-/// Whether an error means that the file system takes no writes, and not that the file is damaged.
+/// Returns whether an error means that the file system refuses writes, rather than that the file is damaged.
 pub(super) fn is_write_refused(error: &redb::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(error, redb::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem))
 }
 
-/// Why nothing can be written in a directory, if its file system says so.
+/// Returns why a directory cannot be written, if its file system is read-only or full.
 pub fn obstacle(directory: &Path) -> Option<String> {
     let system = statvfs(directory).ok()?;
     let why = if system.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -140,13 +140,13 @@ pub fn obstacle(directory: &Path) -> Option<String> {
     ))
 }
 
-/// Whether no file can be created in a directory. The state file can still be written then.
+/// Returns whether a directory's file system has no free inodes. The state file can still be written then.
 pub fn is_out_of_inodes(directory: &Path) -> bool {
     statvfs(directory).is_ok_and(|system| system.f_files > 0 && system.f_ffree == 0)
 }
 
-/// Runs work on a file that may be damaged, which makes redb panic. Only for the start of the process or a handover, when no
-/// other thread has a panic to report.
+/// Runs `work` and converts a panic into an error, because redb panics on a damaged file. It replaces the panic hook,
+/// so use it only at startup or during a handover, when no other thread has a panic to report.
 pub(super) fn without_panic<T>(
     work: impl FnOnce() -> Result<T, redb::Error>,
 ) -> Result<T, redb::Error> {

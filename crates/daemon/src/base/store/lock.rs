@@ -14,25 +14,25 @@ use super::{StoreError, create_directory};
 /// Name of the lock file.
 pub(super) const LOCK_NAME: &str = "weft.lock";
 
-/// How often and how long apart a lock is tried.
+/// The number of attempts to take a lock, and the interval between them.
 const LOCK_TRIES: u32 = 5;
 pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// How often a lock is looked at whose holder is ending.
+/// The number of times that a lock is polled while its owner exits.
 const ENDING_TRIES: u32 = 100;
 
-/// Exclusive use of a directory; ends when dropped.
+/// An exclusive lock on a directory, released on drop.
 #[derive(Debug)]
 pub struct Lock {
     file: File,
 }
 
 impl Lock {
-    /// Takes a directory, creating it if needed, for this process.
+    /// Locks a directory for this process, creating it if needed.
     pub fn take(directory: &Path) -> Result<Self, StoreError> {
         Self::take_named(directory, LOCK_NAME)
     }
 
-    /// As `take`, with another lock file.
+    /// Like `take`, with a different lock file name.
     pub fn take_named(directory: &Path, name: &str) -> Result<Self, StoreError> {
         create_directory(directory)?;
         let path = directory.join(name);
@@ -62,9 +62,9 @@ impl Lock {
         Ok(lock)
     }
 
-    /// Writes the number of this process into the file, if that is possible.
+    /// Writes the PID of this process to the lock file, if possible.
     pub fn sign(&self) {
-        // Whoever reads meanwhile finds one whole number or the other.
+        // The width is fixed, so that a concurrent reader sees a complete PID, either the old or the new one.
         let line = format!(
             "{:<10}
 ",
@@ -76,13 +76,13 @@ impl Lock {
         }
     }
 
-    /// The process that holds a directory, if any does. Waits for one that is ending: the kernel gives
-    /// the locks of a killed process back some time after the process was last seen anywhere.
+    /// Returns the PID that holds the lock on a directory, if any. Waits for a process that is exiting, because the
+    /// kernel releases the locks of a killed process some time after the process has disappeared.
     pub fn holder(directory: &Path) -> Option<u32> {
         Self::holder_named(directory, LOCK_NAME)
     }
 
-    /// As `holder`, with another lock file.
+    /// Like `holder`, with a different lock file name.
     pub fn holder_named(directory: &Path, name: &str) -> Option<u32> {
         let path = directory.join(name);
         for _ in 0..ENDING_TRIES {
@@ -95,7 +95,7 @@ impl Lock {
     }
 }
 
-/// It is held as long as any process has this descriptor.
+/// The lock is held as long as any process has this descriptor open.
 impl AsFd for Lock {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
@@ -108,7 +108,7 @@ impl From<OwnedFd> for Lock {
     }
 }
 
-/// The process that holds a lock. The file names it, unless that process could not write.
+/// Returns the PID that holds a lock. The file contains it, unless that process could not write.
 fn lock_holder(path: &Path) -> Option<u32> {
     let mut file = File::open(path).ok()?;
     if flock(&file, FlockOperation::NonBlockingLockShared).is_ok() {
@@ -125,7 +125,7 @@ fn lock_holder(path: &Path) -> Option<u32> {
             .filter(|pid| *pid != std::process::id())
             .find(is_holder)
     };
-    // Descriptors may be hidden from us. The caller may end the process, so a stale number must not pass.
+    // The descriptors may be hidden from this process. The caller may kill the PID, so it must not be stale.
     let is_plausible = |pid: &u32| is_ending(*pid) || runs_a_locking_verb(*pid);
     named
         .filter(is_holder)
@@ -143,7 +143,7 @@ fn runs_a_locking_verb(pid: u32) -> bool {
         && words.any(|word| matches!(word, b"daemon" | b"supervise" | b"launch" | b"takeover"))
 }
 
-/// Whether a process has a descriptor with an exclusive lock on this file.
+/// Returns whether a process has a descriptor with an exclusive lock on this file.
 fn holds(pid: u32, lock: &Metadata) -> io::Result<bool> {
     // Unlike following a link in `fd`, reading `fdinfo` cannot hang on a network file system.
     let inode = format!(":{} ", lock.ino());
@@ -163,14 +163,14 @@ fn holds(pid: u32, lock: &Metadata) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a process is gone, or has given its memory back already.
+/// Returns whether a process has exited or has already released its memory.
 fn is_ending(pid: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{pid}/exe"));
-    // One that hides its memory may refuse to tell.
+    // A non-dumpable process may deny access although it is running.
     program.is_err_and(|error| error.kind() != io::ErrorKind::PermissionDenied)
 }
 
-/// Somebody who merely asks for the holder has the lock for a moment; that must not count.
+/// Takes the exclusive lock. Retries, because a process that only looks up the owner holds the lock briefly.
 fn try_lock(file: &File) -> bool {
     for _ in 0..LOCK_TRIES {
         if flock(file, FlockOperation::NonBlockingLockExclusive).is_ok() {

@@ -1,4 +1,4 @@
-//! Tests of the durable state, each in a directory of its own.
+//! Tests of the persistent store, each in its own directory.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -80,7 +80,7 @@ fn each_peer_has_its_state_again_when_the_machine_is_that_peer() {
     store.put("who", &2).expect("put");
     let (store, _) = store.exchange(Some(peer(2)), peer(1)).expect("exchange");
     assert_eq!((who(&store), aside.exists()), (Some(1), false));
-    // A second state of one name, as two copied disks make it.
+    // A second state with the same peer name, as results from cloned disks.
     std::fs::write(&aside, "another").expect("write");
     let (store, second) = store.exchange(Some(peer(1)), peer(2)).expect("exchange");
     assert_eq!(who(&store), Some(2));
