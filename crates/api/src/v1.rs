@@ -3,7 +3,7 @@
 //! An address is `10.32.1.5/12` or `ip:10.32.1.5/12` for exactly that one, `net:10.32.1.0/24` for any
 //! in a subnet, `net:default` for any in the default subnet.
 //!
-//! A refusal is `Failure` with a 4xx or 5xx status.
+//! An error response is a `Failure` with a 4xx or 5xx status.
 
 pub mod endpoint;
 pub mod status;
@@ -21,115 +21,114 @@ pub enum Target {
     Container(String),
     /// Absolute path of a network namespace file.
     Netns(String),
-    /// A process of the daemon's process namespace.
+    /// A process id in the daemon's PID namespace.
     Pid(u32),
 }
 
-/// Joins a namespace to the network.
+/// A request to attach a namespace to the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AttachRequest {
-    /// Whose namespace.
+    /// The namespace to attach.
     pub target: Target,
     /// Addresses; none means `net:default`.
     pub addresses: Vec<String>,
     /// Whether to add the multicast route.
     pub multicast: bool,
-    /// Wait for addresses as long as it takes, instead of five seconds each.
+    /// Whether to wait indefinitely for addresses, instead of five seconds each.
     #[serde(default)]
     pub wait: bool,
-    /// Which interface of the namespace, by the name it is made with; `ethwe` when absent. Each has addresses
-    /// of its own.
+    /// The interface, by the name it is created with; `ethwe` if absent. Each interface has its own addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
 }
 
-/// Claims addresses for a namespace without plugging it in.
+/// A request to claim addresses for a namespace without attaching it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimRequest {
-    /// Whose addresses.
+    /// The owner of the addresses.
     pub target: Target,
     /// Addresses with prefix length; at least one.
     pub addresses: Vec<String>,
-    /// Wait as long as it takes, instead of five seconds each.
+    /// Whether to wait indefinitely for addresses, instead of five seconds each.
     #[serde(default)]
     pub wait: bool,
 }
 
-/// Takes addresses, or the whole interface, away.
+/// A request to remove addresses, or the whole interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DetachRequest {
-    /// Whose namespace.
+    /// The namespace to detach.
     pub target: Target,
-    /// Addresses to remove; none means `net:default`, or all where no addresses are allocated.
+    /// The addresses to remove. Empty means `net:default`, or all if address allocation is off.
     pub addresses: Vec<String>,
-    /// Which interface of the namespace, as for [`AttachRequest`].
+    /// The interface, as in [`AttachRequest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
 }
 
-/// Gives the host addresses in subnets of the network.
+/// A request to give the host addresses in subnets of the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExposeRequest {
-    /// Name to register for them.
+    /// The DNS name to register for the addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// Addresses; none means `net:default`.
     pub addresses: Vec<String>,
     /// Whether traffic between the subnet and the rest of the world is masqueraded.
     pub masquerade: bool,
-    /// Wait for addresses as long as it takes, instead of five seconds each.
+    /// Whether to wait indefinitely for addresses, instead of five seconds each.
     #[serde(default)]
     pub wait: bool,
 }
 
-/// Takes addresses of the host away.
+/// A request to remove exposed addresses from the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HideRequest {
-    /// Addresses to remove; none means `net:default`, or all where no addresses are allocated.
+    /// The addresses to remove. Empty means `net:default`, or all if address allocation is off.
     pub addresses: Vec<String>,
 }
 
-/// Registers names, or deletes some that were registered on this host.
+/// A request to register DNS names, or to delete names that were registered on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NameRequest {
-    /// Whose names; nobody's, but kept as long as this peer runs, when absent.
+    /// The owner of the names. If absent, they have no owner and last as long as this peer runs.
     #[serde(default)]
     pub target: Option<Target>,
-    /// Addresses without prefix length; all of the target in the network when there are none.
+    /// Addresses without prefix length. Empty means all of the target's addresses in the network.
     #[serde(default)]
     pub addresses: Vec<String>,
-    /// The name. When absent, the target's own is registered, and all are deleted.
+    /// The DNS name. If absent, registering uses the target's own name, and deleting removes all names.
     #[serde(default)]
     pub hostname: Option<String>,
 }
 
-/// What became of names.
+/// The response to a [`NameRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Names {
-    /// How many were registered or deleted, one for each address.
+    /// The number of records registered or deleted, one per address.
     pub count: usize,
-    /// What the operator should know although the request was carried out.
+    /// Warnings for the operator; the request still succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// Where names are answered.
+/// The addresses of the DNS server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameServer {
-    /// The address containers ask; a loopback address if only the host itself can, empty if nobody can.
+    /// The address that containers query. Loopback if only the host can reach the server; empty if it is unreachable.
     pub address: String,
-    /// The address that everybody in the network can ask; empty unless the host is exposed.
+    /// The address that the whole network can query; empty unless the host is exposed.
     pub network_address: String,
-    /// Whether `--dns-listen-address` says where, whoever can ask there.
+    /// Whether `--dns-listen-address` sets the address, regardless of who can reach it.
     #[serde(default)]
     pub is_fixed: bool,
-    /// Namespaces attached that are no containers of an engine: they only reach `network_address`.
+    /// The number of attached namespaces that are not Docker containers. They can reach only `network_address`.
     pub namespaces: usize,
 }
 
@@ -138,7 +137,7 @@ pub struct NameServer {
 pub struct Addresses {
     /// The addresses in the order of the request.
     pub addresses: Vec<String>,
-    /// What the operator should know although the request was carried out.
+    /// Warnings for the operator; the request still succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -157,21 +156,21 @@ pub struct Attachment {
     pub addresses: Vec<String>,
 }
 
-/// Containers on a network of Docker's, which stays while there are any.
+/// The containers on a Docker network, which cannot be removed while it has any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guests {
-    /// Their ids, in short.
+    /// The short container ids.
     pub containers: Vec<String>,
 }
 
-/// That a daemon lives, for who waits for another answer of it.
+/// A liveness response, for a client that is waiting for another request to finish.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulse {
-    /// Why requests for addresses wait, if they have a reason to.
+    /// Why address requests are blocked, if they are.
     pub addresses: Option<String>,
 }
 
-/// Asks whether a passphrase is that of the daemon, without saying it.
+/// A request to check a passphrase against the daemon's without sending it.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PassphraseProof {
@@ -181,36 +180,36 @@ pub struct PassphraseProof {
     pub proof: String,
 }
 
-/// Whether it is.
+/// The response to a [`PassphraseProof`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassphraseFound {
-    /// It is, or the daemon has none.
+    /// Whether the passphrase matches, or the daemon has none.
     pub is_right: bool,
 }
 
-/// Why a request was refused.
+/// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// What is wrong, naming the thing.
+    /// The error message, which names the affected object.
     pub error: String,
-    /// Why, in one word that never changes: of addresses (docs/addresses.md), and of `verify-encryption`.
+    /// A stable one-word error code, for address errors (docs/addresses.md) and `verify-encryption`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// What to do about it.
+    /// The suggested remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
 
-/// Answer to `POST /v1/rotate-keys`: the peers of encrypted connections, by what became of their keys.
+/// The response to `POST /v1/rotate-keys`: the peers of encrypted connections, grouped by outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
-    /// There are new ones.
+    /// Peers whose keys were renewed.
     pub renewed: Vec<Peer>,
-    /// There are new ones, which the kernels of both take at their next handshake.
+    /// Peers with new keys that both kernels will use from their next handshake.
     #[serde(default)]
     pub agreed: Vec<Peer>,
-    /// The peer has not answered yet.
+    /// Peers that have not responded yet.
     pub pending: Vec<Peer>,
-    /// They last as long as the link: the peer is an original or an older Weft, or IPsec carries.
+    /// Peers whose keys last as long as the link: they run Weave Net or an older Weft, or the tunnel uses IPsec.
     pub fixed: Vec<Peer>,
 }

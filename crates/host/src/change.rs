@@ -1,4 +1,4 @@
-//! What can be done about a difference.
+//! Repairs: the changes that bring the host to its desired state.
 
 use std::fmt;
 
@@ -7,22 +7,22 @@ use wire::ethernet::MacAddr;
 
 use crate::{IfaliasTag, Link};
 
-/// A part of the host that can be not as it should.
+/// A part of the host that can drift from its desired state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
     /// The bridge.
     Bridge(String),
     /// A port of the bridge that belongs to the data plane.
     Port(String),
-    /// The host's end of a container's interface.
+    /// The host end of a container's veth pair.
     Container(String),
-    /// What a container has on its own end, by the host's end.
+    /// The configuration of a container's own end, named by the host end.
     Inside(String),
-    /// An address of the host in the network.
+    /// An exposed address: the host's own address in the network.
     Exposed(Cidr),
-    /// Our own firewall table.
+    /// Weft's firewall table.
     Table,
-    /// Foreign firewall chains that containers' packets pass.
+    /// Other programs' firewall chains that container traffic traverses.
     Forwarding,
 }
 
@@ -40,56 +40,56 @@ impl fmt::Display for Resource {
     }
 }
 
-/// One thing to put right.
+/// One difference from the desired state, with its fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// What.
+    /// The affected resource.
     pub resource: Resource,
-    /// What is wrong with it, as words after its name: "was down". None if nobody took anything away.
+    /// The fault, as a phrase that follows the resource's name: "was down". Empty if nothing was removed.
     pub why: String,
-    /// What puts it right.
+    /// The change that fixes it.
     pub change: Change,
 }
 
-/// A change of the kernel's state; carried out twice it does no harm.
+/// An idempotent change to kernel state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Makes the bridge, complete.
+    /// Creates and fully configures the bridge.
     MakeBridge,
-    /// Gives a link properties.
+    /// Sets properties of a link.
     SetLink {
-        /// The link as it was at the time of the look.
+        /// The link as it was observed.
         link: Link,
-        /// What to give it, in this order.
+        /// The properties to set, in order.
         properties: Vec<Property>,
     },
-    /// Makes an interface of a container again that had this index, with all it had.
+    /// Recreates the container interface that had this index, with its full configuration.
     RestoreLink(u32),
-    /// Gives a container back what it had on its end, its multicast route included.
+    /// Restores the configuration of a container's own end, including its multicast route.
     MendInside {
-        /// Index of the host's end.
+        /// The index of the host end.
         index: u32,
-        /// Addresses it lacks.
+        /// The missing addresses.
         addresses: Vec<Cidr>,
-        /// Whether it lacks the rules that keep other subnets' multicast out.
+        /// Whether the rules that block other subnets' multicast are missing.
         guard: bool,
     },
-    /// Gives the bridge an address and announces it.
+    /// Adds an address to the bridge and announces it.
     AddAddress(Cidr),
-    /// Loads our own firewall table.
+    /// Loads Weft's firewall table.
     LoadTable,
-    /// Lets containers' packets pass foreign chains.
+    /// Allows container traffic through other programs' chains.
     OpenForwarding,
 }
 
 /// A property of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Property {
-    /// Port of the bridge with this index.
+    /// Membership of the bridge with this index.
     Master(u32),
-    /// Whose interface it leads to.
+    /// The ifalias tag, which names the interface's owner.
     IfaliasTag(IfaliasTag),
-    /// Frames may leave by the port they came in by.
+    /// Hairpin mode: frames may leave by the port that they arrived on.
     Hairpin,
     /// Hardware address.
     Mac(MacAddr),
@@ -97,9 +97,9 @@ pub enum Property {
     Mtu(u32),
     /// Segmentation-offload limit in bytes.
     GsoMax(u32),
-    /// Multicast goes to all ports, whoever reported what.
+    /// Multicast snooping off: multicast floods to all ports, regardless of membership reports.
     NoSnooping,
-    /// No IPv6 address that the kernel gave it by itself, now and later.
+    /// No autoconfigured IPv6 address, now or later.
     NoOwnAddress,
     /// Administratively up.
     Up,

@@ -1,4 +1,4 @@
-//! What a host should have.
+//! The desired state of a host.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use wire::ethernet::MacAddr;
 
 use crate::IfaliasTag;
 
-/// First parts of the names of veth ends that belong into the bridge: those of `attach` and of the
-/// original's network plugin (`docs/protocol/docker.md` C1, D2).
+/// Name prefixes of the veth ends that belong in the bridge: those of `attach` and of Weave Net's network plugin
+/// (`docs/protocol/docker.md` C1, D2).
 pub const BRIDGE_PORT_PREFIXES: [&str; 2] = ["vethwepl", "vethwl"];
 
 /// Everything this host should have for the network.
@@ -16,25 +16,25 @@ pub const BRIDGE_PORT_PREFIXES: [&str; 2] = ["vethwepl", "vethwl"];
 pub struct Desired {
     /// The bridge.
     pub bridge: Bridge,
-    /// Interfaces of the data plane that belong into it. Who makes them is the data plane.
+    /// The data plane's interfaces that belong in the bridge. The data plane creates them.
     pub ports: Vec<String>,
     /// Addresses of the host in the network, and whether traffic between their subnet and elsewhere
     /// is masqueraded.
     pub exposed: BTreeMap<Cidr, bool>,
-    /// What containers were given, by the index of the host's end of their interface.
+    /// The desired state of each container, by the index of its host end.
     pub containers: BTreeMap<u32, Kept>,
 }
 
-/// What is kept for a container.
+/// The desired state of one container interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// Whose it is, as the host's end of its interface says.
+    /// The ifalias tag of the host end, which names the owner.
     pub label: Option<IfaliasTag>,
-    /// The addresses it was given.
+    /// The assigned addresses.
     pub addresses: Vec<Cidr>,
 }
 
-/// What the bridge should be.
+/// The desired state of the bridge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bridge {
     /// Interface name.

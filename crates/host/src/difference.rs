@@ -1,4 +1,4 @@
-//! What is not as it should be, and what puts it right.
+//! The diff between desired and observed state, as a list of repairs.
 
 use std::fmt::Write as _;
 
@@ -8,8 +8,7 @@ use crate::change::{Change, Property, Repair, Resource};
 use crate::desired::{BRIDGE_PORT_PREFIXES, Desired};
 use crate::observed::{Link, LinkKind, Observed, Rules};
 
-/// Everything that has to change, in the order in which it can. What depends on something that is not
-/// there yet comes with the next look.
+/// Returns all needed repairs in dependency order. Repairs that depend on a missing resource follow in the next scan.
 pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
     let mut repairs = Vec::new();
     let bridge = observed
@@ -82,7 +81,7 @@ pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
     repairs
 }
 
-/// What a link lacks, with words for each.
+/// The properties that a link lacks, with a description of the faults.
 struct Lacks {
     properties: Vec<Property>,
     why: String,
@@ -132,8 +131,8 @@ fn bridge_repair(desired: &Desired, observed: &Observed, bridge: &Link) -> Optio
         Property::Mtu(want.mtu_bytes),
         "had the wrong MTU",
     );
-    // Newer kernels do not take it from the ports, and an exposed host would build packets that the
-    // tunnel has to cut again.
+    // Newer kernels do not inherit the limit from the ports, so an exposed host would build packets that the tunnel has
+    // to segment again.
     lacks.add(
         bridge
             .gso_max_bytes
@@ -148,7 +147,7 @@ fn bridge_repair(desired: &Desired, observed: &Observed, bridge: &Link) -> Optio
         Property::NoSnooping,
         "filtered multicast",
     );
-    // By it containers reach a host that is not exposed.
+    // Containers could use that address to reach a host that is not exposed.
     lacks.add(
         observed.is_self_addressed,
         Property::NoOwnAddress,
@@ -163,7 +162,7 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
     let mut lacks = Lacks::nothing();
     let unplugged = "was not attached to the bridge";
     if desired.ports.contains(&port.name) {
-        // What the device cannot take it is not asked to: a TAP has 65521 bytes, less than a bridge.
+        // Clamp to the device's maximum: a TAP accepts 65521 bytes, less than a bridge.
         let limit = match port.max_mtu_bytes {
             0 => u32::MAX,
             bytes => bytes,
@@ -191,12 +190,12 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
             || BRIDGE_PORT_PREFIXES
                 .iter()
                 .any(|prefix| port.name.starts_with(prefix)));
-    // One that somebody plugged into another bridge is theirs.
+    // Leave a port alone if it was moved to another bridge.
     if !is_container || (port.master.is_some() && !is_plugged) {
         return None;
     }
     lacks.add(!is_plugged, Property::Master(bridge.index), unplugged);
-    // The allocator knows by it whose its addresses are.
+    // The tag links the interface to its owner in the allocator.
     if let Some(label) = kept.and_then(|kept| kept.label.clone()) {
         lacks.add(
             port.label.is_none(),
@@ -213,7 +212,7 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
             ""
         },
     );
-    // A wider one does no harm: the container's own end is what it was.
+    // A larger MTU is harmless, because the container's end is unchanged.
     lacks.add(
         port.mtu_bytes < bridge.mtu_bytes,
         Property::Mtu(bridge.mtu_bytes),
@@ -229,8 +228,7 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
     lacks.repair(Resource::Container(port.name.clone()), port)
 }
 
-/// What others took from a container. What it does itself is its right: to set its interface down, or
-/// to call it otherwise.
+/// Returns the repair for configuration that a container lost. The container may set its own interface down or rename it.
 fn inside_repair(desired: &Desired, observed: &Observed, port: &Link) -> Option<Repair> {
     let given = &desired.containers.get(&port.index)?.addresses;
     let inside = observed.containers.get(&port.index)?;

@@ -7,23 +7,23 @@ use std::fmt;
 
 use crate::managed_id::{DOCKER, ManagedId};
 
-/// What the interface of a container is called, unless somebody asks for another one.
+/// The default name of a container's interface.
 pub const DEFAULT_INTERFACE: &str = "ethwe";
 
-/// Who holds addresses.
+/// Identifies an owner of addresses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EndpointId {
     /// The host itself, exposed on the bridge.
     Bridge,
-    /// A network namespace whose end this host sees: one given by name, by path or by a process in it.
+    /// A network namespace given by name, path or process. This host detects when it ends.
     Namespace(NamespaceId),
-    /// One more interface of a namespace, by the name it is made with.
+    /// An additional interface of a namespace, identified by the name it was created with.
     Interface(NamespaceId, String),
-    /// An endpoint of a network plugin, whose end its engine tells.
+    /// A libnetwork endpoint. Docker Engine reports when it ends.
     Libnetwork(String),
-    /// Whoever asked without saying for whom.
+    /// The owner of addresses that were requested without an id.
     Anonymous,
-    /// A namespace as older Wefts named it, by the name, path or process number it was given by.
+    /// A namespace as older Weft versions identified it: by the name, path or process id that the user gave.
     Named(String),
     /// An interface of a container, added by a runtime other than Docker.
     Managed(ManagedId),
@@ -31,19 +31,19 @@ pub enum EndpointId {
     Container(String),
 }
 
-/// What tells a network namespace from all others, also from those that are gone.
+/// Identifies a network namespace uniquely, even among those that no longer exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NamespaceId {
-    /// The kernel's cookie, never used again until the machine starts anew (Linux 5.14).
+    /// The kernel's namespace cookie (Linux 5.14), which is not reused until reboot.
     Cookie {
-        /// The start of the machine: the first 64 bits of its boot id.
+        /// The first 64 bits of the boot id.
         boot: u64,
         /// The cookie.
         cookie: u64,
     },
-    /// Device and inode of its handle, which no two living namespaces share.
+    /// The device and inode of the namespace file, which are unique among live namespaces.
     Inode {
-        /// The start of the machine.
+        /// The first 64 bits of the boot id.
         boot: u64,
         /// Device number.
         device: u64,
@@ -52,16 +52,16 @@ pub enum NamespaceId {
     },
 }
 
-/// The original's word for the holder of the bridge's addresses.
+/// Weave Net's id for the owner of the bridge's addresses.
 const BRIDGE: &str = "weave:expose";
-/// The original's word for nobody in particular.
+/// Weave Net's id for an anonymous owner.
 const ANONYMOUS: &str = "_";
 const NAMESPACE: &str = "netns:";
 const PROCESS: &str = "pid:";
 const ENDPOINT: &str = "endpoint:";
 
 impl EndpointId {
-    /// Reads the text form. Every text means somebody.
+    /// Parses the text form. Every string is a valid id.
     pub fn parse(text: &str) -> Self {
         if text == BRIDGE {
             return Self::Bridge;
@@ -88,7 +88,7 @@ impl EndpointId {
         })
     }
 
-    /// Whether this host sees its end, by the end of its interface.
+    /// Returns whether the endpoint ends when its interface disappears, which this host can observe.
     pub const fn ends_with_its_interface(&self) -> bool {
         matches!(
             self,
@@ -109,7 +109,7 @@ impl EndpointId {
         }
     }
 
-    /// The name its interface is made with; `None` where others choose it or there is none.
+    /// Returns the name that the interface is created with; `None` if another program chooses it or there is no interface.
     pub fn interface(&self) -> Option<&str> {
         match self {
             Self::Namespace(_) | Self::Named(_) | Self::Container(_) => Some(DEFAULT_INTERFACE),
@@ -165,7 +165,7 @@ impl fmt::Display for NamespaceId {
     }
 }
 
-/// A number as it is written: lower case, without a sign.
+/// Parses a hexadecimal number in canonical form: lower case, without a sign.
 fn hex(text: &str) -> Option<u64> {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     let is_number = !text.is_empty() && text.bytes().all(is_digit);

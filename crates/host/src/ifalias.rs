@@ -1,18 +1,18 @@
-//! What the host's end of a container's interface says about whose it is.
+//! The ifalias tag: records the owner of a container's interface on the host end of its veth pair.
 //!
-//! It is kept as the interface's alias, so it is there exactly as long as the interface is, whatever
-//! that is called, and whoever looks at the links of a host can read it.
+//! The tag is stored as the interface alias, so it lasts exactly as long as the interface, survives renames, and is
+//! visible to anything that lists the host's links.
 
 use std::fmt;
 
 use crate::EndpointId;
 
-/// Every label begins with it; aliases of others do not.
+/// The prefix that distinguishes a tag from other programs' aliases.
 const MARK: &str = "weft ";
-/// Longest alias the kernel takes, bytes (`IFALIASZ` less two).
+/// The longest alias that the kernel accepts, in bytes (`IFALIASZ` minus two).
 const ALIAS_BYTES_MAX: usize = 254;
 
-/// Whose interface it is.
+/// The owner of an interface: its endpoint id and display name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IfaliasTag {
     ident: String,
@@ -20,11 +20,11 @@ pub struct IfaliasTag {
 }
 
 impl IfaliasTag {
-    /// Of the holder of addresses that the allocator knows as `ident` and its user by another word: a
-    /// container's name, a namespace's name or path, or `pid:N`.
+    /// Creates the tag for the owner that the allocator knows as `ident`. `called` is the display name: a container's
+    /// name, a namespace's name or path, or `pid:N`.
     pub fn new(ident: &EndpointId, called: &str) -> Self {
         let ident = ident.to_string();
-        // The text form is one line of words the first of which is the identifier.
+        // The text form must be one line, with the id before the display name.
         let visible = |c: char| if c.is_control() { '?' } else { c };
         let called: String = called.chars().map(visible).collect();
         let room = ALIAS_BYTES_MAX.saturating_sub(MARK.len() + ident.len() + 1);
@@ -35,7 +35,7 @@ impl IfaliasTag {
         Self { ident, called }
     }
 
-    /// Reads an alias; `None` if it is no label.
+    /// Parses an alias; returns `None` if it is not a tag.
     pub fn parse(alias: &str) -> Option<Self> {
         let (ident, called) = alias.strip_prefix(MARK)?.split_once(' ')?;
         (!ident.is_empty()).then(|| Self {
@@ -44,22 +44,22 @@ impl IfaliasTag {
         })
     }
 
-    /// Under which the allocator keeps its addresses.
+    /// Returns the id under which the allocator stores the owner's addresses.
     pub fn ident(&self) -> &str {
         &self.ident
     }
 
-    /// How its user calls it.
+    /// Returns the display name.
     pub fn called(&self) -> &str {
         &self.called
     }
 
-    /// Whether it is of the interface that is made with that name.
+    /// Returns whether the tag belongs to the interface that is created with this name.
     pub fn is_on(&self, interface: &str) -> bool {
         EndpointId::parse(&self.ident).interface() == Some(interface)
     }
 
-    /// Whether it is a container that an engine knows, rather than a namespace.
+    /// Returns whether the owner is a Docker container, rather than an endpoint that ends with its interface.
     pub fn is_container(&self) -> bool {
         !EndpointId::parse(&self.ident).ends_with_its_interface()
     }

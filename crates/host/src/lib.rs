@@ -1,17 +1,16 @@
-//! What this host should look like for its containers to reach the network, compared with what it
-//! looks like. Performs no I/O.
+//! Host reconciliation: compares the network state that this host's containers need with its actual state. Performs no I/O.
 //!
 //! ```text
-//!  Wanted ──┐
-//!           ├─ differences ─► Repair, Repair … ─► Keeper ─► what to do now, when to look again,
-//!  Facts  ──┘                                             what the operator hears
+//!  Desired  ──┐
+//!             ├─ differences ─► Repair, Repair … ─► Reconciler ─► repairs to apply now, time of the next scan,
+//!  Observed ──┘                                                   notices for the operator
 //! ```
 //!
-//! `linux` gathers [`Observed`] and carries [`Change`]s out; the daemon's host thread is the loop between.
-//! Start, steady state and recovery after a crash are this one comparison.
+//! `linux` collects [`Observed`] and applies each [`Change`]; the daemon's host thread runs the loop between them.
+//! Startup, steady state and crash recovery all use this one comparison.
 //!
-//! Beside it stand the stories of those who have addresses: what is done for one holder ([`Attachment`]),
-//! who lives ([`Liveness`]), and what is in use when the daemon starts ([`Claims`]).
+//! The crate also has the state machines for address owners: the work queue of one endpoint ([`Attachment`]), which
+//! endpoints are alive ([`Liveness`]), and the addresses in use when the daemon starts ([`Claims`]).
 
 #![forbid(unsafe_code)]
 

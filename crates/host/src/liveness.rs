@@ -1,47 +1,47 @@
-//! Who of this host lives: one stream of beginnings and ends, of containers and of namespaces.
+//! Endpoint liveness: one stream of start and exit events for this host's containers and namespaces.
 //!
-//! Two see it. The host sees the interfaces of all who are attached; a pair of interfaces ends with the
-//! namespace of either. An engine tells of its containers, also of those that are not attached. Neither
-//! is enough for a container: its namespace lives on while another one shares it, and its address with
-//! it. So one that has an interface has ended when both say so. Performs no I/O.
+//! There are two sources. The host sees the interface of every attached endpoint; a veth pair disappears with the
+//! namespace of either end. A runtime reports on its containers, attached or not. Neither suffices for a container: its
+//! namespace, and so its address, survives while another container shares it. A container with an interface has
+//! therefore ended only when both sources agree. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::EndpointId;
 
-/// What happened to a holder of addresses.
+/// A change in the liveness of an address owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LivenessEvent {
-    /// It lives.
+    /// The owner is running.
     Started,
-    /// It ended; a container may be started again.
+    /// The owner exited; a container may be restarted.
     Died,
-    /// It is gone for good.
+    /// The owner was removed permanently.
     Destroyed,
 }
 
-/// What is known of the holders of this host.
+/// Tracks the liveness of this host's address owners.
 #[derive(Debug, Default)]
 pub struct Liveness {
-    /// Those with an interface.
+    /// The owners that have an interface.
     plugged: BTreeSet<String>,
-    /// Containers whose engine says that they ended, and whose namespace lives on.
+    /// Containers that their runtime reports as exited, but whose namespace still exists.
     ending: BTreeMap<String, LivenessEvent>,
-    /// Namespaces that were told to have ended, until they are seen again.
+    /// Namespaces that were reported as ended, until they are seen again.
     ended: BTreeSet<String>,
     events: VecDeque<(String, LivenessEvent)>,
 }
 
-/// Most ended namespaces that are remembered; of one that is forgotten a beginning is not told.
+/// The maximum number of ended namespaces to remember. An evicted one gets no `Started` event if it reappears.
 const ENDED_MAX: usize = 1024;
 
 impl Liveness {
-    /// Somebody was attached just now, perhaps after the last look.
+    /// Records that an endpoint was just attached, possibly after the last scan.
     pub fn handle_attached(&mut self, ident: &str) {
         self.plugged.insert(ident.to_owned());
     }
 
-    /// A look at the host: these have an interface.
+    /// Handles a scan of the host; `plugged` lists the owners that have an interface.
     pub fn handle_look(&mut self, plugged: BTreeSet<String>) {
         let before = std::mem::replace(&mut self.plugged, plugged);
         for ident in before.difference(&self.plugged) {
@@ -77,7 +77,7 @@ impl Liveness {
         self.events.push_back((ident.to_owned(), event));
     }
 
-    /// A runtime reports which of its containers run. Its other `owners` have ended while nobody listened.
+    /// Handles a runtime's list of running containers. Its other `owners` exited while it was not being watched.
     pub fn handle_running(
         &mut self,
         runtime: &str,
@@ -109,7 +109,7 @@ impl Liveness {
         owners.into_iter().filter(lives).collect()
     }
 
-    /// The next event to pass on.
+    /// Returns the next liveness event.
     pub fn poll_event(&mut self) -> Option<(String, LivenessEvent)> {
         self.events.pop_front()
     }
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(told(&mut life), one("web", LivenessEvent::Started));
         life.handle_look(BTreeSet::new());
         assert_eq!(told(&mut life), []);
-        // Without an interface its engine is believed at once.
+        // Without an interface, the runtime's report takes effect immediately.
         life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
         assert_eq!(told(&mut life), one("web", LivenessEvent::Died));
     }

@@ -1,4 +1,4 @@
-//! What one look at the kernel saw.
+//! The observed state of a host: the result of one scan of the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,52 +7,50 @@ use wire::ethernet::MacAddr;
 
 use crate::IfaliasTag;
 
-/// What the kernel has, as far as this host's side of the network is concerned.
+/// The kernel's state for this host's side of the network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// All links of the host's namespace.
     pub links: Vec<Link>,
-    /// Addresses of the bridge, IPv6 link-local ones left out.
+    /// The bridge's addresses, excluding IPv6 link-local ones.
     pub exposed: Vec<Cidr>,
-    /// Whether the kernel gave the bridge an IPv6 address by itself.
+    /// Whether the bridge has an autoconfigured IPv6 address.
     pub is_self_addressed: bool,
-    /// What containers have inside, by the index of the host's end of their interface; those nobody
-    /// could look into are left out.
+    /// The state inside each container, by the index of its host end. Omits containers that could not be inspected.
     pub containers: BTreeMap<u32, Inside>,
-    /// Interfaces that somebody deleted though their containers live: names of the host's ends, by the indices they
-    /// had.
+    /// Interfaces that were deleted while their containers are alive: the host ends' names, by their former indices.
     pub lost: BTreeMap<u32, String>,
-    /// Host ends of interfaces that are being set up or changed for a container just now: what they lack is on
-    /// its way.
+    /// Host ends that are being set up or changed right now, and so need no repair.
     pub changing: BTreeSet<String>,
-    /// Our own firewall table.
+    /// Weft's firewall table.
     pub table: Rules,
-    /// The foreign chains that forwarding through this host depends on.
+    /// Other programs' chains that forwarding through this host depends on.
     pub forwarding: Rules,
 }
 
-/// What a container has on its end of the interface.
+/// The observed state of a container's end of its veth pair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inside {
-    /// Its addresses, IPv6 link-local ones left out.
+    /// The interface's addresses, excluding IPv6 link-local ones.
     pub addresses: Vec<Cidr>,
-    /// The rules that keep other subnets' multicast out.
+    /// The rules that block other subnets' multicast.
     pub guard: Rules,
-    /// Whether it was there before us, and has not been seen with those since: they are not lost then, but yet to be made.
+    /// Whether the container predates this daemon and has not been seen with those rules. If so, they are yet to be
+    /// created rather than lost.
     pub is_adopted: bool,
-    /// Whether its interface is up without the multicast route it was given.
+    /// Whether the interface is up but lacks the multicast route that it was given.
     pub lacks_route: bool,
 }
 
-/// What became of firewall rules.
+/// The observed state of a set of firewall rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rules {
-    /// Nobody looked this time, or nobody could: it costs a process each.
+    /// Not checked in this scan, or the check failed. Each check spawns a process.
     #[default]
     Unseen,
-    /// They are what they should be.
+    /// The rules are as desired.
     InPlace,
-    /// They are gone, changed, or not yet made.
+    /// The rules were removed, modified or not yet created.
     Missing,
 }
 
@@ -63,9 +61,9 @@ pub struct Link {
     pub index: u32,
     /// Interface name.
     pub name: String,
-    /// Whose interface it leads to, if it is the host's end of a container's.
+    /// The ifalias tag that names the owner, if this is the host end of a container's veth pair.
     pub label: Option<IfaliasTag>,
-    /// What made it.
+    /// The link type.
     pub kind: LinkKind,
     /// Hardware address, for links that have an Ethernet one.
     pub mac: Option<MacAddr>,
@@ -79,11 +77,11 @@ pub struct Link {
     pub master: Option<u32>,
     /// Hairpin mode, for bridge ports.
     pub hairpin: Option<bool>,
-    /// Whether frames pass, for bridge ports; a port that has just come up does not forward yet.
+    /// Whether a bridge port is in the forwarding state; a port that has just come up is not yet.
     pub forwarding: Option<bool>,
     /// Index of the other end of a veth pair, in the namespace that holds it.
     pub peer_index: Option<u32>,
-    /// Which namespace that is, as this one numbers them; absent if it is this one.
+    /// The id of that namespace (nsid) as seen from this one; `None` if it is this one.
     pub peer_netns_id: Option<i32>,
     /// Largest segmentation-offload packet in bytes.
     pub gso_max_bytes: Option<u32>,
@@ -92,9 +90,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Whether this and another link, of another namespace, are the ends of one pair. Numbers of links and of
-    /// namespaces are used again, so one that was found by its number alone may be another by now, or the
-    /// pair may have been moved.
+    /// Returns whether this link and `other`, from another namespace, are the ends of one veth pair. Link indices and
+    /// namespace ids are reused and pairs can be moved, so a link found by index alone may be a different one.
     pub fn is_paired_with(&self, other: &Self) -> bool {
         let is_pair = self.kind == LinkKind::Veth && other.kind == LinkKind::Veth;
         let ends = (self.peer_index, other.peer_index);
@@ -102,7 +99,7 @@ impl Link {
     }
 }
 
-/// The kinds of link Weft tells apart.
+/// The link types that Weft distinguishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkKind {
     /// A physical or loopback device.
@@ -117,12 +114,12 @@ pub enum LinkKind {
     Vxlan,
     /// A kernel WireGuard device.
     Wireguard,
-    /// Anything else, by the kernel's word for it.
+    /// Any other type, by its kernel name.
     Other(String),
 }
 
 impl LinkKind {
-    /// The kernel's word for the kind.
+    /// Returns the kernel's name for the link type.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Device => "device",

@@ -1,103 +1,102 @@
-//! When to look at the host, what to do about what was found, and what the operator hears.
+//! The reconciler: schedules scans of the host, decides which repairs to run, and reports them to the operator.
 //!
-//! Whoever breaks something once has it back at once. Whoever goes on breaking it, a script or another
-//! daemon that wants it otherwise, meets pauses that double up to ten seconds; so does what fails.
-//! Nothing is ever given up.
+//! A resource that breaks once is repaired immediately. If a script or another daemon keeps changing it, or the repair
+//! fails, retries use exponential backoff of up to ten seconds. The reconciler never gives up.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::change::{Change, Repair, Resource};
 
-/// Time between two looks when nothing is heard of.
+/// The interval between scans when no events arrive.
 const LOOK_PERIOD: Duration = Duration::from_secs(10);
-/// Changes come in crowds: how long one is left to gather the others.
+/// The debounce delay after an event, because changes come in bursts.
 const EVENT_PAUSE: Duration = Duration::from_millis(20);
-/// Least time between a look and the next, unless more is to be made: hundreds of things, each with a time of its
-/// own to try again, share looks.
+/// The minimum interval between scans, except during set-up. It lets hundreds of resources, each with its own retry
+/// time, share scans.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
-/// First and longest pause before a thing is put right again.
+/// The initial and maximum backoff before a resource is repaired again.
 const REPAIR_PAUSE_MIN: Duration = Duration::from_millis(250);
 const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// After so long without trouble a thing begins anew.
+/// A resource's backoff is reset after this long without a fault.
 const CALM: Duration = Duration::from_secs(60);
 
-/// Something the operator should hear.
+/// An event to report to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// It was made or changed while the host was set up, or for the first time.
+    /// The resource was created or changed during host set-up, or for the first time.
     SetUp {
-        /// What.
+        /// The affected resource.
         resource: Resource,
     },
-    /// Somebody changed it, and it was put right; told at the first time, the second, the fourth ….
+    /// The resource was changed externally and repaired. Reported the first, second, fourth, eighth time and so on.
     Repaired {
-        /// What.
+        /// The affected resource.
         resource: Resource,
         /// What was wrong.
         why: String,
-        /// How many times lately.
+        /// The number of repair attempts since the backoff was last reset.
         times: u32,
     },
-    /// It cannot be put right; told once for each reason.
+    /// The repair failed. Reported once for each error.
     Failing {
-        /// What.
+        /// The affected resource.
         resource: Resource,
         /// What is wrong.
         why: String,
-        /// Why it stays so.
+        /// Why the repair failed.
         error: String,
     },
-    /// What could not be put right is well.
+    /// A resource whose repair had failed is healthy again.
     Recovered {
-        /// What.
+        /// The affected resource.
         resource: Resource,
     },
 }
 
-/// Something that is not as it should be.
+/// A resource that is not in its desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// What.
+    /// The affected resource.
     pub resource: Resource,
     /// What is wrong.
     pub why: String,
-    /// Why it could not be put right, if that was tried.
+    /// Why the repair failed, if one was attempted.
     pub error: Option<String>,
 }
 
-/// Memory of what was wrong, and the clock of looks. Performs no I/O.
+/// Tracks recent faults and schedules scans. Performs no I/O.
 ///
-/// Look when [`poll_timeout`](Self::poll_timeout) says so, give what was found to
-/// [`handle_look`](Self::handle_look), do what it returns, tell the result of each to
-/// [`handle_result`](Self::handle_result), log every [`poll_notice`](Self::poll_notice).
+/// Scan the host when [`poll_timeout`](Self::poll_timeout) is due, pass the differences to
+/// [`handle_look`](Self::handle_look), apply the repairs that it returns, pass each result to
+/// [`handle_result`](Self::handle_result), and log every [`poll_notice`](Self::poll_notice).
 #[derive(Debug)]
 pub struct Reconciler {
     records: BTreeMap<Resource, Record>,
     due: (Instant, &'static str),
     looked_at: Option<Instant>,
-    /// Whether a look has ever found nothing to do.
+    /// Whether any scan has found nothing to do.
     is_set_up: bool,
-    /// A new bridge has no ports and no addresses: what the next look finds is no news.
+    /// A new bridge has no ports or addresses, so the repairs from the next scan are not reported.
     follows_new_bridge: [bool; 2],
     notices: VecDeque<Notice>,
 }
 
-/// What is known of a thing that was wrong lately.
+/// The repair history of a resource that had a recent fault.
 #[derive(Debug)]
 struct Record {
     why: String,
     is_wrong: bool,
     error: Option<String>,
-    /// Whether it is so only because the bridge is a new one.
+    /// Whether the fault is only due to the bridge being new.
     follows_bridge: bool,
-    /// Attempts since it was last calm.
+    /// The number of attempts since the backoff was last reset.
     times: u32,
     tried_at: Option<Instant>,
 }
 
 impl Record {
-    /// When it may be tried again.
+    /// Returns the earliest time of the next attempt.
     fn next_try(&self) -> Option<Instant> {
         let doublings = self.times.checked_sub(1)?;
         let pause = REPAIR_PAUSE_MIN.saturating_mul(1 << doublings.min(16));
@@ -110,7 +109,7 @@ impl Record {
 }
 
 impl Reconciler {
-    /// Of a host nobody has looked at.
+    /// Creates a reconciler whose first scan is due now.
     pub const fn new(now: Instant) -> Self {
         Self {
             records: BTreeMap::new(),
@@ -122,24 +121,24 @@ impl Reconciler {
         }
     }
 
-    /// When to look, and why.
+    /// Returns when the next scan is due, and why.
     pub const fn poll_timeout(&self) -> (Instant, &'static str) {
         self.due
     }
 
-    /// Something changed on the host.
+    /// Schedules a scan because something changed on the host.
     pub fn handle_event(&mut self, now: Instant) {
         let rested = self.looked_at.map_or(now, |at| at + LOOK_PAUSE);
         self.look_by(rested.max(now + EVENT_PAUSE), "something changed");
     }
 
-    /// Nothing could be seen: all that is known stays as it was.
+    /// Handles a failed scan. All records stay unchanged.
     pub fn handle_blindness(&mut self, now: Instant) {
         self.looked_at = Some(now);
         self.due = (now + LOOK_PERIOD, "usual look");
     }
 
-    /// Takes what a look found and returns what to do about it now, in order.
+    /// Takes the differences from a scan and returns the repairs to apply now, in order.
     pub fn handle_look(&mut self, found: Vec<Repair>, now: Instant) -> Vec<Repair> {
         self.looked_at = Some(now);
         self.due = (now + LOOK_PERIOD, "usual look");
@@ -167,14 +166,14 @@ impl Reconciler {
             }
         }
         if !self.is_set_up && repairs.is_empty() {
-            // That things were made is no trouble with them.
+            // Initial set-up does not count towards backoff.
             self.records.retain(|_, record| record.is_wrong);
             self.is_set_up = true;
         }
         repairs
     }
 
-    /// What is found no more is well.
+    /// Marks the resources that are not in `found` as healthy.
     fn close(&mut self, found: &[Repair], now: Instant) {
         let notices = &mut self.notices;
         let found: BTreeSet<&Resource> = found.iter().map(|repair| &repair.resource).collect();
@@ -190,8 +189,7 @@ impl Reconciler {
         });
     }
 
-    /// Takes how a repair went. Afterwards it is time to look: at what depends on it, and whether it
-    /// holds.
+    /// Records the result of a repair, and schedules a scan to verify it and to check the resources that depend on it.
     pub fn handle_result(&mut self, repair: &Repair, result: Result<(), String>, now: Instant) {
         let Some(record) = self.records.get_mut(&repair.resource) else {
             return;
@@ -236,12 +234,12 @@ impl Reconciler {
         }
     }
 
-    /// The next thing to log.
+    /// Returns the next notice to log.
     pub fn poll_notice(&mut self) -> Option<Notice> {
         self.notices.pop_front()
     }
 
-    /// What was not as it should be at the last look and is not known to have been put right.
+    /// Returns the resources that were faulty at the last scan and are not known to be repaired.
     pub fn troubles(&self) -> impl Iterator<Item = Trouble> + '_ {
         let is_trouble =
             |record: &Record| record.is_wrong && (!record.why.is_empty() || record.error.is_some());
@@ -267,10 +265,10 @@ impl Reconciler {
 mod tests {
     use crate::fake::{Host, secs};
 
-    /// Damage, and what the operator is told first.
+    /// A named fault, and the first notice that the operator gets.
     type Damage = (&'static str, fn(&mut Host), &'static str);
 
-    /// Everything that others do to a host.
+    /// The external changes that a host can suffer.
     const DAMAGES: &[Damage] = &[
         (
             "bridge deleted",

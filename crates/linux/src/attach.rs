@@ -1,9 +1,9 @@
-//! Attaching containers: the interface `ethwe` in a namespace, plugged into the bridge.
+//! Veth set-up: creates the interface `ethwe` in a sandbox and attaches it to the bridge.
 //!
-//! `docs/protocol/docker.md` C1 and C2. A veth pair is made with its far end already inside the container, so
-//! there is no moment at which a half-made interface could be left behind; every later step that
-//! fails is undone. An interface that is down and has no address counts as not made yet. All calls are made in the host's namespace and repeat safely. Those on different
-//! containers may run side by side.
+//! See `docs/protocol/docker.md` C1 and C2. The veth pair is created with its peer already inside the container, so a
+//! half-created interface is never left behind; if a later step fails, it is rolled back. An interface that is down and
+//! has no address counts as not yet created. All calls run in the host's namespace and are idempotent. Calls for
+//! different containers may run concurrently.
 
 mod pair;
 
@@ -29,7 +29,7 @@ pub(crate) use pair::is_ours;
 /// What attaching changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attached {
-    /// Whether the interface was made; otherwise it existed.
+    /// Whether the interface was created; otherwise it already existed.
     pub created: bool,
     /// Addresses that were added.
     pub added: Vec<Cidr>,
@@ -52,14 +52,14 @@ pub struct Detached {
     pub deleted: bool,
 }
 
-/// What a container interface has.
+/// The current state of a container interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachmentState {
-    /// Its hardware address.
+    /// The interface's MAC address.
     pub mac: MacAddr,
-    /// Its addresses, IPv6 link-local ones left out.
+    /// The interface's addresses, excluding IPv6 link-local ones.
     pub addresses: Vec<Cidr>,
-    /// Whose it is, as was written on its host end.
+    /// The ifalias tag of the host end, which names the owner.
     pub label: Option<IfaliasTag>,
 }
 
@@ -75,26 +75,26 @@ pub enum AttachError {
     /// The identifier cannot be part of an interface name.
     #[error("invalid container identifier {0:?}")]
     Id(String),
-    /// The pair could not be made.
+    /// The veth pair could not be created.
     #[error("could not create veth pair {host}-{guest}: {source}")]
     Create {
         /// Name of the host end.
         host: String,
-        /// Name the original gives the other end.
+        /// Weave Net's name for the other end.
         guest: String,
         /// The kernel's reason.
         source: LinkError,
     },
-    /// The container has an interface of that name that Weft did not make.
+    /// The container has an interface of that name that Weft did not create.
     #[error("interface {0} exists in the container and is not attached to weave")]
     Foreign(String),
     /// The container ended while it was being attached.
     #[error("Container {0} died")]
     Died(String),
-    /// Its interface became another holder's meanwhile.
+    /// The interface now belongs to another owner.
     #[error("the namespace now belongs to {0}: try again")]
     Taken(String),
-    /// Its interface is somewhere else, with its address.
+    /// The interface was moved to another namespace, with its address.
     #[error(
         "the interface of this namespace was moved into another one (its host end is {0}): \
          detach it there first"
@@ -108,8 +108,8 @@ pub enum AttachError {
     Link(#[from] LinkError),
 }
 
-/// A namespace that may be attached, with a socket inside it: what netlink can do there needs no thread
-/// that goes there.
+/// An attachable network namespace, with a netlink socket inside it so that netlink requests need no thread in the
+/// namespace.
 #[derive(Debug)]
 pub struct Sandbox {
     netns: Netns,
@@ -118,7 +118,7 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Looks into a namespace; refuses the host's own.
+    /// Opens a namespace. Rejects the host's own.
     pub fn enter(netns: Netns) -> Result<Self, AttachError> {
         netns.refuse_host()?;
         let (cookie, is_first, inner) =
@@ -133,17 +133,17 @@ impl Sandbox {
         })
     }
 
-    /// What tells the namespace from all others.
+    /// Returns the namespace's unique id.
     pub fn id(&self) -> NamespaceId {
         self.id
     }
 
-    /// The namespace.
+    /// Returns the namespace handle.
     pub fn netns(&self) -> &Netns {
         &self.netns
     }
 
-    /// What the namespace has of ours; `None` if nothing.
+    /// Returns the state of Weft's interface in the namespace, or `None` if there is none.
     pub fn state(&mut self, interface: &str) -> Result<Option<AttachmentState>, AttachError> {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
             return Ok(None);
@@ -161,9 +161,9 @@ impl Sandbox {
         pair::find(host, &self.netns, &mut self.inner, interface)
     }
 
-    /// Makes the container interface be as `config` says, and has `containers` keep it so.
+    /// Configures the container interface according to `config`, and registers it in `containers` for reconciliation.
     ///
-    /// On an error nothing that this call made is left behind.
+    /// On error, everything that this call created is removed.
     pub fn attach(
         &mut self,
         containers: &Containers,
@@ -180,7 +180,7 @@ impl Sandbox {
         match &done {
             Ok(_) => given.add(&config.addresses),
             Err(_) if created => {
-                // Deleting one end deletes both; the rules inside were taken back by `configure`.
+                // Deleting one end deletes both. `configure` has already removed the rules inside.
                 if let Err(error) = host.delete_link(&pair.port) {
                     let interface = &pair.port.name;
                     tracing::warn!(interface, %error, "cannot remove incomplete interface");
@@ -191,7 +191,7 @@ impl Sandbox {
         done
     }
 
-    /// Makes an interface again that others deleted, with all it had.
+    /// Recreates an interface that was deleted externally, with its full configuration.
     pub fn restore(&mut self, containers: &Containers, interface: &str) -> Result<(), AttachError> {
         for index in containers.ports_of(self.id, interface) {
             if Netlink::open()?.link_by_index(index)?.is_some() {
@@ -209,7 +209,7 @@ impl Sandbox {
                 None => continue,
             }
             let given = lost.lock();
-            // Somebody else may have done it while we waited.
+            // Another thread may have restored it while we waited for the lock.
             let is_lost = containers.at(index).is_some();
             if is_lost && !given.addresses().is_empty() && lost.is_ours() {
                 self.attach(containers, given.config())?;
@@ -219,8 +219,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Makes the interface of somebody who waits for an address, if there is none: plugged in, and down.
-    /// [`attach`](Self::attach) completes it.
+    /// Creates the interface, if missing, for an endpoint that is waiting for an address: attached to the bridge, but
+    /// down. [`attach`](Self::attach) completes it.
     pub fn announce(
         &mut self,
         containers: &Containers,
@@ -250,12 +250,12 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Whether an interface is there in name only.
+    /// Returns whether an interface is only a placeholder: down and without addresses.
     fn is_bare(&mut self, pair: &Pair) -> Result<bool, LinkError> {
         Ok(!pair.inner.up && self.inner.addresses(&pair.inner)?.is_empty())
     }
 
-    /// The interface, and whether it is as new.
+    /// Returns the veth pair, and whether it is new or still a placeholder.
     fn find_or_create(
         &mut self,
         host: &mut Netlink,
@@ -331,7 +331,8 @@ impl Sandbox {
         Ok(attached)
     }
 
-    /// Why there is no interface to detach. One that is gone is not made again: nobody has its addresses then.
+    /// Returns why there is no interface to detach. A deleted interface is forgotten rather than restored, so its
+    /// addresses are no longer in use.
     pub fn absence(
         &self,
         containers: &Containers,
@@ -363,7 +364,7 @@ impl Sandbox {
             return Err(self.absence(containers, interface, label));
         };
         let Pair { inner: link, port } = pair;
-        // First nobody puts back what is taken away.
+        // Update the desired state first, so that the reconciler does not restore the addresses.
         let known = containers.at(port.index);
         let mut given = known.as_ref().map(Container::lock);
         if let Some(given) = &mut given {
@@ -383,12 +384,12 @@ impl Sandbox {
         present.retain(|cidr| !removed.contains(cidr));
         let deleted = !present.iter().any(|p| p.address().is_ipv4());
         if deleted {
-            // The rules first: whoever finds the interface after a crash between the two also finds
-            // the rules, but nobody looks for rules of an interface that is gone.
+            // Remove the rules first. After a crash between the two steps the interface can still be found, whereas
+            // nothing would search for the rules of a deleted interface.
             run_in(&self.netns, || {
                 sandbox_reconcile::unguard(&link.name);
                 if link.name != interface {
-                    // It was called so when it was made.
+                    // The interface had this name when it was created.
                     sandbox_reconcile::unguard(interface);
                 }
             })?;
@@ -403,7 +404,7 @@ impl Sandbox {
     }
 }
 
-/// Makes the interface again that had this index, if its container still lives.
+/// Recreates the interface that had this index, if its container is still alive.
 pub(crate) fn restore(containers: &Containers, index: u32) -> Result<(), AttachError> {
     let Some(lost) = containers.at(index) else {
         return Ok(());
@@ -422,14 +423,14 @@ pub(crate) fn restore(containers: &Containers, index: u32) -> Result<(), AttachE
     }
 }
 
-/// The names of a veth pair, from a container's process number or identifier.
+/// The names of a veth pair, derived from a container's process id or identifier.
 struct VethNames {
     host: String,
     guest: String,
 }
 
 impl VethNames {
-    /// What the host end may be called.
+    /// Returns the possible names of the host end.
     fn host_ends(config: &AttachConfig) -> Result<Vec<String>, AttachError> {
         let ids = std::iter::once(&config.id).chain(&config.spare_id);
         ids.map(|id| Ok(Self::of(id)?.host)).collect()
@@ -451,7 +452,7 @@ impl VethNames {
     }
 }
 
-/// The addresses of an interface are kept for the one holder its label names.
+/// Fails if the port's tag names another owner, because an interface's addresses belong to that owner alone.
 fn refuse_taken(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     match (&port.label, own) {
         (Some(label), Some(own)) if label.ident() != own.ident() => {
@@ -461,8 +462,8 @@ fn refuse_taken(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError
     }
 }
 
-/// A namespace that has no interface though one is labelled as its own gets no second one: both would have
-/// one address. Of a container that was started again the old one may still be there for a moment.
+/// Fails if the namespace has no interface but a host end carries its tag: a second interface would duplicate the
+/// address. Containers are exempt, because the old interface may briefly outlive a restart.
 fn refuse_moved(links: &[Link], own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     let own = own.filter(|own| !own.is_container());
     let is_own = |link: &&Link| {
@@ -483,7 +484,7 @@ fn plug_port(
 ) -> Result<(), LinkError> {
     sysctl::ignore_router_advertisements(&port.name);
     let mut changes = Vec::new();
-    // One that is labelled keeps its label: the allocator knows its holder by it.
+    // Keep an existing tag: the allocator identifies the owner by it.
     let label = config.label.as_ref().filter(|_| port.label.is_none());
     changes.extend(label.map(LinkProperty::IfaliasTag));
     if port.master != Some(bridge.index) || !port.up {
@@ -499,8 +500,7 @@ fn plug_port(
     Ok(())
 }
 
-/// Both ends of an attachment, each by a socket of its own namespace, while code runs inside the
-/// container.
+/// Both ends of a veth pair, each with a netlink socket in its own namespace, for code that runs inside the container.
 struct Ends<'a> {
     inner: &'a mut Netlink,
     link: &'a Link,
@@ -510,7 +510,7 @@ struct Ends<'a> {
 }
 
 impl Ends<'_> {
-    /// The container's side, inside its namespace; on an error what it changed is undone.
+    /// Configures the container's end from inside its namespace. Rolls back its changes on error.
     fn configure(&mut self, config: &AttachConfig, created: bool) -> Result<Attached, AttachError> {
         let name = &self.link.name;
         if let Some(mac) = config.mac.filter(|mac| Some(*mac) != self.link.mac) {
@@ -578,8 +578,8 @@ impl Ends<'_> {
         Ok(())
     }
 
-    /// The kernel notices the carrier of a new pair a moment later, and until then the bridge port
-    /// swallows everything: the announcement, and the first packets of a program told to go ahead.
+    /// Waits until the bridge port forwards. The kernel detects a new pair's carrier with a delay, and until then the
+    /// port drops everything: the gratuitous ARP, and the first packets of a program that was waiting to start.
     fn wait_until_forwarding(&mut self) -> Result<(), LinkError> {
         if !self.bridge_is_up {
             return Ok(());
@@ -597,12 +597,12 @@ impl Ends<'_> {
     }
 }
 
-/// Usually one or two pauses pass; the kernel gathers carrier changes for at most a second.
+/// One or two pauses usually suffice; the kernel batches carrier changes for at most a second.
 const FORWARDING_PAUSE: Duration = Duration::from_millis(2);
 const FORWARDING_ATTEMPTS: u32 = 1000;
 /// Interface names have 15 bytes; the prefix takes 8 of them.
 const ID_CHARS: usize = 7;
-/// What all veth pairs of Weft and of the original have in common.
+/// The name prefix shared by all veth pairs of Weft and Weave Net.
 const VETH_PREFIX: &str = "vethw";
 
 #[cfg(test)]

@@ -1,34 +1,33 @@
-//! What the interface of an attached container should be.
+//! The desired configuration of a container's interface.
 
 use host::IfaliasTag;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
-/// First part of the names of host ends.
+/// The name prefix of host ends.
 pub const PORT_PREFIX: &str = "vethwepl";
 
-/// What an attachment should be.
+/// The desired configuration of one attachment.
 #[derive(Clone, Debug)]
 pub struct AttachConfig {
-    /// The container's process number in decimal, or its identifier; the first 7 characters name the
-    /// veth pair.
+    /// The container's process id in decimal, or its identifier. The first 7 characters name the veth pair.
     pub id: String,
-    /// Names it instead where there is a link of that name already.
+    /// The fallback for `id` if a link with that name already exists.
     pub spare_id: Option<String>,
-    /// Whose it is; of an interface not called `ethwe`, a holder of its own ([`host::EndpointId::Interface`]).
+    /// The owner's tag. An interface not named `ethwe` is a separate owner ([`host::EndpointId::Interface`]).
     pub label: Option<IfaliasTag>,
-    /// Interface name inside the container. A container may rename it: it is found nevertheless.
+    /// The interface name inside the container. The interface is still found if the container renames it.
     pub interface: String,
-    /// The bridge to plug into.
+    /// The bridge to attach to.
     pub bridge: String,
     /// The MAC address of the interface; the kernel chooses one if absent.
     pub mac: Option<MacAddr>,
     /// MTU in bytes; the bridge's if absent.
     pub mtu_bytes: Option<u32>,
-    /// Addresses the interface should have; others it has stay.
+    /// The addresses that the interface should have. Any others are kept.
     pub addresses: Vec<Cidr>,
-    /// Whether multicast leaves by this interface. The wait program takes the route as "all done".
+    /// Whether to route multicast through this interface. The wait program treats the route as the readiness signal.
     pub multicast_route: bool,
-    /// Whether frames may leave by the bridge port they came in by.
+    /// Whether to enable hairpin mode, which lets frames leave by the bridge port that they arrived on.
     pub hairpin: bool,
 }

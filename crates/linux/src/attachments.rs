@@ -1,7 +1,7 @@
-//! Which containers are attached here: found by following each bridge port to its other end.
+//! Attachment discovery: finds attached containers by following each bridge port to its veth peer.
 //!
-//! For `ps`, for a daemon that starts with containers already attached, and for `reset`. Nothing is
-//! remembered on disk: the kernel knows, also whose each is ([`host::IfaliasTag`]).
+//! Used by `ps`, by `reset`, and by a daemon that starts with containers already attached. Nothing is stored on disk:
+//! the kernel has all the state, including each owner ([`host::IfaliasTag`]).
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -16,24 +16,24 @@ use crate::namespace_id::{namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, Netlink};
 use crate::netns::{Netns, namespaces, run_in};
 
-/// A container interface that is plugged into the bridge.
+/// A container interface that is attached to the bridge.
 #[derive(Debug)]
 pub struct Attachment {
     /// The bridge port.
     pub port: Link,
     /// The container's namespace.
     pub netns: Netns,
-    /// What tells it from all others.
+    /// The namespace's unique id.
     pub id: NamespaceId,
-    /// A process in that namespace; absent if it is held by a name only.
+    /// A process in that namespace; `None` if only a name keeps it alive.
     pub pid: Option<u32>,
     /// Interface name inside the container.
     pub interface: String,
     /// Hardware address of the container interface.
     pub mac: MacAddr,
-    /// Its addresses, IPv6 link-local ones left out.
+    /// The interface's addresses, excluding IPv6 link-local ones.
     pub addresses: Vec<Cidr>,
-    /// Whether multicast leaves by it.
+    /// Whether multicast is routed through the interface.
     pub multicast_route: bool,
     /// The MTU of the container interface.
     pub mtu_bytes: u32,
@@ -41,17 +41,17 @@ pub struct Attachment {
     pub is_up: bool,
 }
 
-/// All container interfaces plugged into the bridge, in the order of port names.
+/// Returns all container interfaces that are attached to the bridge, sorted by port name.
 ///
-/// Namespaces are looked for among processes (the lowest process number wins) and under `/run/netns`;
-/// one that nobody holds open there cannot be found.
+/// Searches the namespaces of processes (the lowest process id wins) and those under `/run/netns`. Any other namespace
+/// is not found.
 pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     let mut host = Netlink::open()?;
     let ports = match bridge_state(bridge)? {
         Some(state) => state.ports,
         None => return Err(BridgeError::NoBridge(bridge.to_owned())),
     };
-    // Namespace number to the ports that lead there: their other ends are checked there.
+    // Ports by the id of their peer's namespace, where the peers are then checked.
     let mut leading: BTreeMap<i32, Vec<Link>> = BTreeMap::new();
     for port in ports.into_iter().filter(is_ours) {
         if let Some(id) = port.peer_netns_id {
@@ -81,7 +81,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
                         is_up: inside.is_up,
                     });
                 }
-                // The container ended while we looked.
+                // The container exited during the scan.
                 Ok(None) => {}
                 Err(error) => tracing::debug!(port = port.name, %error, "container not readable"),
             }
@@ -91,7 +91,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     Ok(found)
 }
 
-/// What is seen from inside a namespace.
+/// The state of an interface, read from inside its namespace.
 struct Inside {
     cookie: Option<u64>,
     interface: String,

@@ -1,5 +1,5 @@
-//! Interfaces for networks that a Docker engine manages: made here, moved into the container and given addresses
-//! by the engine (docs/protocol/docker.md D2).
+//! Veth pairs for libnetwork endpoints. Weft creates them; Docker Engine moves one end into the container and assigns
+//! its addresses (docs/protocol/docker.md D2).
 
 use host::IfaliasTag;
 use wire::Cidr;
@@ -11,14 +11,14 @@ use crate::netlink::{Link, LinkProperty, Netlink, VethConfig};
 use crate::netns::{Netns, run_in};
 use crate::{arp, sysctl};
 
-/// Characters of an endpoint's id in the names of its interfaces.
+/// The number of characters of an endpoint's id that its interface names contain.
 const ID_CHARS: usize = 9;
 const PORT_PREFIX: &str = "vethwl";
 const GUEST_PREFIX: &str = "vethwg";
-/// How the engine calls them in containers, with a number behind.
+/// The name prefix of the interfaces inside containers. Docker Engine appends a number.
 pub const INSIDE_PREFIX: &str = "ethwe";
 
-/// The pair of interfaces of an endpoint.
+/// The veth pair of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     port: String,
@@ -26,7 +26,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Of this id.
+    /// Derives the interface names from an endpoint id.
     pub fn new(id: &str) -> Result<Self, AttachError> {
         let short: String = id.chars().take(ID_CHARS).collect();
         if short.is_empty() || !short.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
@@ -38,12 +38,12 @@ impl Endpoint {
         })
     }
 
-    /// What the container's end is called before the engine moves it.
+    /// Returns the name of the container's end before Docker Engine moves it.
     pub fn guest(&self) -> &str {
         &self.guest
     }
 
-    /// Makes the pair, with this hardware address if one is given, and plugs the host's end into the bridge.
+    /// Creates the pair, with the given MAC address if any, and attaches the host end to the bridge.
     pub fn create(
         &self,
         bridge: &str,
@@ -95,23 +95,23 @@ impl Endpoint {
         mac.or(guest.mac).ok_or(AttachError::LinkNotFound)
     }
 
-    /// Removes the pair, if it is there.
+    /// Removes the pair if it exists.
     pub fn remove(&self) -> Result<(), AttachError> {
         let mut netlink = Netlink::open()?;
-        // One end takes the other with it.
+        // Deleting one end deletes both.
         if let Some(port) = netlink.link(&self.port)? {
             netlink.delete_link(&port)?;
         }
         Ok(())
     }
 
-    /// Whose it is, if it is there.
+    /// Returns the host end's ifalias tag, if the pair exists and has one.
     pub fn label(&self) -> Result<Option<IfaliasTag>, AttachError> {
         let port = Netlink::open()?.link(&self.port)?;
         Ok(port.and_then(|port| port.label))
     }
 
-    /// Says whose it is.
+    /// Sets the host end's ifalias tag.
     pub fn set_label(&self, label: &IfaliasTag) -> Result<(), AttachError> {
         let mut netlink = Netlink::open()?;
         let port = netlink.need_link(&self.port)?;
@@ -119,7 +119,8 @@ impl Endpoint {
     }
 }
 
-/// Has a container that the engine plugged in notice soon that an address moved, and others that this one did.
+/// Shortens the ARP cache timeout of a container that Docker Engine attached and sends gratuitous ARP, so that it and
+/// its neighbours quickly notice moved addresses.
 pub fn introduce(netns: &Netns) -> Result<(), AttachError> {
     run_in(netns, || {
         let mut netlink = Netlink::open()?;

@@ -1,8 +1,7 @@
-//! What containers were given on their own end, whether they have it, and giving it back.
+//! In-sandbox reconciliation: records the configuration of each container's own end, checks it and restores it.
 //!
-//! Nothing here keeps a namespace open: an open handle, or a socket inside, would hold it and its
-//! interfaces beyond the end of the container. That something changed in one is told by the kernel to the
-//! host's own sockets ([`crate::netlink::Watch`]).
+//! Nothing here keeps a namespace open: a handle, or a socket inside, would keep it and its interfaces alive after the
+//! container exits. The kernel reports changes in a namespace to the host's own sockets ([`crate::netlink::Watch`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,20 +16,20 @@ use crate::netlink::{Link, LinkError, Netlink};
 use crate::netns::{Netns, Way, namespaces, run_in};
 use crate::nft::{self, NftError};
 
-/// Subnets whose multicast one container may hear.
+/// The maximum number of subnets whose multicast one container may receive.
 const SUBNETS_MAX: usize = 256;
-/// More addresses than this in a container make a look into it dear.
+/// The number of addresses above which a container is expensive to inspect.
 const CROWD: usize = 1024;
 
-/// The containers attached to this host; clones are of the same.
+/// The containers attached to this host. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Containers {
     known: Arc<Mutex<BTreeMap<u32, Container>>>,
-    /// Names of host ends that are being changed, one for each who does.
+    /// The names of the host ends that are being changed, with one entry per operation.
     changing: Arc<Mutex<Vec<String>>>,
 }
 
-/// As long as it lives nobody else puts right what these host ends lack.
+/// A guard that stops the reconciler from repairing these host ends until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Changing {
     names: Vec<String>,
@@ -48,31 +47,31 @@ impl Drop for Changing {
     }
 }
 
-/// One of them. Whoever holds its lock is the only one who changes its namespace.
+/// One attached container. Only the thread that holds its lock may change its namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Container {
     given: Arc<Mutex<Given>>,
-    /// Which namespace it is, and how its interface was called there at first.
+    /// The namespace id and the interface's initial name there.
     place: (NamespaceId, String),
-    /// What the host's end is called.
+    /// The name of the host end.
     port: String,
-    /// Whose it is.
+    /// The ifalias tag, which names the owner.
     label: Option<IfaliasTag>,
-    /// How the host numbers its namespace.
+    /// The namespace's id (nsid) as seen from the host.
     netns_id: Option<i32>,
-    /// What was seen inside; `None` if something changed there since.
+    /// The cached state inside the namespace; `None` if it has changed since.
     seen: Option<Inside>,
-    /// How often something changed there.
+    /// The number of changes in the namespace so far.
     changes: u64,
-    /// Whether it has so many addresses that it is looked into when it is time, whatever it does.
+    /// Whether the container has so many addresses that its change events are ignored, leaving only periodic scans.
     is_crowded: bool,
 }
 
-/// What a container should have.
+/// The desired state of a container.
 #[derive(Debug)]
 pub(crate) struct Given {
     way: Way,
-    /// How its interface is made, with the addresses and the multicast route it was given.
+    /// The interface's configuration, including the assigned addresses and multicast route.
     config: AttachConfig,
     /// See [`Inside::is_adopted`].
     is_adopted: bool,
@@ -120,12 +119,12 @@ impl Container {
         self.given.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether its interface is ours to make; those of an engine's networks are the engine's.
+    /// Returns whether Weft manages the interface. Docker Engine manages those of its own networks.
     pub(crate) fn is_ours(&self) -> bool {
         self.port.starts_with(PORT_PREFIX)
     }
 
-    /// Its namespace, if it surely is that.
+    /// Returns the container's namespace, if its identity can be verified.
     pub(crate) fn netns(&self, given: &mut Given) -> Result<Netns, Absence> {
         let netns = follow(&mut given.way).ok_or(Absence::Ended)?;
         match self.is_in(&netns) {
@@ -135,13 +134,13 @@ impl Container {
         }
     }
 
-    /// Whether a namespace that has the handle of its own is its own: handles are used again as soon as one ends.
-    /// `None` if that cannot be found out.
+    /// Returns whether `netns` is really this container's namespace, or `None` if that cannot be determined. A matching
+    /// handle is no proof, because handles are reused as soon as a namespace ends.
     pub(crate) fn is_in(&self, netns: &Netns) -> Option<bool> {
         let (id, interface) = &self.place;
         let look = || match (id, netns_cookie()) {
             (NamespaceId::Cookie { .. }, None) => None,
-            // The rules that it was given stay when its interface goes.
+            // The multicast rules outlive the interface, so they identify the namespace.
             (NamespaceId::Inode { .. }, None) if namespace_id(netns, None) == *id => {
                 nft::is_guarded(interface).ok()
             }
@@ -150,10 +149,10 @@ impl Container {
         run_in(netns, look).ok().flatten()
     }
 
-    /// Why its host end is not there.
+    /// Returns why the host end is missing.
     fn absence(&self, host: &mut Netlink, index: u32) -> Result<Absence, LinkError> {
         if host.link_by_index(index)?.is_some() {
-            // It was made after the look.
+            // The link was created after the scan.
             return Ok(Absence::Unclear);
         }
         let Ok(mut given) = self.given.try_lock() else {
@@ -165,25 +164,25 @@ impl Container {
         if lives != Some(true) {
             return Ok(Absence::Ended);
         }
-        // The number may be another's by now.
+        // The nsid may have been reused.
         Ok(self
             .netns(&mut given)
             .map_or_else(|why| why, |_| Absence::Lost))
     }
 }
 
-/// Why a container's interface is not there.
+/// Why a container's interface is missing.
 pub(crate) enum Absence {
-    /// The container ended, or nothing was to be there.
+    /// The container exited, or no interface is expected.
     Ended,
-    /// Somebody deleted it.
+    /// The interface was deleted externally.
     Lost,
-    /// It may come any moment.
+    /// Undetermined; the interface may be about to appear.
     Unclear,
 }
 
 impl Containers {
-    /// Somebody makes or changes host ends of these names.
+    /// Marks these host ends as being created or changed until the guard is dropped.
     pub(crate) fn change(&self, names: Vec<String>) -> Changing {
         let all = Arc::clone(&self.changing);
         let mut changing = all.lock().unwrap_or_else(PoisonError::into_inner);
@@ -192,14 +191,14 @@ impl Containers {
         Changing { names, all }
     }
 
-    /// The host ends that are being changed.
+    /// Returns the host ends that are being changed.
     pub(crate) fn changing(&self) -> BTreeSet<String> {
         let changing = self.changing.lock();
         let changing = changing.unwrap_or_else(PoisonError::into_inner);
         changing.iter().cloned().collect()
     }
 
-    /// The container at a host end whose interface is made so; one that is not known was given nothing.
+    /// Returns the container behind a host end. An unknown one is registered with `config`, but without addresses.
     pub(crate) fn of(
         &self,
         port: &Link,
@@ -230,7 +229,7 @@ impl Containers {
         container.clone()
     }
 
-    /// The container at a host end, if it is known.
+    /// Returns the container behind a host end, if it is known.
     pub(crate) fn at(&self, index: u32) -> Option<Container> {
         self.lock().get(&index).cloned()
     }
@@ -239,7 +238,7 @@ impl Containers {
         self.lock().remove(&index);
     }
 
-    /// Host ends that an interface in a namespace had or has.
+    /// Returns the indices of the current and former host ends of an interface in a namespace.
     pub(crate) fn ports_of(&self, namespace: NamespaceId, interface: &str) -> Vec<u32> {
         let known = self.lock();
         let is_meant = |container: &Container| {
@@ -250,8 +249,8 @@ impl Containers {
         meant.map(|(index, _)| *index).collect()
     }
 
-    /// Takes for given what a container has that was attached before this process began: `config` says how its
-    /// interface was made, and which of its addresses it was given.
+    /// Adopts a container that was attached before this process started. `config` describes its interface and lists the
+    /// addresses that were assigned to it.
     pub fn adopt(&self, port: &Link, netns: &Netns, id: NamespaceId, config: &AttachConfig) {
         let container = self.of(port, netns, id, config);
         let mut given = container.lock();
@@ -260,7 +259,7 @@ impl Containers {
         given.is_adopted = true;
     }
 
-    /// One address, or all, is no longer for a holder, whatever it has on its interfaces.
+    /// Removes one address, or all, from an owner's desired state. Its interfaces are not changed.
     pub fn release(&self, ident: &str, address: Option<IpAddr>) {
         let known: Vec<Container> = self.lock().values().cloned().collect();
         let is_meant = |container: &&Container| {
@@ -273,18 +272,18 @@ impl Containers {
         }
     }
 
-    /// Whose containers these are.
+    /// Returns the owner ids of all known containers.
     pub fn holders(&self) -> BTreeSet<String> {
         let known = self.lock();
         let labels = known.values().filter_map(|known| known.label.as_ref());
         labels.map(|label| label.ident().to_owned()).collect()
     }
 
-    /// What is kept for each, by the index of its host end.
+    /// Returns the desired state of each container, by the index of its host end.
     pub fn given(&self) -> BTreeMap<u32, Kept> {
         let known = self.lock().clone();
         let given = known.into_iter();
-        // One that is being changed is looked at another time.
+        // A container that is being changed is left for a later scan.
         let given = given.filter_map(|(index, container)| {
             let given = container.given.try_lock().ok()?;
             let kept = Kept {
@@ -296,7 +295,7 @@ impl Containers {
         given.collect()
     }
 
-    /// Something changed in the namespace that the host numbers so; whether it is one of ours.
+    /// Handles a change in the namespace with this nsid. Returns whether a container needs to be inspected again.
     pub fn hear(&self, netns_id: i32) -> bool {
         let mut is_known = false;
         for container in self.lock().values_mut() {
@@ -308,13 +307,13 @@ impl Containers {
         is_known
     }
 
-    /// Something may have changed anywhere.
+    /// Invalidates the cached state of every container.
     pub fn hear_all(&self) {
         self.lock().values_mut().for_each(Container::note_change);
     }
 
-    /// What they have inside, as far as anybody could look, and whose interface was deleted. `links` are those
-    /// of the host; who has none there any more because it ended is forgotten.
+    /// Returns the state inside each container that could be inspected, and the interfaces that were deleted. `links`
+    /// are the host's links. Containers whose link is gone because they exited are forgotten.
     pub(crate) fn look(
         &self,
         host: &mut Netlink,
@@ -329,7 +328,7 @@ impl Containers {
                 match container.absence(host, *index) {
                     Ok(Absence::Lost) => drop(lost.insert(*index, container.port.clone())),
                     Ok(Absence::Ended) => drop(ended.insert(*index)),
-                    // It is looked at another time.
+                    // Leave it for a later scan.
                     Ok(Absence::Unclear) | Err(_) => {}
                 }
                 continue;
@@ -362,7 +361,7 @@ impl Containers {
         (seen.collect(), lost)
     }
 
-    /// Gives a container back what it lacks and still should have.
+    /// Restores the missing configuration that a container should still have.
     pub(crate) fn mend(
         &self,
         index: u32,
@@ -374,7 +373,7 @@ impl Containers {
         };
         let mut given = container.lock();
         let port = Netlink::open()?.link_by_index(index)?;
-        // Who has gone lacks nothing.
+        // A container that is gone needs no repair.
         let Some((netns, port)) = follow(&mut given.way).zip(port) else {
             return Ok(());
         };
@@ -386,7 +385,7 @@ impl Containers {
             for cidr in lost.iter().filter(|cidr| given.has(cidr)) {
                 inner.add_address(&link, *cidr)?;
             }
-            // It went with the addresses. There can be none while the interface is down.
+            // The route disappeared with the addresses. It cannot exist while the interface is down.
             if given.config.multicast_route && link.up {
                 inner.add_route(&link, Cidr::MULTICAST_V4, None)?;
             }
@@ -408,18 +407,18 @@ impl Containers {
     }
 }
 
-/// Why a container did not get back what it lacks.
+/// Why a container's configuration could not be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum MendError {
-    /// Its interface.
+    /// Configuring the interface failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// Its rules.
+    /// Loading the multicast rules failed.
     #[error(transparent)]
     Nft(#[from] NftError),
 }
 
-/// The namespace, also when the process or name it was found by is gone; then another way there is noted.
+/// Opens the namespace. If the process or name that led to it is gone, finds another and updates `way`.
 fn follow(way: &mut Way) -> Option<Netns> {
     let is_meant = |netns: &Netns| netns.identity() == way.identity();
     let found = way.follow().or_else(|| {
@@ -430,14 +429,14 @@ fn follow(way: &mut Way) -> Option<Netns> {
     Some(found)
 }
 
-/// The container's end of a pair, if it is in the namespace of this socket.
+/// Returns the container's end of a veth pair, if it is in this socket's namespace.
 fn far_end(inner: &mut Netlink, port: &Link) -> Result<Option<Link>, LinkError> {
     let far = port.peer_index.map(|index| inner.link_by_index(index));
     let far = far.transpose()?.flatten();
     Ok(far.filter(|link| link.is_paired_with(port)))
 }
 
-/// What is there, and whether that is so much that it should not be asked for often.
+/// Returns the state inside a container, and whether it has too many addresses to be inspected often.
 fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
     let (is_routed, is_adopted) = (given.config.multicast_route, given.is_adopted);
     let look = || {
@@ -455,7 +454,7 @@ fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
         let is_crowded = all.len() > CROWD;
         let own = all.into_iter().filter(|(index, _)| *index == link.index);
         let addresses = own.map(|(_, cidr)| cidr).collect();
-        // There can be none while it is down.
+        // The route cannot exist while the interface is down.
         let is_up = is_routed && link.up;
         let lacks_route = is_up && !inner.has_route(&link, Cidr::MULTICAST_V4).ok()?;
         let inside = Inside {
@@ -471,9 +470,8 @@ fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
     Some(seen)
 }
 
-/// Lets the interface hear multicast of these subnets only: of those it was `given` first, then of those
-/// it has beside. Without these rules subnets hear each other's multicast; that is no reason to refuse a
-/// container.
+/// Restricts the interface to multicast from its own subnets: first those of `given`, then those of `present`. Without
+/// these rules subnets receive each other's multicast, which is no reason to reject a container.
 pub(crate) fn guard(link: &Link, given: &[Cidr], present: &[Cidr]) {
     warn_unless(load_guard(link, given, present), &link.name);
 }
@@ -487,7 +485,7 @@ fn load_guard(link: &Link, given: &[Cidr], present: &[Cidr]) -> Result<(), NftEr
         subnets.insert(cidr.network());
     }
     let rules = nft::render_multicast_guard(&link.name, link.index, &subnets);
-    // What somebody made of the table may be in the way.
+    // External changes to the table may block the load, so retry after deleting it.
     nft::load(&rules).or_else(|_| nft::load(&(nft::remove_multicast_guard(&link.name) + &rules)))
 }
 

@@ -1,5 +1,6 @@
-//! What the original has in the kernel (docs/protocol/fastdp.md 3.1 and 4, docs/protocol/cli-api.md 9), for a host that changes hands: found,
-//! cleared away around its containers, and put back. Each function may be called again after any interruption.
+//! Migration from and to Weave Net: finds its kernel state, removes it while containers stay attached, and restores it
+//! (docs/protocol/fastdp.md 3.1 and 4, docs/protocol/cli-api.md 9). Each function is safe to retry after any
+//! interruption.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -15,56 +16,56 @@ use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, openvswit
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
 
-/// What its datapath is called, unless it is told.
+/// The default name of Weave Net's datapath.
 pub const DEFAULT_DATAPATH: &str = "datapath";
-/// The port of the bridge by which its router is reached, one end of a pair.
+/// The bridge port that leads to Weave Net's router: one end of a veth pair.
 const PORT: &str = "vethwe-bridge";
 
-/// Where its containers are plugged in.
+/// The bridge or datapath that Weave Net's containers are attached to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Switch {
-    /// What it is called.
+    /// The interface name.
     pub name: String,
-    /// The name of its peer.
+    /// The MAC address, which is also the peer name.
     pub mac: MacAddr,
-    /// Largest IP packet, bytes.
+    /// The MTU in bytes.
     pub mtu_bytes: u32,
-    /// Its datapath of Open vSwitch, if it has one: behind a bridge, or else called like the switch, which it is itself.
+    /// The Open vSwitch datapath, if any. It is either behind the bridge or, if it has the same name, the switch itself.
     pub datapath: Option<String>,
-    /// The host's ends of its containers' interfaces.
+    /// The host ends of the containers' veth pairs.
     pub ports: Vec<String>,
-    /// The host's own addresses on it.
+    /// The host's own addresses on the switch.
     pub exposed: Vec<Cidr>,
 }
 
-/// What the kernel refused.
+/// Why a migration step failed in the kernel.
 #[derive(Debug, thiserror::Error)]
 pub enum WeaveError {
-    /// A link.
+    /// A link operation failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The bridge.
+    /// A bridge operation failed.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
-    /// The interface of a container, by its port.
+    /// Disabling checksum offload failed in the container behind this port.
     #[error("checksum offload behind {0}: {1}")]
     Offload(String, io::Error),
-    /// A datapath.
+    /// A datapath operation failed.
     #[error("datapath {0} of Open vSwitch: {1}")]
     Datapath(String, io::Error),
-    /// Associations or policies.
+    /// Removing IPsec security associations or policies failed.
     #[error("IPsec of Weave Net: {0}")]
     Ipsec(io::Error),
-    /// Its rules, or ours in foreign tables.
+    /// Removing iptables rules failed, either Weave Net's or Weft's.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
-    /// Our own table.
+    /// Removing Weft's nftables table failed.
     #[error(transparent)]
     Nft(#[from] NftError),
 }
 
 impl Switch {
-    /// The one of this name, whose datapath would be called so.
+    /// Finds the switch named `name`. `datapath` is the expected name of its datapath.
     pub fn find(name: &str, datapath: &str) -> Result<Option<Self>, LinkError> {
         let mut netlink = Netlink::open()?;
         let links = netlink.links()?;
@@ -96,13 +97,13 @@ impl Switch {
         }))
     }
 
-    /// Whether there is no bridge.
+    /// Returns whether the switch is a bare datapath, without a bridge.
     pub fn is_datapath(&self) -> bool {
         self.datapath.as_ref() == Some(&self.name)
     }
 
-    /// Has the tunnels of its datapath carry frames, or none. A router that is stopped takes IPsec along, and leaves them its
-    /// flows: they would send in clear.
+    /// Sets the datapath's VXLAN tunnels up or down. A stopping router removes its IPsec state but leaves its flows, so
+    /// the tunnels would send plaintext.
     pub fn set_tunnels_up(&self, is_up: bool) -> Result<(), LinkError> {
         let mut netlink = Netlink::open()?;
         let links = netlink.links()?;
@@ -118,7 +119,7 @@ impl Switch {
             .try_for_each(|link| netlink.change(link, &[LinkProperty::Up(is_up)]))
     }
 
-    /// Leaves a bridge with the containers on it, and nothing that forwards: no datapath, no port for the router.
+    /// Removes the datapath and the router's port, leaving only a bridge with the containers on it.
     pub fn clear(&self) -> Result<(), WeaveError> {
         let mut netlink = Netlink::open()?;
         for link in netlink.links()? {
@@ -139,7 +140,7 @@ impl Switch {
         Ok(())
     }
 
-    /// Has a bridge be of the kind that the original expects to find; the rest that sets up by itself.
+    /// Restores the bridge type that Weave Net expects to find. Weave Net sets up the rest itself.
     pub fn restore(&self) -> Result<(), WeaveError> {
         match &self.datapath {
             None => self.end_offload(),
@@ -150,10 +151,11 @@ impl Switch {
         }
     }
 
-    /// Without a datapath it captures frames, and sends them on as they are: containers have to make whole ones, with checksums.
+    /// Disables checksum offload in all containers. Without a datapath Weave Net captures frames and forwards them
+    /// unchanged, so they must be segmented and checksummed already.
     fn end_offload(&self) -> Result<(), WeaveError> {
         for container in find_attachments(&self.name)? {
-            // One that cannot be entered has ended.
+            // A namespace that cannot be entered has ended.
             let ended = run_in(&container.netns, || {
                 end_checksum_offload(&container.interface)
             });
@@ -164,7 +166,7 @@ impl Switch {
         Ok(())
     }
 
-    /// Gives the interface of its name all that it had.
+    /// Applies the saved MAC address, MTU and addresses to the switch's interface and sets it up.
     fn dress(&self, netlink: &mut Netlink) -> Result<Link, LinkError> {
         let link = netlink.need_link(&self.name)?;
         for change in [
@@ -187,12 +189,13 @@ impl Switch {
     }
 }
 
-/// Whether this kernel has Open vSwitch.
+/// Returns whether the kernel supports Open vSwitch.
 pub fn can_have_datapaths() -> bool {
     openvswitch::is_known()
 }
 
-/// Removes its security associations, policies and firewall rules, but those that let containers ask for names. Nothing may forward for it any more.
+/// Removes Weave Net's security associations, policies and firewall rules, except the rules that allow DNS queries from
+/// containers. Its forwarding must already have stopped.
 pub fn remove_protections(bridge: &str) -> Result<(), WeaveError> {
     match xfrm::of_original() {
         Ok(objects) => objects
@@ -205,7 +208,7 @@ pub fn remove_protections(bridge: &str) -> Result<(), WeaveError> {
     Ok(iptables::remove_original(bridge, &["53"])?)
 }
 
-/// Removes our firewall rules, so that only its own count.
+/// Removes Weft's firewall rules, so that only Weave Net's apply.
 pub fn remove_our_rules() -> Result<(), WeaveError> {
     match nft::remove() {
         Ok(()) | Err(NftError::Missing) => Ok(iptables::remove_forwarding()?),
@@ -213,7 +216,7 @@ pub fn remove_our_rules() -> Result<(), WeaveError> {
     }
 }
 
-/// Removes a link, also one that is a datapath: those go by a family of their own.
+/// Removes a link. A datapath is deleted through its own netlink family.
 pub(crate) fn remove_link(netlink: &mut Netlink, link: &Link) -> Result<(), WeaveError> {
     if is_datapath(link) {
         return openvswitch::delete(link.index)
@@ -226,7 +229,7 @@ fn is_datapath(link: &Link) -> bool {
     matches!(&link.kind, LinkKind::Other(kind) if kind == "openvswitch")
 }
 
-/// `ethtool -K INTERFACE tx off`, which ends segmentation offload too.
+/// Does the equivalent of `ethtool -K INTERFACE tx off`, which also disables segmentation offload.
 fn end_checksum_offload(interface: &str) -> io::Result<()> {
     const ETHTOOL_STXCSUM: u32 = 0x17;
     /// `struct ifreq`, with a `struct ethtool_value`.

@@ -1,7 +1,7 @@
-//! The answer to `GET /v1/status`, which `weft status --json` prints.
+//! The response to `GET /v1/status`, which `weft status --json` prints.
 //!
-//! It has what the report has, by one way of naming: fields in snake case with their unit, one fact each, `null` for
-//! what is not there and never for an empty list. (The report keeps the original's names.)
+//! It has the same data as the report, with uniform naming: fields are in snake case, include their unit and hold one
+//! fact each. `null` means absent, never an empty list. (The report keeps Weave Net's names.)
 //!
 //! The fields called `deprecated` add the report's own fields beside those, because earlier releases had only them.
 
@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 use crate::ping;
 use crate::report;
 
-/// How a daemon and its network are.
+/// The status of a daemon and its network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Status {
-    /// What is wrong, the graver first.
+    /// The active health conditions, most severe first.
     pub troubles: Vec<Trouble>,
-    /// Whether the daemon has finished starting, and no trouble stands in the way of attaching.
+    /// Whether the daemon has finished starting and no health condition prevents attaching.
     pub ready: bool,
     /// Version of the daemon.
     pub version: String,
     /// Process id of the daemon.
     pub pid: u32,
-    /// Our name.
+    /// This peer's name.
     pub name: String,
-    /// Our nickname.
+    /// This peer's nickname.
     pub nickname: String,
-    /// Whether a password is set.
+    /// Whether a passphrase is set.
     pub encryption: bool,
     /// Whether peers are discovered through other peers.
     pub discovery: bool,
@@ -33,13 +33,13 @@ pub struct Status {
     pub port: u16,
     /// UDP ports of tunnels.
     pub udp_ports: Vec<u16>,
-    /// Largest packet of containers.
+    /// The MTU of containers.
     pub mtu_bytes: u32,
     /// Time since the daemon started.
     pub uptime_secs: u64,
-    /// Containers and namespaces that are attached here.
+    /// The number of containers and namespaces attached to this host.
     pub attachments: usize,
-    /// The file of the log, if it goes to one.
+    /// The path of the log file, if there is one.
     pub log_path: Option<String>,
     /// Peers the user asked for, as typed.
     pub targets: Vec<String>,
@@ -49,22 +49,22 @@ pub struct Status {
     pub peers: Vec<Peer>,
     /// Subnets in which connections are not encrypted.
     pub trusted_subnets: Vec<String>,
-    /// Address allocation, where there is any.
+    /// The state of address allocation, if enabled.
     pub ipam: Option<Ipam>,
-    /// Names, where there are any.
+    /// The state of DNS, if enabled.
     pub dns: Option<Dns>,
 }
 
-/// Something that is wrong (docs/troubleshooting.md).
+/// A health condition (docs/troubleshooting.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
-    /// Its kind, in a word that never changes.
+    /// The stable identifier of the condition.
     pub id: String,
-    /// What exactly is so.
+    /// The details of what was observed.
     pub what: String,
-    /// What a person can do.
+    /// What the operator can do about it.
     pub remedy: String,
-    /// `critical` if containers cannot count on being attached, otherwise `warning`. Release 0.1.0 omits it.
+    /// `critical` if attaching containers may fail, otherwise `warning`. Release 0.1.0 omits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub severity: Option<String>,
 }
@@ -72,65 +72,65 @@ pub struct Trouble {
 /// One of our connections, or a target we are not connected to.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Connection {
-    /// TCP address of the other end; none of a peer that is only relayed to.
+    /// The remote TCP address; absent for a peer that is only reached through a relay.
     pub address: Option<String>,
     /// Whether we dialled or would dial.
     pub outbound: bool,
-    /// `established`, `pending`, `retrying`, `failed`, `connecting` or `waiting`; `relayed` of a
-    /// peer that is neither connected nor a target and is reached through another.
+    /// `established`, `pending`, `retrying`, `failed`, `connecting` or `waiting`; `relayed` for a peer that is neither
+    /// connected nor a target and is reached through another.
     pub state: String,
-    /// Name of the other end, once it has said it.
+    /// The remote peer's name, once known.
     pub name: Option<String>,
-    /// Its nickname.
+    /// The remote peer's nickname.
     pub nickname: Option<String>,
-    /// What carries frames.
+    /// The tunnel that carries frames.
     pub tunnel: Option<Tunnel>,
     /// Why the last attempt failed.
     pub error: Option<String>,
     /// Time to the next attempt, if there will be one.
     pub retry_in_secs: Option<u64>,
-    /// The neighbour that frames for this peer go to instead.
+    /// The neighbour that relays frames to this peer.
     pub relay: Option<ping::Peer>,
     /// The fields of the report, such as `Address`. Daemons of release 0.1.0 lack them.
     #[serde(flatten)]
     pub deprecated: Option<report::Connection>,
 }
 
-/// What carries the frames of a connection.
+/// The tunnel of a connection.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Tunnel {
     /// `fastdp`, `sleeve` or `none`.
     pub kind: String,
-    /// Why this kind.
+    /// Why this kind was chosen.
     pub reason: Option<String>,
-    /// Whether it seals datagrams.
+    /// Whether the tunnel encrypts datagrams.
     pub encrypted: bool,
-    /// By what.
+    /// The cipher in use.
     pub cipher: Option<String>,
-    /// How often the keys were renewed, where they are.
+    /// The number of key renewals, if the tunnel renews keys.
     pub key_renewals: Option<u64>,
-    /// How long ago that was last, or the connection began.
+    /// The time since the last key renewal, or since the connection began.
     pub key_age_secs: Option<u64>,
-    /// Largest packet, once known.
+    /// The tunnel's MTU, once known.
     pub mtu_bytes: Option<usize>,
     /// Whether datagrams get through one by one, but not in batches.
     pub batches_dropped: bool,
-    /// From the last test of full size to its answer, while the connection works.
+    /// The round-trip time of the last full-size probe, while the connection works.
     pub rtt_us: Option<u64>,
-    /// Age of the last datagram (frame, heartbeat or test) that came from the other end.
+    /// The time since the last datagram (frame, heartbeat or probe) was received from the remote peer.
     pub heard_ms: Option<u64>,
-    /// What it carried and dropped, by a name for each count.
+    /// Traffic and drop counters, by name.
     pub traffic: std::collections::BTreeMap<String, u64>,
 }
 
 /// One peer as the topology describes it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its name.
+    /// The peer's name.
     pub name: String,
-    /// Its nickname.
+    /// The peer's nickname.
     pub nickname: String,
-    /// Its connections as it sees them.
+    /// The connections that the peer reports.
     pub connections: Vec<PeerConnection>,
     /// The fields of the report, such as `NickName`. Daemons of release 0.1.0 lack them.
     #[serde(flatten)]
@@ -152,70 +152,70 @@ pub struct PeerConnection {
     pub established: bool,
 }
 
-/// Address allocation. What is in dispute is among the troubles.
+/// The state of address allocation. Conflicts are reported in [`Status::troubles`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ipam {
-    /// How far it is, in the words of `status`.
+    /// The allocator's state, as `status` prints it.
     pub status: String,
-    /// Everything that is managed.
+    /// The whole allocation range.
     pub range: String,
     /// Where addresses are allocated by default.
     pub default_subnet: String,
-    /// Addresses in use here.
+    /// The number of addresses in use on this host.
     pub active_addresses: u64,
-    /// Requests for addresses that wait.
+    /// The number of pending address requests.
     pub waiting_requests: usize,
-    /// Who owns what, in the order of addresses.
+    /// The ranges and their owners, in address order.
     pub ring: Vec<Share>,
-    /// Ranges that nobody may use as two peers say they own them.
+    /// Ranges that cannot be used because two peers claim them.
     pub contested: Vec<String>,
-    /// Ranges we were given and do not use until their former owner agrees.
+    /// Ranges that this peer received and does not use until their former owner confirms.
     pub unconfirmed: Vec<String>,
-    /// Addresses in use here whose range was taken over while we were away.
+    /// Addresses in use here whose range was taken over while this peer was away.
     pub displaced: Vec<String>,
-    /// Peers that got half of the range within a minute.
+    /// Peers that obtained half of the allocation range within a minute.
     pub hoarders: Vec<String>,
     /// The fields of the report, such as `Range`. Daemons of release 0.1.0 lack them.
     #[serde(flatten)]
     pub deprecated: Option<report::Ipam>,
 }
 
-/// Addresses in a row that one peer owns.
+/// A contiguous range of addresses that one peer owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// The first.
+    /// The first address.
     pub first: String,
-    /// How many.
+    /// The number of addresses.
     pub address_count: u32,
-    /// The owner; its nickname is empty if it was never heard.
+    /// The owner; its nickname is empty if unknown.
     pub peer: ping::Peer,
-    /// Whether it is in reach.
+    /// Whether the owner is reachable.
     pub reachable: bool,
 }
 
-/// The name service.
+/// The state of the DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dns {
-    /// The domain of containers, with its dot.
+    /// The containers' domain, with its trailing dot.
     pub domain: String,
-    /// Where it answers; empty while it cannot.
+    /// The listen address; empty while the server is not listening.
     pub address: String,
-    /// Resolvers that are asked for what is in no table.
+    /// The upstream resolvers, for names that are in no table.
     pub upstream: Vec<String>,
-    /// How long answers may be remembered.
+    /// The TTL of responses.
     pub ttl_secs: u32,
-    /// The names that live.
+    /// The live records.
     pub entries: Vec<DnsEntry>,
 }
 
-/// One address of one container under one name.
+/// A DNS record: one address of one container under one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsEntry {
-    /// The name, with its dot.
+    /// The name, with its trailing dot.
     pub hostname: String,
-    /// Its address.
+    /// The address that the name resolves to.
     pub address: String,
-    /// Its container.
+    /// The container that owns the record.
     pub container: String,
     /// Name of the peer that registered it.
     pub peer_name: String,

@@ -1,4 +1,4 @@
-//! Durable rows out of what the original keeps, and back (docs/protocol/ipam.md 8), for a host that changes hands.
+//! Migration of IPAM state: converts Weave Net's stored data to Weft's rows and back (docs/protocol/ipam.md 8).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,38 +11,38 @@ use super::store::{Saved, Store, damaged};
 use crate::address::Subnet;
 use crate::rows::{RestoreError, RowWrite};
 
-/// Who holds which addresses, by identifier.
+/// The allocated addresses, by owner id.
 type Holders = BTreeMap<String, Owned>;
 
-/// Why the original must not go on from these rows: it has no word for something in them, and would give out addresses that
-/// are in use.
+/// Why the rows cannot be exported: Weave Net cannot represent part of the state, and would allocate addresses that are
+/// in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
-    /// They cannot be read.
+    /// The rows cannot be read.
     #[error(transparent)]
     Damaged(#[from] RestoreError),
-    /// It would vote anew.
+    /// Weave Net would restart the election.
     #[error("the peers have not yet agreed on how to divide the address range")]
     Election,
-    /// It would take the ring for the whole truth.
+    /// Weave Net would treat a possibly stale ring as authoritative.
     #[error("this peer lost its state and has not heard from all other peers since")]
     Blank,
-    /// It would use them at once.
+    /// Weave Net would use the unconfirmed addresses immediately.
     #[error("this peer has received addresses whose transfer is not confirmed yet")]
     Fenced,
-    /// It would take them for free.
+    /// Weave Net would treat the address as free.
     #[error("{0} is in a range of this peer, but in use on peer {1}")]
     Occupied(Ipv4Addr, PeerName),
-    /// It would forget them.
+    /// Weave Net would forget the address.
     #[error("{0} is in use on this host, but in a range of another peer")]
     Displaced(Ipv4Cidr),
-    /// It would end the links of those who tell it otherwise.
+    /// Weave Net would disconnect peers whose ring disagrees with its own.
     #[error("peer {0} has not yet learned of a range that it owns")]
     Unheard(PeerName),
 }
 
-/// The rows of an allocator that has had this ring and these holders all along, and the range that they are about. What is
-/// held outside that range is left out. Whether the ring makes sense, [`Ipam::new`](crate::Ipam::new) says.
+/// Returns the allocation range and the rows of an allocator with this ring and these owners. Addresses outside the
+/// range are dropped. [`Ipam::new`](crate::Ipam::new) validates the ring.
 pub fn import(
     us: PeerName,
     ring: &Ring,
@@ -75,7 +75,7 @@ pub fn import(
     Ok((universe, store.take_changes()))
 }
 
-/// The ring, if there is one, and the holders that these rows tell of.
+/// Returns the ring, if any, and the owners that these rows contain.
 pub fn export(rows: Vec<(String, Vec<u8>)>) -> Result<(Option<Ring>, Holders), ExportError> {
     let Some((us, universe)) = Store::owner(&rows)? else {
         return Ok((None, Holders::new()));

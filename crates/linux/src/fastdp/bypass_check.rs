@@ -1,4 +1,4 @@
-//! Whether anybody filters, translates, shapes or watches frames on their way through the bridge. In doubt somebody does.
+//! The bypass check: whether anything filters, NATs, shapes or captures bridged frames. If in doubt, it assumes so.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,29 +10,29 @@ use wire::ethernet::MacAddr;
 use crate::netlink::{self, Link, LinkError, LinkKind, Netlink};
 use crate::{ipsec, nft, wireguard};
 
-/// Why all frames have to take the bridge.
+/// Why the bridge cannot be bypassed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Needed {
-    /// Rules may be about them.
+    /// Firewall rules may apply to bridged frames.
     #[error("the firewall's {0} must see bridged traffic")]
     Firewall(String),
-    /// Something is set that we did not set.
+    /// An interface has configuration that Weft did not set.
     #[error("{0} has a packet capture, or settings or filters from another program")]
     Interface(String),
-    /// There is no way past it.
+    /// The kernel lacks TCX, which the bypass needs.
     #[error("it requires Linux 6.6 or later")]
     OldKernel,
-    /// The kernel does not tell.
+    /// The link state could not be read.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// Nor of the firewall.
+    /// The firewall state could not be read.
     #[error("reading the firewall: {0}")]
     Unread(#[from] io::Error),
 }
 
-/// A bridge that does nothing but forward, just now.
+/// A snapshot of a bridge that only forwards.
 pub(super) struct BypassCheck {
-    /// Its address.
+    /// The bridge's MAC address.
     pub(super) bridge: MacAddr,
     netlink: Netlink,
     /// The VXLAN device.
@@ -42,7 +42,7 @@ pub(super) struct BypassCheck {
 }
 
 impl BypassCheck {
-    /// Looks at the bridge that the VXLAN device with this index is a port of.
+    /// Checks the bridge that the VXLAN device with this index is a port of.
     pub(super) fn look(port: u32) -> Result<Self, Needed> {
         check_firewall()?;
         let mut netlink = Netlink::open()?;
@@ -68,7 +68,7 @@ impl BypassCheck {
         })
     }
 
-    /// Whether an interface is a container's port of that bridge, and nothing else.
+    /// Returns whether an interface is a plain container port of that bridge, and so can be bypassed.
     pub(super) fn spares(&mut self, index: u32) -> bool {
         let link = self.netlink.plain_link(index).ok().flatten();
         link.is_some_and(|link| {
@@ -81,7 +81,7 @@ impl BypassCheck {
     }
 }
 
-/// `None`: the kernel has no TCX.
+/// Returns whether the link has eBPF programs other than Weft's, or `None` if the kernel lacks TCX.
 fn has_programs_of_others(link: &Link) -> Option<bool> {
     let programs = |direction| Some(SchedClassifier::query_tcx(&link.name, direction).ok()?.1);
     let both = [
@@ -98,7 +98,7 @@ fn has_programs_of_others(link: &Link) -> Option<bool> {
 fn check_firewall() -> Result<(), Needed> {
     let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
     let passes = |what: &str| Err(Needed::Firewall(what.to_owned()));
-    // With `br_netfilter` bridged packets meet the rules for routed ones.
+    // With `br_netfilter`, bridged packets traverse the rules for routed ones.
     let is_called =
         |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";
     let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
