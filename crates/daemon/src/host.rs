@@ -1,9 +1,9 @@
-//! This host's side of the network: bridge, ports, exposed addresses, firewall, and containers.
+//! The host reconciler: maintains this host's bridge, ports, exposed addresses, firewall and container interfaces.
 //!
-//! What should be is compared with what is (`host`, the crate) at the start, whenever the kernel tells
-//! of a change, and now and then; there is no other way in which bridge and firewall are set up. The
-//! store remembers what the kernel cannot know: how the user called a container, and whether an exposed
-//! address is masqueraded. All work is blocking and done one job after another on a thread of its own.
+//! The desired state is compared with the observed state (in the `host` crate) at start-up, on every kernel
+//! notification, and periodically; the bridge and the firewall are set up in no other way. The store persists what the
+//! kernel cannot know, such as whether an exposed address is masqueraded. All work is blocking and runs sequentially on
+//! a dedicated thread.
 
 mod surroundings;
 mod watch;
@@ -31,32 +31,32 @@ pub use surroundings::follow;
 use watch::Heard;
 pub use watch::watch;
 
-/// Name of the record with the exposed addresses.
+/// The store key of the exposed addresses.
 const EXPOSED: &str = "exposed";
-/// Jobs waiting for the thread.
+/// The capacity of the host thread's job queue.
 const JOBS_MAX: usize = 64;
-/// Looks at a start, each of which may find what the one before made possible.
+/// The maximum number of reconcile passes during set-up. Each pass may enable further changes in the next.
 const SETUP_LOOKS_MAX: usize = 8;
-/// How often the firewall is looked at: it costs two processes. Where the kernel tells of changes, seldom;
-/// where it cannot, often enough; and after one, not sooner than this.
+/// The intervals between firewall checks, each of which spawns two processes: the period with kernel notifications, the
+/// period without them, and the minimum interval after a change.
 const FIREWALL_PERIOD_TOLD: Duration = Duration::from_secs(60);
 const FIREWALL_PERIOD: Duration = Duration::from_secs(10);
 const FIREWALL_PAUSE: Duration = Duration::from_millis(500);
-/// How often containers are looked into of which nothing was heard.
+/// The interval between checks inside containers for which no notification arrived.
 const INSIDE_PERIOD: Duration = Duration::from_secs(60);
-/// The same where more happened than the kernel could tell; the usual looks are as often.
+/// The interval between those checks after notifications were lost. It equals the regular reconcile period.
 const INSIDE_PAUSE: Duration = Duration::from_secs(10);
 
-/// What a host needs to know.
+/// The configuration of a [`Host`].
 #[derive(Debug, Clone)]
 pub struct HostConfig {
     /// The bridge.
     pub bridge: host::Bridge,
-    /// What the firewall protects.
+    /// The ports that the firewall protects.
     pub ports: Ports,
 }
 
-/// An exposed address as remembered.
+/// The stored form of an exposed address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ExposedRecord {
     address: String,
@@ -71,30 +71,30 @@ fn exposed_records(exposed: &BTreeMap<Cidr, bool>) -> Vec<ExposedRecord> {
     exposed.iter().map(record).collect()
 }
 
-/// Why the host's side refuses.
+/// Why an operation on the host's network configuration failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// A container.
+    /// An operation on a container's interface failed.
     #[error(transparent)]
     Attach(#[from] linux::attach::AttachError),
-    /// The bridge.
+    /// An operation on the bridge failed.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
-    /// Something without which no container reaches another host.
+    /// A resource that containers need to reach other hosts could not be set up.
     #[error("setting up {resource}: {cause}")]
     SetUp {
-        /// What.
+        /// The resource.
         resource: Resource,
-        /// Why not.
+        /// The underlying error.
         cause: ChangeError,
     },
-    /// A namespace.
+    /// A network namespace could not be used.
     #[error(transparent)]
     Netns(#[from] linux::netns::NetnsError),
-    /// A link.
+    /// A netlink operation on an interface failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The state.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The daemon is stopping.
@@ -103,17 +103,17 @@ pub enum HostError {
 }
 
 impl HostError {
-    /// Whether there is no interface, and so no address on it.
+    /// Whether the interface no longer exists, and therefore has no address.
     pub fn is_link_gone(&self) -> bool {
         matches!(self, Self::Attach(linux::attach::AttachError::LinkNotFound))
     }
 
-    /// Whether a namespace became another holder's while it waited for an address.
+    /// Whether another owner took the sandbox's interface while the request waited for an address.
     pub fn is_taken(&self) -> bool {
         matches!(self, Self::Attach(linux::attach::AttachError::Taken(_)))
     }
 
-    /// Whether a container ended meanwhile.
+    /// Whether the container exited during the operation.
     pub fn is_death(&self) -> bool {
         matches!(self, Self::Attach(linux::attach::AttachError::Died(_)))
     }
@@ -142,10 +142,10 @@ impl HostError {
     }
 }
 
-/// A thing that was to be put right, and how that went.
+/// A resource and the result of repairing it.
 type Mended = (Resource, Result<(), ChangeError>);
 
-/// What is wrong at the moment, for those who read the status.
+/// The host's current health conditions, shared with status readers.
 #[derive(Debug, Clone, Default)]
 pub struct Troubles(Arc<Mutex<Vec<Condition>>>);
 
@@ -182,31 +182,31 @@ fn condition_of(
     }
 }
 
-/// The blocking part.
+/// The blocking reconciler state, owned by the host thread.
 #[derive(Debug)]
 pub struct Host {
     store: Arc<Store>,
     desired: Desired,
     kernel: Kernel,
     reconciler: Reconciler,
-    /// When the firewall was last looked at, and whether it changed since.
+    /// When the firewall was last checked, and whether it has changed since.
     firewall: (Option<Instant>, bool),
-    /// Whether the kernel tells of changes of the firewall.
+    /// Whether the kernel sends notifications of firewall changes.
     is_told: bool,
-    /// Whether the last look failed.
+    /// Whether the last reconcile pass failed to read the host's configuration.
     is_blind: bool,
     troubles: Troubles,
     containers: Containers,
-    /// When all of them were last looked into, and whether changes since then may be unknown.
+    /// When all containers were last checked, and whether notifications have been lost since.
     inside: (Instant, bool),
-    /// Identifiers of those who have an interface.
+    /// The ids of the endpoints that have an interface.
     plugged: news::Sender<BTreeSet<String>>,
     surroundings: Surroundings,
     runtime_bridges: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl Host {
-    /// Makes the bridge, and takes over what is there: its addresses, containers' interfaces.
+    /// Creates the bridge, or adopts an existing one with its addresses and container interfaces.
     pub fn new(config: HostConfig, store: Arc<Store>) -> Result<Self, HostError> {
         let HostConfig { bridge, ports } = config;
         let containers = Containers::default();
@@ -217,7 +217,7 @@ impl Host {
             .collect();
         if linux::bridge::bridge_state(&bridge.name)?.is_some() {
             for cidr in linux::expose::exposed_addresses(&bridge.name)? {
-                // An address somebody else gave the bridge is one the original would expose.
+                // Like Weave Net, treat any other address on the bridge as exposed.
                 if cidr.address().is_ipv4() {
                     exposed.entry(cidr).or_insert(true);
                 }
@@ -252,7 +252,7 @@ impl Host {
         Ok(host)
     }
 
-    /// The addresses that containers were given, as of the last look.
+    /// Returns the addresses assigned to containers, as of the last reconcile pass.
     pub fn attached(&self) -> impl Iterator<Item = IpAddr> {
         let containers = self.desired.containers.values();
         containers
@@ -260,7 +260,7 @@ impl Host {
             .map(|cidr| cidr.address())
     }
 
-    /// Plugs the ports of the data plane into the bridge, and keeps them there.
+    /// Attaches the data plane's ports to the bridge and keeps them attached.
     pub fn keep_ports(&mut self, plane: &plane::Plane) -> Result<(), HostError> {
         self.desired.ports = plane
             .ports()
@@ -271,8 +271,7 @@ impl Host {
         self.set_up()
     }
 
-    /// Puts everything in place. What containers cannot do without must succeed; the rest is tried
-    /// again later.
+    /// Performs the initial set-up. The bridge and its ports must succeed; other failures are retried later.
     fn set_up(&mut self) -> Result<(), HostError> {
         for _ in 0..SETUP_LOOKS_MAX {
             let done = self.mend(true)?;
@@ -291,7 +290,7 @@ impl Host {
         Ok(())
     }
 
-    /// Looks once, and does what can be done now. Returns what was done, and how it went.
+    /// Runs one reconcile pass and applies the repairs that are due. Returns each repaired resource with its result.
     fn mend(&mut self, firewall: bool) -> Result<Vec<Mended>, LinkError> {
         self.desired.containers = self.containers.given();
         let observed = self.kernel.look(&self.desired, firewall)?;
@@ -302,7 +301,7 @@ impl Host {
         for repair in self.reconciler.handle_look(found, clock::now()) {
             let result = self.kernel.apply(&self.desired, &repair.change);
             if result.is_err() && !self.kernel.is_bridge_of(&self.desired, &observed) {
-                // What is left was found for a bridge that is gone again.
+                // The remaining repairs were computed for a bridge that no longer exists.
                 self.reconciler.handle_event(clock::now());
                 break;
             }
@@ -318,18 +317,18 @@ impl Host {
         let labels = observed.links.iter().filter_map(|link| link.label.as_ref());
         let mut plugged: BTreeSet<String> =
             labels.map(IfaliasTag::ident).map(str::to_owned).collect();
-        // Also those whose interface or label somebody took away.
+        // Include endpoints whose interface or ifalias tag was removed externally.
         plugged.extend(self.containers.holders());
-        // Also when it is as before: who came and went since is known to those who attached it.
+        // Publish even an unchanged set: subscribers know of endpoints that came and went since the last pass.
         self.plugged.send_replace(plugged);
     }
 
-    /// From now on the kernel tells of changes of the firewall.
+    /// Records that the kernel sends notifications of firewall changes from now on.
     fn expect_news_of_firewall(&mut self) {
         self.is_told = true;
     }
 
-    /// Something changed. Returns when to look.
+    /// Handles a change notification. Returns when the next reconcile pass is due.
     fn hear(&mut self, heard: Heard) -> Instant {
         self.firewall.1 |= heard.rules;
         self.inside.1 |= heard.is_incomplete;
@@ -337,7 +336,7 @@ impl Host {
         self.reconciler.poll_timeout().0
     }
 
-    /// Looks at the host, and puts right what others changed. Returns when to look again.
+    /// Reconciles the host, repairing external changes. Returns when the next pass is due.
     pub fn look(&mut self) -> Instant {
         let now = clock::now();
         let (seen_at, is_changed) = self.firewall;
@@ -372,14 +371,14 @@ impl Host {
             }
         }
         if self.firewall.1 && !self.is_blind {
-            // Too soon after the last time.
+            // The firewall check was rate-limited, so schedule another pass.
             self.reconciler.handle_event(clock::now());
         }
         self.tell();
         self.reconciler.poll_timeout().0
     }
 
-    /// Logs what happened, and publishes what is wrong.
+    /// Logs the reconciler's notices and publishes the health conditions.
     fn tell(&mut self) {
         while let Some(notice) = self.reconciler.poll_notice() {
             match notice {
@@ -412,7 +411,7 @@ impl Host {
         self.troubles.set(blind.chain(wrong).collect());
     }
 
-    /// What is wrong, now and later.
+    /// Returns a shared view of the health conditions.
     pub fn troubles(&self) -> Troubles {
         self.troubles.clone()
     }
@@ -435,10 +434,10 @@ impl Host {
         Ok(())
     }
 
-    /// Takes an address of the host away.
+    /// Removes an exposed address from the host.
     pub fn hide(&mut self, cidr: Cidr) -> Result<(), HostError> {
         match linux::expose::hide(&self.desired.bridge.name, cidr) {
-            // Without a bridge it is hidden.
+            // Without a bridge, the address is already gone.
             Ok(_) | Err(BridgeError::NoBridge(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -449,8 +448,7 @@ impl Host {
         Ok(())
     }
 
-    /// The firewall follows what is known. What fails is tried again, and told, by the
-    /// next look.
+    /// Updates the firewall to match the desired state. The next reconcile pass retries and reports any failure.
     fn update_firewall(&mut self) {
         let Ok(observed) = self.kernel.look(&self.desired, true) else {
             return;
@@ -464,7 +462,7 @@ impl Host {
         }
     }
 
-    /// Tells the firewall where the peers are, and which bridges belong to container runtimes.
+    /// Updates the firewall's view of peer addresses and of the bridges that belong to container runtimes.
     fn change_surroundings(&mut self, change: impl FnOnce(&mut Surroundings)) {
         change(&mut self.surroundings);
         if self.kernel.know(self.surroundings.clone()) {
@@ -472,14 +470,14 @@ impl Host {
         }
     }
 
-    /// Tells the firewall which bridges belong to a container runtime.
+    /// Sets the bridges that belong to a container runtime, and updates the firewall.
     pub fn set_runtime_bridges(&mut self, runtime: &'static str, bridges: BTreeSet<String>) {
         self.runtime_bridges.insert(runtime, bridges);
         let all = self.runtime_bridges.values().flatten().cloned().collect();
         self.change_surroundings(|known| known.engine_bridges = all);
     }
 
-    /// The addresses of the host in the network.
+    /// Returns the host's exposed addresses.
     pub fn exposed(&self) -> Vec<Cidr> {
         self.desired.exposed.keys().copied().collect()
     }
@@ -489,7 +487,7 @@ impl Host {
             .put_eventually(EXPOSED, &exposed_records(&self.desired.exposed));
     }
 
-    /// Hardware address of the bridge.
+    /// Returns the MAC address of the bridge.
     pub fn bridge_mac(&self) -> Result<Option<String>, HostError> {
         let state = linux::bridge::bridge_state(&self.desired.bridge.name)?;
         Ok(state
@@ -500,7 +498,7 @@ impl Host {
 
 type Job = Box<dyn FnOnce(&mut Host) + Send>;
 
-/// Has the host thread do jobs; cheap to clone.
+/// A handle that submits jobs to the host thread. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct HostHandle {
     jobs: mpsc::Sender<Job>,
@@ -511,7 +509,7 @@ pub struct HostHandle {
 }
 
 impl HostHandle {
-    /// Starts the thread; it ends when the last handle is gone.
+    /// Starts the host thread, which exits when the last handle is dropped.
     pub fn start(mut host: Host, tasks: &Tasks) -> std::io::Result<Self> {
         let (jobs, mut receiver) = mpsc::channel::<Job>(JOBS_MAX);
         let handle = Self {
@@ -529,7 +527,7 @@ impl HostHandle {
         Ok(handle)
     }
 
-    /// Of a host whose thread has ended.
+    /// Returns a handle whose host thread has exited.
     #[cfg(test)]
     pub(crate) fn ended() -> Self {
         Self {
@@ -541,27 +539,27 @@ impl HostHandle {
         }
     }
 
-    /// Name of the bridge.
+    /// Returns the name of the bridge.
     pub fn bridge(&self) -> &str {
         &self.bridge
     }
 
-    /// The containers that are attached.
+    /// Returns the attached containers.
     pub fn containers(&self) -> &Containers {
         &self.containers
     }
 
-    /// Identifiers of those who have an interface, now and later.
+    /// Subscribes to the ids of the endpoints that have an interface.
     pub fn plugged(&self) -> news::Receiver<BTreeSet<String>> {
         self.plugged.clone()
     }
 
-    /// What is wrong with this host at the moment.
+    /// Returns the host's current health conditions.
     pub fn conditions(&self) -> Vec<Condition> {
         self.troubles.get()
     }
 
-    /// Does a job as [`call`](Self::call) does, for threads of no runtime.
+    /// The blocking version of [`call`](Self::call), for threads outside the async runtime.
     fn call_and_wait<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Host) -> Result<T, HostError> + Send + 'static,
@@ -572,7 +570,7 @@ impl HostHandle {
         answer.blocking_recv().map_err(|_| HostError::Stopped)?
     }
 
-    /// Does a job after those that were asked for before.
+    /// Runs a job on the host thread, after all jobs submitted earlier.
     pub async fn call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Host) -> Result<T, HostError> + Send + 'static,
@@ -583,13 +581,13 @@ impl HostHandle {
     }
 }
 
-/// A job, and where what comes of it can be had.
+/// Wraps a job for the queue, and returns it with the receiver of its result.
 fn answered<T: Send + 'static>(
     job: impl FnOnce(&mut Host) -> Result<T, HostError> + Send + 'static,
 ) -> (Job, oneshot::Receiver<Result<T, HostError>>) {
     let (sender, answer) = oneshot::channel();
     let job: Job = Box::new(move |host| {
-        // Who asked may have gone away.
+        // The caller may have stopped waiting.
         let _ = sender.send(job(host));
     });
     (job, answer)

@@ -1,4 +1,4 @@
-//! Starts the data plane that options and kernel allow, and tells the node which tunnels that makes.
+//! Data plane start-up: starts what the options and the kernel allow, and gives the node the available tunnel kinds.
 
 use anyhow::Context;
 use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
@@ -12,7 +12,7 @@ use crate::base::config::{HostOptions, MeshOptions};
 use crate::base::net::mesh_bind_error;
 use crate::cluster::encrypted_paths;
 
-/// For the bridge, which is there.
+/// Starts the data plane. The bridge must already exist.
 pub(crate) fn start(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -27,7 +27,7 @@ pub(crate) fn start(
     Ok((plane, events))
 }
 
-/// The same out of what a daemon that runs has sent of its own.
+/// Prepares the data plane from the state that a running daemon handed over.
 pub(crate) fn succeed(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -40,7 +40,7 @@ pub(crate) fn succeed(
     Ok((successor, events))
 }
 
-/// Also whether any connection can go by VXLAN.
+/// Returns the data plane's configuration, and whether any connection can use VXLAN.
 fn config(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -73,7 +73,7 @@ fn config(
     Ok((plane_config, has_vxlan))
 }
 
-/// How large containers build segments: as suits what carries them as a rule.
+/// Returns the maximum GSO size for containers, chosen for the path that usually carries their traffic.
 pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32 {
     if host.fastdp && mesh.password.is_none() {
         KERNEL_GSO_MAX_BYTES
@@ -82,17 +82,17 @@ pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32
     }
 }
 
-/// Why the kernel cannot seal, where it should.
+/// Returns why IPsec is unavailable, if the options call for it.
 fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
     let why = (host.fastdp && mesh.password.is_some())
         .then(linux::ipsec::probe)?
         .err()?;
-    // Only Weave Net peers need IPsec; once one connects, its absence is reported as a trouble.
+    // Only Weave Net peers need IPsec; once one connects, its absence is reported as a health condition.
     tracing::debug!(%why, "IPsec is not available");
     Some(why.to_string())
 }
 
-/// Has peers know whether the kernel forwards.
+/// Advertises the fast datapath to peers if it is available.
 fn offer_fastdp(config: &mut node::Config, is_there: bool) {
     if is_there {
         config.tunnels.insert(0, Kind::Fastdp);
@@ -104,7 +104,7 @@ fn offer_fastdp(config: &mut node::Config, is_there: bool) {
     }
 }
 
-/// Largest IP packet the bridge takes.
+/// Returns the MTU of the bridge.
 fn bridge_mtu_bytes(bridge: &str) -> anyhow::Result<usize> {
     let state = linux::bridge::bridge_state(bridge)?;
     let mtu_bytes = state.and_then(|state| usize::try_from(state.link.mtu_bytes).ok());

@@ -1,13 +1,12 @@
-//! The only loop: owns the node, feeds it what happens and does what it says, in order.
+//! The event loop: owns the node, feeds it inputs and executes its outputs in order.
 //!
-//! Inputs come over bounded channels from links, data plane and requests; time comes from `clock`.
-//! Nothing else touches the node.
+//! Inputs arrive over bounded channels from links, the data plane and requests; time comes from `clock`. Nothing else
+//! accesses the node.
 //!
-//! A turn takes everything that waits, then makes what the node wants kept durable in one
-//! transaction, then does the rest of what it says, in order. So many clients that ask for addresses
-//! at once share one wait for the disk. A failed write ends nothing: see [`Node::end_turn`]. Those who only want to look are shown a view of the node
-//! (`published`), made at the end of the turn under way, so they wait for that turn and its disk at
-//! most, and no request waits for them.
+//! A turn (one iteration) drains the pending inputs, commits the node's records in one transaction, then executes the
+//! remaining outputs in order. Concurrent address requests therefore share one disk sync. A failed write is not fatal:
+//! see [`Node::end_turn`]. Readers get a snapshot of the node (`published`) taken at the end of the current turn, so
+//! they wait at most for that turn and its commit, and never block a request.
 
 #[cfg(test)]
 pub(crate) mod fake;
@@ -47,27 +46,27 @@ use published::{Publisher, published};
 pub use handle::{Frozen, Handle, Stopped};
 pub use tunnels::{DataPlane, HostPlane};
 
-/// Name of the record with the direct peers.
+/// The store key of the direct peers.
 pub const DIRECT_PEERS: &str = "direct_peers";
-/// Requests waiting for the driver, and most it takes in one turn.
+/// The capacity of the request queue, and the maximum number of requests handled per turn.
 const REQUESTS_MAX: usize = 256;
-/// Link events handled in one turn, and tunnel events.
+/// The maximum number of link events, and of tunnel events, handled per turn.
 const EVENTS_PER_TURN: usize = 64;
 
-/// Hears of every name that comes or goes, in order and before the reply to what caused it. It must not
-/// wait for anything.
+/// A callback for every DNS name that is added or removed. It is called in order, before the reply to the request that
+/// caused the change, and must not block.
 pub type NamesReader = Box<dyn FnMut(Vec<Change>) + Send>;
 
-/// Owns the node and everything it acts through.
+/// The event loop, which owns the node, its links and its data plane.
 pub struct Driver {
     node: Node,
     links: Links,
     link_events: mpsc::Receiver<LinkEvent>,
     plane: Box<dyn DataPlane>,
     names: NamesReader,
-    /// Of the time of day.
+    /// Detects jumps of the wall clock.
     course: Course,
-    /// When the node is next given fresh bytes, if it is awake then.
+    /// When the node's random generator is next reseeded. The loop does not wake up for this.
     stir_at: Instant,
     requests: mpsc::Receiver<Request>,
     shared: Arc<Shared>,
@@ -76,11 +75,11 @@ pub struct Driver {
     counts: Publisher<NodeCounts>,
     store: Arc<Store>,
     store_failure: watch::Receiver<Option<String>>,
-    /// Whether the store has records of the node that it could not write.
+    /// Whether the store holds records of the node that it failed to write.
     has_unsaved: bool,
     /// Names that were stored for a request which may still be refused.
     written_ahead: BTreeMap<RequestId, names::Add>,
-    /// To be done at the end of this turn.
+    /// A freeze request to serve at the end of this turn.
     freeze: Option<Freeze>,
 }
 
@@ -96,7 +95,7 @@ enum Wake {
 }
 
 impl Driver {
-    /// A driver that has done nothing yet, and the way to ask it.
+    /// Creates a driver that is not running yet, and a handle to it.
     pub fn new(
         node: Node,
         links: (Links, mpsc::Receiver<LinkEvent>),
@@ -131,8 +130,8 @@ impl Driver {
         (driver, handle)
     }
 
-    /// Runs until the data plane ends or a channel is closed. Dropping it
-    /// closes all links. Whoever still waits for a reply is told why there is none.
+    /// Runs until the data plane stops or a channel is closed. Dropping the future closes all links. Pending requests
+    /// fail with the reason.
     pub async fn run(mut self) -> Result<(), Ended> {
         let result = self.turn_for_ever().await;
         if let Err(error) = &result {
@@ -147,7 +146,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits for something to happen, and does what comes of it and of all that waits with it.
+    /// Runs one turn: waits for an event, then handles it and all other pending events.
     async fn turn(&mut self) -> Result<ControlFlow<()>, Ended> {
         let wake = self.wait().await;
         self.stir();
@@ -169,7 +168,8 @@ impl Driver {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Feeds the node all that was read from links, shows what it is then, and waits until that is of no more interest.
+    /// Freezes for a handover: feeds the node everything read from links, replies with its state, and waits until the
+    /// [`Frozen`] is dropped.
     async fn stand_still(&mut self, Freeze { insists, reply }: Freeze) {
         let _pause = self.links.pause();
         while let Ok(event) = self.link_events.try_recv() {
@@ -187,7 +187,7 @@ impl Driver {
         };
         let links = links.into_iter().filter_map(with_socket).collect();
         let (_thaw, thawed) = oneshot::channel();
-        // Either ends by the other side being dropped.
+        // Both oneshot channels also complete when their other end is dropped.
         drop(reply.send(Frozen {
             record,
             links,
@@ -212,7 +212,7 @@ impl Driver {
         }
     }
 
-    /// Repeats a failed write, and tells the node when its records are durable again.
+    /// Retries a failed write, and notifies the node when its records are durable again.
     fn recover_store(&mut self) {
         if self.store_failure.borrow().is_some() {
             self.store.recover();
@@ -223,7 +223,7 @@ impl Driver {
         }
     }
 
-    /// So whatever the node draws comes of bytes that the system gave within the last second.
+    /// Reseeds the node, so that its random numbers derive from system entropy that is at most one second old.
     fn stir(&mut self) {
         let now = clock::now();
         if self.stir_at <= now
@@ -234,10 +234,10 @@ impl Driver {
         }
     }
 
-    /// Feeds the node what came while it was busy, within limits.
+    /// Feeds the node the pending inputs, up to the per-turn limits.
     fn take_what_waits(&mut self) {
         for id in self.shared.take_cancelled() {
-            // Unknown ones were answered in the meantime, or are skipped when they come.
+            // An unknown request was already answered, or is skipped when it is dequeued.
             if self.replies.remove(&id).is_some() {
                 self.feed(Input::Cancelled(id));
             }
@@ -255,7 +255,7 @@ impl Driver {
             self.handle_link(event);
         }
         for _ in 1..EVENTS_PER_TURN {
-            // The end of the data plane is met at the next wait.
+            // If the data plane has stopped, the next `wait` reports it.
             let Ok(Some(event)) = self.plane.try_event() else {
                 break;
             };
@@ -263,7 +263,7 @@ impl Driver {
         }
     }
 
-    /// However much comes in, time is not forgotten.
+    /// Handles clock jumps and expired timers. It runs in every turn, so that load cannot starve timers.
     fn do_what_is_due(&mut self) {
         let (now, unix_time) = (clock::now(), clock::unix_time());
         if self.course.is_left(unix_time, now) {
@@ -288,18 +288,18 @@ impl Driver {
                 }
                 if let Err(error) = self.write_ahead(id, &command) {
                     let refusal = names::Refusal::NotSaved(error.to_string());
-                    // Who asked may have gone away.
+                    // The caller may have stopped waiting.
                     return drop(reply.send(Reply::Names(Err(refusal))));
                 }
                 self.replies.insert(id, reply);
                 self.feed(Input::Command { id, command });
             }
             Request::Path(link, reply) => {
-                // Who asked may have gone away.
+                // The caller may have stopped waiting.
                 let _ = reply.send(self.links.path(link));
             }
             Request::Freeze(freeze) => self.freeze = Some(freeze),
-            // Otherwise it was answered in the meantime.
+            // A request that is no longer pending was already answered.
             Request::TakeBack(id) => {
                 if self.replies.contains_key(&id) {
                     self.feed(Input::Cancelled(id));
@@ -308,7 +308,7 @@ impl Driver {
         }
     }
 
-    /// Stores the name of a command before the node announces it.
+    /// Stores the DNS name in a command before the node announces it.
     fn write_ahead(&mut self, id: RequestId, command: &node::Command) -> Result<(), StoreError> {
         if let node::Command::AddName(name) | node::Command::Register(name) = command
             && name.is_given
@@ -329,7 +329,7 @@ impl Driver {
     fn handle_link(&mut self, event: LinkEvent) {
         let input = match event {
             LinkEvent::Accepted(stream, remote) => {
-                // Without our own address the connection is gone already.
+                // If there is no local address, the connection is already closed.
                 let (Ok(local), Ok(seed)) = (stream.local_addr(), random::link_seed()) else {
                     return;
                 };
@@ -369,7 +369,7 @@ impl Driver {
                 Input::LinkBytes { link, bytes }
             }
             LinkEvent::Written(link, messages) => {
-                // What this turn has for it comes behind, and will be reported in its turn.
+                // If this turn sends more on the link, the flush is reported after that write.
                 if !self.links.written(link, messages) || self.node.turn().sends_on(link) {
                     return;
                 }
@@ -397,7 +397,7 @@ impl Driver {
         }
     }
 
-    /// Whom an input comes from, unless that is an operator or this host.
+    /// Returns the source of an input for log rate limiting, or `None` for the operator and this host.
     fn cause(&self, input: &Input) -> Option<Cause> {
         let link = match input {
             Input::LinkAccepted { link, .. }
@@ -416,13 +416,13 @@ impl Driver {
                 return None;
             }
         };
-        // Of a link that the node does not know yet, or no more, nothing is said but lines that name it.
+        // A link that the node does not know yet, or any more, only causes log lines that name it.
         let remote = Cause::of_link(&self.node.mesh().log_label(link));
         Some(remote.unwrap_or(Cause::Time))
     }
 
-    /// Does what the node said in this turn. Links whose queue is full end here, which may make the
-    /// node say more.
+    /// Executes the node's outputs of this turn. Links with a full send queue are closed here, which may produce
+    /// further outputs.
     fn carry_out(&mut self) {
         while !self.node.turn().is_empty() {
             let outputs = self.node.end_turn(|records| {
@@ -449,14 +449,14 @@ impl Driver {
         }
     }
 
-    /// Shows readers the node as it is, if they want to know.
+    /// Publishes new snapshots of the node if readers have requested them.
     fn publish(&self) {
         let changes = self.shared.changes();
         self.snapshots.refresh(changes, || self.node.snapshot());
         self.counts.refresh(changes, || self.node.counts());
     }
 
-    /// Does one output; a link that cannot take it is returned.
+    /// Executes one output. Returns the link if its send queue is full.
     fn carry_out_one(&mut self, output: Output) -> Option<LinkId> {
         match output {
             Output::Dial { link, remote } => self.links.dial(link, remote),
@@ -481,7 +481,7 @@ impl Driver {
                     );
                 }
                 if let Some(sender) = self.replies.remove(&id) {
-                    // Who asked may have gone away.
+                    // The caller may have stopped waiting.
                     let _ = sender.send(reply);
                 }
             }
@@ -491,7 +491,7 @@ impl Driver {
 }
 
 impl Drop for Driver {
-    /// Whoever waits for an answer hears why there is none; behind this the reply slots go.
+    /// Records a panic as the reason for pending requests to fail. Their reply channels are dropped afterwards.
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.shared.stop("the driver panicked");
@@ -499,7 +499,7 @@ impl Drop for Driver {
     }
 }
 
-/// Makes records durable, all or none. After an error the store writes them when it can.
+/// Commits records atomically. After an error, the store retries the write.
 fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
     let mut batch = store.batch();
     for record in records {
@@ -509,11 +509,11 @@ fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
             Record::Name { name, is_live } => given_names::keep(&mut batch, &name, is_live),
         }
     }
-    // This blocks the worker: handing its other tasks to another would cost each reply two wake-ups.
+    // This blocks the Tokio worker: moving its other tasks to another worker would cost each reply two wake-ups.
     store.commit_eventually(&batch)
 }
 
-/// What the node is told of a dial that succeeded: both addresses, ours first, and fresh bytes.
+/// Returns the local address, the remote address and a random seed for a link whose dial succeeded.
 fn start_of(stream: &TcpStream) -> io::Result<(SocketAddr, SocketAddr, LinkSeed)> {
     let (local, remote) = (stream.local_addr()?, stream.peer_addr()?);
     Ok((canonical(local), canonical(remote), random::link_seed()?))

@@ -1,4 +1,4 @@
-//! What this host has of the encrypted paths, and tells other Wefts of them (docs/internals/datapath.md).
+//! Encrypted paths: configures those of this host and advertises them to Weft peers (docs/internals/datapath.md).
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -10,12 +10,13 @@ use plane::{Plane, WireguardConfig};
 use crate::base::config::{DEFAULT_RUN_DIR, HostOptions, MeshOptions};
 use crate::base::store::Store;
 
-/// Name of the record with the costs, and with what they were measured.
+/// The store key of the encryption costs and the conditions under which they were measured.
 pub(crate) const COSTS: &str = "costs";
-/// What `wg` can look at, in a run directory that is not the usual one. There may be other daemons then.
+/// The name of the socket for `wg` in a non-default run directory, where other daemons may be running.
 const SOCKET_NAME: &str = "weft.wg.sock";
 
-/// What WireGuard is to be like, if there is a passphrase. The kernel's listens on all addresses, and is fed by its programs.
+/// Returns the WireGuard configuration if there is a passphrase. Kernel WireGuard listens on all addresses and is fed
+/// by the eBPF programs.
 pub(crate) fn wireguard(mesh: &MeshOptions, host: &HostOptions) -> Option<WireguardConfig> {
     mesh.password.as_ref()?;
     let may_be_kernels = host.kernel_wireguard && host.fastdp && mesh.listen.is_none();
@@ -31,7 +32,7 @@ pub(crate) fn wireguard(mesh: &MeshOptions, host: &HostOptions) -> Option<Wiregu
     })
 }
 
-/// Has peers know what this data plane has, if there is a passphrase.
+/// Advertises this data plane's encrypted paths to peers if there is a passphrase.
 pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane, store: &Store) {
     if mesh.password.is_none() {
         return;
@@ -57,14 +58,15 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
     );
 }
 
-/// Has peers know this.
+/// Adds the offer to the node's configuration.
 pub(crate) fn make(config: &mut node::Config, offer: Offer) {
-    // Also without WireGuard: both ends have to count the same list, and the offer says what there is.
+    // Listed even without WireGuard: both ends must use the same list, and the offer states what is available.
     config.tunnels.insert(0, Kind::Wireguard);
     config.offer = Some(offer);
 }
 
-/// As they were measured before with this processor and this build, so that a restart changes no choice; else as they are now.
+/// Returns the stored encryption costs for this CPU and build, so that a restart selects the same paths. Measures them
+/// if there are none.
 fn costs(store: &Store) -> Costs {
     let conditions = conditions();
     if let Ok(Some((then, [wireguard_ns, aes_gcm_ns, secretbox_ns]))) =
@@ -83,7 +85,7 @@ fn costs(store: &Store) -> Costs {
     costs
 }
 
-/// What the first processor is and can do, and which file runs.
+/// Returns a fingerprint of the first CPU's model and features, and of the running binary.
 fn conditions() -> String {
     const TELLING: [&str; 5] = [
         "model name",

@@ -1,5 +1,5 @@
-//! Names that somebody gave to containers, to this host or to addresses elsewhere: no engine or kernel knows
-//! them, so they are written down, and registered again after a restart if their holder is still there.
+//! Persistence of user-assigned DNS names of containers, this host or external addresses. No container runtime or
+//! kernel knows them, so they are stored, and registered again after a restart if their owner still exists.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -8,12 +8,12 @@ use names::{Add, Hostname};
 
 use crate::base::store::{Batch, Store, StoreError};
 
-/// How the names of their rows begin.
+/// The key prefix of the stored names.
 const ROWS: &str = "name/";
-/// Holder of names that belong to no container.
+/// The owner of names that belong to no container.
 pub(crate) const EXTERN: &str = "weave:extern";
 
-/// Has one remembered, or forgotten.
+/// Stores a name in the batch if it is live, and removes it otherwise.
 pub(crate) fn keep(batch: &mut Batch, name: &Add, is_live: bool) {
     let Add {
         hostname,
@@ -30,7 +30,7 @@ pub(crate) fn keep(batch: &mut Batch, name: &Add, is_live: bool) {
     }
 }
 
-/// Stores a name before it is registered, because that announces it to peers. Returns whether it was not stored before.
+/// Stores a name before it is registered, because registering announces it to peers. Returns whether it is new.
 pub(crate) fn write_ahead(store: &Store, name: &Add) -> Result<bool, StoreError> {
     let mut batch = store.batch();
     keep(&mut batch, name, true);
@@ -38,8 +38,8 @@ pub(crate) fn write_ahead(store: &Store, name: &Add) -> Result<bool, StoreError>
     store.commit(&batch).map(|()| is_new)
 }
 
-/// Those whose holder still has its address, and those without a holder if they are kept. The others are
-/// forgotten.
+/// Returns the stored names whose owner still has its address, and the external names if `keeps_extern` is set. Deletes
+/// all others.
 pub(crate) fn restore(
     store: &Store,
     there: &BTreeSet<(String, Ipv4Addr)>,

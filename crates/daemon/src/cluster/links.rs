@@ -1,9 +1,9 @@
-//! Links as TCP connections: listening, dialling, reading, writing (docs/protocol/mesh.md 3, 11).
+//! The TCP transport of links: listening, dialling, reading and writing (docs/protocol/mesh.md 3, 11).
 //!
-//! The driver owns `Links` and receives `LinkEvent`s over one bounded channel, so a driver that is
-//! busy slows the readers and through them the peers. A link of ours that we end says first what it was
-//! given to say: who is refused shall know by whom. Every other end discards what is queued: sockets
-//! have linger 0 and are dropped whole.
+//! The driver owns `Links` and receives `LinkEvent`s over one bounded channel, so a busy driver applies backpressure to
+//! the readers and, through them, to the peers. A link that the node closes first flushes its send queue, so that a
+//! rejected peer learns who rejected it. Any other close discards the queue: sockets have linger 0 and are reset when
+//! dropped.
 
 mod accept_queue;
 mod stale;
@@ -33,48 +33,47 @@ use crate::base::clock::{self, sleep_until};
 use crate::base::task::{Pause, Task, Tasks, wait_to_be_stopped};
 use accept_queue::AcceptQueue;
 
-/// Events waiting for the driver; with `READ_BYTES` each, 4 MiB at most.
+/// The capacity of the driver's event queue. At `READ_BYTES` per event, it holds at most 4 MiB.
 const EVENTS_MAX: usize = 256;
-/// Largest piece read at once, bytes.
+/// The maximum size of one read, in bytes.
 const READ_BYTES: usize = 16 << 10;
-/// Messages waiting on one link. The node coalesces gossip until a link is flushed, so a link that
-/// is this far behind does not read.
+/// The maximum number of messages queued on one link. The node coalesces gossip until a link is flushed, so a peer that
+/// is this far behind is not reading.
 const QUEUE_MESSAGES_MAX: usize = 1024;
-/// Bytes waiting on one link.
+/// The maximum number of bytes queued on one link.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// How long a dial may take; the system's own limit is two minutes.
+/// The dial timeout. The kernel's own timeout is two minutes.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a dial may take unless the one before it got no answer: the operator hears soon of a port that is blocked, and
-/// a path that is only slow has its time in the next one. An address that nobody on a link has is refused after 3 s.
+/// The dial timeout unless the previous dial timed out. The operator learns quickly of a blocked port, and a slow path
+/// gets the full timeout on the next dial. An unused on-link address fails after 3 s.
 const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Most addresses of which it is remembered that they did not answer; dials to others then have all their time.
+/// The maximum number of addresses remembered as unanswered. Beyond it, every dial gets the full timeout.
 const UNANSWERED_MAX: usize = 4096;
-/// Pause after a connection could not be accepted.
+/// The delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// After so long without a word from the other end it is looked whether the address of ours that a link uses is still
-/// there. Nobody else tells: the kernel goes on trying for a quarter of an hour.
+/// How long a link may receive nothing before the reader checks that its local address still exists. Nothing else
+/// reports a removed address: the kernel keeps retransmitting for 15 minutes.
 const SILENCE: Duration = Duration::from_secs(4);
-/// Why a link ends whose answers TCP refuses.
+/// The error for a link on which TCP rejects the peer's acknowledgements.
 const OUT_OF_STEP: &str =
     "TCP state is out of sync with the peer, for example after a restore from a snapshot";
-/// How long the last words of a link may take.
+/// How long a closing link may take to flush its send queue.
 const PARTING: Duration = Duration::from_secs(2);
-/// Segment sizes of links, bytes: they fit any path (576 for IPv4, 1280 for IPv6, less 64 and 80 of
-/// headers and options), so that no link stalls where larger packets vanish. The answers to path MTU
-/// tests come by link.
+/// The TCP MSS of links for IPv4 and IPv6, in bytes. Segments fit any path (576 for IPv4, 1280 for IPv6, less 64 and 80
+/// for headers and options), so no link stalls in an MTU black hole. The replies to path MTU probes travel over links.
 const SEGMENT_BYTES: (u32, u32) = (512, 1200);
-/// Connections the kernel holds for us before we accept them.
+/// The listen backlog.
 const BACKLOG: i32 = 1024;
 
-/// Descriptors of which links take only the lower ones. The kernel gives the lowest that is free, so the upper ones are
-/// left for whoever else needs some: the operator, containers, files.
+/// The file descriptor budget of links, which use only the lower descriptors. The kernel allocates the lowest free one,
+/// so the upper ones stay available for the operator, containers and files.
 #[derive(Debug, Clone, Copy)]
 pub struct Descriptors {
     limit: u64,
 }
 
 impl Descriptors {
-    /// Those this process may have, by its limit.
+    /// Returns the budget for this process's `RLIMIT_NOFILE`.
     pub fn allowed() -> Self {
         let limit = getrlimit(Resource::Nofile).current;
         Self {
@@ -82,12 +81,12 @@ impl Descriptors {
         }
     }
 
-    /// How many connections may be in the making at once.
+    /// Returns the maximum number of concurrent connection attempts.
     pub fn attempts_max(self) -> usize {
         usize::try_from(self.limit / 3).unwrap_or(usize::MAX)
     }
 
-    /// Whether a link may have this one. Known peers may have some that strangers may not.
+    /// Whether a link may use this socket's descriptor. Known peers have a higher limit than unknown sources.
     fn are_left(self, socket: &impl AsRawFd, is_peer: bool) -> bool {
         let kept = (self.limit / 8).clamp(8, 64);
         let kept = if is_peer { kept / 2 } else { kept };
@@ -96,20 +95,20 @@ impl Descriptors {
     }
 }
 
-/// What happens to links.
+/// An event on a link or a listener.
 #[derive(Debug)]
 pub enum LinkEvent {
     /// A listener accepted a connection; hand it to `Links::adopt`.
     Accepted(TcpStream, SocketAddr),
-    /// A dial ended.
+    /// A dial succeeded or failed.
     Dialled(LinkId, Result<TcpStream, String>),
     /// Bytes arrived.
     Bytes(LinkId, Vec<u8>),
-    /// So many queued messages were written.
+    /// This many queued messages were written.
     Written(LinkId, usize),
     /// The link ended.
     Ended(LinkId, String),
-    /// It did so as the answer to a write (`stale`).
+    /// The link ended in response to a write (see `stale`).
     Stale(LinkId, String),
 }
 
@@ -121,34 +120,34 @@ pub struct Links {
     bind: Option<IpAddr>,
     tasks: Tasks,
     accepted: u64,
-    /// Addresses from which nothing came since they were last dialled.
+    /// The addresses that have not responded since they were last dialled.
     unanswered: BTreeSet<SocketAddr>,
 }
 
-/// One link: being dialled while it has no queue.
+/// The state of one link. It has no queue while it is being dialled.
 #[derive(Debug)]
 struct Entry {
-    /// Where to, while it is being dialled.
+    /// The remote address, while the link is being dialled.
     dialled: Option<SocketAddr>,
     queue: Option<mpsc::Sender<Arc<Vec<u8>>>>,
-    /// What is in that or was, until it is reported as written.
+    /// The messages sent to `queue` that have not yet been reported as written.
     queued: VecDeque<Arc<Vec<u8>>>,
     queued_bytes: usize,
-    /// So many of those bytes the kernel has.
+    /// How many bytes of `queued` have been written to the socket.
     written_bytes: Arc<AtomicUsize>,
-    /// The dial, or who reads.
+    /// The dial task or the reader task.
     _task: Task,
     writer: Option<Task>,
     stream: Weak<TcpStream>,
 }
 
-/// The link cannot take more.
+/// The link's send queue is full.
 #[derive(Debug, thiserror::Error)]
 #[error("peer is not reading: send queue full")]
 pub struct QueueFull;
 
 impl Links {
-    /// No links yet. Dials leave from `bind` if given.
+    /// Creates an empty set of links. Dials use `bind` as their source address if it is given.
     pub fn new(bind: Option<IpAddr>, tasks: Tasks) -> (Self, mpsc::Receiver<LinkEvent>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         (
@@ -164,7 +163,7 @@ impl Links {
         )
     }
 
-    /// Where listeners send what they accept.
+    /// Returns the channel on which listeners send accepted connections.
     pub fn events(&self) -> mpsc::Sender<LinkEvent> {
         self.events.clone()
     }
@@ -194,22 +193,22 @@ impl Links {
         }
     }
 
-    /// Has the next dial to any address be a first one.
+    /// Resets every address to the short timeout of a first dial.
     pub fn forget_silence(&mut self) {
         self.unanswered.clear();
     }
 
-    /// Whether a link is still wanted; events of others are to be ignored.
+    /// Whether a link still exists. Events of other links must be ignored.
     pub fn contains(&self, link: LinkId) -> bool {
         self.entries.contains_key(&link)
     }
 
-    /// What the kernel has measured on a link.
+    /// Returns the kernel's TCP measurements of a link.
     pub fn path(&self, link: LinkId) -> Option<TcpPath> {
         TcpPath::of(self.entries.get(&link)?.stream.upgrade()?)
     }
 
-    /// Starts reading and writing an accepted connection and numbers it.
+    /// Assigns a link id to an accepted connection, and starts reading and writing it.
     pub fn adopt(&mut self, stream: TcpStream) -> LinkId {
         let link = LinkId::inbound(self.accepted);
         self.accepted += 1;
@@ -268,7 +267,7 @@ impl Links {
         Ok(())
     }
 
-    /// Notes that messages were written. Whether nothing is queued any more.
+    /// Records that messages were written. Returns whether the send queue is now empty.
     pub fn written(&mut self, link: LinkId, messages: usize) -> bool {
         let Some(entry) = self.entries.get_mut(&link) else {
             return false;
@@ -280,12 +279,12 @@ impl Links {
         entry.queued.is_empty()
     }
 
-    /// Has nothing read or written, and all other tasks stand still too. What was read is among the events by now.
+    /// Pauses all tasks, including link readers and writers. Everything read so far is already in the event queue.
     pub fn pause(&self) -> Pause {
         self.tasks.pause()
     }
 
-    /// During that: the socket of a link, and what is still to be written to it.
+    /// Returns the socket of a link and its unsent bytes. Call it only while paused.
     pub fn hand_over(&self, link: LinkId) -> Option<(Arc<TcpStream>, Vec<u8>)> {
         let entry = self.entries.get(&link)?;
         let queued = entry
@@ -296,7 +295,7 @@ impl Links {
         Some((entry.stream.upgrade()?, unsent))
     }
 
-    /// Goes on with such a link of another process.
+    /// Resumes a link that another process handed over.
     pub fn resume(
         &mut self,
         link: LinkId,
@@ -308,10 +307,10 @@ impl Links {
         self.send(link, unsent)
     }
 
-    /// Forgets a link. What was queued is still said, as far as the other end takes it in time.
+    /// Closes a link gracefully: queued messages are still sent if the peer reads them in time.
     pub fn part(&mut self, link: LinkId) {
         let entry = self.entries.remove(&link);
-        // Without the queue the writer comes to its end.
+        // Dropping the queue makes the writer finish.
         if let Some(writer) = entry.and_then(|entry| entry.writer) {
             self.tasks.detach("last words", async move {
                 tokio::time::sleep(PARTING).await;
@@ -320,7 +319,7 @@ impl Links {
         }
     }
 
-    /// Ends a link at once.
+    /// Closes a link immediately.
     pub fn close(&mut self, link: LinkId) {
         self.entries.remove(&link);
     }
@@ -374,7 +373,7 @@ async fn dial(
     }
 }
 
-/// The system's words for an error, as the original prints them: lower case, without the number.
+/// Formats a system error as Weave Net prints it: in lower case, without the error number.
 pub fn words(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -398,7 +397,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_linger(Some(Duration::ZERO))
 }
 
-/// Whether this host has the address no more that a connection leaves from.
+/// Whether the connection's local address has been removed from this host.
 fn is_address_gone(stream: &TcpStream) -> bool {
     let Ok(mut own) = stream.local_addr() else {
         return false;
@@ -419,7 +418,7 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
             }
             Err(_) => continue,
         }
-        // First: nothing that was read may be held while we wait.
+        // Reserve before reading, so that no bytes are held across an await.
         let Ok(room) = events.reserve().await else {
             return;
         };
@@ -477,8 +476,7 @@ async fn write(
     let _ = events.send(end).await;
 }
 
-/// Says that nothing more comes, and waits until the other end has read that: a socket that is dropped takes with it
-/// what is not sent yet.
+/// Sends a FIN and waits until the peer closes too, because dropping a socket discards its unsent data.
 async fn hear_out(stream: &TcpStream) {
     if SockRef::from(stream).shutdown(Shutdown::Write).is_err() {
         return;
@@ -509,7 +507,7 @@ async fn write_all(stream: &TcpStream, mut bytes: &[u8], written: &AtomicUsize) 
     Ok(())
 }
 
-/// Both ends of a connection as text, taken while they are known.
+/// The local and remote addresses of a connection as text, captured while they are still available.
 struct Ends(String);
 
 impl Ends {
@@ -562,7 +560,7 @@ fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Accepts for ever and lets connections in at the limiter's pace, their sources in turn.
+/// Spawns the accept loop, which admits connections at the rate limit, round-robin by source.
 pub fn accept(
     listeners: Vec<TcpListener>,
     events: mpsc::Sender<LinkEvent>,
@@ -572,7 +570,7 @@ pub fn accept(
     tasks.keep("accept", let_in(listeners, events, peers))
 }
 
-/// Addresses at which peers are known, now and later.
+/// A subscription to the addresses of known peers.
 pub type KnownPeers = watch::Receiver<BTreeSet<IpAddr>>;
 
 async fn let_in(
@@ -615,7 +613,7 @@ async fn let_in(
                     if failures.is_power_of_two() {
                         tracing::error!(%error, failures, "accepting connections");
                     }
-                    // It may be descriptors that are missing, which takes time to change.
+                    // The process may be out of descriptors, so an immediate retry would fail too.
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             },
@@ -624,7 +622,7 @@ async fn let_in(
     }
 }
 
-/// Tells the operator, ever more rarely.
+/// Logs rejected connections each time their count reaches a power of two.
 fn note_turned_away(before: u64, more: u64) {
     let count = before + more;
     if count.checked_ilog2() != before.checked_ilog2() {
@@ -632,7 +630,7 @@ fn note_turned_away(before: u64, more: u64) {
     }
 }
 
-/// Lets a new connection wait. Returns how many were turned away.
+/// Adds a new connection to the accept queue. Returns the number of connections rejected.
 fn receive(
     queue: &mut AcceptQueue<(TcpStream, SocketAddr)>,
     peers: &KnownPeers,
@@ -652,7 +650,7 @@ fn receive(
     u64::try_from(turned_away).unwrap_or(u64::MAX)
 }
 
-/// The next connection on any of these; `rounds` says which to look at first.
+/// Accepts the next connection on any listener. `rounds` selects the listener that is polled first.
 async fn accept_any(
     listeners: &[TcpListener],
     rounds: usize,

@@ -1,5 +1,5 @@
-//! Peers as the user types them, `host[:port]`, to addresses (docs/protocol/mesh.md 10.1), and names again while their
-//! peers are not connected: an address may have changed, or the resolver be there by now.
+//! Peer name resolution: resolves `host[:port]` to addresses (docs/protocol/mesh.md 10.1). Names of disconnected peers
+//! are resolved again, because an address may have changed or the resolver may have become reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,58 +16,58 @@ use crate::base::clock;
 use crate::base::task::{self, Task, Tasks, pass_panic_on};
 use crate::cluster::driver::{Handle, Stopped};
 
-/// How long a resolver may take before an operator gets an answer: the peer is used without an address, and looked up again
-/// later.
+/// The timeout of a lookup that an operator waits for. After it, the peer is added without an address and resolved
+/// again later.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How many names are looked up at the same time for operators: without a resolver each holds a thread and a socket for long.
+/// Limits concurrent lookups for operators. If the resolver is down, each one holds a thread and a socket for long.
 static ASKED: Semaphore = Semaphore::const_new(16);
-/// How many are looked up again at the same time.
+/// Limits concurrent periodic lookups.
 static REPEATED: Semaphore = Semaphore::const_new(8);
-/// How often the names of peers are looked up that are not connected.
+/// The interval between lookups of the names of disconnected peers.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Why a peer cannot be used now, or ever.
+/// Why a peer cannot be used, temporarily or permanently.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Not of the form.
+    /// The text is not of the form `host[:port]`.
     #[error("invalid peer name {0:?}, should be host[:port]")]
     Form(String),
-    /// Several peers in one word.
+    /// The text is a comma-separated list of peers.
     #[error("invalid peer name {0:?}: it contains a comma; give each peer separately")]
     List(String),
     /// An address with a prefix length.
     #[error("invalid peer name {text:?}: a peer has no prefix length; drop /{length}")]
     Prefix {
-        /// What was typed.
+        /// The peer as typed.
         text: String,
-        /// What follows the slash.
+        /// The prefix length.
         length: u8,
     },
-    /// The port is neither a number nor a name we know.
+    /// The port is not a valid port number.
     #[error("lookup tcp/{0}: unknown port")]
     Port(String),
-    /// The resolver says that there is no such name.
+    /// The resolver reports that the name does not exist.
     #[error("lookup {host}: no such host")]
     Unknown {
-        /// What was typed.
+        /// The peer as typed.
         text: String,
-        /// The name in it.
+        /// The host name.
         host: String,
     },
-    /// No resolver says anything.
+    /// No resolver responded.
     #[error("lookup {host}: {reason}")]
     Unanswered {
-        /// What was typed.
+        /// The peer as typed.
         text: String,
-        /// The name in it.
+        /// The host name.
         host: String,
-        /// What the system says.
+        /// The system's error message.
         reason: String,
     },
 }
 
 impl PeerError {
-    /// The peer without an address, if the name may have one later.
+    /// Returns the peer without addresses if its name may resolve later.
     pub fn later(&self) -> Option<DirectPeer> {
         match self {
             Self::Form(_) | Self::List(_) | Self::Prefix { .. } | Self::Port(_) => None,
@@ -78,13 +78,13 @@ impl PeerError {
         }
     }
 
-    /// Whether it says nothing about the name.
+    /// Whether the error is transient, and so says nothing about the name.
     pub const fn is_passing(&self) -> bool {
         matches!(self, Self::Unanswered { .. })
     }
 }
 
-/// Takes out those that are addresses already.
+/// Removes the peers that are IP address literals from `texts`, and returns them.
 pub fn take_addresses(texts: &mut Vec<String>) -> Vec<DirectPeer> {
     let mut peers = Vec::new();
     texts.retain(|text| {
@@ -96,7 +96,7 @@ pub fn take_addresses(texts: &mut Vec<String>) -> Vec<DirectPeer> {
     peers
 }
 
-/// Resolves all at the same time; the errors of those that fail do not stop the others.
+/// Resolves all peers concurrently. A failed lookup does not affect the others.
 pub async fn resolve_all(texts: &[String]) -> (Vec<DirectPeer>, Vec<PeerError>) {
     let mut lookups = JoinSet::new();
     for (place, text) in texts.iter().cloned().enumerate() {
@@ -119,7 +119,7 @@ pub async fn resolve_all(texts: &[String]) -> (Vec<DirectPeer>, Vec<PeerError>) 
     (peers, errors)
 }
 
-/// Resolves one peer for somebody who waits.
+/// Resolves one peer with a timeout, for a waiting operator.
 async fn resolve_soon(text: &str) -> Result<DirectPeer, PeerError> {
     let resolved = tokio::time::timeout(PATIENCE, resolve(text, &ASKED)).await;
     resolved.unwrap_or_else(|_| {
@@ -129,8 +129,7 @@ async fn resolve_soon(text: &str) -> Result<DirectPeer, PeerError> {
     })
 }
 
-/// Splits and resolves one peer, however long the system takes: where the first of its servers is dead, five seconds at
-/// least.
+/// Parses and resolves one peer without a timeout. If the first name server is down, this takes at least five seconds.
 async fn resolve(text: &str, turns: &'static Semaphore) -> Result<DirectPeer, PeerError> {
     let (host, port) = split(text)?;
     if let Ok(ip) = host.parse() {
@@ -169,8 +168,8 @@ enum NotFound {
     Unanswered(io::Error),
 }
 
-/// All addresses of a name, those of IPv4 first: the original speaks no other. An address with the name of an interface
-/// is one too.
+/// Returns all addresses of a name, IPv4 first because Weave Net supports only IPv4. Also accepts a scoped address such
+/// as `fe80::1%eth0`.
 fn look_up(host: &str) -> Result<Vec<SocketAddr>, NotFound> {
     let hints = AddrInfoHints {
         socktype: SockType::Stream.into(),
@@ -194,7 +193,7 @@ fn look_up(host: &str) -> Result<Vec<SocketAddr>, NotFound> {
     Ok(found.into_iter().collect())
 }
 
-/// Has the node connect to the peers it begins with, and looks after their names from then on.
+/// Connects the node to its initial peers, and spawns the task that resolves peer names periodically.
 pub async fn connect(
     peers: Vec<DirectPeer>,
     handle: &Handle,
@@ -205,7 +204,7 @@ pub async fn connect(
     Ok(tasks.spawn("peer names", look_after_names(handle.clone())))
 }
 
-/// Looks names up again while their peers are not connected.
+/// Periodically resolves the names of disconnected peers.
 async fn look_after_names(handle: Handle) {
     let mut known: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
     loop {
@@ -227,7 +226,7 @@ async fn look_after_names(handle: Handle) {
         for text in missing {
             lookups.spawn(async move { resolve(&text, &REPEATED).await });
         }
-        // Each as it comes: some may have no resolver that answers.
+        // Apply each result as it arrives, because other lookups may hang.
         while let Some(ended) = lookups.join_next().await {
             let peer = match ended {
                 Ok(Ok(peer)) => peer,
@@ -245,7 +244,7 @@ async fn look_after_names(handle: Handle) {
     }
 }
 
-/// Whether one of these connections is to a peer. A port that was given counts: several may share the address of a NAT.
+/// Whether any of these connections is to `peer`. An explicit port must match: peers may share a NAT address.
 fn is_among(peer: SocketAddr, connected: &[SocketAddr]) -> bool {
     let is_it =
         |remote: &SocketAddr| remote.ip() == peer.ip() && [0, remote.port()].contains(&peer.port());
@@ -257,7 +256,7 @@ fn is_name(text: &str) -> bool {
     split(text).is_ok_and(|(host, _)| host.parse::<IpAddr>().is_err())
 }
 
-/// The host and the port of a peer as typed; resolves nothing.
+/// Parses a peer into host and port, without resolving it.
 pub fn split(text: &str) -> Result<(String, Option<u16>), PeerError> {
     if text.contains(',') {
         return Err(PeerError::List(text.to_owned()));
@@ -284,7 +283,7 @@ pub fn split(text: &str) -> Result<(String, Option<u16>), PeerError> {
                 .split_once(':')
                 .map(|(h, p)| (h, Some(p)))
                 .ok_or_else(form)?,
-            // Perhaps with the interface by which it is reached.
+            // An IPv6 address, optionally with a zone (`%eth0`).
             _ if is_ip(text.split_once('%').map_or(text, |(ip, _)| ip)) => (text, None),
             _ => return Err(form()),
         }

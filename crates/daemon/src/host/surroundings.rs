@@ -1,4 +1,4 @@
-//! Tells the firewall and the accept queue where the peers are.
+//! Peer address tracking: keeps the firewall and the accept queue informed of the peers' addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,13 +11,13 @@ use crate::base::clock;
 use crate::base::task::Tasks;
 use crate::cluster::driver::Handle;
 
-/// How often others are looked at.
+/// The interval between updates of the peer addresses.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// How long a peer that is gone is let in before strangers.
+/// How long a departed peer's address keeps its priority over unknown sources in the accept queue.
 const MEMORY: Duration = Duration::from_secs(3600);
 
-/// Keeps telling the host of them, and `peers` the addresses of peers.
+/// Spawns a task that periodically sends the peers' addresses to the host's firewall and to `peers`.
 pub fn follow(
     host: HostHandle,
     node: Handle,

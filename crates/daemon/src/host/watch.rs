@@ -1,4 +1,4 @@
-//! When the host is looked at: after changes the kernel tells of, and when it is time.
+//! The netlink watcher: triggers a reconcile pass after kernel notifications, and periodically.
 
 use std::io;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use super::{Host, HostError, HostHandle};
 use crate::base::clock;
 use crate::base::task::Tasks;
 
-/// How long news are gathered that others make: thousands of addresses in a container come one by one.
+/// How long notifications from unrelated namespaces are batched: a container's thousands of addresses arrive one by one.
 const GATHER: Duration = Duration::from_millis(20);
 
-/// Starts a thread that looks after what others on this host may change.
+/// Starts a thread that watches for external changes to the host's network configuration and has them repaired.
 pub fn watch(host: HostHandle, plane: Arc<Plane>, tasks: &Tasks) -> io::Result<()> {
     let links = Watch::links().map_err(io::Error::other)?;
-    // Where there is no nftables nobody tells; then the usual looks have to do.
+    // Without nftables there are no notifications, and the periodic checks have to suffice.
     let firewall = Watch::firewall().ok();
     tasks.thread("host watch", move || {
-        // It goes on until the host thread ends, and that is told already.
+        // The loop ends only when the host thread exits, which has been reported already.
         let _ = keep_looking(&host, &plane, &links, firewall.as_ref());
     })
 }
@@ -45,14 +45,14 @@ fn keep_looking(
         let heard = hear(wait(links, firewall, patience), containers);
         if heard.is_anything() {
             due = host.call_and_wait(move |host| Ok(host.hear(heard)))?;
-            // What follows at once is taken together.
+            // Debounce: handle the notifications that follow immediately in the same pass.
             std::thread::sleep(due.saturating_duration_since(clock::now()));
             let heard = hear(wait(links, firewall, Duration::ZERO), containers);
             if heard.rules || heard.is_incomplete {
                 host.call_and_wait(move |host| Ok(host.hear(heard)))?;
             }
         } else if clock::now() < due {
-            // It was somewhere that is no matter of ours, and may go on there.
+            // The change was in an unrelated namespace, where more may follow.
             std::thread::sleep(GATHER);
             continue;
         }
@@ -60,7 +60,7 @@ fn keep_looking(
     }
 }
 
-/// Has data plane and host looked at; when that is due again.
+/// Reconciles the data plane and the host. Returns when the next pass is due.
 fn look(host: &HostHandle, plane: &Arc<Plane>) -> Result<Instant, HostError> {
     let plane = Arc::clone(plane);
     host.call_and_wait(move |host: &mut Host| {
@@ -71,7 +71,7 @@ fn look(host: &HostHandle, plane: &Arc<Plane>) -> Result<Instant, HostError> {
     })
 }
 
-/// Waits for news of links, and of the firewall.
+/// Waits for interface and firewall notifications.
 fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [News; 2] {
     let told = match firewall {
         Some(firewall) => Watch::wait_for_any([links, firewall], at_most),
@@ -84,14 +84,14 @@ fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [News; 2]
     })
 }
 
-/// What there is reason to look at.
+/// A summary of which notifications arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Heard {
-    /// Links, or containers of ours.
+    /// An interface of the host changed, or something inside an attached container.
     links: bool,
-    /// The firewall.
+    /// The firewall changed.
     pub(super) rules: bool,
-    /// More happened than could be told: it may have been in any container.
+    /// Notifications were lost, so any container may have changed.
     pub(super) is_incomplete: bool,
 }
 
@@ -101,7 +101,7 @@ impl Heard {
     }
 }
 
-/// Takes news in. What changed inside a container of ours is reason to look into that one.
+/// Summarises notifications, and marks each attached container that changed for a check.
 fn hear([links, rules]: [News; 2], containers: &Containers) -> Heard {
     let mut is_inside = false;
     for &netns_id in links.elsewhere.union(&rules.elsewhere) {

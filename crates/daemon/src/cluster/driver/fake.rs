@@ -1,5 +1,5 @@
-//! What stands in for kernel and disk under a driver in tests: a data plane whose special frames cross
-//! the air at once, and a disk that notes each time something became durable, or is full.
+//! Fakes for driver tests: a data plane that delivers probe frames instantly, and a disk that records each sync and can
+//! be made full.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -27,18 +27,18 @@ use crate::base::store::Store;
 use crate::base::task::Tasks;
 use crate::cluster::links::Links;
 
-/// What happened beneath a driver, in order.
+/// An operation that the driver performed on a fake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Deed {
-    /// The disk has it.
+    /// The disk was synced.
     Durable,
     /// A snapshot with tunnels of these links was published.
     Program(Vec<LinkId>),
-    /// A special frame was sent on a link's tunnel.
+    /// A probe frame was sent on a link's tunnel.
     Probe(LinkId),
 }
 
-/// What happened, shared by everything beneath one driver.
+/// The ordered log of operations, shared by all fakes of one driver.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Journal(Arc<(Mutex<Vec<Deed>>, Notify)>);
 
@@ -48,12 +48,12 @@ impl Journal {
         self.0.1.notify_one();
     }
 
-    /// What happened since the last call.
+    /// Returns the operations since the last call.
     pub(super) fn take(&self) -> Vec<Deed> {
         std::mem::take(&mut lock(&self.0.0))
     }
 
-    /// Waits until something of the kind happened; everything until then.
+    /// Waits for a matching operation, then returns all operations so far.
     pub(super) async fn until(&self, wanted: impl Fn(&Deed) -> bool) -> Vec<Deed> {
         loop {
             if lock(&self.0.0).iter().any(&wanted) {
@@ -64,11 +64,11 @@ impl Journal {
     }
 }
 
-/// The planes of one test, by the names of their peers; what joins them loses nothing.
+/// A lossless network that joins the data planes of one test, keyed by peer name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Air(Arc<Mutex<BTreeMap<PeerName, FakePlane>>>);
 
-/// A data plane without a kernel; clones are the same one.
+/// A data plane without a kernel. Clones share their state.
 #[derive(Debug, Clone)]
 pub(super) struct FakePlane {
     us: PeerName,
@@ -98,28 +98,28 @@ impl FakePlane {
         plane
     }
 
-    /// Has something to tell.
+    /// Queues an event for the driver.
     pub(super) fn tell(&self, event: PlaneEvent) {
         let mut state = lock(&self.state);
         state.events.push_back(event);
         wake(state);
     }
 
-    /// Ends.
+    /// Stops the data plane with this error.
     pub(super) fn end(&self, why: Ended) {
         let mut state = lock(&self.state);
         state.ended = Some(why);
         wake(state);
     }
 
-    /// Breaks an invariant of whoever listens.
+    /// Makes the task that polls for events panic.
     pub(super) fn break_down(&self) {
         let mut state = lock(&self.state);
         state.is_broken = true;
         wake(state);
     }
 
-    /// How many events nobody has taken.
+    /// Returns the number of events that are still queued.
     pub(super) fn untaken(&self) -> usize {
         lock(&self.state).events.len()
     }
@@ -128,7 +128,7 @@ impl FakePlane {
         Arc::clone(&lock(&self.state).table)
     }
 
-    /// Takes a special frame of a neighbour in, if there is a tunnel for it.
+    /// Receives a neighbour's probe frame if there is a tunnel to that neighbour.
     fn receive(&self, from: PeerName, probe: LaneProbe) {
         if let Some(neighbour) = self.table().neighbours.get(&from) {
             let event = probe.heard(SocketAddr::from((Ipv4Addr::LOCALHOST, 9)));
@@ -229,7 +229,7 @@ impl StorageBackend for FakeDisk {
     }
 }
 
-/// The node of the `n`-th peer, which allocates addresses of 10.32.0.0/24 once `init` says who does.
+/// Returns the configuration of the `n`-th peer, which allocates from 10.32.0.0/24, initialised by `init`.
 pub(super) fn config(us: PeerName, n: u8, init: Init) -> node::Config {
     let range = "10.32.0.0/24".parse().expect("a subnet");
     let ipam = IpamConfig {
@@ -251,8 +251,8 @@ pub(super) fn config(us: PeerName, n: u8, init: Init) -> node::Config {
     config
 }
 
-/// A driver that runs by itself until no handle is left, of a peer that is alone. It allocates addresses, or
-/// waits for others before it does.
+/// Spawns the driver of a single peer, which runs until the last handle is dropped. Without a quorum, it waits for
+/// other peers before it allocates addresses.
 pub(crate) fn alone(has_quorum: bool) -> Handle {
     let us = PeerName::from_u64(0x0200_0000_0001);
     let init = if has_quorum {

@@ -1,4 +1,4 @@
-//! Asking the driver from any task.
+//! The driver's handle: sends requests to the driver from any task.
 
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -15,40 +15,40 @@ use wire::handover::Writer;
 
 use super::published::Reader;
 
-/// What the driver is asked for.
+/// A request to the driver.
 pub(super) enum Request {
-    /// To have the node carry out a command.
+    /// Executes a command on the node.
     Ask {
         id: RequestId,
         command: Command,
-        /// Where the answer goes.
+        /// The channel for the reply.
         reply: oneshot::Sender<Reply>,
     },
-    /// To take one back that may wait; it is answered nevertheless.
+    /// Cancels a pending command. The command still gets a reply.
     TakeBack(RequestId),
-    /// To ask the kernel about a link.
+    /// Queries the kernel's TCP measurements of a link.
     Path(LinkId, oneshot::Sender<Option<TcpPath>>),
-    /// To stand still, with all other tasks.
+    /// Pauses the driver and all other tasks.
     Freeze(Freeze),
 }
 
-/// That request.
+/// A request to pause for a handover.
 pub(super) struct Freeze {
-    /// Whether also if some connection cannot be handed over just now.
+    /// Whether to freeze even if a connection cannot be handed over at the moment.
     pub(super) insists: bool,
     pub(super) reply: oneshot::Sender<Frozen>,
 }
 
-/// A driver that stands still, with all other tasks, until this is dropped.
+/// A guard that keeps the driver and all other tasks paused until it is dropped.
 pub struct Frozen {
-    /// That of its node.
+    /// The serialised state of the node.
     pub record: Writer,
-    /// The links in it, each with what is still to be written to it.
+    /// The links in that state, each with its socket and unsent bytes.
     pub links: Vec<(LinkId, Arc<TcpStream>, Vec<u8>)>,
     pub(super) _thaw: oneshot::Sender<()>,
 }
 
-/// Asks the driver; cheap to clone.
+/// A handle that sends requests to the driver. It is cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     requests: mpsc::Sender<Request>,
@@ -57,23 +57,23 @@ pub struct Handle {
     counts: Reader<NodeCounts>,
 }
 
-/// What all handles and the driver know.
+/// The state shared by the driver and all handles.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     next_request: AtomicU64,
-    /// Requests whose caller went away; no more than there are requests.
+    /// The requests whose caller stopped waiting, bounded by the number of requests.
     cancelled: Mutex<Vec<RequestId>>,
     cancelled_some: Notify,
     stopped_because: OnceLock<Arc<str>>,
-    /// How often the driver waited for the disk.
+    /// The number of store commits.
     commits: AtomicU64,
-    /// How often something happened to the node.
+    /// The node's change counter.
     changes: AtomicU64,
-    /// Somebody wants a newer view of it.
+    /// Signalled when a reader needs a newer view of the node.
     view_wanted: Notify,
 }
 
-/// The driver is gone: the daemon is stopping, on its own accord if there is a reason.
+/// The driver has exited because the daemon is stopping. A reason is present if the daemon stopped by itself.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the daemon is stopping{}", reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default())]
 pub struct Stopped {
@@ -81,12 +81,12 @@ pub struct Stopped {
 }
 
 impl Shared {
-    /// Waits until somebody gave up waiting.
+    /// Waits until a caller cancels a request.
     pub(super) async fn cancelled(&self) {
         self.cancelled_some.notified().await;
     }
 
-    /// The requests given up since last time.
+    /// Returns the requests cancelled since the last call.
     pub(super) fn take_cancelled(&self) -> Vec<RequestId> {
         std::mem::take(
             &mut *self
@@ -96,27 +96,27 @@ impl Shared {
         )
     }
 
-    /// Notes how often the driver waited for the disk.
+    /// Records the number of store commits.
     pub(super) fn note_commits(&self, commits: u64) {
         self.commits.store(commits, Ordering::Relaxed);
     }
 
-    /// Notes that something happened to the node, before anybody can hear of it.
+    /// Increments the change counter. Call it before the change becomes observable.
     pub(super) fn note_change(&self) {
         self.changes.fetch_add(1, Ordering::Release);
     }
 
-    /// How often something happened to the node.
+    /// Returns the node's change counter.
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Waits until somebody wants a newer view.
+    /// Waits until a reader needs a newer view.
     pub(super) async fn view_wanted(&self) {
         self.view_wanted.notified().await;
     }
 
-    /// From now on who asks is told why there is no answer.
+    /// Records the reason with which requests fail from now on.
     pub(super) fn stop(&self, reason: &str) {
         // Only the first reason counts, and there is one driver.
         let _ = self.stopped_because.set(reason.into());
@@ -137,7 +137,7 @@ impl Shared {
     }
 }
 
-/// Tells the driver that nobody waits any more, if dropped before the answer came.
+/// A guard that cancels its request if it is dropped before the reply arrives.
 struct Waiting<'a> {
     shared: &'a Shared,
     id: RequestId,
@@ -170,15 +170,13 @@ impl Handle {
         Arc::clone(&self.shared)
     }
 
-    /// Has the node carry out a command. Dropping the future takes the command back, unless it was
-    /// carried out already.
+    /// Executes a command on the node. Dropping the future cancels the command unless it has already been executed.
     pub async fn ask<A: Ask>(&self, ask: A) -> Result<A::Reply, Stopped> {
         self.ask_with(ask, pending()).await
     }
 
-    /// As [`ask`](Self::ask) about addresses. When `unwanted` completes first, the request is taken back,
-    /// and is answered as cancelled unless it was served already: so the answer always says what became of
-    /// it.
+    /// Like [`ask`](Self::ask), for IPAM requests. If `unwanted` completes first, the request is cancelled unless it
+    /// was already served. The reply always states which of the two happened.
     pub async fn ask_unless<Q: ipam::Ask>(
         &self,
         ask: Addresses<Q>,
@@ -217,7 +215,7 @@ impl Handle {
             biased;
             answer = &mut answer => answer,
             () = unwanted => {
-                // Behind the request itself. If it cannot be sent there is no answer either.
+                // This is queued behind the request itself. If sending fails, so does the reply.
                 let _ = self.requests.send(Request::TakeBack(id)).await;
                 answer.await
             }
@@ -226,15 +224,15 @@ impl Handle {
         answer.map_err(|_| self.shared.stopped())
     }
 
-    /// What the kernel has measured on a link, if that and the driver are still there.
+    /// Returns the kernel's TCP measurements of a link, or `None` if the link or the driver is gone.
     pub async fn path(&self, link: LinkId) -> Option<TcpPath> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request::Path(link, reply)).await.ok()?;
         answer.await.ok()?
     }
 
-    /// Has it stand still, so that another process can go on in its place. Unless we insist, not while some connection would be
-    /// lost by that.
+    /// Pauses the driver so that another process can take over. Unless `insists` is set, returns `None` if the handover
+    /// would lose a connection.
     pub async fn freeze(&self, insists: bool) -> Option<Frozen> {
         let (reply, answer) = oneshot::channel();
         self.requests
@@ -244,17 +242,17 @@ impl Handle {
         answer.await.ok()
     }
 
-    /// Transactions made durable since the daemon started.
+    /// Returns the number of transactions committed since the daemon started.
     pub fn commits(&self) -> u64 {
         self.shared.commits.load(Ordering::Relaxed)
     }
 
-    /// The node's state, with the effect of everything that was replied to by now.
+    /// Returns a snapshot of the node that reflects every request answered so far.
     pub async fn snapshot(&self) -> Result<Arc<NodeSnapshot>, Stopped> {
         self.read(&self.snapshots).await
     }
 
-    /// The node's counts, with the effect of everything that was replied to by now.
+    /// Returns the node's counts, which reflect every request answered so far.
     pub async fn counts(&self) -> Result<Arc<NodeCounts>, Stopped> {
         self.read(&self.counts).await
     }

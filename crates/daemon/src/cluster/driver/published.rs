@@ -1,15 +1,15 @@
-//! Views of the node for readers on other tasks.
+//! On-demand snapshots (views) of the node for readers on other tasks.
 //!
-//! The driver makes a view at the end of a turn if somebody wants one newer than the one published,
-//! so at most one a turn however many readers there are, and none while nobody reads. A view stays
-//! published until the node has changed and somebody wants to know.
+//! The driver builds a view at the end of a turn if a reader needs a newer one than is published. It builds at most one
+//! per turn for any number of readers, and none without readers. A view stays published until the node has changed and
+//! a reader asks again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-/// A view and how often the node had changed by then.
+/// A view and the node's change counter when it was built.
 type Dated<T> = Option<(u64, Arc<T>)>;
 
 /// The driver's end.
@@ -35,7 +35,7 @@ impl<T> Clone for Reader<T> {
     }
 }
 
-/// Both ends of a view that was never made.
+/// Creates a publisher and a reader, with no view published yet.
 pub(super) fn published<T>() -> (Publisher<T>, Reader<T>) {
     let wanted = Arc::default();
     let (sender, newest) = watch::channel(None);
@@ -48,7 +48,7 @@ pub(super) fn published<T>() -> (Publisher<T>, Reader<T>) {
 }
 
 impl<T> Publisher<T> {
-    /// Publishes a view if somebody wants one and the node has changed since the last.
+    /// Publishes a view if a reader has requested one and the node has changed since the last view.
     pub(super) fn refresh(&self, changes: u64, make: impl FnOnce() -> T) {
         if self.wanted.swap(false, Ordering::AcqRel) && !is_of(&self.newest.borrow(), changes) {
             let _ = self.newest.send_replace(Some((changes, Arc::new(make()))));
@@ -58,7 +58,7 @@ impl<T> Publisher<T> {
 
 #[cfg(test)]
 impl<T> Publisher<T> {
-    /// What is published.
+    /// Returns the published view.
     pub(super) fn newest(&self) -> Option<Arc<T>> {
         let newest = self.newest.borrow();
         newest.as_ref().map(|(_, view)| Arc::clone(view))
@@ -66,12 +66,12 @@ impl<T> Publisher<T> {
 }
 
 impl<T> Reader<T> {
-    /// A view of the node as it was after so many changes, or later. `wake` makes the driver take a
-    /// turn, and is called only if it has to. `None` once the driver is gone.
+    /// Returns a view that includes at least `changes` changes, or `None` once the driver has stopped. `wake` makes the
+    /// driver run a turn, and is called only if the published view is too old.
     pub(super) async fn read(&self, changes: u64, wake: impl FnOnce()) -> Option<Arc<T>> {
         let mut newest = self.newest.clone();
-        // Kept until there is another, so that not the driver but who reads frees what only it
-        // holds: entries of peers that have changed since.
+        // Hold the old view until it is replaced, so that the reader, not the driver, frees the data that only this
+        // view references: the entries of peers that have changed since.
         let stale = newest.borrow().clone();
         if !is_of(&stale, changes) {
             self.wanted.store(true, Ordering::Release);

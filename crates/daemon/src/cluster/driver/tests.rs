@@ -1,4 +1,4 @@
-//! Drivers over fake planes and disks, with real links on the loopback interface.
+//! Driver tests, with a fake data plane and disk, and real links on the loopback interface.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,22 +22,22 @@ use crate::cluster::links;
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// A driver that does not run yet, and what is beneath it.
+/// A driver that is not running yet, and its fakes.
 struct Stage {
     driver: Driver,
     handle: Handle,
     plane: FakePlane,
     journal: Journal,
-    /// What it tells of names.
+    /// The DNS name changes that the driver reports.
     names: std::sync::mpsc::Receiver<Vec<Change>>,
     disk_is_full: Arc<AtomicBool>,
-    /// Where it accepts links.
+    /// The address on which the driver accepts links.
     address: SocketAddr,
     _accept: Task,
 }
 
 impl Stage {
-    /// Of the `n`-th peer.
+    /// Creates the stage of the `n`-th peer.
     fn new(n: u8, air: &Air) -> Self {
         let us = PeerName::from_u64(0x0200_0000_0000 + u64::from(n));
         let journal = Journal::default();
@@ -74,7 +74,7 @@ impl Stage {
         }
     }
 
-    /// A stage with a link that is no matter of the node, and its far end.
+    /// Returns a stage with a link that the node does not know, and the link's remote end.
     async fn with_link(n: u8) -> (Self, LinkId, TcpStream) {
         let mut stage = Self::new(n, &Air::default());
         let listener = TcpListener::bind((LOOPBACK, 0)).await.expect("a port");
@@ -86,7 +86,7 @@ impl Stage {
     }
 }
 
-/// Lets a driver run until something is done.
+/// Runs a driver until `work` completes.
 async fn drive<T>(driver: &mut Driver, work: impl Future<Output = T>) -> T {
     tokio::pin!(work);
     loop {
@@ -104,7 +104,7 @@ fn connect(to: SocketAddr) -> Connect {
     }
 }
 
-/// An address that nobody gives out while there is no quorum.
+/// Returns an address request that stays pending while there is no quorum.
 fn pending() -> Addresses<Allocate> {
     Addresses(Allocate {
         ident: "c1".to_owned(),
@@ -114,7 +114,7 @@ fn pending() -> Addresses<Allocate> {
     })
 }
 
-/// What the node says of addresses that are not connected.
+/// Returns the node's status of the targets that are not connected.
 async fn targets(handle: &Handle) -> Vec<TargetStatus> {
     let snapshot = handle.snapshot().await.expect("a snapshot");
     snapshot.status(clock::now()).mesh.targets
@@ -154,7 +154,7 @@ async fn a_name_that_is_refused_does_not_stay_stored() {
     }
 }
 
-/// So who is refused learns by whom.
+/// This is how a rejected peer learns who rejected it.
 #[tokio::test]
 async fn what_is_sent_before_a_link_is_closed_arrives() {
     let (mut stage, link, mut far) = Stage::with_link(1).await;
@@ -275,8 +275,8 @@ async fn link_whose_queue_is_full_ends_and_the_node_hears_why() {
     assert!(error.ends_with(&links::QueueFull.to_string()), "{error}");
 }
 
-/// How a driver ended, run as the daemon runs it, and what those were told who waited for an answer
-/// then or asked later.
+/// Runs a driver as the daemon does until it fails. Returns its error, and the errors of a pending request and of a
+/// later one.
 async fn fatal(hurt: impl FnOnce(&FakePlane)) -> (String, [String; 2]) {
     let stage = Stage::new(1, &Air::default());
     let tasks = Tasks::default();
@@ -286,7 +286,7 @@ async fn fatal(hurt: impl FnOnce(&FakePlane)) -> (String, [String; 2]) {
     tokio::select! {
         biased;
         reply = &mut pending => panic!("{reply:?}"),
-        // Wanted behind it, so the driver has the wish when this is there.
+        // The snapshot is requested second, so the driver has the pending request once it arrives.
         snapshot = stage.handle.snapshot() => assert!(snapshot.is_ok()),
     }
     hurt(&stage.plane);
@@ -402,7 +402,7 @@ async fn state_that_did_not_change_is_read_without_the_driver() {
     let mut stage = Stage::new(1, &Air::default());
     let handle = stage.handle.clone();
     let first = drive(&mut stage.driver, handle.snapshot()).await;
-    // Nobody drives it meanwhile.
+    // The driver does not run in between.
     let second = handle.snapshot().await.expect("a snapshot");
     assert!(Arc::ptr_eq(&first.expect("a snapshot"), &second));
 }

@@ -1,4 +1,4 @@
-//! What the driver asks of a data plane, so that it is driven without one in tests.
+//! The driver's interface to the data plane, which lets tests substitute a fake.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,29 +12,29 @@ use crate::base::restart::WeaveNeighbours;
 
 /// A data plane, as the driver sees it.
 pub trait DataPlane: Send {
-    /// Publishes a snapshot.
+    /// Publishes a snapshot of the forwarding table.
     fn program(&mut self, table: Arc<ForwardingTable>);
 
-    /// Corrects what it learned.
+    /// Corrects the learned MAC addresses.
     fn correct(&mut self, correction: &MacCorrection);
 
-    /// Sends a special frame by the snapshot published last.
+    /// Sends a probe frame using the latest forwarding table.
     fn probe(&mut self, probe: Probe);
 
-    /// The next event, if one waits. An error once the data plane ended and all events are out.
+    /// Returns the next pending event, if any. Fails once the data plane has stopped and all events are drained.
     fn try_event(&mut self) -> Result<Option<PlaneEvent>, Ended>;
 
-    /// The next event; `Pending` keeps the waker for it.
+    /// Polls for the next event, and registers the waker if there is none.
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, Ended>>;
 }
 
-/// The data plane of this host and what it has to tell.
+/// This host's data plane and its event stream.
 pub struct HostPlane {
-    /// Shared with those who read its counters.
+    /// The data plane, shared with the readers of its counters.
     pub plane: Arc<Plane>,
-    /// Its events.
+    /// The data plane's events.
     pub events: Events,
-    /// What the next daemon has to know of its snapshots.
+    /// The Weave Net neighbours in the forwarding table, recorded for the next daemon.
     pub weave_neighbours: WeaveNeighbours,
 }
 

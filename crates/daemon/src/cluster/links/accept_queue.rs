@@ -1,8 +1,9 @@
-//! Accepted connections that wait until the rate limit lets them in (docs/protocol/mesh.md 11).
+//! The accept queue: accepted connections that wait for admission by the rate limit (docs/protocol/mesh.md 11).
 //!
-//! Who has waited longest since its last turn is next, where somebody who never had one comes first: however many
-//! strangers come again and again, a new one is let in once each of them has had a turn. Addresses of peers have every second turn,
-//! if they want it. Of those who are equal the latest goes first: under a crowd the others would be let in when they have given up.
+//! The least recently served source is next, and a source that was never served comes first. However often unknown
+//! sources reconnect, a new source is therefore admitted after each of them has had one turn. Known peers have priority
+//! on every second turn. Ties go to the newest connection (LIFO): under load, older ones would be admitted only after
+//! their clients had timed out.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,22 +11,22 @@ use std::time::{Duration, Instant};
 
 use crate::base::net::source_of;
 
-/// Most connections that wait.
+/// The maximum number of queued connections.
 const WAITING_MAX: usize = 1024;
-/// Most of one source.
+/// The maximum number of queued connections per source.
 const SOURCE_MAX: usize = 64;
-/// How long the other end waits for our first word.
+/// How long the remote end waits for our first message before it times out.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Most sources whose last turn is remembered.
+/// The maximum number of sources whose last turn is remembered.
 const SERVED_MAX: usize = 8192;
 
 /// The waiting connections.
 #[derive(Debug)]
 pub(super) struct AcceptQueue<T> {
-    /// By source, none of them empty; the latest visitor of each is last.
+    /// The non-empty queue of each source, with the newest connection last.
     waiting: BTreeMap<IpAddr, Vec<Queued<T>>>,
     count: usize,
-    /// Number of the last turn of each source.
+    /// The number of each source's last turn.
     served: BTreeMap<IpAddr, u64>,
     turns: u64,
 }
@@ -38,7 +39,7 @@ struct Queued<T> {
 }
 
 impl<T> AcceptQueue<T> {
-    /// Nobody waits.
+    /// Creates an empty queue.
     pub(super) const fn new() -> Self {
         Self {
             waiting: BTreeMap::new(),
@@ -48,17 +49,17 @@ impl<T> AcceptQueue<T> {
         }
     }
 
-    /// Whether nobody waits.
+    /// Whether the queue is empty.
     pub(super) const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Lets a connection wait; `is_peer` if a peer is known at its address. Returns how many were turned away for it: those
-    /// who have waited in vain, and where there is no room the one that has waited longest of the source with most.
+    /// Enqueues a connection; `is_peer` says that a peer is known at its address. Returns the number of connections
+    /// dropped: those that expired and, if there is no room, the oldest one of the source with the most.
     pub(super) fn enter(&mut self, from: IpAddr, is_peer: bool, visitor: T, now: Instant) -> usize {
         let before = self.count;
         self.dismiss(now);
-        // Nobody beside a peer takes its turn.
+        // A peer is keyed by its exact address, so that others in its prefix cannot use its turn.
         let source = if is_peer {
             from.to_canonical()
         } else {
@@ -86,7 +87,7 @@ impl<T> AcceptQueue<T> {
         turned_away
     }
 
-    /// The one whose turn it is.
+    /// Dequeues the next connection to admit.
     pub(super) fn leave(&mut self, now: Instant) -> Option<T> {
         self.dismiss(now);
         let is_turn_of_peers = self.turns.is_multiple_of(2);
@@ -119,7 +120,7 @@ impl<T> AcceptQueue<T> {
         Some(visitor.visitor)
     }
 
-    /// Turns away those who have given up.
+    /// Drops the connections whose remote end has timed out.
     fn dismiss(&mut self, now: Instant) {
         self.waiting.retain(|_, queue| {
             queue.retain(|visitor| now.saturating_duration_since(visitor.since) < PATIENCE);
@@ -162,8 +163,8 @@ mod tests {
         [10, 0, 0, n].into()
     }
 
-    /// The longest a peer is kept out that comes at any time from the beginning of a flood on, and again five seconds after it
-    /// was turned away. Connection `n` of the flood, one each 10 ms, comes from `stranger(n)`.
+    /// Returns the longest wait of a peer that connects at any time during a flood, and retries five seconds after
+    /// being dropped. The flood opens a connection every 10 ms; connection `n` comes from `stranger(n)`.
     fn longest_wait(good: IpAddr, is_peer: bool, stranger: fn(u32) -> IpAddr) -> Duration {
         let start = clock();
         let mut longest = Duration::ZERO;

@@ -1,9 +1,10 @@
-//! Telling that a link is stale: that its other end gave it up unheard, or is at another place in it, as after one of the
-//! two machines slept or was restored from a snapshot. Both show in what TCP makes of a write.
+//! Stale link detection: finds links that the peer closed unnoticed (half-open) or whose TCP state is out of sync, as
+//! after a machine was suspended or restored from a snapshot. Both cases show in TCP's response to a write.
 //!
-//! Who has given a connection up answers with a reset. Who is elsewhere in it answers with acknowledgements that our kernel
-//! refuses, as they are too old or for what was never sent (RFC 9293, 3.10.7.4; RFC 7323, 5), and neither kernel ever ends that.
-//! Loss looks different, also in one direction only: what is not heard is not answered, and answers that do arrive are taken.
+//! A peer that has closed the connection responds with a reset. A peer that is out of sync sends acknowledgements that
+//! our kernel rejects as too old or as covering unsent data (RFC 9293, 3.10.7.4; RFC 7323, 5), and neither kernel ever
+//! aborts the connection. Packet loss looks different, even in one direction only: lost segments get no response, and
+//! the acknowledgements that do arrive are accepted.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +14,14 @@ use tokio::sync::Notify;
 
 use crate::base::clock;
 
-/// From a write to the first look at what came of it, and from look to look.
+/// The interval from a write to the first sample of the TCP state, and between samples.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// So many refused acknowledgements make a link stale; a single one may be the other end's keepalive.
+/// The number of rejected acknowledgements that make a link stale. A single one may be the peer's keepalive.
 const REFUSED_MIN: u32 = 2;
-/// And for so long none was taken: some are only overtaken.
+/// How long no acknowledgement must have been accepted as well, because some are rejected only due to reordering.
 const UNANSWERED_MIN: Duration = Duration::from_millis(750);
 
-/// Ends when the two ends of a link are out of step. It looks only from a write until all is acknowledged.
+/// Completes when the two ends of a link are out of sync. It samples only from a write until all is acknowledged.
 pub(super) async fn out_of_step(stream: &TcpStream, written: &Notify) {
     loop {
         written.notified().await;
@@ -36,16 +37,16 @@ pub(super) async fn out_of_step(stream: &TcpStream, written: &Notify) {
     }
 }
 
-/// Of a link that has just ended: whether a write was the last that happened on it. By chance it is so too when the other end
-/// dies just then, which costs one dial.
+/// Whether a write was the last activity on a link that has just ended. A peer that dies at that moment causes a false
+/// positive, which costs one dial.
 pub(super) fn was_given_up(stream: &TcpStream) -> bool {
     TcpAnswers::of(stream).is_some_and(|seen| seen.since_write < seen.since_acknowledgement)
 }
 
-/// Judges a series of looks at a link on which data is under way.
+/// Evaluates successive samples of a link that has data in flight.
 #[derive(Debug, Default)]
 struct Watch {
-    /// The first look since the last acknowledgement that was taken, with its count of bare segments.
+    /// The time of the first sample since the last accepted acknowledgement, and its count of segments without data.
     first: Option<(Instant, u32)>,
 }
 
@@ -80,8 +81,8 @@ mod tests {
         assert_eq!(stale_at(&all, &taken), None);
     }
 
-    /// When, in ten seconds, a link is found stale on which data stays under way; bare segments arrive at these times, and
-    /// acknowledgements are taken at those. Milliseconds from the write.
+    /// Returns when a link with data in flight is found stale, within ten seconds. Segments without data arrive at
+    /// `arrivals`, and acknowledgements are accepted at `taken`. All times are milliseconds since the write.
     fn stale_at(arrivals: &[u64], taken: &[u64]) -> Option<u64> {
         let (mut watch, start) = (Watch::default(), clock::now());
         (250..10_000).step_by(250).find(|millis| {

@@ -63,8 +63,8 @@ async fn bytes_cross_a_link_and_closing_it_resets_the_other_end() {
     }
 }
 
-/// Who is refused learns by whom. The kernel resets a socket that is dropped with bytes unread, and forgets
-/// what it has not sent.
+/// A rejected peer must learn who rejected it. The kernel resets a socket that is dropped with unread bytes, and
+/// discards its unsent data.
 #[tokio::test]
 async fn last_words_arrive_whole_even_if_the_other_end_had_said_more_than_was_read() {
     let any = "127.0.0.1:0".parse().expect("an address");
@@ -80,7 +80,7 @@ async fn last_words_arrive_whole_even_if_the_other_end_had_said_more_than_was_re
         other.write_all(unread).await.expect("room");
         let (stream, _) = listener.accept().await.expect("a connection");
         configure(&stream).expect("a socket");
-        // Nothing is awaited until the link has gone, so nobody reads or writes before.
+        // Nothing is awaited until the link is closed, so no task reads or writes before that.
         let link = links.adopt(stream);
         links.send(link, words.clone()).expect("room");
         links.part(link);
@@ -91,7 +91,7 @@ async fn last_words_arrive_whole_even_if_the_other_end_had_said_more_than_was_re
     }
 }
 
-/// F38: however fast they come, and however fast the machine is.
+/// F38: the rate limit holds however fast connections arrive, and however fast the machine is.
 #[tokio::test]
 async fn twenty_connections_are_let_in_at_once_and_then_one_every_50_ms() {
     const VISITORS: u32 = 30;
