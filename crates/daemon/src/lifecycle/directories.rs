@@ -1,4 +1,4 @@
-//! Directories of a daemon, for state and for what runs: what in them is ours, and who may enter them.
+//! The state and run directories: which files in them are Weft's, and their permissions.
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,7 +9,7 @@ use crate::base::admin_group::AdminGroup;
 use crate::base::config::ProxyOptions;
 use crate::runtime::docker::proxy;
 
-/// Prefixes of the names of files we make in them.
+/// The name prefixes of the files that Weft creates in these directories.
 const OWN_FILES: [&str; 6] = [
     "weft.",
     "supervisor.lock",
@@ -18,22 +18,22 @@ const OWN_FILES: [&str; 6] = [
     "originals",
     "weave.sock",
 ];
-/// Rights of everybody but the owner.
+/// The permission bits of group and others.
 const OTHERS: u32 = 0o077;
-/// Of those, the ones to pass through to what one knows of, without seeing what there is.
+/// The search bits of group and others, which allow access to a known file but no listing.
 const PASSING: u32 = 0o011;
-/// On a directory that is for everybody's files.
+/// The sticky bit, which marks a shared directory.
 const STICKY: u32 = 0o1000;
 
-/// Whether something in such a directory is of our making.
+/// Returns whether Weft created the directory entry with this name.
 pub(crate) fn is_ours(name: &OsStr) -> bool {
     let is_file = |name: &str| OWN_FILES.iter().any(|own| name.starts_with(own));
     proxy::is_program_directory(name) || name.to_str().is_some_and(is_file)
 }
 
-/// Lets nobody else into a directory, but the group through to the socket that is for it, and whoever could pass
-/// before through to the proxy if that listens there. A directory with files of others may be for them, too: it stays
-/// as it is. So does one of a file system that has no rights to change. The log says so.
+/// Restricts a directory to its owner. The admin group gets search permission to reach its socket, and existing search
+/// permissions are kept if the proxy listens there. A directory with foreign files may be shared, so it is left
+/// unchanged, as is one on a file system without permissions. A warning is logged in both cases.
 pub(crate) fn shut(directory: &Path, group: Option<&AdminGroup>, proxy: Option<&ProxyOptions>) {
     if let Err(error) = try_shut(directory, group, proxy) {
         let directory = directory.display();
@@ -140,7 +140,7 @@ mod tests {
         }
     }
 
-    /// Its clients are those of the engine, often a group.
+    /// The proxy's clients are those of Docker Engine, often a group.
     #[test]
     fn who_could_reach_the_proxy_still_can() {
         let directory = Scratch::new("proxy");

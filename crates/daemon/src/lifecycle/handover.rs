@@ -1,13 +1,13 @@
-//! Making way for another process, of a new program or with new settings, so that nothing ends but this one (docs/internals/upgrade.md).
-//! This is the half of the daemon that runs; the successor's is `start::resume`.
+//! Handover: replaces the daemon with a new binary or new settings without interrupting traffic
+//! (docs/internals/upgrade.md). This is the running daemon's half; the successor's is `start::resume`.
 //!
 //! ```text
-//!  this daemon                                                 the successor, whose standard output is the channel
-//!  works           ── 1: terms, listeners, TAP, UDP sockets ─► prepares
-//!  stands still,   ◄─────────────────────────────────────────
-//!  but forwards    ── 2: the node, its links ────────────────► opens the state, resumes
-//!  ends its threads ◄────────────────────────────────────────  up to here a failure leaves all as it was
-//!  exits           ── 3: numbers and sessions, log, client ──► forwards
+//!  this daemon                                                    the successor, whose standard output is the channel
+//!  runs            ── 1: settings, listeners, TAP, UDP sockets ─► prepares
+//!  is frozen,      ◄────────────────────────────────────────────
+//!  but forwards    ── 2: the node, its links ───────────────────► opens the state, resumes
+//!  ends its threads ◄───────────────────────────────────────────  up to here a failure changes nothing
+//!  exits           ── 3: numbers and sessions, log, client ─────► forwards
 //! ```
 
 mod reloadable;
@@ -42,22 +42,23 @@ use successor::Successor;
 pub(crate) use settings::{Opening, RestartOnlySettings, UNREADABLE};
 pub(crate) use successor::is_successor;
 
-/// Name of the socket in the run directory at which a handover is asked for: one line with the path of the program, or an
-/// empty one for the same. The answer is [`DONE`], or why not. It is root's alone, as what it names runs as root.
+/// The name of the handover socket in the run directory. A request is one line with the path of the program, or an
+/// empty line for the same program. The response is [`DONE`] or an error message. Only root may connect, because the
+/// named program runs as root.
 const SOCKET_NAME: &str = "weft.handover.sock";
 const DONE: &str = "done";
-/// Longest request, bytes.
+/// The size limit of a request, in bytes.
 const REQUEST_BYTES_MAX: u64 = 4096;
-/// How long a request may take to be said.
+/// The timeout for reading a request.
 const REQUEST_MAX: Duration = Duration::from_secs(2);
-/// How long a successor may prepare, and how long we stand still for it. Neighbours miss us after 2.5 s.
+/// How long a successor may prepare, and how long this daemon stays frozen for it. Neighbours notice after 2.5 s.
 const PREPARING_MAX: Duration = Duration::from_secs(60);
 const RESUMING_MAX: Duration = Duration::from_secs(10);
-/// How often and how far apart a moment is looked for at which no keys are being renewed.
+/// The number of attempts to freeze the node while no keys are being renewed, and the interval between them.
 const TRIES: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// All that a successor gets.
+/// The state that is handed over to a successor.
 pub(crate) struct HandoverState<'d> {
     pub(crate) settings: RestartOnlySettings,
     pub(crate) name: PeerName,
@@ -70,14 +71,14 @@ pub(crate) struct HandoverState<'d> {
     pub(crate) commands: &'d Commands,
 }
 
-/// Where it is asked for.
+/// The listener for handover requests.
 pub(crate) struct HandoverListener(Listener);
 
-/// Who has asked.
+/// The client that requested a handover.
 pub(crate) struct Client(UnixStream);
 
-/// Asks the daemon of this run directory to make way for a program, or for itself with its settings read anew, and waits until
-/// that is ready. The inner error is why it goes on as it was.
+/// Asks the daemon of this run directory to hand over to `program`, or to its own binary with reloaded settings, and
+/// waits until the successor is ready. The inner error says why the old daemon keeps running.
 pub fn request(run_dir: &Path, program: Option<&Path>) -> io::Result<Result<(), String>> {
     let mut daemon = UnixStream::connect(run_dir.join(SOCKET_NAME))?;
     let program = program.unwrap_or_else(|| Path::new(""));
@@ -100,7 +101,8 @@ impl HandoverListener {
             .with_context(|| format!("listening at {path}"))
     }
 
-    /// Serves one after the other, until this process ends by one that succeeds. Returns only if we cannot go on either.
+    /// Serves requests in turn until one succeeds, which exits this process. Returns only if a handover fails and this
+    /// daemon cannot continue either.
     pub(crate) async fn serve(&self, state: &HandoverState<'_>) -> anyhow::Error {
         let Listener::Unix(listener, _) = &self.0 else {
             return anyhow!("the run directory is not an absolute path");
@@ -117,7 +119,7 @@ impl HandoverListener {
             let (client, mut frozen) = (Client(client), None);
             let mut paused = None;
             let Err(error) = state.make_way(&client, &mut frozen, &mut paused).await;
-            // The successor is gone by now.
+            // The successor has been killed by now.
             if let Some(Err(error)) = frozen.as_ref().map(|_| state.store.reopen()) {
                 return error.into();
             }
@@ -129,7 +131,7 @@ impl HandoverListener {
 }
 
 impl<'d> HandoverState<'d> {
-    /// Leaves `frozen` and `paused` to the caller if it fails after the state was closed.
+    /// Performs the handover. If it fails after the store was closed, the caller must release `frozen` and `paused`.
     async fn make_way(
         &self,
         client: &Client,
@@ -177,7 +179,7 @@ impl<'d> HandoverState<'d> {
         last.enclose(&log);
         last.enclose(&client.0);
         last.record.part(Some(&self.plane.give_way()));
-        // Whatever would be dropped here is the successor's by now.
+        // Exit without running destructors: the resources belong to the successor now.
         std::process::exit(successor.send(&last).is_err().into())
     }
 
@@ -213,7 +215,7 @@ impl Client {
 
     pub(crate) fn answer(mut self, outcome: anyhow::Result<()>) {
         let words = outcome.map_or_else(|error| format!("{error:#}"), |()| DONE.to_owned());
-        // It may have gone away.
+        // The client may have disconnected.
         let _ = self.0.write_all(words.as_bytes());
     }
 }

@@ -1,7 +1,7 @@
-//! The name of this peer: reads what it can come from, and keeps it with the state that belongs to it.
+//! The peer name: reads its possible sources, and stores it with the state that belongs to it.
 //!
-//! Which source wins is decided by [`linux::peer_name`]. State that came here from another machine (a
-//! copied disk) is laid beside, and is this peer's again as soon as its name is taken.
+//! [`linux::peer_name`] decides which source wins. State that came from another machine (a copied disk) is moved aside,
+//! and is used again as soon as this peer takes its name.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,21 +21,21 @@ use crate::base::store::{Store, StoreError};
 
 /// Name of the record with the peer name.
 pub(crate) const PEER_NAME: &str = "peer_name";
-/// Name of the record with the mark of the machine it was used on.
+/// Name of the record with the fingerprint of the machine on which the peer name was used.
 const MACHINE: &str = "machine";
-/// How long a running daemon may take to say its name.
+/// The timeout for asking a running daemon for its name.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Who this daemon is, once it is up.
+/// The peer name that this daemon has chosen, with the fingerprint of its machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnName {
-    /// The name.
+    /// The peer name.
     pub(crate) name: PeerName,
     machine: Option<MacAddr>,
 }
 
 impl OwnName {
-    /// Makes the name the one of later starts.
+    /// Stores the name for later starts.
     pub(crate) fn remember(self, store: &Store) -> Result<(), StoreError> {
         let mut batch = store.batch();
         batch.put(PEER_NAME, &self.name.to_string());
@@ -46,9 +46,9 @@ impl OwnName {
     }
 }
 
-/// The name a daemon of this configuration would take; changes nothing.
+/// Returns the name that a daemon with this configuration would take. Changes nothing.
 pub fn derive(config: &Config) -> anyhow::Result<PeerName> {
-    // State is open in one process only, and who has it knows the name.
+    // Only one process can open the state, so ask a running daemon for its name.
     let known = config
         .mesh
         .name
@@ -64,7 +64,7 @@ pub fn derive(config: &Config) -> anyhow::Result<PeerName> {
     Ok(peer(sources.choose()?.name))
 }
 
-/// The name of the daemon that runs here, if one does.
+/// Returns the name of the daemon that runs on this host, if there is one.
 fn of_running(run_dir: &Path) -> Option<PeerName> {
     let endpoint = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
     let query = encode_form([("format", "{{.Router.Name}}")]);
@@ -72,7 +72,7 @@ fn of_running(run_dir: &Path) -> Option<PeerName> {
     answer.ok()?.body.parse().ok()
 }
 
-/// Takes a name, with the state that belongs to it. The name is remembered when the start succeeded.
+/// Chooses the peer name and opens the state that belongs to it. The name is stored only once the start has succeeded.
 pub(crate) fn take(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -125,8 +125,8 @@ fn sources(
     })
 }
 
-/// A daemon in a network namespace of its own is a host of its own: the machine's identity would give
-/// all of them one name, so they have none.
+/// Returns the machine's identity, or an empty one in a separate network namespace. A daemon there counts as a host of
+/// its own, and the machine's identity would give all such daemons the same name.
 fn identity(host_root: &Path) -> anyhow::Result<MachineIdentity> {
     if is_first_namespace() {
         Ok(MachineIdentity::read(host_root)?)
@@ -135,8 +135,8 @@ fn identity(host_root: &Path) -> anyhow::Result<MachineIdentity> {
     }
 }
 
-/// Whether our network namespace is the machine's first. Where the first process hides its own, a
-/// setting tells that the kernel has there only.
+/// Returns whether this is the initial network namespace. If that of PID 1 cannot be read, checks for a sysctl that
+/// exists only in the initial namespace.
 fn is_first_namespace() -> bool {
     match (Netns::current(), Netns::of_process(1)) {
         (Ok(own), Ok(first)) => own.identity() == first.identity(),
@@ -144,8 +144,8 @@ fn is_first_namespace() -> bool {
     }
 }
 
-/// A bridge gets our name as its address, but not one that an original set up: it would go on under
-/// another name than its containers' addresses belong to.
+/// Fails if Weave Net set up the bridge under another peer name. The bridge's MAC address is set to our name, and the
+/// peer would then continue under a name that does not own its containers' addresses.
 fn refuse_bridge_of_original(bridge: &str, name: MacAddr) -> anyhow::Result<()> {
     let mut netlink = Netlink::open()?;
     let Some(bridge) = netlink.link(bridge)? else {

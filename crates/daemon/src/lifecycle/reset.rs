@@ -1,4 +1,4 @@
-//! Removing everything a daemon made on this host; the daemon must not run.
+//! `weft reset`: removes everything that a daemon created on this host. The daemon must not be running.
 
 use std::path::Path;
 
@@ -10,13 +10,12 @@ use crate::runtime::docker::proxy;
 /// Name of the record with the name of the bridge, so that `reset` finds one of another name.
 pub const BRIDGE: &str = "bridge";
 
-/// Whether a daemon has ever run on this state.
+/// Returns whether a daemon has ever run on this state directory.
 pub fn has_state(state_dir: &Path) -> bool {
     state_dir.join(crate::base::store::FILE_NAME).exists()
 }
 
-/// Removes bridge, interfaces, firewall rules, state and run files. Returns what could not be
-/// removed; nothing stops it half-way.
+/// Removes the bridge, interfaces, firewall rules, state and run files. Continues after errors, and returns them.
 pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
     let mut failures = Vec::new();
     let bridge = remembered_bridge(state_dir);
@@ -25,7 +24,7 @@ pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
         failures.push(error.to_string());
     }
     if run_dir == Path::new(DEFAULT_RUN_DIR) {
-        // Only a daemon that was killed leaves it.
+        // The socket is left only by a daemon that was killed.
         let _ = std::fs::remove_file(plane::usual_socket());
     }
     for directory in [state_dir, run_dir] {
@@ -65,6 +64,6 @@ fn remove_files(directory: &Path, failures: &mut Vec<String>) {
             failures.push(format!("{}: {error}", path.display()));
         }
     }
-    // Something of the user's may be in it.
+    // This fails if the directory holds the user's own files.
     let _ = std::fs::remove_dir(directory);
 }

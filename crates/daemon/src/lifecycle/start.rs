@@ -27,12 +27,12 @@ pub use guards::end_forwarding;
 use resume::Handover;
 use signals::Signals;
 
-/// What the operator is told about a launch on this host that works nevertheless.
+/// Returns a notice for the operator about a launch on this host, if there is one. The launch works nevertheless.
 pub fn notice() -> Option<String> {
     plane::tap_name().ok().and_then(plane::name_notice)
 }
 
-/// Runs a daemon until it is told to end. Blocks.
+/// Runs a daemon until it is stopped. Blocks.
 pub fn run(config: Config) -> anyhow::Result<()> {
     tracing::info!(options = config.shown_options, "command line options");
     tracing::info!("weave  {}", env!("CARGO_PKG_VERSION"));
@@ -41,7 +41,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     run_to_its_end(serve(config))
 }
 
-/// However it ends, what the log has only counted is written.
+/// Runs `daemon` on a Tokio runtime. However it ends, the counts of rate-limited log messages are written.
 fn run_to_its_end(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -54,8 +54,8 @@ fn run_to_its_end(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::R
     result
 }
 
-/// Every peer, stranger and client takes a descriptor; the usual soft limit is for programs that use
-/// `select`.
+/// Raises the soft limit on open files to the hard limit. Every peer, unauthenticated connection and client needs a
+/// descriptor, and the usual soft limit is for programs that use `select`.
 fn take_all_descriptors() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

@@ -1,9 +1,9 @@
-//! The small parent of a launched daemon: starts it again when it dies, until told to stop.
+//! The supervisor: the small parent process of a launched daemon, which restarts the daemon until it is stopped.
 //!
-//! It speaks to `launch` by one word on standard output, to the daemon by the service manager's
-//! notification protocol, and holds a lock so that `stop` finds it. It knows nothing of the network. A daemon
-//! whose supervisor was killed goes on; the next one takes it over. One that makes way for a successor says so, and that is
-//! watched and started again from then on.
+//! It reports to `launch` with one word on standard output, receives the daemon's `sd_notify` messages, and holds a
+//! lock so that `stop` finds it. It knows nothing of the network. A daemon whose supervisor was killed keeps running,
+//! and the next supervisor adopts it. In a handover the daemon announces its successor, which is supervised from then
+//! on.
 
 use std::io::{self, PipeReader, Write};
 use std::os::fd::OwnedFd;
@@ -33,53 +33,53 @@ use crate::base::store::Lock;
 pub const SUPERVISOR_LOCK: &str = "supervisor.lock";
 /// Name of the log in the run directory.
 pub const LOG_NAME: &str = "weft.log";
-/// What `launch` is told when the daemon is ready.
+/// The word that reports to `launch` that the daemon is ready.
 pub const READY_WORD: &str = "ready";
 /// Name of the notification socket in the run directory.
 const NOTIFY_NAME: &str = "notify.sock";
-/// Set for a daemon that is not to be started again, so that whoever watches it next knows.
+/// The environment variable that marks a daemon as not to be restarted, for a supervisor that adopts it.
 const NO_RESTART: &str = "WEFT_NO_RESTART";
-/// How long a daemon may take to stop (the original's limit).
+/// How long a daemon may take to stop (Weave Net's limit).
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a process may take that has to stop others first.
+/// How long a process may take to stop if it has to stop others first.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
-/// First and longest wait before a dead daemon is started again.
+/// The initial and maximum backoff before a dead daemon is restarted.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// A daemon that lived this long starts again at the first wait: it had connections by then, so it
-/// does not die of its start, and every second of waiting is one without the other hosts.
+/// The uptime after which the restart backoff is reset. The daemon had connections by then, so it is not in a crash
+/// loop, and every second of backoff is a second without the other hosts.
 const HEALTHY: Duration = Duration::from_secs(5);
-/// How often the size of the log is looked at.
+/// The interval between checks of the log's size.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
-/// Size above which the log is put aside, bytes.
+/// The size above which the log is rotated, in bytes.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 
-/// What to keep running.
+/// The daemon to supervise.
 pub struct Plan {
     /// The program.
     pub program: PathBuf,
     /// Its arguments.
     pub arguments: Vec<String>,
-    /// Written to its standard input.
+    /// The passphrase, which is written to the daemon's standard input.
     pub password: Option<Password>,
     /// The run directory.
     pub run_dir: PathBuf,
     /// The directory whose lock a daemon holds.
     pub state_dir: PathBuf,
-    /// Whether to start it again.
+    /// Whether to restart the daemon when it exits.
     pub restart: bool,
 }
 
 /// A daemon that lost its supervisor.
 pub struct Orphan {
-    /// Its process.
+    /// The daemon's PID.
     pub id: u32,
-    /// Whether it is to be started again.
+    /// Whether the daemon is to be restarted when it exits.
     pub restart: bool,
 }
 
 impl Orphan {
-    /// What it was started with, behind its own name.
+    /// Returns the daemon's command-line arguments, without the program name.
     pub fn arguments(&self) -> Option<Vec<String>> {
         let words = std::fs::read(format!("/proc/{}/cmdline", self.id)).ok()?;
         let words = String::from_utf8(words).ok()?;
@@ -88,10 +88,10 @@ impl Orphan {
     }
 }
 
-/// Signals that tell a supervisor to end, with its daemon.
+/// The signals that stop a supervisor and its daemon.
 struct Endings {
     signals: [SignalStream; 3],
-    /// Of a daemon it asks for a report (`killall -QUIT`); here it means nothing.
+    /// SIGQUIT asks a daemon for a thread dump (`killall -QUIT`); the supervisor ignores it.
     _quit: SignalStream,
 }
 
@@ -118,17 +118,17 @@ impl Endings {
 
 /// How one daemon ended.
 enum End {
-    /// We were told to stop.
+    /// A signal stopped the supervisor.
     Stopped,
-    /// By itself, with this status if it was our child.
+    /// The daemon exited by itself, with this status if it was our child.
     Died(Option<ExitStatus>),
 }
 
-/// A daemon that runs.
+/// A running daemon.
 enum Running {
-    /// We started it.
+    /// A child of this supervisor.
     Child(Child),
-    /// Another supervisor did, which is gone. Whether it ended is told by a thread of its own.
+    /// An adopted daemon, which is not our child. A dedicated thread reports its exit.
     Orphan(Arc<OwnedFd>, Receiver<bool>),
 }
 
@@ -153,20 +153,20 @@ impl Running {
             Self::Orphan(process, _) => pidfd_send_signal(process, signal),
         };
         match sent {
-            // It may have ended by itself this very moment.
+            // The daemon may have just exited.
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-/// How long to wait before a daemon is started again: the longer the more often it dies of its start.
+/// The exponential backoff between restarts of a daemon that keeps crashing at its start.
 struct Restarts {
     wait: Duration,
 }
 
 impl Restarts {
-    /// The wait after a daemon that lived so long.
+    /// Returns the delay before restarting a daemon that ran for `lived`.
     fn after(&mut self, lived: Duration) -> Duration {
         if lived >= HEALTHY {
             self.wait = WAIT_MIN;
@@ -177,7 +177,7 @@ impl Restarts {
     }
 }
 
-/// Runs until told to stop, or until the daemon ends for good. Returns the exit status. Blocks.
+/// Supervises the daemon until a signal arrives or the daemon exits for good. Returns the exit status. Blocks.
 pub fn run(plan: Plan) -> anyhow::Result<u8> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -220,18 +220,18 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
                     End::Died(status) => status,
                 }
             }
-            // There may be no memory for it at the moment.
+            // The failure may be temporary, such as a lack of memory.
             Err(error) if was_ready && plan.restart => {
                 crate::base::log::warn_line(&format!("the daemon failed to start: {error}"));
                 None
             }
             Err(error) => return Err(error).context("starting the daemon"),
         };
-        // One that never was ready would not be the next time. Who wants it to end tells us.
+        // A daemon that never became ready would fail again. An intended stop signals the supervisor instead.
         if !was_ready || !plan.restart {
             let _ = std::fs::remove_file(&notify_path);
             let code = status.and_then(|status| status.code());
-            // One that gave up by itself at its start has said why, and that stays the last word.
+            // A daemon that failed to start has logged the reason, which should stay the last line of the log.
             if was_ready || code.is_none() {
                 let how = in_words(status);
                 crate::base::log::warn_line(&format!(
@@ -253,7 +253,7 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// How a process ended.
+/// Describes the exit status of a process.
 pub(crate) fn in_words(status: Option<ExitStatus>) -> String {
     let Some(status) = status else {
         return "cause unknown".to_owned();
@@ -265,8 +265,8 @@ pub(crate) fn in_words(status: Option<ExitStatus>) -> String {
     }
 }
 
-/// The daemon that runs on these directories, if a supervisor started it; whoever asks knows that there is none (any
-/// more). One that a service manager or a terminal started is theirs.
+/// Returns the daemon that runs on these directories, if a supervisor started it. The caller must know that no other
+/// supervisor runs. A daemon that was started by a service manager or from a terminal is not adopted.
 pub fn orphan(state_dir: &Path, run_dir: &Path) -> Option<Orphan> {
     let id = Lock::holder(state_dir)?;
     let environment = std::fs::read(format!("/proc/{id}/environ")).ok()?;
@@ -280,7 +280,7 @@ pub fn orphan(state_dir: &Path, run_dir: &Path) -> Option<Orphan> {
     has(&ours).then_some(Orphan { id, restart })
 }
 
-/// A process to watch that is not our child; `None` if it is gone.
+/// Adopts a process that is not our child. Returns `None` if it has exited.
 fn take_over(id: u32) -> io::Result<Option<Running>> {
     let Some(id) = i32::try_from(id).ok().and_then(Pid::from_raw) else {
         return Ok(None);
@@ -294,13 +294,13 @@ fn take_over(id: u32) -> io::Result<Option<Running>> {
     let watched = Arc::clone(&process);
     std::thread::Builder::new().spawn(move || {
         while poll(&mut [PollFd::new(&watched, PollFlags::IN)], None) != Ok(1) {}
-        // Nobody waits for it any more if we end too.
+        // The receiver is gone if the supervisor is exiting too.
         let _ = tell.send(true);
     })?;
     Ok(Some(Running::Orphan(process, ended)))
 }
 
-/// Tells `launch`, which may have been interrupted; the daemon runs nevertheless.
+/// Reports readiness to `launch`. If that was interrupted, the write fails and the daemon runs nevertheless.
 fn say_ready() {
     let mut out = io::stdout();
     let _ = writeln!(out, "{READY_WORD}").and_then(|()| out.flush());
@@ -332,18 +332,18 @@ async fn start(plan: &Plan, notify_path: &Path) -> io::Result<Child> {
         .spawn()
 }
 
-/// The passphrase as the standard input of a daemon that has `--password-file=-`. No other copy of it is made.
+/// Returns a pipe with the passphrase, as standard input for `--password-file=-`. No other copy of it is made.
 pub fn hand_over(password: &Password) -> io::Result<PipeReader> {
     let (output, mut input) = io::pipe()?;
-    // Nobody reads before all is written. A pipe takes more than any passphrase has.
+    // The pipe has no reader until all is written, but its buffer is larger than any passphrase.
     ioctl_fionbio(&input, true)?;
     input.write_all(password.expose().as_bytes())?;
-    // What reads it takes one end of a line away, of either kind.
+    // The daemon strips one line ending, LF or CRLF.
     input.write_all(b"\r\n")?;
     Ok(output)
 }
 
-/// Waits until the daemon ends or we are told to stop it.
+/// Waits until the daemon exits, or stops it when a signal arrives.
 async fn watch(
     plan: &mut Plan,
     daemon: &mut Running,
@@ -382,11 +382,11 @@ async fn watch(
     }
 }
 
-/// What a daemon has said of its successor.
+/// The successor that a daemon has announced.
 #[derive(Default)]
 struct Heard {
     id: Option<u32>,
-    /// It is the one to be started again once it has been ready.
+    /// The successor's program, which is used for restarts once the successor has been ready.
     program: Option<PathBuf>,
 }
 
@@ -399,7 +399,7 @@ impl Heard {
         }
     }
 
-    /// Of a daemon that has ended, whose last word may not have been heard yet.
+    /// Adopts the successor of a daemon that has exited. Reads pending notifications first, as one may announce it.
     fn successor(
         &mut self,
         notify: &UnixDatagram,
@@ -416,7 +416,7 @@ impl Heard {
     }
 }
 
-/// What a daemon says that makes way for this process of this program. A service manager understands the first line.
+/// Returns the notification that announces a successor's PID and program. A service manager understands the first line.
 pub(crate) fn successor_notice(id: u32, program: &Path) -> String {
     format!("MAINPID={id}\nX_PROGRAM={}", program.display())
 }
@@ -429,7 +429,7 @@ fn read_successor(notice: &[u8]) -> Option<(u32, PathBuf)> {
     Some((id.parse().ok()?, program.into()))
 }
 
-/// What asks a process to end, also one that is stopped.
+/// The signals that ask a process to exit, even a suspended one.
 const POLITELY: [Signal; 2] = [Signal::TERM, Signal::CONT];
 
 async fn stop(daemon: &mut Running) -> anyhow::Result<()> {
@@ -446,18 +446,18 @@ async fn stop(daemon: &mut Running) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts a large log aside. Writers append, so truncating it is safe.
+/// Rotates the log if it is too large. Writers append, so truncating it is safe.
 fn limit_log(path: &Path) {
     if std::fs::metadata(path).is_ok_and(|log| log.len() > LOG_BYTES_MAX)
         && std::fs::copy(path, path.with_extension("log.1")).is_ok()
         && let Ok(log) = std::fs::OpenOptions::new().write(true).open(path)
     {
-        // A full disk shows elsewhere soon enough.
+        // A full disk is soon reported elsewhere.
         let _ = log.set_len(0);
     }
 }
 
-/// Ends a process: politely, then by force; returns when it is gone.
+/// Terminates a process with SIGTERM, and with SIGKILL after a timeout. Returns when it has exited.
 pub fn end_process(pid: u32) -> io::Result<()> {
     let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Our state out of the original's database, and that out of ours (docs/migrating-from-weave.md). No daemon runs meanwhile.
+//! State migration: imports Weave Net's database, and exports to it (docs/migrating-from-weave.md). No daemon runs
+//! meanwhile.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -20,25 +21,25 @@ use crate::lifecycle::peer_name::PEER_NAME;
 use crate::lifecycle::reset::has_state;
 use crate::runtime::docker::proxy::FOREIGN_DIRECTORIES;
 
-/// Name of the record with the [digests](digest) of the database that the state was made of, and of the state then.
+/// Name of the record with the [digests](digest) of the imported database and of the state right after the import.
 const IMPORTED: &str = "imported";
 
-/// Who has changed ring or addresses since the import.
+/// Which side has changed the ring or the addresses since the import.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Changed {
-    /// Something started it meanwhile.
+    /// Weave Net has run since, and changed its database.
     pub by_original: bool,
-    /// A daemon.
+    /// A Weft daemon has changed its state.
     pub by_us: bool,
 }
 
-/// The range of its ring, if it has one. An error if no allocator could go on from it.
+/// Returns the range of the database's ring, if it has one. Fails if the allocator could not continue from it.
 pub fn check(database: &Database) -> anyhow::Result<Option<Subnet>> {
     Ok(rows(database)?.map(|(universe, _)| universe))
 }
 
-/// Makes the state of this peer, unless it is there. Containers find the wait program in these directories, each standing for
-/// the one of ours that it is paired with.
+/// Creates this peer's state from the database, unless it was already imported. `directories` are where containers find
+/// the wait program, each paired with the name of the Weft directory that it corresponds to.
 pub fn import(
     state_dir: &Path,
     name: PeerName,
@@ -49,7 +50,7 @@ pub fn import(
     let store = Store::open(state_dir)?;
     let mut batch = store.batch();
     if let Some((_, ours)) = store.get::<(String, String)>(IMPORTED)? {
-        // An undo may have written it.
+        // An undo may have rewritten the database.
         batch.put(IMPORTED, &(digest(database), ours));
         return Ok(store.commit(&batch)?);
     }
@@ -63,12 +64,12 @@ pub fn import(
     Ok(store.commit(&batch)?)
 }
 
-/// What the original has to know of the state as it is now; `None` if there is none.
+/// Returns the current state as a Weave Net database; `None` if there is no state.
 pub fn export(state_dir: &Path) -> anyhow::Result<Option<Database>> {
     look(state_dir, &database_of)
 }
 
-/// By its database as that is now, if there is one.
+/// Returns which side has changed since the import. `database` is Weave Net's current database, if there is one.
 pub fn changed(state_dir: &Path, database: Option<&Database>) -> anyhow::Result<Changed> {
     let compare = |store: &Store| {
         let now = database_of(store).ok().flatten().map(|ours| digest(&ours));
@@ -83,7 +84,7 @@ pub fn changed(state_dir: &Path, database: Option<&Database>) -> anyhow::Result<
     Ok(look(state_dir, &compare)?.unwrap_or_default())
 }
 
-/// The state of a daemon that runs is read from a copy, and may be outdated the next moment.
+/// Reads the state. That of a running daemon is read from a copy, and may be outdated at once.
 fn look<T>(
     state_dir: &Path,
     read: &dyn Fn(&Store) -> anyhow::Result<Option<T>>,
@@ -102,7 +103,7 @@ fn look<T>(
     found?
 }
 
-/// Of ring and addresses.
+/// Returns the SHA-256 digest of a database's ring and addresses.
 fn digest(database: &Database) -> String {
     let addresses = Database {
         direct_peers: Vec::new(),
@@ -114,7 +115,7 @@ fn digest(database: &Database) -> String {
         .collect()
 }
 
-/// Lays the state beside, so that no daemon goes on from it.
+/// Moves the state aside, so that no daemon continues from it.
 pub fn retire(state_dir: &Path) -> anyhow::Result<()> {
     if has_state(state_dir) {
         let retired = state_dir.join(format!("{FILE_NAME}.given-back"));
@@ -134,7 +135,7 @@ fn rows(database: &Database) -> anyhow::Result<Option<(Subnet, Vec<RowWrite>)>> 
     };
     let mut owned = database.owned.clone();
     for (ident, held) in &mut owned {
-        // Of an earlier time as Weft: we can tell when they end.
+        // These ids are from an earlier run of Weft, which can detect when their owners exit.
         held.is_container |= matches!(
             EndpointId::parse(ident),
             EndpointId::Namespace(_) | EndpointId::Interface(..)
@@ -175,7 +176,7 @@ fn of_rows(rows: Vec<(String, Vec<u8>)>, direct_peers: Vec<String>) -> anyhow::R
     let (ring, holders) = ipam::export(rows)?;
     let mut owned = BTreeMap::new();
     for (ident, held) in holders {
-        // It would free what is held for a container that its engine does not know.
+        // Weave Net would free the addresses of a container that Docker Engine does not know.
         let lasting = |cidrs| Owned {
             is_container: false,
             cidrs,
@@ -185,7 +186,7 @@ fn of_rows(rows: Vec<(String, Vec<u8>)>, direct_peers: Vec<String>) -> anyhow::R
             EndpointId::Namespace(_) | EndpointId::Interface(..) | EndpointId::Managed(_) => {
                 owned.extend([(ident, lasting(held.cidrs))])
             }
-            // Its drivers give an address back by its own text.
+            // Weave Net's drivers release an address by using the address itself as the id.
             EndpointId::Libnetwork(_) | EndpointId::Anonymous | EndpointId::Named(_) => {
                 let alone = |cidr: &(u32, u8)| {
                     (

@@ -9,7 +9,7 @@ use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 use crate::host::HostHandle;
 
-/// What a runtime gets when it starts.
+/// The services that are passed to a runtime when it starts.
 pub(crate) struct Context {
     pub(crate) endpoints: Endpoints,
     /// Absent with `--no-dns`.

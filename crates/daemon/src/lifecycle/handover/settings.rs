@@ -1,5 +1,5 @@
-//! What two daemons must have in common for one to go on with the links and devices of the other, and how the first parcel
-//! begins.
+//! The compatibility check of a handover: the format version and the restart-only settings, which begin the first
+//! parcel (a message with file descriptors).
 
 use anyhow::{Context, ensure};
 use linux::inherited;
@@ -12,33 +12,33 @@ use super::reloadable::restart_only;
 use crate::base::config::{Config, ProxyOptions, ProxyTls};
 use crate::base::store::Lock;
 
-/// The format of parcels that we write, and those that we read. A release reads a new one before the next release writes it.
+/// The parcel format that this release writes. A new format must be readable one release before it is written.
 const FORMAT: u32 = 1;
-/// The same layout, from a daemon whose proxy follows Docker's use of TLS on a TCP port. Release 0.1.0 does not read it, and
-/// must not: with the same arguments it would serve that port to anybody.
+/// The same layout, from a daemon whose proxy follows Docker's use of TLS on a TCP port. Release 0.1.0 does not read
+/// it, and must not: with the same arguments it would serve that port without authentication.
 const FORMAT_WITH_ENGINE_TLS: u32 = 2;
 const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_WITH_ENGINE_TLS];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
-/// What is said of a parcel that is not what its format says.
+/// The error message for a malformed parcel.
 pub(crate) const UNREADABLE: &str = "cannot read the state that the running daemon handed over";
 
-/// Of one configuration. Never printed: the passphrase could be guessed by it.
+/// The restart-only settings of a configuration. Never print them: they allow guesses of the passphrase to be tested.
 pub(crate) struct RestartOnlySettings {
     format: u32,
-    /// The settings that only a restart changes, by their flags.
+    /// Each restart-only flag with its value.
     fixed: Vec<(String, String)>,
     name: Option<PeerName>,
     peers: Vec<String>,
 }
 
-/// What a successor learns first.
+/// The header of the first parcel, as the successor reads it.
 pub(crate) struct Opening {
-    /// The peer that both are.
+    /// The peer name of both daemons.
     pub(crate) name: PeerName,
-    /// What its neighbours were told, and go by.
+    /// The encrypted paths that the old daemon offered, on which its neighbours rely.
     pub(crate) offer: Option<Offer>,
     pub(crate) lock: Lock,
-    /// Those that the other one was configured with.
+    /// The peers that the old daemon was configured with.
     pub(crate) peers: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ impl RestartOnlySettings {
         }
     }
 
-    /// Begins the first parcel.
+    /// Writes the header of the first parcel.
     pub(super) fn propose<'d>(
         &self,
         name: PeerName,
@@ -71,7 +71,7 @@ impl RestartOnlySettings {
         inherited::hand_over(served, parcel);
     }
 
-    /// Reads that, as the daemon of these terms. An error names all that differs.
+    /// Reads the header of the first parcel and compares it with these settings. The error names every one that differs.
     pub(crate) fn accept(&self, contents: &mut Contents<'_>) -> anyhow::Result<Opening> {
         let (format, release): (u32, String) = contents.record.take().context(UNREADABLE)?;
         ensure!(

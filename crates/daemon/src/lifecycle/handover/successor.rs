@@ -1,4 +1,5 @@
-//! The process that is to take our place. Until it has, what it logs passes through us, so we can say why it did not.
+//! The successor process of a handover. Its log passes through the old daemon until it takes over, so that the old
+//! daemon can report why it failed.
 
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
 use std::os::fd::OwnedFd;
@@ -14,19 +15,19 @@ use linux::parcel::{Arrived, Parcel};
 use crate::base::task;
 use crate::lifecycle::supervise;
 
-/// Set for it.
+/// The environment variable that marks a successor.
 const VARIABLE: &str = "WEFT_SUCCESSOR";
-/// Most of its words that are listened to, bytes.
+/// The maximum number of bytes that are read from the successor's log.
 const WORDS_BYTES_MAX: u64 = 16 << 20;
-/// How long one that has closed the channel may take with its last words.
+/// How long to wait for the error message of a successor that has closed the channel.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(2);
 
-/// Whether this process is one.
+/// Returns whether this process is the successor in a handover.
 pub(crate) fn is_successor() -> bool {
     std::env::var_os(VARIABLE).is_some()
 }
 
-/// It is killed when this is dropped.
+/// A running successor. Dropping it kills the process.
 pub(super) struct Successor {
     process: Child,
     channel: UnixStream,
@@ -34,7 +35,7 @@ pub(super) struct Successor {
 }
 
 impl Successor {
-    /// Runs a program with our own arguments, and perhaps the passphrase as its input.
+    /// Runs `program` with this daemon's arguments. `input` supplies the passphrase, if there is one.
     pub(super) fn start(program: &Path, input: Option<PipeReader>) -> anyhow::Result<Self> {
         let ((near, far), (words, errors)) = (UnixStream::pair()?, io::pipe()?);
         let (tell, last_words) = channel();
@@ -63,7 +64,7 @@ impl Successor {
         parcel.send(&self.channel)
     }
 
-    /// Sends a parcel, and waits until it wants the next.
+    /// Sends a parcel, and waits until the successor asks for the next.
     pub(super) async fn exchange(
         &mut self,
         parcel: &Parcel<'_>,
@@ -98,9 +99,9 @@ impl Successor {
         }
     }
 
-    /// How it ended, now or before.
+    /// Kills the process if it still runs, and describes its exit status.
     fn end(&mut self) -> String {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         supervise::in_words(self.process.wait().ok())
     }
@@ -112,18 +113,18 @@ impl Drop for Successor {
     }
 }
 
-/// Copies lines to our log until they end. Returns those that are no usual lines of a log.
+/// Copies the successor's log to ours until EOF. Returns its error message: the last lines that are not ordinary log lines.
 fn pass_on(words: PipeReader) -> String {
     let mut last = Vec::new();
     for line in BufReader::new(words.take(WORDS_BYTES_MAX))
         .lines()
         .map_while(Result::ok)
     {
-        // Nobody can be told of a log that takes nothing.
+        // A failure to write the log cannot be reported anywhere.
         let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
         match line.split_once(": ") {
             Some(("DEBU" | "INFO" | "WARN" | "ERRO" | "WARNING", _)) => last.clear(),
-            // Behind the date and the time.
+            // The message follows the date and the time.
             Some(("FATA", rest)) => {
                 last = Vec::from_iter(rest.splitn(3, ' ').nth(2).map(str::to_owned))
             }

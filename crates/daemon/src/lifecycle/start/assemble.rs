@@ -35,7 +35,7 @@ use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
 use crate::status::model::{DaemonInfo, Sources};
 
-/// What a daemon holds before it serves anybody.
+/// The resources that a daemon acquires before it serves requests.
 pub(super) struct Resources {
     lock: Lock,
     store: Arc<Store>,

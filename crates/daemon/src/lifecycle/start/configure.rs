@@ -41,7 +41,7 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     config
 }
 
-/// Addresses as they were left, and names.
+/// Adds IPAM, restored from the store, and DNS to the node's configuration.
 pub(super) fn add_services(
     node: &mut node::Config,
     config: &Config,
@@ -71,8 +71,8 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
     }
 }
 
-/// The allocator as the last run left it. Damaged rows are an error: a ring that was silently empty
-/// would give out addresses that are in use.
+/// Restores the allocator from the store. Damaged rows are an error: a ring that was silently empty would allocate
+/// addresses that are in use.
 fn restore_ipam(
     options: &IpamOptions,
     name: PeerName,

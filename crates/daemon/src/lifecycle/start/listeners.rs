@@ -83,7 +83,8 @@ impl Listeners {
     }
 }
 
-/// What containers are kept from: all we listen on but names, and what the operator lets others read.
+/// Returns the ports that containers must not reach: all of the daemon's, except DNS and the status and metrics ports
+/// that the operator has exposed beyond loopback.
 pub(super) fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpOptions) -> Ports {
     let control = http.control.as_deref().map_or(0, port_of);
     let readable = [&http.status, &http.metrics].into_iter().flatten();

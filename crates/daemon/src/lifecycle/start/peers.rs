@@ -21,7 +21,7 @@ fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError
     Ok(has_run && !is_stopped_by_user(&host.state_dir))
 }
 
-/// The remembered peers, without those removed from the configuration since it was `former`, and with those added.
+/// Returns the remembered peers, without those removed from the configuration since it was `former`, and with those added.
 fn updated(
     former: &[String],
     mesh: &MeshOptions,
@@ -36,7 +36,7 @@ fn updated(
     Ok(peers)
 }
 
-/// Has the node connect to the first peers, which also stores them.
+/// Connects the node to the initial peers, which also stores them.
 pub(super) async fn connect(
     peers: InitialPeers,
     mesh: &MeshOptions,
@@ -71,7 +71,7 @@ fn configured(store: &Store) -> Result<Option<Vec<String>>, StoreError> {
     store.get(CONFIGURED_PEERS)
 }
 
-/// The peers of a daemon that does not take over from a running one.
+/// Returns the initial peers of a daemon that does not take over from a running one.
 pub(super) async fn initial_peers(
     mesh: &MeshOptions,
     host: &HostOptions,
@@ -93,7 +93,7 @@ pub(super) async fn initial_peers(
         mesh.peers.clone()
     };
     let (mut peers, errors) = resolve::resolve_all(&texts).await;
-    // A name that does not exist is a typing error if there is nobody else to ask. No resolver must keep a daemon down.
+    // An unknown host name is taken for a typo if it is the only peer. A resolver outage must not prevent a start.
     let is_alone = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_passing);
     let is_fatal = |error: &&resolve::PeerError| is_alone || error.later().is_none();
     let fatal: Vec<String> = errors

@@ -63,7 +63,7 @@ impl<'a> Handover<'a> {
     }
 }
 
-/// A handover in which the old daemon stands still, but can yet continue.
+/// A handover in which the old daemon is frozen, but can still continue.
 pub(super) struct Paused {
     channel: UnixStream,
     second: Arrived,
@@ -151,7 +151,7 @@ impl Origin for Handover<'_> {
     }
 }
 
-/// Takes over the changes that the other daemon could not write. They follow the links, and release 0.1.0 sends none.
+/// Takes over the changes that the old daemon could not write. They follow the links, and release 0.1.0 sends none.
 fn take_unsaved(contents: &mut Contents<'_>, store: &Store) {
     let record = &mut contents.record;
     let mut read = || {
@@ -167,7 +167,7 @@ fn take_unsaved(contents: &mut Contents<'_>, store: &Store) {
     }
 }
 
-/// Says that we are ready for the next parcel, and waits for it.
+/// Asks the old daemon for the next parcel, and waits for it.
 fn ask(channel: &UnixStream) -> anyhow::Result<Arrived> {
     let next = Parcel::default()
         .send(channel)
@@ -210,7 +210,7 @@ fn resume(
     ))
 }
 
-/// From here on the other one cannot go on.
+/// Takes over forwarding. From here on, the old daemon cannot continue.
 fn take_place(
     channel: &UnixStream,
     mut successor: Successor,
@@ -224,7 +224,7 @@ fn take_place(
         .flatten()
         .map(|counts| successor.go_on(table, counts));
     let (log, client) = (last.descriptor::<OwnedFd>(), last.descriptor());
-    // The end of the channel is that of its process.
+    // EOF on the channel means that the old daemon has exited.
     let _ = (&*channel).read(&mut [0]);
     inherited::take_possession();
     let nowhere = File::options().write(true).open("/dev/null")?;

@@ -10,7 +10,7 @@ use crate::base::task::{End, Tasks};
 /// How long a daemon that ends by itself stays to answer waiting requests.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
 
-/// What the operator can tell a running daemon.
+/// The signals that a running daemon handles.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -26,7 +26,7 @@ impl Signals {
         })
     }
 
-    /// Waits until the daemon is told to stop. An error if something essential ends before.
+    /// Waits for a signal to stop. Returns an error if an essential task ends first.
     pub(super) async fn until_stopped(mut self, tasks: &Tasks) -> Result<(), End> {
         loop {
             tokio::select! {
@@ -34,7 +34,7 @@ impl Signals {
                 _ = self.interrupt.recv() => break tracing::info!("stopping on SIGINT"),
                 _ = self.quit.recv() => dump_threads(),
                 end = tasks.first_end() => {
-                    // Whoever waits for an answer is being told why there is none.
+                    // Give pending requests time to receive their error responses.
                     tokio::time::sleep(LAST_ANSWERS).await;
                     return Err(end);
                 }

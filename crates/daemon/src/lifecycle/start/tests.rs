@@ -1,4 +1,4 @@
-//! What a start decides without a host.
+//! Tests of the start-up decisions that need no host set-up.
 
 use std::path::Path;
 

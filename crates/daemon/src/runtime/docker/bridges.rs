@@ -1,4 +1,4 @@
-//! Tells the firewall which bridges are Docker's, so that it keeps their containers from the daemon's ports.
+//! Bridge discovery: reports Docker's bridges to the firewall, which blocks their containers from the daemon's ports.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::host::HostHandle;
 /// How often the host's bridges are listed.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Asks the Engine for its bridges whenever one has appeared on the host or gone, until the daemon stops.
+/// Asks the Engine for its bridges whenever a bridge is added to the host or removed, until the daemon stops.
 pub(super) async fn report(docker: Docker, host: HostHandle) {
     let mut seen = BTreeSet::new();
     loop {

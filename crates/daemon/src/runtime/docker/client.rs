@@ -1,7 +1,7 @@
-//! The few calls Weft makes to a Docker engine: version negotiation, what runs, what happens to it.
+//! The Docker Engine API client: version negotiation, containers, networks and events.
 //!
-//! One connection per call, over the engine's Unix socket or plain TCP. Format: the Docker Engine
-//! API, versions 1.24 to current.
+//! Each call uses a connection of its own, over the Engine's Unix socket or plain TCP. Format: the Docker Engine API,
+//! versions 1.24 to current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,22 +19,22 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::base::task::{Task, Tasks};
 
-/// Newest API version we were written for.
+/// The newest API version that this client supports.
 const VERSION_MAX: Version = (1, 51);
-/// Oldest API version we speak.
+/// The oldest API version that this client supports.
 const VERSION_MIN: Version = (1, 24);
-/// How long one call may take.
+/// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest answer accepted, bytes.
+/// The size limit of a response body, in bytes.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// First and longest pause before the engine is asked again for its events: its containers may wait for us.
+/// The initial and maximum backoff before resubscribing to events. It is short, because containers may wait for Weft.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// Longest event accepted, bytes: labels of a container are part of it.
+/// The size limit of an event, in bytes. An event includes the container's labels.
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
-/// Where the engine is.
+/// A client of one Docker Engine.
 #[derive(Debug, Clone)]
 pub(crate) struct Docker {
     address: String,
@@ -43,16 +43,16 @@ pub(crate) struct Docker {
     known: Arc<Mutex<Option<Known>>>,
 }
 
-/// What was last found out about the engine.
+/// Cached properties of the Engine.
 #[derive(Debug, Clone, Copy)]
 struct Known {
-    /// The newest version both sides speak.
+    /// The negotiated API version.
     version: Version,
-    /// See [`Docker::maps_users`], once somebody asked.
+    /// The result of [`Docker::maps_users`], after its first call.
     maps_users: Option<bool>,
 }
 
-/// Major and minor number of a version of the API.
+/// The major and minor number of an API version.
 pub(crate) type Version = (u32, u32);
 
 #[derive(Debug, Clone)]
@@ -61,50 +61,50 @@ enum Place {
     Tcp(String),
 }
 
-/// A container as far as attaching needs it.
+/// The properties of a container that attaching needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Container {
-    /// Full id.
+    /// The full id.
     pub id: String,
-    /// Name without the slash.
+    /// The name, without the leading slash.
     pub name: String,
-    /// Its first process; `None` unless it runs.
+    /// The PID of its init process; `None` unless it runs.
     pub pid: Option<u32>,
 }
 
-/// A connection to an engine, by its directions.
+/// The read and write halves of a connection.
 pub(crate) type Halves = (
     Box<dyn AsyncRead + Send + Unpin>,
     Box<dyn AsyncWrite + Send + Unpin>,
 );
 
-/// Why there is no answer.
+/// An error of a call to Docker Engine.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DockerError {
-    /// Not `unix://` or `tcp://`.
+    /// The address is neither `unix://` nor `tcp://`.
     #[error("invalid Docker address {0:?}: use unix:///path or tcp://host:port")]
     Address(String),
-    /// Nobody answers.
+    /// The connection failed or timed out.
     #[error("docker is not reachable at {address}: {cause}")]
     Unreachable {
-        /// Where.
+        /// The Engine's address.
         address: String,
-        /// Why.
+        /// The underlying error.
         cause: String,
     },
-    /// The engine does not know the container.
+    /// The Engine does not know the container.
     #[error("No such container: {0}")]
     NoSuchContainer(String),
-    /// The engine does not know the network.
+    /// The Engine does not know the network.
     #[error("No such network: {0}")]
     NoSuchNetwork(String),
-    /// The engine does not have the image.
+    /// The Engine does not have the image.
     #[error("No such image: {0}")]
     NoSuchImage(String),
-    /// The engine refuses.
+    /// The Engine returned an error, or a response that cannot be parsed.
     #[error("docker refused: {0}")]
     Refused(String),
-    /// Too old.
+    /// The Engine's API version is too old.
     #[error("Docker Engine has API version {0}, but at least 1.24 is required")]
     TooOld(String),
 }
@@ -152,10 +152,10 @@ struct Network {
     options: Option<BTreeMap<String, String>>,
 }
 
-/// Option of a network that says how its interface is called.
+/// The network option that holds the name of the network's bridge.
 const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 
-/// What happened to a container, as the engine says it.
+/// An event in the Engine's JSON format.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Happened {
@@ -178,7 +178,7 @@ struct Complaint {
 }
 
 impl Docker {
-    /// An engine at `unix:///path`, `/path` or `tcp://host:port`.
+    /// Creates a client for the Engine at `unix:///path`, `/path` or `tcp://host:port`.
     pub(crate) fn new(address: &str, tasks: Tasks) -> Result<Self, DockerError> {
         let bad = || DockerError::Address(address.to_owned());
         let place = if let Some(path) = address.strip_prefix("unix://") {
@@ -207,7 +207,7 @@ impl Docker {
         })
     }
 
-    /// Looks a container up by id, part of an id, or name.
+    /// Looks up a container by id, id prefix or name.
     pub(crate) async fn inspect(&self, container: &str) -> Result<Container, DockerError> {
         let inspected: Inspected = serde_json::from_slice(&self.describe(container).await?)
             .map_err(|error| DockerError::Refused(error.to_string()))?;
@@ -219,7 +219,7 @@ impl Docker {
         })
     }
 
-    /// All the engine says of a container, as JSON.
+    /// Returns the Engine's description of a container, as JSON.
     pub(crate) async fn describe(&self, container: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchContainer(container.to_owned());
         if !is_reference(container) {
@@ -229,7 +229,7 @@ impl Docker {
         told(status, body, unknown)
     }
 
-    /// All the engine says of an image, as JSON.
+    /// Returns the Engine's description of an image, as JSON.
     pub(crate) async fn describe_image(&self, image: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchImage(image.to_owned());
         let is_name = |c: char| c.is_ascii_alphanumeric() || "_.-/:@".contains(c);
@@ -240,7 +240,7 @@ impl Docker {
         told(status, body, unknown)
     }
 
-    /// All the engine says of a network, as JSON.
+    /// Returns the Engine's description of a network, as JSON.
     pub(crate) async fn describe_network(&self, network: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchNetwork(network.to_owned());
         if !is_reference(network) {
@@ -250,7 +250,7 @@ impl Docker {
         told(status, body, unknown)
     }
 
-    /// Makes a network as described in JSON.
+    /// Creates a network from its JSON description.
     pub(crate) async fn create_network(&self, description: Vec<u8>) -> Result<(), DockerError> {
         let path = versioned(self.negotiate().await?, "networks/create");
         let (status, body) = self.send(Method::POST, &path, description).await?;
@@ -269,7 +269,7 @@ impl Docker {
         told(status, body, unknown).map(drop)
     }
 
-    /// Ends a container as its user would: it is not started again.
+    /// Kills a container as `docker kill` does, so that it is not restarted.
     pub(crate) async fn kill(&self, container: &str) -> Result<(), DockerError> {
         let unknown = || DockerError::NoSuchContainer(container.to_owned());
         if !is_reference(container) {
@@ -280,14 +280,14 @@ impl Docker {
             &format!("containers/{container}/kill"),
         );
         let (status, body) = self.fetch(Method::POST, &path).await?;
-        // It may have ended by itself.
+        // The container may have exited already.
         if status == 409 {
             return Ok(());
         }
         told(status, body, unknown).map(drop)
     }
 
-    /// A connection to the engine, for whoever talks to it himself.
+    /// Opens a raw connection to the Engine, for a caller that speaks HTTP itself.
     pub(crate) async fn connect(&self) -> Result<Halves, DockerError> {
         let failed = |error: std::io::Error| self.unreachable(crate::cluster::links::words(&error));
         Ok(match &self.place {
@@ -300,7 +300,7 @@ impl Docker {
             Place::Tcp(host) => {
                 let stream = self.in_time(async { TcpStream::connect(host).await.map_err(failed) });
                 let stream = stream.await?;
-                // What is passed on came in pieces that were meant to be sent.
+                // Nagle's algorithm would delay writes that the client has already sent.
                 let _ = stream.set_nodelay(true);
                 let (reader, writer) = stream.into_split();
                 (Box::new(reader), Box::new(writer))
@@ -308,7 +308,7 @@ impl Docker {
         })
     }
 
-    /// The engine's socket, if it is a file.
+    /// Returns the path of the Engine's Unix socket; `None` for TCP.
     pub(crate) fn socket(&self) -> Option<&Path> {
         match &self.place {
             Place::Unix(socket) => Some(socket),
@@ -316,7 +316,7 @@ impl Docker {
         }
     }
 
-    /// Ids of the containers that run.
+    /// Returns the ids of the running containers.
     pub(crate) async fn running(&self) -> Result<BTreeSet<String>, DockerError> {
         let (status, body) = self.call("containers/json").await?;
         if status != 200 {
@@ -327,7 +327,7 @@ impl Docker {
         Ok(listed.into_iter().map(|container| container.id).collect())
     }
 
-    /// Names of the interfaces of all networks that are bridges.
+    /// Returns the interface names of Docker's bridge networks.
     pub(crate) async fn bridges(&self) -> Result<BTreeSet<String>, DockerError> {
         let query = api::client::encode_form([("filters", r#"{"driver":["bridge"]}"#)]);
         let (status, body) = self.call(&format!("networks?{query}")).await?;
@@ -342,9 +342,9 @@ impl Docker {
         Ok(named.collect())
     }
 
-    /// What happens to containers from now on.
+    /// Subscribes to container events.
     pub(crate) async fn events(&self) -> Result<Events, DockerError> {
-        // It may have been another engine the last time.
+        // The Engine may have been replaced since the last negotiation.
         let version = self.negotiate().await?;
         let filters = r#"{"type":["container"],"event":["start","die","destroy"]}"#;
         let query = api::client::encode_form([("filters", filters)]);
@@ -364,7 +364,7 @@ impl Docker {
         })
     }
 
-    /// Asks for something in the version that is remembered, or else in the newest both sides speak.
+    /// Sends a GET request with the cached API version. Negotiates a version if there is none or the request fails.
     async fn call(&self, path: &str) -> Result<(u16, Bytes), DockerError> {
         let known = *self.known();
         if let Some(known) = known {
@@ -373,7 +373,7 @@ impl Docker {
             if !matches!(answer, Err(_) | Ok((400, _))) {
                 return answer;
             }
-            // It may be another engine by now.
+            // The Engine may have been replaced.
             *self.known() = None;
         }
         let version = self.negotiate().await?;
@@ -384,14 +384,14 @@ impl Docker {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether users in containers are others on the host, unless a container is told otherwise. An engine that
-    /// does not say has the usual.
+    /// Returns whether the Engine remaps users by default (userns-remap or rootless mode). Returns false if the Engine
+    /// does not say.
     pub(crate) async fn maps_users(&self) -> bool {
         let known = self.known().and_then(|known| known.maps_users);
         if let Some(maps_users) = known {
             return maps_users;
         }
-        // Who may not be asked that will not be later either.
+        // A 4xx response is cached too, because a later request would also be refused.
         let Ok((200 | 400..500, body)) = self.call("info").await else {
             return false;
         };
@@ -408,7 +408,7 @@ impl Docker {
         maps_users
     }
 
-    /// The newest version both sides speak.
+    /// Negotiates and caches the newest API version that both sides support.
     async fn negotiate(&self) -> Result<Version, DockerError> {
         let version = self.newest().await?.min(VERSION_MAX);
         *self.known() = Some(Known {
@@ -418,7 +418,7 @@ impl Docker {
         Ok(version)
     }
 
-    /// The newest version the engine speaks, which it means where none is given.
+    /// Returns the Engine's newest API version, which it uses for requests without a version.
     pub(crate) async fn newest(&self) -> Result<Version, DockerError> {
         let (status, body) = self.fetch(Method::GET, "/version").await?;
         if status != 200 {
@@ -441,7 +441,7 @@ impl Docker {
         self.send(method, path, Vec::new()).await
     }
 
-    /// Asks with a body of JSON, or without any.
+    /// Sends a request with a JSON body, which may be empty, and reads the response.
     async fn send(
         &self,
         method: Method,
@@ -478,7 +478,7 @@ impl Docker {
         }
     }
 
-    /// Asks, and returns the head of the answer with the connection its body comes by.
+    /// Sends a request. Returns the response head, and the task that drives the connection for its body.
     async fn open(
         &self,
         method: Method,
@@ -512,7 +512,7 @@ impl Docker {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let connection = self.tasks.spawn("docker call", async move {
-            // Its error reaches us through the request.
+            // A connection error is reported through the request.
             let _ = connection.await;
         });
         let request = Request::builder()
@@ -527,16 +527,16 @@ impl Docker {
     }
 }
 
-/// What is heard of an engine's containers.
+/// An update about the Engine's containers.
 #[derive(Debug)]
 pub(crate) enum Heard {
-    /// Those that run, each time its events can be had again: what happened before may have been missed.
+    /// The ids of the running containers, after each new subscription: earlier events may have been missed.
     Running(BTreeSet<String>),
-    /// Something happened to one.
+    /// An event of the container with this id.
     Event(String, ContainerEvent),
 }
 
-/// Follows what happens to the containers of an engine for ever, also while that comes and goes.
+/// Follows the Engine's container events indefinitely, and resubscribes when the Engine restarts.
 #[derive(Debug)]
 pub(crate) struct Follower {
     docker: Docker,
@@ -545,7 +545,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Of this engine.
+    /// Creates a follower of this Engine.
     pub(crate) const fn new(docker: Docker) -> Self {
         Self {
             docker,
@@ -554,12 +554,12 @@ impl Follower {
         }
     }
 
-    /// Waits for what is next.
+    /// Waits for the next update.
     pub(crate) async fn next(&mut self) -> Heard {
         loop {
             match self.try_next().await {
                 Ok(Some(heard)) => return heard,
-                // The engine is being stopped.
+                // The Engine is shutting down.
                 Ok(None) => self.pause = PAUSE_MIN,
                 Err(error) => {
                     tracing::debug!(%error, "events of Docker not followed");
@@ -577,7 +577,7 @@ impl Follower {
             return Ok(event.map(|(id, event)| Heard::Event(id, event)));
         }
         let events = self.docker.events().await?;
-        // Listening now: what we find is not older than what we will hear.
+        // The list is taken after subscribing, so that no event falls between the two.
         let running = self.docker.running().await?;
         self.events = Some(events);
         self.pause = PAUSE_MIN;
@@ -585,18 +585,18 @@ impl Follower {
     }
 }
 
-/// A stream of what happens to containers.
+/// A stream of container events.
 #[derive(Debug)]
 pub(crate) struct Events {
     address: String,
     body: Incoming,
-    /// What came of the next line.
+    /// The received bytes that are not parsed yet.
     buffer: Vec<u8>,
     _connection: Task,
 }
 
 impl Events {
-    /// Waits for the next event: of which container, and what. `None` when the engine ends the stream.
+    /// Waits for the next event, and returns it with the container's id. Returns `None` when the Engine ends the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<(String, ContainerEvent)>, DockerError> {
         loop {
             while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
@@ -623,7 +623,7 @@ impl Events {
     }
 }
 
-/// The event of one line; `None` for what we do not follow.
+/// Parses one line of the event stream. Returns `None` for an event that Weft does not follow.
 fn event_of(line: &[u8]) -> Option<(String, ContainerEvent)> {
     let happened: Happened = serde_json::from_slice(line).ok()?;
     let event = match happened.action.as_str() {
@@ -635,7 +635,7 @@ fn event_of(line: &[u8]) -> Option<(String, ContainerEvent)> {
     (happened.r#type == "container").then_some((happened.actor.id, event))
 }
 
-/// The body of an answer with this status, if it says what was asked for.
+/// Returns the body of a successful response, and otherwise the error for its status.
 fn told(
     status: u16,
     body: Bytes,
@@ -652,7 +652,7 @@ fn versioned((major, minor): Version, path: &str) -> String {
     format!("/v{major}.{minor}/{path}")
 }
 
-/// Whether a text can be a container's id or name; keeps paths and queries out of the request line.
+/// Returns whether `text` can be a container's id or name. This keeps paths and queries out of the request line.
 fn is_reference(text: &str) -> bool {
     !text.is_empty()
         && text.len() <= 255

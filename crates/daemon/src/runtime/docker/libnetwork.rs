@@ -1,9 +1,9 @@
-//! Docker's network and address drivers: a container on a network of theirs has its address and name when it is
-//! started (docs/protocol/docker.md D, `docs/docker.md`).
+//! The libnetwork plugin: Docker's network and IPAM drivers. A container on one of their networks has its address and
+//! name when it is started (docs/protocol/docker.md D, `docs/docker.md`).
 //!
 //! ```text
-//!   engine ── calls ──► drivers ──► addresses, the pair of interfaces; the engine moves it into the container
-//!          ── events ─► guests ───► names, neighbours
+//!   Docker Engine ── calls ──► drivers ───► addresses, the veth pair; the Engine moves one end into the container
+//!                 ── events ─► endpoints ─► DNS names, neighbour caches
 //! ```
 
 mod drivers;
@@ -29,17 +29,17 @@ use crate::runtime::context as runtime;
 use crate::runtime::docker::offer::Offer;
 use drivers::{Complaint, NETWORKS, Plugin};
 
-/// What engines and drivers say they speak.
+/// The content type of the plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";
-/// Largest call, bytes.
+/// The size limit of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// What an engine finds behind a socket.
+/// The scope of the driver behind a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Networks of one engine, with addresses that all peers share.
+    /// Local scope: networks of one Docker Engine, with addresses from Weft's IPAM.
     Mesh,
-    /// Networks of a cluster of engines, which give out the addresses.
+    /// Global scope: networks of a cluster of Docker Engines, which allocate the addresses.
     Global,
 }
 
@@ -69,12 +69,12 @@ impl Bound {
         })
     }
 
-    /// What engines are offered.
+    /// Returns the drivers' configuration.
     pub(super) fn offer(&self) -> Arc<Offer> {
         Arc::clone(&self.offer)
     }
 
-    /// Starts serving; it lasts as long as the tasks returned.
+    /// Starts serving requests, for as long as the returned tasks live.
     pub(super) fn start(self, context: &runtime::Context) -> Result<Vec<Task>, StoreError> {
         let runtime::Context { store, tasks, .. } = context;
         let plugin = Arc::new(Plugin {
@@ -98,7 +98,7 @@ impl Bound {
                 None,
             ));
         }
-        // A managed plugin may not ask the engine anything.
+        // A managed plugin has no access to the Engine's API.
         if !plugin.offer.options.is_managed {
             let follow = endpoints::follow(plugin, tasks.clone());
             kept.push(tasks.keep("Docker networks", follow));
@@ -120,19 +120,19 @@ async fn bind(path: &Path) -> anyhow::Result<Listener> {
         .with_context(|| format!("Could not start plugin: unable to listen on {text}"))
 }
 
-/// Removes sockets that nobody listens at: whoever finds one waits for an answer there.
+/// Removes sockets without a listener, because a client that finds one waits for a response.
 pub fn remove_stale(sockets: &[PathBuf]) {
     for socket in sockets {
         let is_socket =
             std::fs::symlink_metadata(socket).is_ok_and(|there| there.file_type().is_socket());
         if is_socket && std::os::unix::net::UnixStream::connect(socket).is_err() {
-            // Somebody else may have removed it.
+            // Another process may have removed it.
             let _ = std::fs::remove_file(socket);
         }
     }
 }
 
-/// One call of the engine.
+/// Handles one request from Docker Engine.
 async fn answer(
     State((plugin, kind)): State<(Arc<Plugin>, Kind)>,
     uri: Uri,

@@ -1,4 +1,4 @@
-//! Tells the endpoint service where Docker's containers are, and whether they run.
+//! Container liveness: reports the process of each Docker container, and whether it runs, to the endpoint service.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

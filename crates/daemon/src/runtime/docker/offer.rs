@@ -1,4 +1,4 @@
-//! What an engine is offered: the drivers, and the network that users expect every engine to have.
+//! The plugin's configuration: the drivers that Docker Engine can use, and the default Docker network `weave`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,42 +11,42 @@ use wire::Ipv4Cidr;
 use super::client::{Docker, DockerError};
 use crate::base::config::PluginOptions;
 
-/// Option of a network of ours: whether its containers send multicast by it.
+/// The network option that gives a network's containers a multicast route.
 pub(crate) const MULTICAST: &str = "works.weave.multicast";
-/// The network every engine has.
+/// The name of the default Docker network.
 const NETWORK: &str = "weave";
-/// Characters of a container's id that people are shown.
+/// The length of a short container id, in characters.
 const ID_CHARS_SHOWN: usize = 12;
 
-/// The drivers as an engine knows them.
+/// The drivers that are offered to Docker Engine, with their settings.
 #[derive(Debug)]
 pub(crate) struct Offer {
     pub(crate) docker: Docker,
     pub(crate) options: PluginOptions,
-    /// The subnet of networks that ask for none; `None` where no addresses are allocated.
+    /// The subnet of networks that specify none; `None` if IPAM is off.
     pub(crate) default: Option<Ipv4Cidr>,
-    /// Whether containers have names.
+    /// Whether DNS is enabled.
     pub(crate) has_names: bool,
 }
 
-/// A network as far as we look at it.
+/// The fields of a Docker network that Weft reads.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Network {
     #[serde(default)]
     driver: String,
-    /// By id.
+    /// The attached containers, by id.
     #[serde(default)]
     containers: BTreeMap<String, serde::de::IgnoredAny>,
 }
 
 impl Offer {
-    /// How the engine calls the driver of its own networks: like the file of the socket.
+    /// Returns the name of the local-scope driver, which Docker Engine takes from the socket's file name.
     fn mesh_driver(&self) -> Option<String> {
         self.options.mesh_socket.as_deref().map(driver_of)
     }
 
-    /// What reports tell.
+    /// Returns the plugin's section of the status report.
     pub(crate) fn shown(&self) -> Shown {
         let options = &self.options;
         let text = |path: &Option<PathBuf>| {
@@ -72,7 +72,7 @@ impl Offer {
         }
     }
 
-    /// Makes the network that users expect, unless the engine has one of that name.
+    /// Creates the default network, unless Docker Engine already has one of that name.
     pub(crate) async fn make_network(&self) {
         let Some((driver, subnet)) = self.mesh_driver().zip(self.default) else {
             return;
@@ -98,8 +98,8 @@ impl Offer {
         }
     }
 
-    /// Removes that network, before we are gone: an engine waits for the driver of each it has. Returns the
-    /// containers that prevent it, in short.
+    /// Removes the default network. Call it while the driver still runs, because Docker Engine waits for the driver of
+    /// each network. Returns the short ids of the containers that prevent the removal.
     pub(crate) async fn remove_network(&self) -> Result<Vec<String>, DockerError> {
         let described = match self.docker.describe_network(NETWORK).await {
             Ok(described) => described,

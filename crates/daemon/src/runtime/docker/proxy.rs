@@ -1,11 +1,11 @@
-//! The Docker API proxy: whoever starts containers through it has them in the network before their first
-//! instruction runs (docs/protocol/docker.md A, `docs/docker.md`).
+//! The Docker API proxy: a container that is started through it is attached to the network before its first instruction
+//! runs (docs/protocol/docker.md A, `docs/docker.md`).
 //!
 //! ```text
-//!   client ─► listen ─► exchange ─► engine          what matters is changed on the way (`docker::rewrite`)
+//!   client ─► listen ─► exchange ─► Docker Engine    some messages are rewritten on the way (`docker::rewrite`)
 //!                          │ start: waits for
 //!                          ▼
-//!   engine's events ─► joins ─► attach ─► names      each start of a container once, whoever tells of it
+//!   Engine's events ─► joins ─► attach ─► names      once per container start, whichever side reports it first
 //! ```
 
 mod changes;
@@ -37,22 +37,22 @@ use changes::Changes;
 use joins::Joins;
 use listen::Sockets;
 
-/// Directories with the program that containers wait by, below that of our state.
+/// The subdirectories of the state directory that hold the variants of the wait program.
 const DIRECTORIES: [&str; 3] = ["w", "w-nomcast", "w-noop"];
 
-/// Name of the record with the directories in which containers of the original find that program, each with the name of the
-/// one of ours that it stands for.
+/// The name of the record that lists the directories in which containers created by Weave Net find the wait program,
+/// each with the name of the Weft directory that it corresponds to.
 pub(crate) const FOREIGN_DIRECTORIES: &str = "wait_directories";
-/// How often it is looked whether those are still there: they are volumes, which go with the original's containers.
+/// The interval between checks that those directories exist. They are volumes, removed with Weave Net's containers.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Whether something in the directory of our state is one of those.
+/// Returns whether an entry of the state directory is a directory of the wait program.
 pub fn is_program_directory(name: &OsStr) -> bool {
     DIRECTORIES.iter().any(|own| name == *own)
 }
 
-/// What the program in one of them waits for. A container keeps the directory it was made with, and gets at every
-/// start what containers get by then.
+/// Returns the variant of the wait program for a directory. A container keeps the directory that it was created with,
+/// but each start uses the current settings.
 fn variant(directory: &str, multicast_route: bool) -> Variant {
     match directory {
         "w-noop" => Variant::Nothing,
@@ -78,17 +78,17 @@ impl Bound {
         })
     }
 
-    /// Where clients find it, as they write it; TCP first.
+    /// Returns the listen addresses as URLs, TCP first.
     pub(super) fn addresses(&self) -> Vec<String> {
         self.sockets.addresses().to_vec()
     }
 
-    /// Its TCP ports, if it has any.
+    /// Returns the proxy's TCP ports, if it has any.
     pub(super) fn tcp_ports(&self) -> Option<TcpPorts> {
         self.sockets.tcp_ports()
     }
 
-    /// Starts serving; it lasts as long as the tasks returned.
+    /// Starts serving requests, for as long as the returned tasks live.
     pub(super) fn start(self, context: &runtime::Context) -> anyhow::Result<Vec<Task>> {
         let runtime::Context {
             store,
@@ -139,7 +139,7 @@ impl Bound {
     }
 }
 
-/// Where containers of the original find their program.
+/// The directories in which containers created by Weave Net find the wait program.
 struct Foreign {
     directories: Vec<(PathBuf, String)>,
     multicast_route: bool,
@@ -170,13 +170,13 @@ impl Foreign {
     }
 }
 
-/// Writes what the directory of ours with this name has into some directory.
+/// Installs the wait program of Weft's directory `name` in `directory`.
 pub fn install_program(directory: &Path, name: &str, multicast_route: bool) -> anyhow::Result<()> {
     install(directory, &wait::program(variant(name, multicast_route)))
         .with_context(|| format!("writing the wait program to {}", directory.display()))
 }
 
-/// Writes the program where containers can run it, unless it is there. Those that run it go on with the old one.
+/// Writes the wait program atomically, unless it is already there. Running processes keep the old file.
 fn install(directory: &Path, program: &[u8]) -> io::Result<()> {
     let path = directory.join("w");
     if std::fs::read(&path).is_ok_and(|there| there == program) {
@@ -185,7 +185,7 @@ fn install(directory: &Path, program: &[u8]) -> io::Result<()> {
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true).mode(0o755).create(directory)?;
     let fresh = directory.join("w.new");
-    // A leftover of a daemon that was ended here.
+    // A daemon that was killed at this point may have left the file.
     let _ = std::fs::remove_file(&fresh);
     let mut file = std::fs::OpenOptions::new()
         .write(true)
@@ -206,7 +206,7 @@ fn dress(sockets: &[PathBuf], docker: &Docker) {
     }
 }
 
-/// Has every container that is started join, whoever started it.
+/// Follows the Engine's events and attaches every waiting container, even one that was not started through the proxy.
 async fn follow_engine(
     docker: Docker,
     joins: Joins,
@@ -217,7 +217,7 @@ async fn follow_engine(
     loop {
         match engine.next().await {
             Heard::Running(running) => {
-                // It may have been started after us.
+                // The Engine may have started after this daemon.
                 dress(&sockets, &docker);
                 joins.look_at_all(running);
             }

@@ -1,7 +1,7 @@
-//! Decides who may use the proxy's TCP ports.
+//! Access control for the proxy's TCP ports.
 //!
-//! Unless flags decide, the ports use TLS as the Docker Engine does. They are closed while that is unknown, because
-//! whoever reaches the engine through them is root on this host.
+//! Unless flags decide, the ports use TLS as Docker Engine does. They are closed while that is unknown, because any
+//! client that reaches the Engine through them is root on this host.
 
 mod engine_tls;
 mod tls;
@@ -20,13 +20,13 @@ use tokio_rustls::TlsAcceptor;
 use crate::base::config::{ProxyTls, TlsOptions};
 use crate::base::task;
 
-/// Pause between attempts to inspect the engine.
+/// The interval between attempts to inspect Docker Engine.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How soon the end of the engine is noticed. That is far less than the next one needs to start.
+/// The interval between checks whether Docker Engine has exited. It is far shorter than a restart of the Engine.
 const EXIT_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
-/// What a client of a TCP port meets.
+/// The access policy of a TCP port.
 #[derive(Clone)]
 pub(crate) enum Access {
     /// Nothing is served, for this reason.
@@ -38,14 +38,14 @@ pub(crate) enum Access {
     },
 }
 
-/// Keeps the access equal to that of the engine.
+/// Keeps the access policy equal to that of Docker Engine.
 pub(crate) struct Follower {
     current: watch::Sender<Access>,
-    /// `None` if the engine is reached by TCP.
+    /// The Engine's Unix socket; `None` if it is reached by TCP.
     socket: Option<PathBuf>,
-    /// Whether flags have decided.
+    /// Whether flags have set the policy.
     is_fixed: bool,
-    /// The process that the access was taken from.
+    /// A pidfd of the Engine process that the policy was copied from.
     engine: Option<OwnedFd>,
 }
 
@@ -73,7 +73,7 @@ impl Access {
 }
 
 impl Follower {
-    /// Fails only if files that the user named cannot be used.
+    /// Determines the initial policy. Fails only if files that the user named cannot be used.
     pub(crate) async fn new(tls: &ProxyTls, socket: Option<PathBuf>) -> anyhow::Result<Self> {
         let (access, engine) = match tls {
             ProxyTls::Off => (Access::Plain, None),
@@ -93,7 +93,7 @@ impl Follower {
         self.current.subscribe()
     }
 
-    /// Runs as long as the proxy. An engine changes its use of TLS only when it restarts.
+    /// Updates the policy for as long as the proxy runs. Docker Engine changes its use of TLS only when it restarts.
     pub(crate) async fn run(mut self) -> Result<(), Infallible> {
         if self.is_fixed {
             return std::future::pending().await;
@@ -109,7 +109,7 @@ impl Follower {
             tokio::time::sleep(RETRY_PAUSE).await;
             let access;
             (access, self.engine) = inspect(self.socket.clone()).await;
-            // Each change ends the connections of clients.
+            // Each update closes the connections of clients.
             if !matches!(
                 (&*self.current.borrow(), &access),
                 (Access::Plain, Access::Plain)
@@ -142,7 +142,7 @@ async fn inspect(socket: Option<PathBuf>) -> (Access, Option<OwnedFd>) {
 }
 
 impl TcpPorts {
-    /// A line for `status`, unless clients are verified.
+    /// Returns a health condition for `status`, unless clients are verified.
     pub(crate) fn condition(&self) -> Option<Condition> {
         let ports = self.addresses.join(", ");
         let exposed = |lack| {

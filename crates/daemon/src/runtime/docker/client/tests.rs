@@ -1,4 +1,4 @@
-//! Tests of the calls, with engines that say what they are told to.
+//! Tests of the Docker Engine client against scripted mock servers.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -126,7 +126,7 @@ async fn running_containers_are_listed_by_id() {
     );
 }
 
-/// An engine that is asked for its version, then for one thing.
+/// Returns a client of a mock Engine that expects a version request and then one request for `path`.
 pub(crate) async fn engine(version: &str, path: &str, answer: &str) -> Docker {
     let version = format!("{{\"ApiVersion\":\"{version}\"}}");
     engine_saying([
@@ -136,7 +136,7 @@ pub(crate) async fn engine(version: &str, path: &str, answer: &str) -> Docker {
     .await
 }
 
-/// An engine that is asked for exactly these paths in this order, with its answers.
+/// Returns a client of a mock Engine that expects exactly these paths in this order, and sends these responses.
 async fn engine_saying<const N: usize>(answers: [(String, &'static str, String); N]) -> Docker {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = format!("tcp://{}", listener.local_addr().expect("bound"));

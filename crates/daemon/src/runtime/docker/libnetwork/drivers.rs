@@ -1,4 +1,4 @@
-//! What the drivers do when an engine calls.
+//! The request handlers of the libnetwork network and IPAM drivers.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,29 +21,29 @@ use crate::base::store::Store;
 use crate::endpoint::{Endpoints, Wanted};
 use crate::runtime::docker::offer::Offer;
 
-/// Both drivers, behind whichever socket.
+/// The state of both drivers, shared by all sockets.
 pub(super) struct Plugin {
     pub(super) endpoints: Endpoints,
     /// The DNS domain of containers; absent with `--no-dns`.
     pub(super) domain: Option<Hostname>,
     pub(super) offer: Arc<Offer>,
-    /// Whether multicast leaves by those networks that were made since we began.
+    /// Whether each known network has a multicast route, by network id.
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
-    /// Keeps those: an engine that starts its containers at boot answers nobody until they run.
+    /// Persists `networks`, because an Engine that starts its containers at boot serves no requests until they run.
     pub(super) store: Arc<Store>,
 }
 
-/// Name of the record with them.
+/// The name of the record that stores `networks`.
 pub(super) const NETWORKS: &str = "docker_networks";
 
-/// Why a call has no answer.
+/// The reason why a driver call fails.
 #[derive(Debug)]
 pub(super) enum Complaint {
-    /// Nobody knows the call; engines do without.
+    /// The call is not implemented, which Docker Engine tolerates.
     Unknown,
-    /// It cannot be read.
+    /// The request cannot be parsed.
     Malformed(String),
-    /// It is not done, because of this.
+    /// The request is refused for this reason.
     Refused(String),
 }
 
@@ -60,7 +60,7 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Complaint> {
 }
 
 impl Plugin {
-    /// Answers a call (docs/protocol/docker.md D2).
+    /// Handles a driver call (docs/protocol/docker.md D2).
     pub(super) async fn call(&self, kind: Kind, call: &str, body: &[u8]) -> Answer {
         let (driver, method) = call.split_once('.').ok_or(Complaint::Unknown)?;
         match (driver, method, kind) {
@@ -133,7 +133,7 @@ impl Plugin {
         self.store.put_eventually(NETWORKS, &*networks);
     }
 
-    /// Whether multicast leaves by a network; the engine remembers it for those of earlier days.
+    /// Returns whether a network has a multicast route. Asks Docker Engine if the network is not recorded.
     pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, Complaint> {
         let options = &self.offer.options;
         if options.is_managed {
@@ -181,7 +181,7 @@ impl Plugin {
             addresses = interface.address,
             "attached"
         );
-        // What the engine chose itself it does not want to hear.
+        // Docker Engine rejects a MAC address in the response if it chose one itself.
         let told = given.map_or_else(|| mac.to_string(), |_| String::new());
         Ok(json!({
             "Err": "",
@@ -239,7 +239,7 @@ impl Plugin {
         let subnet = part(&request.pool, self.default_subnet()?)?;
         let range = part(&request.sub_pool, subnet)?;
         let pool = Pool { subnet, range };
-        // A gateway nobody has: the engine would take an address of the network for one.
+        // A dummy gateway: without one, Docker Engine would allocate an address of the network for it.
         Ok(json!({
             "PoolID": pool.to_string(),
             "Pool": subnet.to_string(),
@@ -272,7 +272,7 @@ impl Plugin {
         let pool = self.pool(&request.pool)?;
         let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
         if address == pool.subnet.address() {
-            // The gateway nobody has.
+            // This is the dummy gateway, which was never allocated.
             return Ok(json!({}));
         }
         let released = self.endpoints.release_address(address).await;

@@ -1,4 +1,4 @@
-//! Containers on networks of ours: their names, and that their neighbours know them (docs/protocol/docker.md D3).
+//! Endpoints on the plugin's networks: their DNS names, and updates of neighbour caches (docs/protocol/docker.md D3).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use crate::base::task::{self, Tasks};
 use crate::endpoint::PairUser;
 use crate::runtime::docker::client::{DockerError, Follower, Heard};
 
-/// Follows the engine: makes the network it should have, and looks after whoever is started on one of ours.
+/// Follows the Engine's events: creates the default network, and sets up each container that starts on a Weft network.
 pub(super) async fn follow(plugin: Arc<Plugin>, tasks: Tasks) -> Result<(), Infallible> {
     let mut engine = Follower::new(plugin.offer.docker.clone());
     loop {
@@ -39,7 +39,7 @@ pub(super) async fn follow(plugin: Arc<Plugin>, tasks: Tasks) -> Result<(), Infa
     }
 }
 
-/// A container as far as its names and networks go.
+/// The names and networks in a container's description.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Inspected {
@@ -74,7 +74,7 @@ struct Settings {
     networks: BTreeMap<String, EndpointSettings>,
 }
 
-/// Its place in one network.
+/// A container's endpoint in one network.
 #[derive(Debug, Deserialize)]
 struct EndpointSettings {
     #[serde(rename = "NetworkID", default)]
@@ -88,7 +88,7 @@ struct EndpointSettings {
 }
 
 impl Inspected {
-    /// All it may be called, as far as that are whole names.
+    /// Returns the container's fully qualified names: its host name, its container name and its aliases.
     fn names(&self, settings: &EndpointSettings, domain: &Hostname) -> Vec<Hostname> {
         let Config {
             hostname,
@@ -106,7 +106,7 @@ impl Inspected {
 }
 
 impl Plugin {
-    /// Looks after a container if it is on a network of ours.
+    /// Registers a container's names and announces its addresses, if it is on a Weft network.
     async fn welcome(&self, id: &str) -> Result<(), DockerError> {
         let described = self.offer.docker.describe(id).await?;
         let guest: Inspected = serde_json::from_slice(&described)

@@ -1,4 +1,4 @@
-//! What an engine says to its network and address drivers (libnetwork's remote drivers, docs/protocol/docker.md D2).
+//! The requests of libnetwork's remote driver protocol, for networks and IPAM (docs/protocol/docker.md D2).
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -9,15 +9,15 @@ use wire::Ipv4Cidr;
 
 use crate::runtime::docker::offer::MULTICAST;
 
-/// Where the options are that a user gave for the driver.
+/// The key of the driver options that the user gave.
 const GENERIC: &str = "com.docker.network.generic";
-/// What an address is for.
+/// The key of the option that says what an address is for.
 const PURPOSE: &str = "RequestAddressType";
 const GATEWAY: &str = "com.docker.network.gateway";
-/// The pool of Weave Net before 2.0: the default subnet.
+/// The pool id of Weave Net before 2.0. It means the default subnet.
 const OLD_POOL: &str = "weavepool";
 
-/// A network is made.
+/// A request to create or delete a network.
 #[derive(Debug, Deserialize)]
 pub(super) struct CreateNetwork {
     #[serde(rename = "NetworkID")]
@@ -26,7 +26,7 @@ pub(super) struct CreateNetwork {
     options: Option<Map<String, Value>>,
 }
 
-/// A container gets an interface in a network.
+/// A request to create a container's interface in a network.
 #[derive(Debug, Deserialize)]
 pub(super) struct CreateEndpoint {
     #[serde(rename = "EndpointID")]
@@ -35,7 +35,7 @@ pub(super) struct CreateEndpoint {
     pub(super) interface: Option<Interface>,
 }
 
-/// What the engine has for it already; absent is empty.
+/// The addresses that Docker Engine has already chosen for an interface. A missing one is empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Interface {
@@ -43,7 +43,7 @@ pub(super) struct Interface {
     pub(super) mac_address: String,
 }
 
-/// Something about an interface.
+/// A request that refers to an existing endpoint.
 #[derive(Debug, Deserialize)]
 pub(super) struct OfEndpoint {
     #[serde(rename = "NetworkID", default)]
@@ -52,7 +52,7 @@ pub(super) struct OfEndpoint {
     pub(super) endpoint: String,
 }
 
-/// Addresses for a network are asked for.
+/// A request for a network's address pool.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct RequestPool {
@@ -61,7 +61,7 @@ pub(super) struct RequestPool {
     pub(super) v6: bool,
 }
 
-/// One of them is asked for, or given back.
+/// A request to allocate or release an address of a pool.
 #[derive(Debug, Deserialize)]
 pub(super) struct OfPool {
     #[serde(rename = "PoolID")]
@@ -73,7 +73,7 @@ pub(super) struct OfPool {
 }
 
 impl OfPool {
-    /// Whether the address is to be a router's, which no container has.
+    /// Returns whether the address is for a gateway, and so belongs to no container.
     pub(super) fn is_gateway(&self) -> bool {
         let purpose = self.options.as_ref().and_then(|all| all.get(PURPOSE));
         purpose.is_some_and(|purpose| purpose == GATEWAY)
@@ -81,7 +81,7 @@ impl OfPool {
 }
 
 impl CreateNetwork {
-    /// Whether multicast is to leave by it, and options nobody knows.
+    /// Returns whether the network is to have a multicast route, and the names of unknown options.
     pub(super) fn multicast(&self) -> Result<(bool, Vec<String>), String> {
         let given = self.options.as_ref().and_then(|all| all.get(GENERIC));
         match given.and_then(Value::as_object) {
@@ -91,7 +91,7 @@ impl CreateNetwork {
     }
 }
 
-/// The same out of the options as the engine shows them.
+/// Parses driver options. Returns whether multicast is on, and the names of unknown options.
 pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<String>), String> {
     let unknown = options.keys().filter(|name| *name != MULTICAST);
     let unknown = unknown.cloned().collect();
@@ -100,7 +100,7 @@ pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<Strin
         Some(Value::Bool(is_on)) => *is_on,
         Some(value) => {
             let text = value.as_str().unwrap_or_default();
-            // As the original reads it, in Go.
+            // These are the values that Weave Net accepts, following Go's syntax for booleans.
             match text {
                 "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => true,
                 "0" | "f" | "F" | "false" | "FALSE" | "False" => false,
@@ -115,7 +115,7 @@ pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<Strin
     Ok((is_on, unknown))
 }
 
-/// Addresses of a network: its subnet, and the part that is given out unasked.
+/// An address pool: a network's subnet, and the range within it from which addresses are allocated automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pool {
     pub(super) subnet: Ipv4Cidr,
@@ -129,7 +129,7 @@ impl fmt::Display for Pool {
 }
 
 impl Pool {
-    /// Reads the name we gave it; `default` is meant by an old one.
+    /// Parses a pool id that this driver issued. The id of Weave Net before 2.0 means `default`.
     pub(super) fn parse(text: &str, default: Ipv4Cidr) -> Result<Self, String> {
         if text == OLD_POOL {
             let (subnet, range) = (default, default);
@@ -145,7 +145,7 @@ impl Pool {
         read().ok_or_else(|| format!("Unrecognized pool ID: {text}"))
     }
 
-    /// An address in it, with the prefix of its subnet.
+    /// Returns `address` with the prefix length of the pool's subnet.
     pub(super) fn cidr(&self, address: Ipv4Addr) -> Option<Ipv4Cidr> {
         Ipv4Cidr::new(address, self.subnet.prefix_len())
     }

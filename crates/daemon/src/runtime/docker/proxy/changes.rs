@@ -1,4 +1,4 @@
-//! What is changed in requests and answers, with what the engine and the daemon know (`docker::rewrite`).
+//! Request and response rewriting: supplies `docker::rewrite` with data from Docker Engine and the daemon.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::endpoint::Endpoints;
 use crate::runtime::context::Context;
 use crate::runtime::docker::client::{Docker, DockerError};
 
-/// Where it can be seen whether files need a label for containers to read them.
+/// This file exists if SELinux is enabled. Containers can then read only files with a suitable SELinux label.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
-/// Changes requests and answers.
+/// Rewrites requests and responses.
 pub(super) struct Changes {
     endpoints: Endpoints,
     dns: Option<Dns>,
@@ -49,17 +49,17 @@ impl Changes {
         }
     }
 
-    /// The engine.
+    /// Returns the Docker Engine client.
     pub(super) const fn docker(&self) -> &Docker {
         &self.docker
     }
 
-    /// Containers that join.
+    /// Returns the tracker of container attachments.
     pub(super) const fn joins(&self) -> &Joins {
         &self.joins
     }
 
-    /// Changes a request; `None` leaves it as it is.
+    /// Rewrites a request body. Returns `None` to leave it unchanged.
     pub(super) async fn change(
         &self,
         call: &Call,
@@ -108,7 +108,7 @@ impl Changes {
                 let image = creation.image().map_err(Refusal::failed)?;
                 let image = match self.docker.describe_image(&image).await {
                     Ok(told) => Image::parse(&told).map_err(Refusal::failed)?,
-                    // The engine says so itself, and clients know by its words that they have to fetch it.
+                    // The Engine reports this itself, and clients recognise its message and pull the image.
                     Err(DockerError::NoSuchImage(_)) => return Ok(None),
                     Err(error) => return Err(Refusal::failed(error)),
                 };
@@ -134,12 +134,12 @@ impl Changes {
         }
     }
 
-    /// Whether an answer may have to be changed.
+    /// Returns whether the response to `call` may have to be rewritten.
     pub(super) fn describes(&self, call: &Call) -> bool {
         self.options.rewrite_inspect && matches!(call, Call::Inspect(_) | Call::InspectExec(_))
     }
 
-    /// What containers are given as of now.
+    /// Returns the settings that are currently injected into containers.
     async fn gifts(&self) -> Gifts {
         let options = &self.options;
         let maps_users = options.names.is_some() && self.docker.maps_users().await;
@@ -148,7 +148,7 @@ impl Changes {
         let names = dns.zip(options.names.as_ref()).map(|(dns, naming)| {
             let server = dns.address().map(|address| address.ip());
             Names {
-                // Of an address of the host's own containers would ask themselves.
+                // With a loopback address, containers would send DNS queries to themselves.
                 server: server.filter(|server| !server.is_loopback()),
                 domain: dns.domain().to_string(),
                 naming: naming.clone(),
@@ -169,8 +169,8 @@ impl Changes {
         }
     }
 
-    /// Puts the address in our network into what the engine says of a container; `None` if that is not wanted, or
-    /// there is none.
+    /// Puts the container's Weft address into an inspect response. Returns `None` if the response is to stay unchanged,
+    /// as when the container has no address.
     pub(super) async fn describe(&self, asked: &Asked, body: &[u8]) -> Option<Vec<u8>> {
         let told = Object::parse(body)?;
         let is_process = matches!(asked.call, Call::InspectExec(_));

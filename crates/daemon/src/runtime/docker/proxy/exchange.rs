@@ -1,9 +1,9 @@
-//! One client's connection: its requests one after another, each passed on to the engine and answered by it.
+//! A proxied HTTP connection: forwards one client's requests in turn to Docker Engine, and relays the responses.
 //!
 //! ```text
-//!   request ─► change ─► engine ─► answer ─► client      most requests and answers pass as they came;
+//!   request ─► rewrite ─► Engine ─► response ─► client    most requests and responses pass unchanged;
 //!                                                         upgrades and hijacked streams end HTTP, and
-//!                                                         both sides talk freely until both have ended
+//!                                                         raw bytes are relayed until both sides have closed
 //! ```
 
 use std::io;
@@ -21,21 +21,21 @@ use super::refusal::Refusal;
 use super::streams::{Sink, Source, Talk, relay, speak};
 use crate::runtime::docker::client::Halves;
 
-/// Largest request or answer that we change, bytes.
+/// The size limit of a request or response that is rewritten, in bytes.
 const CHANGED_BYTES_MAX: usize = 16 << 20;
-/// How long a client whose connection ends may take to notice.
+/// The timeout of a lingering close: how long a client may take to close its side.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 /// What becomes of a connection after an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// Another request may come.
+    /// Another request may follow.
     Request,
-    /// Nothing.
+    /// The connection is closed.
     End,
 }
 
-/// A client's connection, and ours to the engine that belongs to it.
+/// A client's connection, with its upstream connection to the Engine.
 pub(super) struct Connection {
     changes: Arc<Changes>,
     client: Source,
@@ -53,7 +53,7 @@ impl Connection {
         }
     }
 
-    /// Serves it to its end.
+    /// Serves the connection until it ends.
     pub(super) async fn run(mut self) {
         loop {
             match self.serve().await {
@@ -65,7 +65,7 @@ impl Connection {
                 }
             }
         }
-        // Who closes while the other side still sends takes away what it has not read yet.
+        // Lingering close: closing while the client still sends would reset the connection and discard its unread data.
         let farewell = async {
             if self.to_client.shutdown().await.is_ok() {
                 while let Ok(true) = self.client.fill().await {
@@ -73,11 +73,11 @@ impl Connection {
                 }
             }
         };
-        // A client that does not notice has had its time.
+        // After the timeout the connection is closed regardless.
         let _ = tokio::time::timeout(FAREWELL, farewell).await;
     }
 
-    /// The next request; `None` when client or engine have ended the connection.
+    /// Reads the next request head. Returns `None` when the client or the Engine has closed the connection.
     async fn next(&mut self) -> io::Result<Option<(Request, Vec<u8>)>> {
         let Some((engine, _)) = &mut self.engine else {
             return self.client.head(framing::request).await;
@@ -85,7 +85,7 @@ impl Connection {
         tokio::select! {
             biased;
             request = self.client.head(framing::request) => request,
-            // It has nothing to say unasked, so this is its end.
+            // The Engine sends nothing between requests, so this is EOF.
             _ = engine.fill() => Ok(None),
         }
     }
@@ -133,7 +133,7 @@ impl Connection {
         Ok(next)
     }
 
-    /// Reads a request to its end and changes it.
+    /// Reads a request's body, and returns the rewritten request.
     async fn change(
         &mut self,
         call: &Call,
@@ -161,7 +161,7 @@ impl Connection {
         }))
     }
 
-    /// Sends a request on, and its answer back.
+    /// Forwards a request and relays its response.
     async fn exchange(
         &mut self,
         method: &str,
@@ -186,7 +186,7 @@ impl Connection {
             client: &mut self.to_client,
             talk: &talk,
         };
-        // What cannot be sent is told by the answer, or by its absence.
+        // A write error shows in the response, or in the lack of one.
         let speaking = async {
             if to_engine.write_all(message).await.is_ok() && to_engine.flush().await.is_ok() {
                 speak(&mut self.client, to_engine, rest, &talk).await;
@@ -202,29 +202,29 @@ impl Connection {
             }
         };
         if body == Body::UntilEnd {
-            // The engine has said all; the client may still have something to say to it.
+            // The Engine has closed its side, but the client may still be sending.
             if !has_spoken {
                 speaking.await;
             }
             return Ok(Next::End);
         }
-        // An engine that answers before it has heard all does not want to hear the rest.
+        // If the Engine responds before the request is complete, it does not want the rest.
         let is_sent = talk.sent.load(Ordering::Acquire);
         Ok(if is_sent { next } else { Next::End })
     }
 }
 
-/// Whether a request may have to be changed.
+/// Returns whether a request may have to be rewritten.
 fn matters(call: &Call, request: &Request) -> bool {
     match call {
         Call::Create(_) | Call::Exec(_) => true,
-        // Only clients of old say anything here.
+        // Only old clients send a body here.
         Call::Start(_) | Call::Restart(_) => request.is_json && request.body != Body::Length(0),
         Call::Inspect(_) | Call::InspectExec(_) | Call::Other => false,
     }
 }
 
-/// The engine's side of an exchange.
+/// The Engine's side of an exchange.
 struct Answer<'a> {
     changes: &'a Changes,
     engine: &'a mut Source,
@@ -233,7 +233,7 @@ struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    /// Passes the answer on to its end; returns how that was found, and what comes after.
+    /// Relays the whole response. Returns how its body was framed, and what becomes of the connection.
     async fn pass(&mut self, method: &str, asked: &Asked) -> io::Result<(Body, Next)> {
         let (response, head) = loop {
             let head = self
@@ -274,7 +274,7 @@ impl Answer<'_> {
         Ok((response.body, Next::Request))
     }
 
-    /// Passes a description on with the address in our network.
+    /// Relays an inspect response, rewritten to show the container's Weft address.
     async fn describe(
         &mut self,
         head: &[u8],

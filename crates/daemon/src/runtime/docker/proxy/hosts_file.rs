@@ -1,4 +1,4 @@
-//! A container's `/etc/hosts`, which the engine keeps outside of the container.
+//! Rewrites a container's `/etc/hosts`, which Docker Engine keeps outside the container.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -12,10 +12,10 @@ use rustix::fs::OFlags;
 
 use crate::base::task;
 
-/// Most that is read of the file the engine wrote, bytes.
+/// The maximum number of bytes that are read from the existing file.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Writes the file with these addresses. That it cannot be done is no reason to keep a container waiting.
+/// Writes the hosts file with these addresses. A failure is only logged, so that the container does not keep waiting.
 pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) {
     let name = container.name.clone();
     if let Err(error) = task::aside(move || replace(&container, &addresses)).await {
@@ -26,13 +26,13 @@ pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) {
 fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
     let path = Path::new(&container.hosts_path);
     let directory = path.parent().unwrap_or(path);
-    // An engine on another machine names files of that one.
+    // A remote Engine reports paths on its own machine.
     if !path.is_absolute() || !directory.ends_with(&container.id) {
         return Err(io::Error::other(
             "it is not in a container directory of Docker Engine",
         ));
     }
-    // The container sees this very file, and may write what it likes into it.
+    // This file is bind-mounted into the container, which can write anything to it.
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -55,11 +55,11 @@ fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
     part(&file, path, &text)
 }
 
-/// Puts another file in its place, so that what the engine writes from now on does not reach the container.
+/// Replaces the file at `path` with a copy, so that the Engine's later writes do not reach the container.
 fn part(seen: &File, path: &Path, text: &str) -> io::Result<()> {
     let owner = seen.metadata()?;
     let aside = path.with_extension("weft");
-    // A leftover of a daemon that was ended here.
+    // A daemon that was killed at this point may have left the file.
     let _ = fs::remove_file(&aside);
     let mut file = OpenOptions::new()
         .write(true)

@@ -1,5 +1,5 @@
-//! Containers that wait for their network get it: each once for every time it starts, whoever notices first. The
-//! engine's events tell of all starts; who starts a container through us waits for the outcome.
+//! Attachment of containers that wait for their network: once per start, triggered by an Engine event or a start
+//! request, whichever comes first. Events cover every start; a start request through the proxy waits for the result.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -24,33 +24,33 @@ use crate::endpoint::{
 };
 use crate::runtime::docker::client::{Docker, DockerError};
 
-/// First and longest pause before a container that could not join is tried again.
+/// The initial and maximum backoff before a failed attachment is retried.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// How often a container that is to join is looked at for its interface.
+/// The interval between checks whether a waiting container has its interface.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 const LOOK_PERIOD_MIN: Duration = Duration::from_millis(10);
-/// Largest list of interfaces that is read, bytes.
+/// The size limit of the interface list that is read, in bytes.
 const INTERFACES_BYTES_MAX: u64 = 1 << 20;
 
-/// Processes of a container that are looked at for the program it waits by.
+/// The maximum number of a container's processes that are searched for the wait program.
 const PROCESSES_MAX: usize = 4;
-/// How many containers that ended are remembered.
+/// The number of exited containers that are remembered.
 const JOINED_KEPT: usize = 512;
-/// Of a container that ended before it had its network, or gave up waiting.
+/// The error for a container that exited, or gave up waiting, before it was attached.
 const ENDED: &str = "the container exited before it joined the network: see the container's log";
 
-/// How far a container is.
+/// The progress of a container's attachment.
 #[derive(Clone, Default)]
 struct Progress {
-    /// Whether its own program may run by now.
+    /// Whether the container's own command may be running by now.
     is_released: bool,
-    /// What became of the last try; `None` while there is none.
+    /// The result of the last attempt; `None` until the first has finished.
     tried: Option<Result<(), String>>,
 }
 
-/// All containers that joined, and that are about to; cheap to clone.
+/// Tracks the containers that are attached or being attached; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Joins {
     jobs: Arc<Mutex<Jobs>>,
@@ -61,12 +61,12 @@ pub(super) struct Joins {
 #[derive(Default)]
 struct Jobs {
     by_id: BTreeMap<String, Job>,
-    /// Containers that ended lately, with the process by which each had joined: who started one may ask only now.
+    /// The ids and PIDs of attached containers that exited recently. Their start request may be handled only now.
     joined: VecDeque<(String, u32)>,
 }
 
 impl Jobs {
-    /// Ends what is done for a container, or for its start by a process.
+    /// Removes a container's job. With `pid`, it does so only if the job is for that process.
     fn remove(&mut self, id: &str, pid: Option<u32>) -> Option<Job> {
         let is_meant = |job: &Job| pid.is_none_or(|pid| job.pid == pid);
         if !self.by_id.get(id).is_some_and(is_meant) {
@@ -83,14 +83,14 @@ impl Jobs {
     }
 }
 
-/// One container from one start to its end.
+/// The attachment job of one container, from a start to its exit.
 struct Job {
     pid: u32,
     progress: watch::Receiver<Progress>,
     _task: Task,
 }
 
-/// What joining is done with.
+/// The services and options that attaching uses.
 struct Shell {
     endpoints: Endpoints,
     docker: Docker,
@@ -120,7 +120,7 @@ impl Joins {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at a container that has started, and has it join if it waits for that.
+    /// Inspects a container that has started, and attaches it if it waits for the network.
     pub(super) fn look(&self, id: String) {
         let joins = self.clone();
         self.tasks.detach("look at a container", async move {
@@ -131,14 +131,14 @@ impl Joins {
         });
     }
 
-    /// A container has ended.
+    /// Cancels the job of a container that has exited.
     pub(super) fn forget(&self, id: &str) {
         let job = self.jobs().remove(id, None);
-        // What is left of it ends outside of the lock.
+        // The job is dropped outside the lock.
         drop(job);
     }
 
-    /// All that run, as the engine says after it could not be heard for a while.
+    /// Reconciles the jobs with the list of running containers, after events may have been missed.
     pub(super) fn look_at_all(&self, running: BTreeSet<String>) {
         let ended: Vec<String> = {
             let jobs = self.jobs();
@@ -149,13 +149,13 @@ impl Joins {
         running.into_iter().for_each(|id| self.look(id));
     }
 
-    /// Waits until a container that was started has joined, as far as it does. One that cannot is ended, and the
-    /// reason is for whoever started it.
+    /// Waits until a started container is attached, if it is to be. If attaching fails, kills the container and returns
+    /// the error for the client that started it.
     pub(super) async fn joined(&self, reference: &str) -> Result<(), Refusal> {
         let since = clock::now();
         let mut container = match self.shell.describe(reference).await {
             Ok(container) => container,
-            // It came and went.
+            // The container has already been removed.
             Err(DockerError::NoSuchContainer(_)) => return Ok(()),
             Err(error) => return Err(Refusal::failed(error)),
         };
@@ -167,9 +167,9 @@ impl Joins {
                 return Ok(());
             };
             tokio::select! {
-                // What is done for it may end instead.
+                // This also returns if the job is cancelled.
                 _ = progress.wait_for(|now| now.tried.is_some()) => {}
-                // Its program ends by itself, and starts again if that is wanted.
+                // The wait program exits by itself, and the container's restart policy then applies.
                 words = is_left_without_interface(pid, limit, since) => {
                     return Err(Refusal::failed(words));
                 }
@@ -191,9 +191,9 @@ impl Joins {
                     }
                     return Err(Refusal::failed(words));
                 }
-                // It was taken for another that ended.
+                // The job was cancelled for the exit of an earlier run, so retry.
                 (Some(now), None) => container = now,
-                // Its program ended, as programs do.
+                // The container's own command ran and exited.
                 (None, _) if is_released => return Ok(()),
                 (None, words) => {
                     return Err(Refusal::failed(words.unwrap_or_else(|| ENDED.to_owned())));
@@ -202,16 +202,16 @@ impl Joins {
         }
     }
 
-    /// Waits for a container that is about to join; how that goes is told elsewhere.
+    /// Waits for a pending attachment of a container. Its result is reported elsewhere.
     pub(super) async fn settled(&self, id: &str) {
         let progress = self.jobs().by_id.get(id).map(|job| job.progress.clone());
         if let Some(mut progress) = progress {
-            // It may end instead.
+            // The job may be cancelled instead.
             let _ = progress.wait_for(|now| now.tried.is_some()).await;
         }
     }
 
-    /// Has a container join unless it has or does already; `None` if it does not wait for that.
+    /// Starts attaching a container, unless it already has a job. Returns `None` if it does not wait for the network.
     fn join(&self, container: Container) -> Option<watch::Receiver<Progress>> {
         let pid = container.pid.filter(|_| container.waits)?;
         let mut jobs = self.jobs();
@@ -243,7 +243,7 @@ impl Shell {
         Container::parse(&told).map_err(|error| DockerError::Refused(error.to_string()))
     }
 
-    /// Tries until it works, or the container has ended.
+    /// Retries the attachment until it succeeds or the container exits.
     async fn join(
         self: Arc<Self>,
         mut container: Container,
@@ -258,7 +258,7 @@ impl Shell {
                 let name = &container.name;
                 tracing::warn!(name, "container did not join the network: {error}");
             }
-            // It stays there for whoever asks before the container ends.
+            // The result stays available until the container exits.
             told.send_modify(|now| now.tried = Some(tried));
             if is_done {
                 return;
@@ -273,7 +273,7 @@ impl Shell {
         }
     }
 
-    /// Addresses first; then what the container's program may look for at once; then it is released.
+    /// Reserves addresses, writes the hosts file, which the command may read at once, and then releases the container.
     async fn try_to_join(
         &self,
         container: &Container,
@@ -334,15 +334,16 @@ impl Shell {
                 }
                 Ok(())
             }
-            // Released, a program may be done before we are.
+            // Once released, the command may exit before the attachment is complete.
             Err(error) if has_ended(&error) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
     }
 }
 
-/// Ends when a container has had no interface since a time for so long that its program is about to give up: whoever
-/// started it is to hear why from us. An interface that is there, and down, is one whose address is waited for.
+/// Returns an error message when a container has had no interface for so long that its wait program is about to give
+/// up, so that the client learns the reason from the proxy. An interface that is down counts as present: it is waiting
+/// for its address.
 async fn is_left_without_interface(
     pid: Option<u32>,
     limit: Option<Duration>,
@@ -353,7 +354,7 @@ async fn is_left_without_interface(
     };
     let limit = limit.mul_f32(0.9);
     while let Some(left) = limit.checked_sub(clock::now() - since) {
-        // Of a process that has ended nothing is known.
+        // Nothing is known about a process that has exited.
         if lacks_interface(pid) != Some(true) {
             since = clock::now();
         }
@@ -362,7 +363,7 @@ async fn is_left_without_interface(
     format!("no interface after {limit:.1?}: see 'weft log'")
 }
 
-/// Whether a process sees no interface of ours; `None` if it has ended.
+/// Returns whether a process lacks the Weft interface; `None` if it has exited.
 fn lacks_interface(pid: u32) -> Option<bool> {
     let mut interfaces = String::new();
     let file = File::open(format!("/proc/{pid}/net/dev")).ok()?;
@@ -372,11 +373,11 @@ fn lacks_interface(pid: u32) -> Option<bool> {
     Some(!names.any(|(name, _)| name.trim() == DEFAULT_INTERFACE))
 }
 
-/// Whether a container waits by a program that wants the route for multicast: it may have been started before this
-/// daemon, which gives none.
+/// Returns whether a container's wait program waits for the multicast route. The container may have been started before
+/// this daemon, which is configured not to add that route.
 fn wants_route(pid: u32) -> bool {
     let program = wait::program(Variant::Route);
-    // With `--init` it is the child of the first.
+    // With `--init`, the wait program is a child of the init process.
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let children = children.unwrap_or_default();
     let pids = std::iter::once(pid).chain(children.split(' ').filter_map(|pid| pid.parse().ok()));
@@ -389,10 +390,10 @@ fn wants_route(pid: u32) -> bool {
     })
 }
 
-/// Whether a container did not join because it is not there any more.
+/// Returns whether an attachment failed because the container has exited.
 fn has_ended(error: &EndpointError) -> bool {
     match error {
-        // Taken back, because it ended.
+        // The request was cancelled because the container exited.
         EndpointError::Address(AddressError::Cancelled) => true,
         EndpointError::Address(AddressError::Host(error)) => error.is_death(),
         EndpointError::Target(error) => matches!(

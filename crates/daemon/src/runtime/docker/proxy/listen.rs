@@ -1,4 +1,4 @@
-//! Where clients find the proxy: sockets that look like the engine's own, and TCP where that was asked for.
+//! The proxy's listeners: Unix sockets with the permissions of Docker Engine's socket, and TCP ports if configured.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,18 +21,18 @@ use crate::http::listen::{self, Listener};
 use crate::runtime::docker::client::Halves;
 use crate::runtime::docker::proxy_access::{Access, Follower, RETRY_PAUSE, TcpPorts};
 
-/// Most connections of one listener. Streams of logs and events may last for days.
+/// The connection limit of one listener. Streams of logs and events may last for days.
 const CONNECTIONS_MAX: usize = 4096;
-/// How long a client may take to agree on TLS.
+/// The timeout of a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Pause after a connection could not be accepted, as when there are no descriptors left.
+/// The backoff after a failed accept, as when there are no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// A socket that only root may use.
+/// The mode of a socket that only root may use.
 const OWN_MODE: u32 = 0o600;
 
-/// All that clients may come by, bound and not served yet.
+/// The proxy's listening sockets, bound but not serving yet.
 pub(super) struct Sockets {
-    /// Each TCP listener has its access.
+    /// The listeners; each TCP listener with its access policy.
     pub(super) listeners: Vec<(Listener, Option<watch::Receiver<Access>>)>,
     addresses: Vec<String>,
     pub(super) files: Vec<PathBuf>,
@@ -41,7 +41,7 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    /// Binds what is asked for. `engine` is the engine's socket, unless Weft reaches it by TCP.
+    /// Binds the configured addresses. `engine` is Docker Engine's socket, unless Weft reaches it by TCP.
     pub(super) async fn bind(
         options: &ProxyOptions,
         engine: Option<&Path>,
@@ -78,7 +78,7 @@ impl Sockets {
             sockets.addresses.push(shown);
             sockets.listeners.push((listener, access));
         }
-        // Clients take the first.
+        // Clients use the first address, and sorting puts TCP first.
         sockets.addresses.sort();
         Ok(sockets)
     }
@@ -94,7 +94,7 @@ impl Sockets {
         })
     }
 
-    /// As clients write them, TCP first.
+    /// Returns the listen addresses as URLs, TCP first.
     pub(super) fn addresses(&self) -> &[String] {
         &self.addresses
     }
@@ -111,8 +111,7 @@ async fn bind(address: &str) -> io::Result<Listener> {
     listen::bind(address, None).await
 }
 
-/// Gives a socket the owner and the mode of the engine's: whoever may talk to the engine may talk to us, and
-/// nobody else.
+/// Gives a socket the owner and mode of Docker Engine's socket, so that exactly the same users can connect.
 pub(super) fn dress(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
     let likeness = engine.and_then(|engine| std::fs::metadata(engine).ok());
     let (owner, mode) = match likeness {
@@ -121,14 +120,14 @@ pub(super) fn dress(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
     };
     let now = std::fs::metadata(socket)?;
     if (now.uid(), now.gid()) != owner {
-        // Never open to one group by the rights of another.
+        // Restrict the mode first, so that the new group never has the old group's permissions.
         std::fs::set_permissions(socket, std::fs::Permissions::from_mode(OWN_MODE))?;
         chown(socket, Some(owner.0), Some(owner.1))?;
     }
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(mode))
 }
 
-/// Serves a listener. Who comes when there are too many waits in the kernel.
+/// Serves a listener. At the connection limit, new clients wait in the kernel's accept queue.
 pub(super) async fn serve(
     changes: Arc<Changes>,
     listener: Listener,
@@ -161,7 +160,7 @@ async fn serve_client(
     let Some(mut access) = access else {
         return Connection::new(changes, halves).run().await;
     };
-    // The engine may have started since the last look at it.
+    // The Engine may have started since it was last inspected.
     let opened = tokio::time::timeout(2 * RETRY_PAUSE, access.wait_for(Access::is_open)).await;
     let tls = match opened.ok().and_then(Result::ok).as_deref() {
         None | Some(Access::Closed(_)) => return,
@@ -173,7 +172,7 @@ async fn serve_client(
             Connection::new(changes, halves).run().await;
         }
     };
-    // The next engine may demand more of its clients, so no connection outlasts this one.
+    // A restarted Engine may have stricter TLS settings, so a connection ends when the policy changes.
     tokio::select! {
         () = serving => {}
         _ = access.changed() => {}
@@ -188,7 +187,7 @@ async fn accept(listener: &Listener) -> io::Result<Halves> {
         }
         Listener::Tcp(listener) => {
             let (stream, _) = listener.accept().await?;
-            // Without them a client that vanished is merely kept longer, and an answer comes a little later.
+            // Without these options a dead client is merely kept longer, and a response is slightly delayed.
             let _ = set_socket_keepalive(&stream, true);
             let _ = stream.set_nodelay(true);
             let (reader, writer) = stream.into_split();
@@ -197,7 +196,7 @@ async fn accept(listener: &Listener) -> io::Result<Halves> {
     }
 }
 
-/// The same connection behind TLS, if that is wanted; `None` if the client does not agree.
+/// Wraps a connection in TLS, if `tls` is given. Returns `None` if the handshake fails or times out.
 async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
     let Some(tls) = tls else {
         return Some(halves);

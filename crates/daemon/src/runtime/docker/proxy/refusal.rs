@@ -1,11 +1,11 @@
-//! Answers of our own, in the engine's form.
+//! The proxy's own error responses, in Docker Engine's format.
 
 use docker::call::Version;
 
-/// From this version of the API on, engines complain in JSON.
+/// The first API version whose errors are JSON.
 const COMPLAINS_IN_JSON: Version = (1, 24);
 
-/// Why a request is answered by us.
+/// An error response that the proxy itself generates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: u16,
@@ -13,7 +13,7 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    /// We could not do our part.
+    /// Creates a 500 response, for a failure in the proxy.
     pub(super) fn failed(words: impl ToString) -> Self {
         Self {
             status: 500,
@@ -21,7 +21,7 @@ impl Refusal {
         }
     }
 
-    /// The answer, to a request written for this version of the API.
+    /// Returns the HTTP response for a request of this API version.
     pub(super) fn message(&self, version: Option<Version>) -> Vec<u8> {
         let phrase = match self.status {
             400 => "Bad Request",

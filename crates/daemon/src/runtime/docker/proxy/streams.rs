@@ -1,4 +1,4 @@
-//! Bytes between a client and the engine: read once, kept until they are used, passed on as they came.
+//! Buffered byte streams between a client and Docker Engine: bytes are kept until consumed, and relayed unchanged.
 
 use std::io;
 
@@ -6,19 +6,19 @@ use docker::framing::{FramingError, HEAD_BYTES_MAX, Rest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
-/// Read at once, bytes.
+/// The initial size of the read buffer, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Where bytes come from.
+/// A buffered reader.
 pub(super) struct Source {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     buffer: Vec<u8>,
-    /// The part of the buffer that was read and not used yet.
+    /// The bounds of the bytes that were read but not consumed yet.
     start: usize,
     end: usize,
 }
 
-/// Where bytes go.
+/// The write half of a connection.
 pub(super) type Sink = Box<dyn AsyncWrite + Send + Unpin>;
 
 impl Source {
@@ -31,12 +31,12 @@ impl Source {
         }
     }
 
-    /// What was read and not used.
+    /// Returns the bytes that were read but not consumed.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
 
-    /// Marks bytes as used.
+    /// Marks `length` bytes as consumed.
     pub(super) fn use_up(&mut self, length: usize) {
         self.start = (self.start + length).min(self.end);
         if self.start == self.end {
@@ -44,12 +44,12 @@ impl Source {
         }
     }
 
-    /// Whether nothing more can be read before something is used.
+    /// Returns whether bytes must be consumed before more are read.
     fn is_full(&self) -> bool {
         self.bytes().len() >= HEAD_BYTES_MAX
     }
 
-    /// Waits for more; false at the end. Nothing is lost if nobody waits to the end of it.
+    /// Reads more bytes; returns false at EOF. It is cancel-safe.
     pub(super) async fn fill(&mut self) -> io::Result<bool> {
         if self.end == self.buffer.len() {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -63,7 +63,7 @@ impl Source {
         Ok(read > 0)
     }
 
-    /// Reads a head, by a function that finds its end. `None` if there is nothing any more.
+    /// Reads an HTTP head, whose end `parse` finds. Returns `None` at EOF before its first byte.
     pub(super) async fn head<T>(
         &mut self,
         parse: impl Fn(&[u8]) -> Result<Option<(T, usize)>, FramingError>,
@@ -84,7 +84,7 @@ impl Source {
         }
     }
 
-    /// Reads a whole body, of so many bytes at most; `None` if it is larger.
+    /// Reads a whole body. Returns `None` if it is larger than `bytes_max`.
     pub(super) async fn body(
         &mut self,
         mut rest: Rest,
@@ -107,7 +107,7 @@ impl Source {
     }
 }
 
-/// Passes a body on, piece by piece as it comes. One that lasts until the end of the connection ends well there.
+/// Relays a body as it arrives. EOF is an error, unless the body lasts until the end of the connection.
 pub(super) async fn relay(from: &mut Source, to: &mut Sink, mut rest: Rest) -> io::Result<()> {
     let is_endless = rest == Rest::new(docker::framing::Body::UntilEnd);
     loop {
@@ -130,17 +130,17 @@ pub(super) async fn relay(from: &mut Source, to: &mut Sink, mut rest: Rest) -> i
     }
 }
 
-/// What both directions of an exchange have to know of each other.
+/// The state that the two directions of an exchange share.
 #[derive(Default)]
 pub(super) struct Talk {
-    /// Told when the client may say what it likes.
+    /// Notified when the connection becomes a raw stream, on which the client may send anything.
     pub(super) freed: Notify,
-    /// Told when all of the request is on its way.
+    /// Set when the whole request has been sent.
     pub(super) sent: std::sync::atomic::AtomicBool,
 }
 
-/// The client's side of an exchange: the rest of its request; then, once the engine has agreed to talk freely,
-/// whatever it says. Its end is passed on at any time: engines then stop what is done for it.
+/// Relays the client's side of an exchange: the rest of its request and, once the Engine has switched to a raw stream,
+/// all that follows. The client's EOF is forwarded at any time, so that the Engine cancels the request.
 pub(super) async fn speak(from: &mut Source, to: &mut Sink, rest: Rest, talk: &Talk) {
     if relay(from, to, rest).await.is_err() {
         return;
@@ -153,7 +153,7 @@ pub(super) async fn speak(from: &mut Source, to: &mut Sink, rest: Rest, talk: &T
             () = talk.freed.notified() => break,
             more = from.fill(), if !is_deaf => if !matches!(more, Ok(true)) {
                 is_over = true;
-                // The engine may be gone, too.
+                // The Engine may have disconnected too.
                 let _ = to.shutdown().await;
             },
         }

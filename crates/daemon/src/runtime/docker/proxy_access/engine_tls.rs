@@ -1,4 +1,4 @@
-//! Finds out how a running Docker Engine uses TLS. Its API does not say, so this reads its command line and `daemon.json`.
+//! TLS discovery: reads Docker Engine's TLS settings from its command line and `daemon.json`, as its API omits them.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -28,13 +28,13 @@ const START_TIME_ERROR: Duration = Duration::from_millis(50);
 
 /// A running Docker Engine.
 pub(super) struct Engine {
-    /// Becomes readable when the process ends. `None` for an engine on another host.
+    /// A pidfd, which becomes readable when the process exits. `None` for an Engine on another host.
     pub(super) process: Option<OwnedFd>,
     /// `None` if it does not use TLS.
     pub(super) tls: Option<TlsOptions>,
 }
 
-/// Inspects the engine behind a Unix socket, or, without one, the engine that Weft reaches by TCP.
+/// Inspects the Docker Engine behind a Unix socket, or, without one, the Engine that Weft reaches by TCP.
 pub(super) async fn inspect(socket: Option<PathBuf>) -> anyhow::Result<Engine> {
     let Some(socket) = socket else {
         return task::aside(behind_tcp).await;
@@ -48,7 +48,8 @@ pub(super) async fn inspect(socket: Option<PathBuf>) -> anyhow::Result<Engine> {
     task::aside(move || behind_socket(&socket, listener)).await
 }
 
-/// Weft speaks no TLS to an engine, so the one it reaches uses none. A local engine still says what this host requires.
+/// Inspects an Engine reached by TCP. It uses no TLS, because Weft's client has none. The TLS settings of a local
+/// Engine still apply, as they show what this host requires.
 fn behind_tcp() -> anyhow::Result<Engine> {
     let local: anyhow::Result<Vec<_>> = local_engines().into_iter().map(of_process).collect();
     let remote = Engine {
@@ -61,7 +62,7 @@ fn behind_tcp() -> anyhow::Result<Engine> {
         .unwrap_or(remote))
 }
 
-/// `listener` is the process that created the socket.
+/// Inspects the Engine behind a Unix socket. `listener` is the process that created the socket.
 fn behind_socket(socket: &Path, listener: u32) -> anyhow::Result<Engine> {
     let shown = socket.display();
     if is_engine(listener) {
@@ -82,7 +83,7 @@ fn is_engine(pid: u32) -> bool {
         .is_ok_and(|name| name.trim_end() == PROGRAM)
 }
 
-/// The engines in our network namespace, which excludes those inside containers.
+/// Returns the PIDs of the Engines in our network namespace, which excludes those inside containers.
 fn local_engines() -> Vec<u32> {
     let identity = |netns: Result<Netns, _>| netns.ok().map(|netns| netns.identity());
     let ours = identity(Netns::current());
@@ -92,7 +93,7 @@ fn local_engines() -> Vec<u32> {
         .collect()
 }
 
-/// The command line or the environment of a process.
+/// Reads the command line or the environment of a process.
 fn strings(pid: u32, file: &str) -> anyhow::Result<Vec<String>> {
     let path = format!("/proc/{pid}/{file}");
     let bytes = std::fs::read(&path).with_context(|| format!("reading {path}"))?;
@@ -117,7 +118,7 @@ fn of_process(pid: u32) -> anyhow::Result<Engine> {
     if words.is_empty() {
         bail!("Docker Engine is shutting down");
     }
-    // The engine may see other files than we do.
+    // The Engine may be in another mount namespace.
     let our_path = |path: &Path| match path.strip_prefix("/") {
         Ok(rest) => PathBuf::from(format!("/proc/{pid}/root")).join(rest),
         Err(_) => PathBuf::from(format!("/proc/{pid}/cwd")).join(path),
@@ -178,7 +179,7 @@ fn read_as(pid: u32, path: &Path) -> std::io::Result<(Vec<u8>, Duration)> {
     Ok((bytes, changed_at.unwrap_or_default()))
 }
 
-/// The Unix time at which a process started.
+/// Returns the Unix time at which a process started.
 fn started_at(pid: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // Field 22 of proc_pid_stat(5), in clock ticks since the boot. The name before it may contain anything.
@@ -196,7 +197,7 @@ fn parse_config(bytes: &[u8]) -> anyhow::Result<Value> {
     }
 }
 
-/// The last value of a flag. A switch has the value `alone` if it has none of its own; other flags take the next word.
+/// Returns the last value of a flag. A switch without a value has the value `alone`; other flags take the next word.
 fn flag<'a>(words: &'a [String], name: &str, alone: Option<&'a str>) -> Option<&'a str> {
     words.iter().enumerate().rev().find_map(|(at, word)| {
         match word.strip_prefix("--")?.strip_prefix(name)? {
@@ -236,7 +237,7 @@ fn tls_of(
 mod tests {
     use super::*;
 
-    /// The authority, certificate and key that an engine uses.
+    /// Returns the CA, certificate and key files that an Engine uses.
     fn files(line: &str, config: &str) -> Option<String> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let config = parse_config(config.as_bytes()).expect("valid");

@@ -1,4 +1,4 @@
-//! TLS towards clients that come by TCP, with the files of Docker's own flags (docs/protocol/docker.md A2).
+//! TLS termination for the proxy's TCP ports, with the same files as Docker's own flags (docs/protocol/docker.md A2).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::base::config::TlsOptions;
 /// Size limit of a key or a file of certificates. A bundle of all public authorities has about 220 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// The cryptography we have already.
+/// Returns the `ring` provider, because Weft already depends on that library.
 #[expect(
     deprecated,
     reason = "it lacks post-quantum key exchange, which would take a second library, in C"
@@ -25,7 +25,7 @@ fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 
-/// Reads the files once: a client of a daemon that runs already sees no change of them.
+/// Builds the TLS acceptor. The files are read once, so later changes to them do not affect it.
 pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
     let provider = Arc::new(provider());
     let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
