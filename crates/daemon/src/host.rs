@@ -27,7 +27,7 @@ use crate::base::clock;
 use crate::base::store::{Store, StoreError};
 use crate::base::task::Tasks;
 
-pub use surroundings::follow;
+pub(crate) use surroundings::{BridgeSource, follow};
 use watch::Heard;
 pub use watch::watch;
 
@@ -201,8 +201,6 @@ pub struct Host {
     inside: (Instant, bool),
     /// The ids of the endpoints that have an interface.
     plugged: news::Sender<BTreeSet<String>>,
-    surroundings: Surroundings,
-    runtime_bridges: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl Host {
@@ -243,8 +241,6 @@ impl Host {
             containers,
             inside: (clock::now(), false),
             plugged: news::Sender::default(),
-            surroundings: Surroundings::default(),
-            runtime_bridges: BTreeMap::new(),
         };
         if !linux::inherited::is_borrowed() {
             host.set_up()?;
@@ -463,18 +459,10 @@ impl Host {
     }
 
     /// Updates the firewall's view of peer addresses and of the bridges that belong to container runtimes.
-    fn change_surroundings(&mut self, change: impl FnOnce(&mut Surroundings)) {
-        change(&mut self.surroundings);
-        if self.kernel.know(self.surroundings.clone()) {
+    fn set_surroundings(&mut self, surroundings: Surroundings) {
+        if self.kernel.know(surroundings) {
             self.update_firewall();
         }
-    }
-
-    /// Sets the bridges that belong to a container runtime, and updates the firewall.
-    pub fn set_runtime_bridges(&mut self, runtime: &'static str, bridges: BTreeSet<String>) {
-        self.runtime_bridges.insert(runtime, bridges);
-        let all = self.runtime_bridges.values().flatten().cloned().collect();
-        self.change_surroundings(|known| known.engine_bridges = all);
     }
 
     /// Returns the host's exposed addresses.

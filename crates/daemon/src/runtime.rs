@@ -12,6 +12,7 @@ use axum::Router;
 use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
 use crate::endpoint::Runtime;
+use crate::host::BridgeSource;
 use crate::status::model::RuntimeSource;
 pub(crate) use context::Context;
 use docker::DockerRuntime;
@@ -42,6 +43,14 @@ impl Runtimes {
         self.docker
             .iter()
             .map(DockerRuntime::for_endpoints)
+            .collect()
+    }
+
+    /// Returns the runtimes that have bridges of their own.
+    pub(crate) fn for_firewall(&self) -> Vec<Box<dyn BridgeSource>> {
+        self.docker
+            .iter()
+            .map(DockerRuntime::for_firewall)
             .collect()
     }
 

@@ -1,9 +1,11 @@
-//! Peer address tracking: keeps the firewall and the accept queue informed of the peers' addresses.
+//! Tells the firewall where the peers are and which bridges belong to container runtimes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::time::Duration;
 
+use linux::kernel::Surroundings;
 use tokio::sync::watch;
 
 use super::HostHandle;
@@ -17,10 +19,19 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// How long a departed peer's address keeps its priority over unknown sources in the accept queue.
 const MEMORY: Duration = Duration::from_secs(3600);
 
-/// Spawns a task that periodically sends the peers' addresses to the host's firewall and to `peers`.
-pub fn follow(
+/// A container runtime that has bridges of its own. The firewall keeps their containers from the daemon's ports.
+pub(crate) trait BridgeSource: Send {
+    /// Returns the names of its bridges, or the last known ones if it cannot be asked.
+    fn bridges(&mut self) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>>;
+}
+
+/// Keeps the firewall up to date, and publishes the addresses of peers in `peers` for the accept queue.
+///
+/// The first update replaces the firewall inherited in a handover, so it must have both the peers and the bridges.
+pub(crate) fn follow(
     host: HostHandle,
     node: Handle,
+    mut runtimes: Vec<Box<dyn BridgeSource>>,
     peers: watch::Sender<BTreeSet<IpAddr>>,
     tasks: &Tasks,
 ) {
@@ -35,11 +46,17 @@ pub fn follow(
             met.extend(known.map(|ip| (*ip, now)));
             met.retain(|_, seen| now - *seen < MEMORY);
             peers.send_replace(met.keys().copied().collect());
+            let mut engine_bridges = BTreeSet::new();
+            for runtime in &mut runtimes {
+                engine_bridges.append(&mut runtime.bridges().await);
+            }
+            let surroundings = Surroundings {
+                peers: counts.addresses.clone(),
+                sure: counts.sure.clone(),
+                engine_bridges,
+            };
             let told = host.call(move |host| {
-                host.change_surroundings(|known| {
-                    known.peers.clone_from(&counts.addresses);
-                    known.sure.clone_from(&counts.sure);
-                });
+                host.set_surroundings(surroundings);
                 Ok(())
             });
             if told.await.is_err() {

@@ -7,14 +7,12 @@ use crate::base::store::Store;
 use crate::base::task::Tasks;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
-use crate::host::HostHandle;
 
 /// The services that are passed to a runtime when it starts.
 pub(crate) struct Context {
     pub(crate) endpoints: Endpoints,
     /// Absent with `--no-dns`.
     pub(crate) dns: Option<Dns>,
-    pub(crate) host: HostHandle,
     pub(crate) store: Arc<Store>,
     pub(crate) state_dir: PathBuf,
     pub(crate) tasks: Tasks,

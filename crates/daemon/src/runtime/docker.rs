@@ -20,6 +20,7 @@ use super::context::Context;
 use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
 use crate::endpoint::{Runtime, RuntimeError};
+use crate::host::BridgeSource;
 use crate::http::{self, Answer};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 use client::{Docker, DockerError};
@@ -68,6 +69,10 @@ impl DockerRuntime {
         Arc::new(self.client.clone())
     }
 
+    pub(super) fn for_firewall(&self) -> Box<dyn BridgeSource> {
+        Box::new(bridges::Bridges::new(self.client.clone()))
+    }
+
     pub(super) fn for_status(&self) -> Arc<dyn RuntimeSource> {
         Arc::new(self.services())
     }
@@ -102,17 +107,8 @@ impl DockerRuntime {
     }
 
     pub(super) fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
-        let tasks = &context.tasks;
-        let mut kept = vec![
-            tasks.keep(
-                "docker watch",
-                liveness::report(self.client.clone(), context.endpoints.gc()),
-            ),
-            tasks.spawn(
-                "docker bridges",
-                bridges::report(self.client, context.host.clone()),
-            ),
-        ];
+        let reports = liveness::report(self.client, context.endpoints.gc());
+        let mut kept = vec![context.tasks.keep("docker watch", reports)];
         if let Some(proxy) = self.proxy {
             kept.extend(proxy.start(context)?);
         }

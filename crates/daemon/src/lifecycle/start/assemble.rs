@@ -51,18 +51,16 @@ pub(super) async fn acquire<O: Origin>(
     config: &Config,
     tasks: &Tasks,
 ) -> anyhow::Result<Resources> {
-    // It is declared first so that it is released last: a guard must not act on the host of the next daemon.
-    let lock;
     let mut runtimes = Runtimes::new(config, tasks)?;
     let listeners = Listeners::bind(config).await?;
+    // The guard is dropped before the listeners, so no other daemon can have started when it acts.
     let leftovers = O::guard_leftovers(config)?;
     let dns_sockets = dns::Sockets::of(config.dns.as_ref())?;
     runtimes.bind(config).await?;
-    let (store, mut node_config, prepared);
-    Opened {
+    let Opened {
         lock,
         store,
-        node_config,
+        mut node_config,
         prepared,
     } = origin.open_state(config)?;
     add_services(&mut node_config, config, &store)?;
@@ -128,7 +126,13 @@ pub(super) async fn run(
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners.mesh, link_events, peers_now, tasks);
     let _resolver = peers::connect(peers, &config.mesh, &handle, &store, tasks).await?;
-    host::follow(host.clone(), handle.clone(), known_peers, tasks);
+    host::follow(
+        host.clone(),
+        handle.clone(),
+        runtimes.for_firewall(),
+        known_peers,
+        tasks,
+    );
     let core = Core {
         driver: handle,
         host: host.clone(),
@@ -221,7 +225,6 @@ impl Core {
         kept.extend(runtimes.start(&runtime::Context {
             endpoints,
             dns,
-            host,
             store,
             state_dir,
             tasks: tasks.clone(),

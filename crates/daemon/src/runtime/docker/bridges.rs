@@ -1,34 +1,39 @@
 //! Bridge discovery: reports Docker's bridges to the firewall, which blocks their containers from the daemon's ports.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-use host::DOCKER;
+use std::pin::Pin;
 
 use super::client::Docker;
-use crate::host::HostHandle;
+use crate::host::BridgeSource;
 
-/// How often the host's bridges are listed.
-const PERIOD: Duration = Duration::from_secs(5);
+/// Docker's bridges with custom names. The Engine is asked again only when a bridge has appeared on the host or gone.
+pub(super) struct Bridges {
+    docker: Docker,
+    seen: BTreeSet<String>,
+    named: BTreeSet<String>,
+}
 
-/// Asks the Engine for its bridges whenever a bridge is added to the host or removed, until the daemon stops.
-pub(super) async fn report(docker: Docker, host: HostHandle) {
-    let mut seen = BTreeSet::new();
-    loop {
-        let present = present();
-        if present != seen
-            && let Ok(bridges) = docker.bridges().await
-        {
-            seen = present;
-            let told = host.call(move |host| {
-                host.set_runtime_bridges(DOCKER, bridges);
-                Ok(())
-            });
-            if told.await.is_err() {
-                return;
-            }
+impl Bridges {
+    pub(super) const fn new(docker: Docker) -> Self {
+        Self {
+            docker,
+            seen: BTreeSet::new(),
+            named: BTreeSet::new(),
         }
-        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+impl BridgeSource for Bridges {
+    fn bridges(&mut self) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>> {
+        Box::pin(async {
+            let present = present();
+            if present != self.seen
+                && let Ok(named) = self.docker.bridges().await
+            {
+                (self.seen, self.named) = (present, named);
+            }
+            self.named.clone()
+        })
     }
 }
 
