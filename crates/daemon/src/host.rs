@@ -128,6 +128,7 @@ impl HostError {
                 A::Netns(_)
                     | A::Id(_)
                     | A::Foreign(_)
+                    | A::OtherMac(_)
                     | A::Died(_)
                     | A::Moved(_)
                     | A::Taken(_)

@@ -88,6 +88,9 @@ pub enum AttachError {
     /// The container has an interface of that name that Weft did not create.
     #[error("interface {0} exists in the container and is not attached to weave")]
     Foreign(String),
+    /// The interface exists with another MAC address than the requested one.
+    #[error("interface {0} already exists with another MAC address: delete it first")]
+    OtherMac(String),
     /// The container ended while it was being attached.
     #[error("Container {0} died")]
     Died(String),
@@ -514,6 +517,9 @@ impl Ends<'_> {
     fn configure(&mut self, config: &AttachConfig, created: bool) -> Result<Attached, AttachError> {
         let name = &self.link.name;
         if let Some(mac) = config.mac.filter(|mac| Some(*mac) != self.link.mac) {
+            if !created {
+                return Err(AttachError::OtherMac(name.clone()));
+            }
             self.inner.change(self.link, &[LinkProperty::Mac(mac)])?;
         }
         let mac = config.mac.or(self.link.mac);

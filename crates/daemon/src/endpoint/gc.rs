@@ -73,7 +73,7 @@ impl GarbageCollector {
                     }
                     let mut plugged = self.plugged.borrow_and_update().clone();
                     // A worker holds its namespace open, whatever became of the interface.
-                    plugged.extend(self.workers.ids());
+                    plugged.extend(self.workers.with_sandbox());
                     liveness.handle_look(plugged);
                 }
                 report = self.reports.recv() => match report {

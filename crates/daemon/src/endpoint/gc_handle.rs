@@ -24,6 +24,9 @@ pub(super) enum Report {
 }
 
 /// Sends reports to the garbage collector; cheap to clone.
+///
+/// Only Docker's endpoints need them. One with a `ManagedId` ends with its interface, or when its runtime deletes it or
+/// leaves it out of a garbage collection.
 #[derive(Clone)]
 pub(crate) struct GcHandle(mpsc::Sender<Report>);
 

@@ -37,6 +37,10 @@ impl Endpoints {
         id: &ManagedId,
         request: Request,
     ) -> Result<EndpointResult, AddressError> {
+        // Only the allocator would remember the endpoint.
+        if !self.is_allocating().await? {
+            return Err(AddressError::NotEnabled);
+        }
         let owner = Owner::new(id, false);
         self.join(Spec {
             owner,
@@ -44,6 +48,28 @@ impl Endpoints {
             place: Place::Nowhere,
         })
         .await
+    }
+
+    /// Lists the endpoints that are missing from [`list`](Self::list), with their addresses: the host itself, and those
+    /// added by [`add_addresses`](Self::add_addresses).
+    pub(crate) async fn list_without_interface(
+        &self,
+    ) -> Result<Vec<(String, Vec<Cidr>)>, AddressError> {
+        let (_, exposed) = self.bridge().await?;
+        let mut all = Vec::from_iter(
+            (!exposed.is_empty()).then(|| (EndpointId::Bridge.to_string(), exposed)),
+        );
+        for holding in self.steps.allocator.holdings().await?.unwrap_or_default() {
+            if !holding.is_container
+                && matches!(EndpointId::parse(&holding.ident), EndpointId::Managed(_))
+            {
+                all.push((
+                    holding.ident,
+                    holding.cidrs.into_iter().map(Cidr::from).collect(),
+                ));
+            }
+        }
+        Ok(all)
     }
 
     /// Deletes the interface, names and addresses of an endpoint. It succeeds whatever is missing.
@@ -69,7 +95,12 @@ impl Endpoints {
             .into_iter()
             .find(|it| it.tag.ident() == ident);
         let mut problems = Vec::new();
+        let has_port = task::aside(veth::tags)
+            .await?
+            .iter()
+            .any(|tag| tag.ident() == ident);
         match (&endpoint, &holding) {
+            (None, _) if has_port => problems.push("the interface cannot be inspected: it is not on the bridge, or its namespace has no process and is not in /run/netns".to_owned()),
             (None, None) => problems.push("the endpoint does not exist".to_owned()),
             (None, Some(holding)) if holding.is_container => {
                 problems.push(format!("interface {} is missing", id.interface()));

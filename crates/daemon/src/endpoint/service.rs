@@ -151,10 +151,8 @@ impl Endpoints {
             .flatten()
             .unwrap_or_default()
         {
-            // These endpoints have no interface.
-            if !holding.is_container
-                && matches!(EndpointId::parse(&holding.ident), EndpointId::Managed(_))
-            {
+            // These may have no interface, or a namespace that `list` cannot find.
+            if matches!(EndpointId::parse(&holding.ident), EndpointId::Managed(_)) {
                 record(
                     &holding.ident,
                     holding.cidrs.into_iter().map(Cidr::from).collect(),

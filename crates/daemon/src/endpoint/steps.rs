@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use host::{Outcome, Step};
 use ipam::{Delete, Free};
+use names::Remove;
 use tokio::sync::{Notify, Semaphore};
 use wire::{Cidr, Ipv4Cidr};
 
@@ -55,7 +56,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    fn sandbox(&self) -> Option<&Arc<OpenSandbox>> {
+    pub(super) fn sandbox(&self) -> Option<&Arc<OpenSandbox>> {
         match self {
             Self::Sandbox(sandbox) | Self::Reserved(sandbox) => Some(sandbox),
             Self::AnySandbox | Self::Bridge { .. } | Self::Nowhere | Self::List(_) => None,
@@ -152,30 +153,29 @@ impl Steps {
         }
     }
 
-    /// Registers the names and then configures the interface, so that a container finds its name once it is up.
+    /// Puts the addresses and names in place. If that fails, [`release`](Self::release) undoes what was new.
     async fn add(&self, spec: &Arc<Spec>, cidrs: &[Ipv4Cidr]) -> Performed {
         let (id, request) = (&spec.owner.ident, &spec.request);
-        let mut addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
-        let mut warnings = Vec::new();
+        let addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
+        let mut warning = None;
         let pid = spec.place.sandbox().and_then(|sandbox| sandbox.pid);
+        // This comes first, because a container that waits for its interface may look itself up at once.
         if let Some(pid) = pid.filter(|_| request.register_hostname) {
-            warnings.extend(self.names.add_hostname(id, pid, &addresses).await);
-        }
-        for alias in &request.aliases {
-            warnings.extend(self.names.add_alias(id, alias, &addresses).await);
+            warning = self.names.add_hostname(id, pid, &addresses).await;
         }
         let mut performed = self
             .plug(spec, cidrs.iter().copied().map(Cidr::from).collect())
             .await;
-        performed.warnings.append(&mut warnings);
-        if let Outcome::NotPlugged(present) = &performed.outcome {
-            for address in addresses.extract_if(.., |address| !present.contains(address)) {
-                self.names.remove(id, address).await;
-            }
+        if performed.error.is_some() || matches!(spec.place, Place::Reserved(_)) {
+            return performed;
         }
-        if !matches!(spec.place, Place::Reserved(_)) {
-            self.changes.add(id, &addresses);
+        performed.warnings.extend(warning);
+        for alias in &request.aliases {
+            performed
+                .warnings
+                .extend(self.names.add_alias(id, alias, &addresses).await);
         }
+        self.changes.add(id, &addresses);
         performed
     }
 
@@ -276,6 +276,15 @@ impl Steps {
             .unwrap_or_default();
         let (veths, own) = (self.veths.clone(), id.to_owned());
         let removed = self.in_turn(move || veths.delete(&own)).await?;
+        // Without an interface and an allocator, nothing else knows the addresses of these names.
+        let container = Some(id.to_owned());
+        self.names
+            .remove_matching(Remove {
+                container,
+                ..Remove::default()
+            })
+            .await;
+        self.changes.remove(id, |_| true);
         for cidr in removed.into_iter().filter_map(Cidr::ipv4) {
             if !cidrs.contains(&cidr) {
                 cidrs.push(cidr);

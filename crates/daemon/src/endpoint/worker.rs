@@ -36,9 +36,16 @@ enum Message {
 /// All workers; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Workers {
-    workers: Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<Message>>>>,
+    workers: Arc<Mutex<BTreeMap<String, Queue>>>,
     steps: Steps,
     tasks: Tasks,
+}
+
+/// The sending end of a worker's queue.
+struct Queue {
+    messages: mpsc::UnboundedSender<Message>,
+    /// Whether one of the worker's jobs has opened a sandbox.
+    has_sandbox: bool,
 }
 
 impl Workers {
@@ -64,15 +71,25 @@ impl Workers {
     /// requests than there are callers, which the listeners limit.
     fn tell(&self, ident: &str, message: Message) {
         let mut workers = self.lock();
-        let worker = workers
-            .entry(ident.to_owned())
-            .or_insert_with(|| self.begin(ident));
+        let worker = workers.entry(ident.to_owned()).or_insert_with(|| Queue {
+            messages: self.begin(ident),
+            has_sandbox: false,
+        });
+        worker.has_sandbox |=
+            matches!(&message, Message::Job(_, spec, _) if spec.place.sandbox().is_some());
         // A worker exits early only if the daemon stops.
-        let _ = worker.send(message);
+        let _ = worker.messages.send(message);
     }
 
-    /// Returns the ids of the owners that have a worker.
-    pub(super) fn ids(&self) -> Vec<String> {
+    /// Returns the ids of the owners whose worker holds a sandbox open.
+    pub(super) fn with_sandbox(&self) -> Vec<String> {
+        let all = self.lock();
+        let holding = all.iter().filter(|(_, queue)| queue.has_sandbox);
+        holding.map(|(id, _)| id.clone()).collect()
+    }
+
+    #[cfg(test)]
+    fn ids(&self) -> Vec<String> {
         self.lock().keys().cloned().collect()
     }
 
@@ -80,7 +97,7 @@ impl Workers {
     pub(super) fn tell_death(&self, ident: &str) {
         if let Some(worker) = self.lock().get(ident) {
             // A worker exits early only if the daemon stops.
-            let _ = worker.send(Message::Death);
+            let _ = worker.messages.send(Message::Death);
         }
     }
 
@@ -98,7 +115,7 @@ impl Workers {
         sender
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, mpsc::UnboundedSender<Message>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Queue>> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -19,7 +19,7 @@ use crate::endpoint::{
     Change, Container, Endpoint, EndpointResult, Interface, Request, Sandbox, Target,
 };
 
-/// The most aliases in one request.
+/// The most pairs of alias and address in one request. Each costs a write to the disk.
 const ALIASES_MAX: usize = 64;
 
 pub(super) fn routes() -> Router<Arc<Api>> {
@@ -35,8 +35,10 @@ pub(super) fn routes() -> Router<Arc<Api>> {
 async fn add(State(app): Shared, body: Body<AddRequest>) -> Answer<v1::Endpoint> {
     let Json(body) = body?;
     let id = parse_id(&body.id)?;
-    if body.aliases.len() > ALIASES_MAX {
-        return Err(Refusal::bad(format!("more than {ALIASES_MAX} aliases")));
+    if body.aliases.len() * body.addresses.len().max(1) > ALIASES_MAX {
+        return Err(Refusal::bad(format!(
+            "more than {ALIASES_MAX} aliases, counting each once per address"
+        )));
     }
     let request = Request {
         mac: body.mac.as_deref().map(parse_mac).transpose()?,
@@ -97,14 +99,15 @@ async fn check(State(app): Shared, body: Body<IdRequest>) -> Answer<Checked> {
 }
 
 async fn list(State(app): Shared) -> Answer<Vec<v1::Endpoint>> {
-    Ok(Json(
-        app.endpoints
-            .list()
-            .await?
-            .into_iter()
-            .map(describe)
-            .collect(),
-    ))
+    let attached = app.endpoints.list().await?.into_iter().map(describe);
+    let others = app.endpoints.list_without_interface().await?.into_iter();
+    let others = others.map(|(owner, addresses)| v1::Endpoint {
+        owner,
+        interface: None,
+        addresses: texts(&addresses),
+        warnings: Vec::new(),
+    });
+    Ok(Json(attached.chain(others).collect()))
 }
 
 async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Collected> {

@@ -131,7 +131,7 @@ fn a_namespace_has_several_endpoints_and_garbage_collection_stays_in_its_network
     post(&a, "add", &id("bare@cni/weave/eth0"));
     pod.attach(&[]);
     let (_, listed) = call(&a, "GET", "/v1/endpoints", &Value::Null);
-    assert_eq!(listed.as_array().map(Vec::len), Some(5), "{listed}");
+    assert_eq!(listed.as_array().map(Vec::len), Some(6), "{listed}");
 
     let keep = json!([{"container": "pod", "interface": "eth0"}]);
     let collected = post(
@@ -155,13 +155,18 @@ fn a_bad_request_is_refused_and_leaves_nothing() {
     let [a] = lab.hosts(["a"]);
     a.launch(&[]);
     let (pod, other) = (lab.container(&a, "pod"), lab.container(&a, "other"));
-    post(&a, "add", &in_sandbox("pod@cni/weave/eth0", &pod));
+    let mut first = in_sandbox("pod@cni/weave/eth0", &pod);
+    first["aliases"] = json!(["pod.weave.local"]);
+    post(&a, "add", &first);
+    let names = a.status("dns");
+    first["mac"] = "02:00:00:00:00:01".into();
     let with = |key: &str, value: Value| {
         let mut request = in_sandbox("new@cni/weave/eth1", &pod);
         request[key] = value;
         request
     };
     for (mut request, why) in [
+        (first, "another MAC address"),
         (
             in_sandbox("new@cni/weave/eth0", &pod),
             "already belongs to pod",
@@ -180,7 +185,7 @@ fn a_bad_request_is_refused_and_leaves_nothing() {
             "{status} {answer}"
         );
         assert_eq!(owners(&a), ["pod@cni/weave/eth0"]);
-        assert_eq!(a.status("dns").trim(), "", "{request}");
+        assert_eq!(a.status("dns"), names, "{request}");
     }
 }
 

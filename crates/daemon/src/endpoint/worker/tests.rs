@@ -91,6 +91,11 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
     while workers.ids().is_empty() {
         tokio::task::yield_now().await;
     }
+    assert_eq!(
+        workers.with_sandbox(),
+        [""; 0],
+        "it must not look like an interface"
+    );
     drop(caller);
     // It is served after the one whose caller is gone.
     let next = join(&workers, "web", "10.3.0.9/24").await;
