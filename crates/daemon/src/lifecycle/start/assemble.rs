@@ -4,12 +4,14 @@
 //! Local variables are dropped in reverse order, which is the order of the shutdown.
 
 use std::collections::BTreeSet;
+use std::net::TcpStream;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use linux::inherited;
 use plane::Plane;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use wire::LinkId;
 
 use super::configure::add_services;
 use super::guards::{FastdpGuard, LeftoverGuard, StoreGuard};
@@ -23,7 +25,7 @@ use crate::base::restart::{forget_launch, forget_user_stop, is_stopped_by_user, 
 use crate::base::store::{self, Lock, Store};
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{Driver, Handle};
-use crate::cluster::links::{self, Links};
+use crate::cluster::links::{self, LinkEvent, Links};
 use crate::dns::{self, Dns};
 use crate::endpoint::Endpoints;
 use crate::host::{self, HostHandle};
@@ -105,13 +107,8 @@ pub(super) async fn run(
         peers,
     } = taken;
     let host = HostHandle::start(host, tasks)?;
-    let mut links = Links::new(config.mesh.listen, tasks.clone());
+    let links = open_links(config, resumed.links, tasks)?;
     let link_events = links.0.events();
-    for (link, stream, unsent) in resumed.links {
-        links
-            .0
-            .resume(link, tokio::net::TcpStream::from_std(stream)?, unsent)?;
-    }
     let (dns, names) = dns::start(
         config.dns.clone(),
         dns_sockets,
@@ -155,6 +152,19 @@ pub(super) async fn run(
         commands: &api.commands,
     };
     run_until_stopped(config, &api.status, &state, resumed.client, signals, tasks).await
+}
+
+/// Creates the table of links, with those that a handover has passed on.
+fn open_links(
+    config: &Config,
+    resumed: Vec<(LinkId, TcpStream, Vec<u8>)>,
+    tasks: &Tasks,
+) -> anyhow::Result<(Links, mpsc::Receiver<LinkEvent>)> {
+    let (mut links, events) = Links::new(config.mesh.listen, tasks.clone());
+    for (link, stream, unsent) in resumed {
+        links.resume(link, tokio::net::TcpStream::from_std(stream)?, unsent)?;
+    }
+    Ok((links, events))
 }
 
 /// The running parts on which the front ends are built.
