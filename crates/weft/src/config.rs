@@ -466,7 +466,7 @@ mod tests {
     fn services_that_are_missing_are_named() {
         let warnings = |words: &[&str]| daemon(words).0.absent.warnings().to_vec();
         assert_eq!(warnings(&["--token=x"]).len(), 1);
-        assert!(warnings(&["--expect-npc"])[0].contains("not enabled"));
+        assert!(warnings(&["--expect-npc"])[0].contains("not supported"));
         assert!(warnings(&["--expect-npc=false", "--ipalloc-range=10.2.0.0/16"]).is_empty());
     }
 }

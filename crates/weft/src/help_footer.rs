@@ -67,8 +67,8 @@ fn exit_statuses() -> List {
         ("7", "the daemon cannot be reached"),
         ("125", "launch, daemon: unknown or malformed flag"),
         (
-            "1, 2, 3",
-            "claim, completion, log, man, ping, reload, rotate-keys, takeover, upgrade and verify-encryption use 1 for failed or not found, 2 for invalid arguments, and 3 if the daemon cannot be reached",
+            "claim log ping man ...",
+            "these and completion, reload, rotate-keys, takeover, upgrade, verify-encryption: 1 failed or not found, 2 invalid arguments, 3 the daemon cannot be reached",
         ),
     ];
     List {
