@@ -273,7 +273,7 @@ fn a_daemon_that_is_away_is_exit_status_7() {
 fn what_is_missing_says_not_enabled() {
     let (code, out, err) = weft(&["setup"]);
     assert_eq!((code, out.as_str()), (1, ""));
-    assert!(err.contains("not enabled"), "{err}");
+    assert!(err.contains("not supported"), "{err}");
     let (code, _, err) = weft(&["launch-router"]);
     assert_eq!((code, err.lines().count()), (1, 2));
 }
