@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use host::{Liveness, LivenessEvent};
 use ipam::ContainerEvent;
+use names::Remove;
 use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
 
@@ -53,7 +54,19 @@ impl GarbageCollector {
     /// The owners of a runtime that does not answer keep their addresses.
     async fn prune(&self, liveness: &Liveness, runtimes: &Runtimes) -> Result<(), AddressError> {
         let running = runtimes.running(RUNTIME_TIMEOUT).await;
-        let living = liveness.living(self.owners().await?, &running);
+        let owners = self.owners().await?;
+        let living = liveness.living(owners.clone(), &running);
+        // A handover passes on the name table, with the names of owners that ended meanwhile.
+        for ended in owners.difference(&living) {
+            let container = Some(ended.clone());
+            self.steps
+                .names
+                .remove_matching(Remove {
+                    container,
+                    ..Remove::default()
+                })
+                .await;
+        }
         Ok(self.steps.names.driver.ask(Running(living)).await?)
     }
 

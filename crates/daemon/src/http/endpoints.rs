@@ -16,7 +16,7 @@ use super::attach::{request, texts};
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::endpoint::{
-    Change, Container, Endpoint, EndpointResult, Interface, Request, Sandbox, Target,
+    AddressError, Change, Container, Endpoint, EndpointResult, Interface, Request, Sandbox, Target,
 };
 
 /// The most pairs of alias and address in one request. Each costs a write to the disk.
@@ -52,10 +52,12 @@ async fn add(State(app): Shared, body: Body<AddRequest>) -> Answer<v1::Endpoint>
                 "mac and multicast need an interface: give netns",
             ));
         }
-        return Ok(answer(
-            &id,
-            app.endpoints.add_addresses(&id, request).await?,
-        ));
+        return match app.endpoints.add_addresses(&id, request).await {
+            Err(AddressError::NotEnabled) => Err(Refusal::bad(
+                "an endpoint without an interface needs address allocation: give netns, or launch with --ipalloc-range",
+            )),
+            added => Ok(answer(&id, added?)),
+        };
     };
     let v1::Id {
         runtime,

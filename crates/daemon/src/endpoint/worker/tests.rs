@@ -1,12 +1,16 @@
 //! Tests of the workers with a running driver, for owners that need no namespace.
 
+use std::collections::BTreeSet;
+
 use ipam::List;
 
 use super::*;
 use crate::base::task::Task;
 use crate::cluster::driver::fake;
 use crate::endpoint::addresses::Owner;
+use crate::endpoint::gc::GarbageCollector;
 use crate::endpoint::names::Names;
+use crate::endpoint::runtime::Runtimes;
 use crate::endpoint::{GcHandle, Request, Wanted};
 use crate::host::HostHandle;
 
@@ -206,5 +210,28 @@ async fn names_come_and_go_with_their_address() {
     join(Place::Bridge { masquerade: false })
         .await
         .expect_err("the host's thread has ended");
+    assert_eq!(live_names(&workers).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn an_owner_that_ended_during_a_handover_loses_its_names() {
+    let workers = workers(true);
+    let mut spec = spec("pod@cni/weave/eth0", &["net:default"], Place::Nowhere);
+    spec.request.aliases = vec!["pod.weave.local".to_owned()];
+    workers
+        .run(Job::Join { count: 1 }, spec)
+        .await
+        .expect("one is free");
+    let collector = GarbageCollector {
+        steps: workers.steps.clone(),
+        workers: workers.clone(),
+        plugged: workers.steps.host.plugged(),
+        reports: GcHandle::new().1,
+    };
+    let (present, runtimes) = (BTreeSet::new(), Runtimes::default());
+    let _collector = collector
+        .start(&present, &runtimes, &Tasks::default())
+        .await;
+    assert_eq!(holders(&workers).await, [""; 0]);
     assert_eq!(live_names(&workers).await, [""; 0]);
 }
