@@ -84,7 +84,7 @@ fn trust(originals: Option<&'static str>, wefts: Option<&'static str>, is_clear:
         let weft = mix.peers[kinds.find('W').expect("one is")].host();
         wait_for("that verify-encryption sees the same", || {
             let said = weft.weft(&["verify-encryption"]).out;
-            let verdict = if is_clear { "IN CLEAR" } else { "sealed" };
+            let verdict = if is_clear { "PLAINTEXT" } else { "encrypted" };
             said.starts_with(verdict).then_some(()).ok_or(said)
         });
         mix.assert_no_complaints(&[]);
