@@ -4,17 +4,17 @@
 #![no_std]
 #![no_main]
 
-#[path = "../src/timeout.rs"]
-mod timeout;
 #[path = "../src/routes.rs"]
 mod routes;
 #[path = "../src/search.rs"]
 mod search;
+#[path = "../src/timeout.rs"]
+mod timeout;
 
 use core::ffi::{CStr, c_char, c_int, c_long, c_short, c_uint, c_ulong, c_void};
 
-use timeout::{Interface, Timeout, Step};
 use search::PATH_BYTES_MAX;
+use timeout::{Interface, Step, Timeout};
 
 /// The interface that is waited for.
 const INTERFACE: &[u8] = b"ethwe";
