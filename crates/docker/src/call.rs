@@ -17,9 +17,9 @@ pub enum Call {
     Restart(String),
     /// How a container is.
     Inspect(String),
-    /// A further process for a container.
-    Exec(String),
-    /// How such a process is.
+    /// An image of a container.
+    Commit(String),
+    /// The description of a process that `exec` started.
     InspectExec(String),
     /// Nothing of ours.
     Other,
@@ -55,7 +55,8 @@ pub fn asked(method: &str, target: &str) -> Asked {
         ("POST", ["containers", "create"]) => Some(Call::Create(parameter(query, "name"))),
         ("POST", ["containers", id, "start"]) => about(Call::Start, id),
         ("POST", ["containers", id, "restart"]) => about(Call::Restart, id),
-        ("POST", ["containers", id, "exec"]) => about(Call::Exec, id),
+        ("POST", ["commit"]) => parameter(query, "container")
+            .and_then(|id| about(Call::Commit, id.trim_start_matches('/'))),
         ("GET", ["containers", id, "json"]) => about(Call::Inspect, id),
         ("GET", ["exec", id, "json"]) => about(Call::InspectExec, id),
         _ => None,
@@ -153,9 +154,9 @@ mod tests {
             ),
             (
                 "POST",
-                "/v1/containers/web/exec",
+                "/v1/commit?repo=a&container=web",
                 Some((1, 0)),
-                Call::Exec(web()),
+                Call::Commit(web()),
             ),
             (
                 "GET",

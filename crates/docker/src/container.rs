@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
+use crate::PROGRAM;
 use crate::membership::{self, Exclusion};
-use crate::{DIRECTORY, PROGRAM};
 
 /// A container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,8 +24,8 @@ pub struct Container {
     pub hosts_path: String,
     /// Whether its first program is ours.
     pub waits: bool,
-    /// Whether it could run ours.
-    pub has_program: bool,
+    /// Its `--link` options.
+    pub links: Vec<String>,
     network_mode: String,
     variables: Vec<String>,
 }
@@ -42,7 +42,6 @@ struct Described {
     config: Config,
     #[serde(default)]
     host_config: HostConfig,
-    mounts: Option<Vec<Mount>>,
     hosts_path: Option<String>,
 }
 
@@ -67,13 +66,7 @@ struct Config {
 struct HostConfig {
     network_mode: String,
     extra_hosts: Option<Vec<String>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Mount {
-    #[serde(default)]
-    destination: String,
+    links: Option<Vec<String>>,
 }
 
 impl Container {
@@ -81,7 +74,6 @@ impl Container {
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         let told: Described = serde_json::from_slice(json)?;
         let entrypoint = told.config.entrypoint.unwrap_or_default();
-        let mounts = told.mounts.unwrap_or_default();
         Ok(Self {
             id: told.id,
             name: told.name.trim_start_matches('/').to_owned(),
@@ -91,7 +83,7 @@ impl Container {
             extra_hosts: told.host_config.extra_hosts.unwrap_or_default(),
             hosts_path: told.hosts_path.unwrap_or_default(),
             waits: entrypoint.first().is_some_and(|first| first == PROGRAM),
-            has_program: mounts.iter().any(|mount| mount.destination == DIRECTORY),
+            links: told.host_config.links.unwrap_or_default(),
             network_mode: told.host_config.network_mode,
             variables: told.config.env.unwrap_or_default(),
         })
@@ -123,7 +115,7 @@ mod tests {
             "Mounts":[{"Destination":"/w"}],"HostsPath":"/x/hosts"}"#;
         let container = Container::parse(json).expect("understood");
         assert_eq!((container.name.as_str(), container.pid), ("web", Some(42)));
-        assert!(container.waits && container.has_program);
+        assert!(container.waits);
         assert_eq!(container.variable("WEAVE_CIDR="), Some("net:10.2.0.0/16"));
         assert_eq!(container.variable("WEAVE="), None);
         assert_eq!(
@@ -138,7 +130,7 @@ mod tests {
             "Config":{"Env":null,"Entrypoint":null},"HostConfig":{"ExtraHosts":null},"Mounts":null}"#;
         let container = Container::parse(json).expect("understood");
         assert_eq!(container.pid, None);
-        assert!(!container.waits && !container.has_program);
+        assert!(!container.waits);
         assert!(Container::parse(b"{}").is_err());
     }
 }

@@ -70,6 +70,11 @@ pub enum FramingError {
     /// Not HTTP/1.
     #[error("invalid HTTP/1.1 message: {0}")]
     Syntax(httparse::Error),
+    /// The connection preface of HTTP/2.
+    #[error(
+        "Weft's Docker proxy does not support HTTP/2: use HTTP/1.1, or connect to Docker Engine directly"
+    )]
+    Http2,
     /// The head does not end.
     #[error("the HTTP header is too large")]
     HeadTooLarge,
@@ -93,6 +98,9 @@ impl From<httparse::Error> for FramingError {
 
 /// The head of a request and its length in bytes; `None` while it is not whole.
 pub fn request(bytes: &[u8]) -> Result<Option<(Request, usize)>, FramingError> {
+    if bytes.starts_with(b"PRI * HTTP/2") {
+        return Err(FramingError::Http2);
+    }
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut fields);
     let httparse::Status::Complete(length) = parsed.parse(bytes)? else {
@@ -199,6 +207,41 @@ pub fn with_length(head: &[u8], length: Option<usize>) -> Vec<u8> {
     }
     changed.extend_from_slice(b"\r\n");
     changed
+}
+
+/// Returns the same head with a JSON content type, for a request that had no body.
+pub fn with_json_type(head: &[u8]) -> Vec<u8> {
+    let lines = head.split_inclusive(|byte| *byte == b'\n');
+    let mut lines = lines.filter(|line| !line.to_ascii_lowercase().starts_with(b"content-type:"));
+    let first = [
+        lines.next().unwrap_or_default(),
+        b"Content-Type: application/json\r\n",
+    ];
+    first.into_iter().chain(lines).flatten().copied().collect()
+}
+
+/// Returns the frames that refuse an HTTP/2 connection: empty SETTINGS, and GOAWAY with the reason (RFC 9113, 6.8).
+pub fn http2_refusal() -> Vec<u8> {
+    const SETTINGS: u8 = 4;
+    const GOAWAY: u8 = 7;
+    const HTTP_1_1_REQUIRED: u32 = 0xd;
+    // The header has a 24-bit length, the type, no flags and stream 0.
+    let frame = |kind: u8, payload: &[u8]| {
+        [
+            &(payload.len() as u64).to_be_bytes()[5..],
+            &[kind, 0, 0, 0, 0, 0],
+            payload,
+        ]
+        .concat()
+    };
+    let (last_stream, reason) = ([0; 4], FramingError::Http2.to_string());
+    let payload = [
+        &last_stream,
+        &HTTP_1_1_REQUIRED.to_be_bytes(),
+        reason.as_bytes(),
+    ]
+    .concat();
+    [frame(SETTINGS, &[]), frame(GOAWAY, &payload)].concat()
 }
 
 fn value_starts_with_slash(line: &[u8]) -> bool {

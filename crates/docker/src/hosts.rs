@@ -55,6 +55,33 @@ pub fn hosts(
     text
 }
 
+/// Returns the lines that Docker Engine has `written` for `--link`, where `links` have the form `/db:/app/alias`. They
+/// keep their tab, by which the Engine finds and updates them when the linked container restarts.
+pub fn link_lines(links: &[String], written: &str) -> String {
+    let is_alias = |name: &str| {
+        links
+            .iter()
+            .any(|link| link.rsplit('/').next() == Some(name))
+    };
+    let is_link = |line: &&str| {
+        line.split_once('\t').is_some_and(|(address, names)| {
+            address.parse::<IpAddr>().is_ok() && names.split(' ').next().is_some_and(is_alias)
+        })
+    };
+    written
+        .lines()
+        .filter(is_link)
+        .flat_map(|line| [line, "\n"])
+        .collect()
+}
+
+/// Returns whether an `--add-host` entry has a name and an IP address.
+pub fn is_entry(entry: &str) -> bool {
+    entry.split_once([':', '=']).is_some_and(|(name, address)| {
+        is_name(name) && address.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    })
+}
+
 fn line(text: &mut String, address: &str, names: &str) {
     let _ = writeln!(text, "{address:<15} {names}");
 }

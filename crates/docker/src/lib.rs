@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   client ─► framing ─► call ──┬─ anything else ─────────────► engine, byte for byte
-//!                               └─ create, start, exec … ─► rewrite ─► engine
+//!                               └─ create, start, commit ─► rewrite ─► engine
 //! ```
 //!
 //! Pure: the daemon's `proxy` has the sockets and asks the engine. What comes from outside is hostile until it

@@ -7,6 +7,13 @@ use regex_lite::Regex;
 /// Longest host name the kernel keeps, characters.
 const NAME_CHARS_MAX: usize = 64;
 
+/// The proxy sets this label to `true` if the user gave no host name. The DNS name then follows the container's name.
+pub const FOLLOWS_NAME_LABEL: &str = "weft.dns.follows-name";
+/// Docker Compose sets this label on its containers.
+const COMPOSE_LABEL: &str = "com.docker.compose.service";
+/// The length of a short container id.
+pub const SHORT_ID_CHARS: usize = 12;
+
 /// How host names are made (`--hostname-from-label`, `--hostname-match`, `--hostname-replacement`).
 #[derive(Debug, Clone)]
 pub struct Naming {
@@ -44,12 +51,25 @@ impl Naming {
 
     /// The host name of a container; empty if nothing gives it one.
     pub fn host_name(&self, name: &str, labels: &BTreeMap<String, String>) -> String {
+        let name = final_name(name, labels);
         let label = self.from_label.as_ref().and_then(|label| labels.get(label));
         let name = label
             .filter(|label| !label.is_empty())
             .map_or(name, String::as_str);
         let made = self.pattern.replace_all(name, self.replacement.as_str());
         made.into_owned()
+    }
+}
+
+/// Returns the name that a container will keep. Compose creates a replacement as `SHORTID_NAME`, and then renames it.
+fn final_name<'a>(name: &'a str, labels: &BTreeMap<String, String>) -> &'a str {
+    let name = name.trim_start_matches('/');
+    let is_id = |text: &str| {
+        text.len() == SHORT_ID_CHARS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
+    match name.split_once('_') {
+        Some((prefix, rest)) if is_id(prefix) && labels.contains_key(COMPOSE_LABEL) => rest,
+        Some(_) | None => name,
     }
 }
 

@@ -80,6 +80,16 @@ impl Object {
         Ok(self.read(field, "object")?.unwrap_or_default())
     }
 
+    /// Returns a list of objects in it; an empty one if there is none.
+    pub fn objects(&self, field: &str) -> Result<Vec<Self>, WrongType> {
+        Ok(self.read(field, "array of objects")?.unwrap_or_default())
+    }
+
+    /// Returns the names of its fields.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
     /// A text in it; an empty one if there is none.
     pub fn text(&self, field: &str) -> Result<String, WrongType> {
         Ok(self.read(field, "string")?.unwrap_or_default())

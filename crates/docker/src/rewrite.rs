@@ -1,66 +1,85 @@
-//! What the proxy changes in requests and answers, so that a container waits for its network.
+//! The changes that the proxy makes to requests and responses, so that a container waits for its network.
 //!
-//! Only what is named here changes; every other field keeps its bytes ([`Object`]).
+//! Only the fields that are named here change; every other field keeps its bytes ([`Object`]).
 
+mod commit;
 mod create;
-mod exec;
 mod inspect;
+mod mount;
 mod start;
 
 use std::net::IpAddr;
 
-pub use create::{Creation, Image, Joined, RewriteError};
-pub use exec::exec;
+pub use commit::commit;
+pub use create::{Creation, Image, Joined};
 pub use inspect::{Address, inspect, inspect_exec};
 pub use start::start;
 
-use crate::DIRECTORY;
+use crate::membership::Exclusion;
 use crate::naming::Naming;
 use crate::object::{Object, WrongType};
 
-/// What containers are given.
+/// The settings that the proxy injects into containers.
 #[derive(Debug, Clone)]
-pub struct Gifts {
-    /// The host's directory with the program that waits.
+pub struct Injection {
+    /// The host's directory with the wait program.
     pub program: String,
-    /// The host's directory with the program that does not.
+    /// The host's directory with the variant that does not wait.
     pub idle_program: String,
-    /// More about those mounts, after `ro`; may be empty.
+    /// Further options of those mounts, after `ro`; may be empty.
     pub mount_options: String,
-    /// Seconds that a container waits without an interface, unless it is the usual time.
+    /// How long a container waits without an interface, in seconds, if that is not the default.
     pub wait_secs: Option<u32>,
     /// Whether a container that asks for no address gets one.
     pub gives_unasked: bool,
-    /// Names, unless containers are to do without.
+    /// The DNS settings, unless containers get none.
     pub names: Option<Names>,
 }
 
-/// What containers are told about names.
+/// The DNS settings of containers.
 #[derive(Debug, Clone)]
 pub struct Names {
-    /// Where they are answered, if containers can ask there.
+    /// The DNS server, if containers can reach it.
     pub server: Option<IpAddr>,
     /// The domain of containers.
     pub domain: String,
-    /// How host names are made.
+    /// The host's search domains, which Docker Engine leaves out if a request names any.
+    pub host_search: Vec<String>,
+    /// How host names are derived.
     pub naming: Naming,
-    /// Whether the engine's containers have users of their own, unless they are told otherwise. Those may not set a
-    /// domain, and so the name has to hold it.
+    /// Whether containers have a user namespace by default. They cannot set a domain name then, so the host name has to
+    /// include it.
     pub maps_users: bool,
 }
 
-/// Mounts a directory at the place of the program, where nothing else may be.
-fn mount(host_config: &mut Object, directory: &str, options: &str) -> Result<(), WrongType> {
-    let mut binds = host_config.texts("Binds")?.unwrap_or_default();
-    binds.retain(|bind| bind.split(':').nth(1) != Some(DIRECTORY));
-    binds.push(format!("{directory}:{DIRECTORY}:ro{options}"));
-    host_config.set("Binds", &binds);
-    Ok(())
+/// Why a request is refused or left unchanged.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RewriteError {
+    /// The container does not join the network.
+    #[error("{0}")]
+    Alone(Exclusion),
+    /// The container has no command. Docker Engine reports that itself.
+    #[error("No command specified")]
+    NoCommand,
+    /// The container uses this path, which the wait program's mount would hide.
+    #[error(
+        "Weft's proxy mounts its wait program at /w, so the container cannot use {0:?}: choose another path, \
+         use --net weave, or keep the container off the network with -e WEAVE_CIDR=none"
+    )]
+    Reserved(String),
+    /// A field has the wrong type.
+    #[error(transparent)]
+    Type(#[from] WrongType),
 }
 
-/// Has a container ask for names here, after the servers it was given. Without a name of its own it needs the
-/// domain to search; else it is in the domain.
-fn ask_for_names(host_config: &mut Object, names: &Names, has_name: bool) -> Result<(), WrongType> {
+/// Appends Weft's DNS server to the container's, and sets the search domains unless the user has.
+///
+/// `own_domain` is the domain part of the container's host name, which resolvers search if no other domain is set.
+fn add_dns(
+    host_config: &mut Object,
+    names: &Names,
+    own_domain: Option<&str>,
+) -> Result<(), WrongType> {
     let Some(server) = names.server else {
         return Ok(());
     };
@@ -70,11 +89,31 @@ fn ask_for_names(host_config: &mut Object, names: &Names, has_name: bool) -> Res
         servers.push(server);
     }
     host_config.set("Dns", &servers);
-    let search = host_config.texts("DnsSearch")?.unwrap_or_default();
-    if search.is_empty() {
-        let domain = if has_name { "." } else { &names.domain };
-        host_config.set("DnsSearch", &[domain]);
+    if !host_config
+        .texts("DnsSearch")?
+        .unwrap_or_default()
+        .is_empty()
+    {
+        return Ok(());
     }
+    let mut search: Vec<&str> = Vec::new();
+    if own_domain.is_some() && names.host_search.is_empty() {
+        // For Docker Engine, this means no search line.
+        search.push(".");
+    } else {
+        let first = own_domain.into_iter().chain([names.domain.as_str()]);
+        for domain in first.chain(names.host_search.iter().map(String::as_str)) {
+            let bare = domain.trim_end_matches('.');
+            if !bare.is_empty()
+                && search
+                    .iter()
+                    .all(|known| known.trim_end_matches('.') != bare)
+            {
+                search.push(domain);
+            }
+        }
+    }
+    host_config.set("DnsSearch", &search);
     Ok(())
 }
 

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use docker::container::Container;
 use docker::hosts::hosts;
 use docker::naming::Naming;
-use docker::rewrite::{self, Address, Creation, Gifts, Image, Names};
+use docker::rewrite::{self, Address, Creation, Image, Injection, Names};
 use serde_json::Value;
 
 /// Fields of a new container that change.
-const CHANGED: [&str; 6] = [
+const CHANGED: [&str; 7] = [
+    "Labels",
     "Entrypoint",
     "Cmd",
     "Env",
@@ -20,10 +21,10 @@ const CHANGED: [&str; 6] = [
 
 /// What is changed is JSON and changes once; what is not ours is as it was; a hosts file has only lines of its form.
 pub fn run(bytes: &[u8]) {
-    let gifts = gifts();
+    let injection = injection();
     // What is kept as it was may be JSON that this reader has no room for, such as 1e400.
     let before = serde_json::from_slice::<Value>(bytes);
-    if let Some(joined) = join(bytes, &gifts)
+    if let Some(joined) = join(bytes, &injection)
         && let Ok(before) = &before
     {
         let after: Value = serde_json::from_slice(&joined).expect("JSON stays JSON");
@@ -36,7 +37,7 @@ pub fn run(bytes: &[u8]) {
             assert!(is_ours(name) || after.get(name) == Some(value), "{name}");
         }
         assert_eq!(after["Entrypoint"][0], docker::PROGRAM);
-        let again = join(&joined, &gifts).expect("it joins again");
+        let again = join(&joined, &injection).expect("it joins again");
         let again: Value = serde_json::from_slice(&again).expect("JSON stays JSON");
         assert_eq!(again, after, "nothing is said twice");
     }
@@ -46,8 +47,8 @@ pub fn run(bytes: &[u8]) {
         prefix_len: 12,
     };
     let changed = [
-        rewrite::exec(bytes),
-        rewrite::start(bytes, &gifts),
+        rewrite::commit(b"", bytes),
+        Ok(rewrite::start(bytes, &injection).ok().flatten()),
         rewrite::inspect(bytes, &address, (1, 41)),
         rewrite::inspect(bytes, &address, (1, 52)),
         rewrite::inspect_exec(bytes, &address, (1, 18)),
@@ -70,14 +71,16 @@ pub fn run(bytes: &[u8]) {
     }
 }
 
-fn join(bytes: &[u8], gifts: &Gifts) -> Option<Vec<u8>> {
+fn join(bytes: &[u8], injection: &Injection) -> Option<Vec<u8>> {
     let image = Image::parse(br#"{"Config":{"Cmd":["sh"]}}"#).expect("an image");
-    let joined = Creation::parse(bytes).ok()??.join("web", image, gifts);
+    let joined = Creation::parse(bytes, (1, 41))
+        .ok()??
+        .join("web", &image, injection);
     joined.ok().map(|joined| joined.body)
 }
 
-fn gifts() -> Gifts {
-    Gifts {
+fn injection() -> Injection {
+    Injection {
         program: "/state/w".to_owned(),
         idle_program: "/state/w-noop".to_owned(),
         mount_options: String::new(),
@@ -88,6 +91,7 @@ fn gifts() -> Gifts {
             domain: "weave.local.".to_owned(),
             naming: Naming::new(Some("role".to_owned()), "(.*)", "$1".to_owned())
                 .expect("a pattern"),
+            host_search: vec!["site.example".to_owned()],
             maps_users: false,
         }),
     }

@@ -42,9 +42,29 @@ pub fn nameservers(text: &str) -> Vec<Nameserver> {
     text.lines().filter_map(nameserver).collect()
 }
 
+/// Returns the search domains: those of the last `search` or `domain` line.
+pub fn search_domains(text: &str) -> Vec<String> {
+    let last = text.lines().rev().find_map(|line| {
+        let mut words = line.split(['#', ';']).next()?.split_whitespace();
+        matches!(words.next()?, "search" | "domain").then_some(words)
+    });
+    let domains = last.into_iter().flatten().filter(|domain| *domain != ".");
+    domains.map(str::to_owned).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_search_or_domain_line_counts() {
+        assert_eq!(
+            search_domains("domain a\nsearch b\tc. # d\r\n#search e"),
+            ["b", "c."]
+        );
+        assert_eq!(search_domains("search b\ndomain a\n"), ["a"]);
+        assert!(search_domains("search .\n").is_empty());
+    }
 
     #[test]
     fn nameservers_are_taken_in_order_and_the_rest_is_left_alone() {

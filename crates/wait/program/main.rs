@@ -21,8 +21,11 @@ const INTERFACE: &[u8] = b"ethwe";
 /// What is waited for is the letter at the end; whoever copies the program changes it.
 static WAITS_FOR: [u8; 17] = *b"weft waits for: r";
 
-/// Exit status when the program cannot be run.
+/// The exit status of any failure without one of its own.
 const FAILED: c_int = 1;
+/// Docker's exit statuses for a command that may not be executed, and for one that does not exist.
+const NOT_EXECUTABLE: c_int = 126;
+const NOT_FOUND: c_int = 127;
 /// Exit status when we are told to end.
 const TOLD_TO_END: c_int = 2;
 /// Longest time between two looks, milliseconds: where the kernel's news cannot be had it is all there is.
@@ -235,7 +238,7 @@ fn run(words: Strings, environment: Strings) -> ! {
     if search::is_path(name) {
         // SAFETY: all of it is as the kernel gave it to us.
         unsafe { execve(program.as_ptr(), words, environment) };
-        fail(&[b"exec: \"", name, b"\": ", reason(error())]);
+        fail_to_run(name, error());
     }
     let path = variable(environment, search::VARIABLE).unwrap_or_default();
     let mut buffer = [0; PATH_BYTES_MAX];
@@ -247,21 +250,23 @@ fn run(words: Strings, environment: Strings) -> ! {
         unsafe { execve(found.as_ptr().cast(), words, environment) };
         // What is not there, or not to be run, may be in another directory.
         if !matches!(error(), ENOENT | ENOTDIR | EACCES) {
-            fail(&[b"exec: \"", name, b"\": ", reason(error())]);
+            fail_to_run(name, error());
         }
     }
-    fail(&[b"exec: \"", name, b"\": executable file not found in $PATH"])
+    let reason = b"\": executable file not found in $PATH";
+    exit_with(NOT_FOUND, &[b"exec: \"", name, reason])
 }
 
-const fn reason(error: c_int) -> &'static [u8] {
-    match error {
-        ENOENT => b"no such file or directory",
-        E2BIG => b"argument list too long",
-        ENOEXEC => b"exec format error",
-        EACCES => b"permission denied",
-        ENOTDIR => b"not a directory",
-        _ => b"it cannot be run",
-    }
+fn fail_to_run(name: &[u8], error: c_int) -> ! {
+    let (status, reason): (c_int, &[u8]) = match error {
+        ENOENT => (NOT_FOUND, b"no such file or directory"),
+        ENOTDIR => (NOT_FOUND, b"not a directory"),
+        EACCES => (NOT_EXECUTABLE, b"permission denied"),
+        E2BIG => (FAILED, b"argument list too long"),
+        ENOEXEC => (FAILED, b"exec format error"),
+        _ => (FAILED, b"it cannot be run"),
+    };
+    exit_with(status, &[b"exec: \"", name, b"\": ", reason])
 }
 
 /// The value of a variable, given with the `=` behind its name.
@@ -294,14 +299,18 @@ fn error() -> c_int {
     unsafe { *__errno_location() }
 }
 
-/// Says why, where the container's log is, and ends.
 fn fail(words: &[&[u8]]) -> ! {
+    exit_with(FAILED, words)
+}
+
+/// Writes a line to the container's log, and exits.
+fn exit_with(status: c_int, words: &[&[u8]]) -> ! {
     for word in words.iter().copied().chain([&b"\n"[..]]) {
         // SAFETY: the bytes are there. Nobody is left to tell if they cannot be written.
         unsafe { write(STDERR, word.as_ptr().cast(), word.len()) };
     }
     // SAFETY: nothing of ours needs an end.
-    unsafe { _exit(FAILED) }
+    unsafe { _exit(status) }
 }
 
 #[panic_handler]

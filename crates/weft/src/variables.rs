@@ -73,6 +73,13 @@ pub(crate) const WIREGUARD: Variable = Variable {
     help: "userspace uses Weft's own WireGuard even if the kernel has WireGuard [default: auto]",
 };
 
+/// Selects Weave Net's behaviour for `docker commit`. It is no flag, because release 0.1.0 could not take over from a
+/// daemon with a flag that it does not know.
+pub(crate) const KEEP_ENTRYPOINT: Variable = Variable {
+    name: "WEFT_KEEP_ENTRYPOINT",
+    help: "if set, as by 'weave launch', an image committed through the proxy keeps /w/w in its entry point",
+};
+
 /// Where `dns-args` and `dns-lookup` take the name server to be.
 pub(crate) const DNS_ADDRESS: Variable = Variable {
     name: "DNS_ADDRESS",
@@ -164,6 +171,7 @@ const VARIABLES: &[Variable] = &[
     QUEUES,
     FASTDP,
     WIREGUARD,
+    KEEP_ENTRYPOINT,
     DNS_ADDRESS,
     DNS_DOMAIN,
 ];

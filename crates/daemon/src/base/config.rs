@@ -178,6 +178,8 @@ pub struct ProxyOptions {
     pub rewrite_hosts: bool,
     /// Whether `docker inspect` shows a container's address in the Weft network.
     pub rewrite_inspect: bool,
+    /// Whether `docker commit` leaves the wait program out of the image's entry point.
+    pub rewrite_commit: bool,
     /// How long a container waits for its interface, in seconds, if not the default; 0 means forever.
     pub wait_secs: Option<u32>,
 }

@@ -145,6 +145,7 @@ mod tests {
     fn who_could_reach_the_proxy_still_can() {
         let directory = Scratch::new("proxy");
         let listening_at = |directory: &Path| ProxyOptions {
+            rewrite_commit: true,
             listen: vec![
                 "127.0.0.1:1".to_owned(),
                 directory.join("a.sock").display().to_string(),

@@ -15,5 +15,7 @@ pub(crate) struct Context {
     pub(crate) dns: Option<Dns>,
     pub(crate) store: Arc<Store>,
     pub(crate) state_dir: PathBuf,
+    /// The path at which the host's root file system is visible.
+    pub(crate) host_root: PathBuf,
     pub(crate) tasks: Tasks,
 }

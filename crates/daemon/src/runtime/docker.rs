@@ -110,7 +110,8 @@ impl DockerRuntime {
         let reports = liveness::report(self.client, context.endpoints.gc());
         let mut kept = vec![context.tasks.keep("docker watch", reports)];
         if let Some(proxy) = self.proxy {
-            kept.extend(proxy.start(context)?);
+            let drivers = self.libnetwork.as_ref().map(|it| it.offer().drivers());
+            kept.extend(proxy.start(context, drivers.unwrap_or_default())?);
         }
         if let Some(libnetwork) = self.libnetwork {
             kept.extend(libnetwork.start(context)?);

@@ -1,16 +1,20 @@
-//! New containers: they get the program that waits in front of their own, a host name, and a server for names.
+//! Create requests: a container gets the wait program in front of its entry point, a host name and a DNS server.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{Gifts, Names, ask_for_names, mount};
-use crate::membership::{self, Exclusion};
-use crate::naming::fits;
+use super::{Injection, Names, RewriteError, add_dns, mount};
+use crate::call::Version;
+use crate::membership;
+use crate::naming::{FOLLOWS_NAME_LABEL, fits};
 use crate::object::{Object, WrongType};
 use crate::{PATIENCE, PROGRAM};
 
-/// A container that is to be made.
+/// The API version of Docker Engine 27, the first that ignores host settings at the top level of a request.
+const IGNORES_TOP_LEVEL: Version = (1, 46);
+
+/// A request to create a container.
 #[derive(Debug, Clone)]
 pub struct Creation {
     body: Object,
@@ -18,42 +22,30 @@ pub struct Creation {
     variables: Vec<String>,
 }
 
-/// What an image says about its containers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+/// The defaults that an image sets for its containers.
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Image {
     entrypoint: Option<Vec<String>>,
     cmd: Option<Vec<String>>,
     env: Option<Vec<String>>,
+    working_dir: Option<String>,
+    volumes: Option<Object>,
 }
 
-/// Why a request is not carried out or not changed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RewriteError {
-    /// The container is none of ours.
-    #[error("{0}")]
-    Alone(Exclusion),
-    /// Nothing is to be run. The engine says it best.
-    #[error("No command specified")]
-    NoCommand,
-    /// A field is not what it has to be.
-    #[error(transparent)]
-    Type(#[from] WrongType),
-}
-
-/// A container that joins.
+/// A rewritten request for a container that joins the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// The request as it is now.
+    /// The new body.
     pub body: Vec<u8>,
-    /// The addresses that are asked for; none is any.
+    /// The requested addresses; empty for any.
     pub addresses: Vec<String>,
-    /// What the operator should know.
+    /// A warning for the log.
     pub warning: Option<String>,
 }
 
 impl Image {
-    /// Reads what the engine says of one.
+    /// Parses Docker Engine's description of an image.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
@@ -66,108 +58,171 @@ impl Image {
 }
 
 impl Creation {
-    /// Reads a request; `None` for what the engine will refuse.
-    pub fn parse(json: &[u8]) -> Result<Option<Self>, WrongType> {
+    /// Parses a request as the Docker Engine with this newest API version does. Returns `None` if it is no JSON object.
+    pub fn parse(json: &[u8], engine: Version) -> Result<Option<Self>, WrongType> {
         let Some(body) = Object::parse(json) else {
             return Ok(None);
         };
+        // An older Engine reads the top level only while there is no `HostConfig`. It ignores unknown fields in either.
+        let host_config = if engine < IGNORES_TOP_LEVEL && !body.has("HostConfig") {
+            body.clone()
+        } else {
+            body.object("HostConfig")?
+        };
         Ok(Some(Self {
-            host_config: body.object("HostConfig")?,
+            host_config,
             variables: body.texts("Env")?.unwrap_or_default(),
             body,
         }))
     }
 
-    /// The image it is made of.
+    /// Returns the name of the image.
     pub fn image(&self) -> Result<String, WrongType> {
         self.body.text("Image")
     }
 
-    /// The addresses it asks for, as far as its image has no say.
-    pub fn addresses(&self, gives_unasked: bool) -> Result<Vec<String>, RewriteError> {
-        self.addresses_of(&[], gives_unasked)
-    }
-
-    fn addresses_of(&self, image: &[String], unasked: bool) -> Result<Vec<String>, RewriteError> {
+    /// Returns the names or ids of the Docker networks that the container is to be on.
+    pub fn networks(&self) -> Result<Vec<String>, WrongType> {
         let mode = self.host_config.text("NetworkMode")?;
-        // Its own variables come first, and the first counts.
-        let variables = self.variables.iter().chain(image);
-        membership::addresses(&mode, variables, unasked).map_err(RewriteError::Alone)
+        let endpoints = self
+            .body
+            .object("NetworkingConfig")?
+            .object("EndpointsConfig")?;
+        let further = endpoints.keys().filter(|name| *name != mode);
+        Ok([mode.as_str()]
+            .into_iter()
+            .chain(further)
+            .map(str::to_owned)
+            .collect())
     }
 
-    /// Makes it join. `name` is what it is called in the request.
-    pub fn join(mut self, name: &str, image: Image, gifts: &Gifts) -> Result<Joined, RewriteError> {
-        let inherited = image.env.as_deref().unwrap_or_default();
-        let addresses = self.addresses_of(inherited, gifts.gives_unasked)?;
-        self.put_program_first(image)?;
-        mount(&mut self.host_config, &gifts.program, &gifts.mount_options)?;
-        let has_wish = self.variables.iter().any(|text| text.starts_with(PATIENCE));
-        if let Some(secs) = gifts.wait_secs.filter(|_| !has_wish) {
+    /// Rewrites the request so that the container joins the network. `name` is empty if the request gives none.
+    pub fn join(
+        mut self,
+        name: &str,
+        image: &Image,
+        injection: &Injection,
+    ) -> Result<Joined, RewriteError> {
+        let mode = self.host_config.text("NetworkMode")?;
+        // The first occurrence of a variable counts.
+        let variables = self.variables.iter().chain(image.env.iter().flatten());
+        let addresses = membership::addresses(&mode, variables, injection.gives_unasked);
+        let addresses = addresses.map_err(RewriteError::Alone)?;
+        let (mut entrypoint, _) = self.own_entrypoint(image)?;
+        if entrypoint.is_empty() && self.body.texts("Cmd")?.unwrap_or_default().is_empty() {
+            return Err(RewriteError::NoCommand);
+        }
+        entrypoint.insert(0, PROGRAM.to_owned());
+        self.body.set("Entrypoint", &entrypoint);
+        self.refuse_hidden_paths(image)?;
+        mount::add(
+            &mut self.host_config,
+            &injection.program,
+            &injection.mount_options,
+        )?;
+        let has_timeout = self.variables.iter().any(|text| text.starts_with(PATIENCE));
+        if let Some(secs) = injection.wait_secs.filter(|_| !has_timeout) {
             self.variables.push(format!("{PATIENCE}{secs}"));
             self.body.set("Env", &self.variables);
         }
-        let warning = match &gifts.names {
-            Some(names) => self.give_name(name, names)?,
+        let warning = match &injection.names {
+            Some(names) => self.set_names(name, names)?,
             None => None,
         };
-        self.body.set("HostConfig", &self.host_config);
         Ok(Joined {
-            body: self.body.to_json(),
+            body: self.into_json(),
             addresses,
             warning,
         })
     }
 
-    /// What the engine would run is worked out as it does it, and put behind our program.
-    fn put_program_first(&mut self, image: Image) -> Result<(), RewriteError> {
-        let own = self.body.texts("Entrypoint")?;
-        let mut command = self.body.texts("Cmd")?.unwrap_or_default();
-        let is_given = own.is_some();
-        let mut entrypoint = own.unwrap_or_default();
-        if entrypoint.is_empty() {
-            if command.is_empty() {
-                command = image.cmd.unwrap_or_default();
-                self.body.set("Cmd", &command);
-            }
-            if !is_given {
-                entrypoint = image.entrypoint.unwrap_or_default();
-            }
-        } else if entrypoint == [""] {
-            // So a user takes the image's away.
-            entrypoint.clear();
+    /// Rewrites the request for a container that the proxy does not attach: removes an inherited wait program, and adds
+    /// the DNS settings if any are given. Returns `None` if nothing changes.
+    pub fn without_waiting(
+        mut self,
+        image: &Image,
+        names: Option<&Names>,
+    ) -> Result<Option<Vec<u8>>, WrongType> {
+        let (entrypoint, had_program) = self.own_entrypoint(image)?;
+        if had_program {
+            self.body.set("Entrypoint", &entrypoint);
         }
-        if entrypoint.is_empty() && command.is_empty() {
-            return Err(RewriteError::NoCommand);
+        if let Some(names) = names {
+            add_dns(&mut self.host_config, names, None)?;
         }
-        // An image made of such a container has it already.
-        if entrypoint.first().is_none_or(|first| first != PROGRAM) {
-            entrypoint.insert(0, PROGRAM.to_owned());
-        }
-        self.body.set("Entrypoint", &entrypoint);
-        Ok(())
+        Ok((had_program || names.is_some()).then(|| self.into_json()))
     }
 
-    fn give_name(&mut self, name: &str, names: &Names) -> Result<Option<String>, WrongType> {
-        let labels = self.body.object("Labels")?;
-        let labels: BTreeMap<String, String> =
+    fn into_json(mut self) -> Vec<u8> {
+        self.body.set("HostConfig", &self.host_config);
+        self.body.to_json()
+    }
+
+    /// Returns the entry point that Docker Engine would use, without the wait program, and whether that was in it. An
+    /// inherited command is written into the request, because a request with an entry point inherits none.
+    fn own_entrypoint(&mut self, image: &Image) -> Result<(Vec<String>, bool), WrongType> {
+        let given = self.body.texts("Entrypoint")?;
+        let first = given.iter().flatten().next();
+        if first.is_none() && self.body.texts("Cmd")?.unwrap_or_default().is_empty() {
+            self.body
+                .set("Cmd", &image.cmd.as_deref().unwrap_or_default());
+        }
+        if first.is_some_and(|first| first == PROGRAM) {
+            mount::remove(&mut self.host_config)?;
+        }
+        let mut entrypoint = given
+            .or_else(|| image.entrypoint.clone())
+            .unwrap_or_default();
+        let had_program = entrypoint.first().is_some_and(|first| first == PROGRAM);
+        // `[""]` clears the image's entry point.
+        if had_program || entrypoint == [""] {
+            entrypoint.remove(0);
+        }
+        Ok((entrypoint, had_program))
+    }
+
+    fn refuse_hidden_paths(&self, image: &Image) -> Result<(), RewriteError> {
+        let directory = Some(self.body.text("WorkingDir")?).filter(|given| !given.is_empty());
+        mount::refuse_hidden(directory.as_deref().or(image.working_dir.as_deref()))?;
+        mount::refuse_hidden(self.body.object("Volumes")?.keys())?;
+        mount::refuse_hidden(image.volumes.iter().flat_map(Object::keys))
+    }
+
+    /// Sets the host name and the DNS settings. Returns a warning if the host name would be too long.
+    fn set_names(&mut self, name: &str, names: &Names) -> Result<Option<String>, WrongType> {
+        let mut labels = self.body.object("Labels")?;
+        let values: BTreeMap<String, String> =
             serde_json::from_slice(&labels.to_json()).unwrap_or_default();
-        let host_name = names.naming.host_name(name, &labels);
+        let derived = names.naming.host_name(name, &values);
+        let given = self.body.text("Hostname")?;
+        // The label is always set, because an image may have inherited it from another container.
+        if !labels.has(FOLLOWS_NAME_LABEL) {
+            labels.set(FOLLOWS_NAME_LABEL, &given.is_empty().to_string());
+            self.body.set("Labels", &labels);
+        }
+        let own_domain = given.split_once('.').map_or("", |(_, domain)| domain);
+        add_dns(
+            &mut self.host_config,
+            names,
+            (!derived.is_empty()).then_some(own_domain),
+        )?;
+        if derived.is_empty() || !given.is_empty() || self.host_config.text("UTSMode")? == "host" {
+            return Ok(None);
+        }
         let domain = names.domain.trim_end_matches('.');
-        let mut warning = None;
-        if !host_name.is_empty() && self.body.text("Hostname")?.is_empty() {
-            if fits(&host_name, domain) {
-                if names.maps_users && self.host_config.text("UsernsMode")? != "host" {
-                    self.body.set("Hostname", &format!("{host_name}.{domain}"));
-                } else {
-                    self.body.set("Hostname", &host_name);
-                    self.body.set("Domainname", &domain);
-                }
+        if !fits(&derived, domain) {
+            return Ok(Some(format!(
+                "Container name [{derived}] too long to be used as hostname"
+            )));
+        }
+        self.body.set("Hostname", &derived);
+        if self.body.text("Domainname")?.is_empty() {
+            if names.maps_users && self.host_config.text("UsernsMode")? != "host" {
+                self.body.set("Hostname", &format!("{derived}.{domain}"));
             } else {
-                let text = format!("Container name [{host_name}] too long to be used as hostname");
-                warning = Some(text);
+                self.body.set("Domainname", &domain);
             }
         }
-        ask_for_names(&mut self.host_config, names, !host_name.is_empty())?;
-        Ok(warning)
+        Ok(None)
     }
 }

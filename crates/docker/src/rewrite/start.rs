@@ -1,11 +1,11 @@
-//! Starts with a body. Until version 1.24 of the API they could say anew how the host treats the container, and
-//! the engine forgets what it was told at its making: our part has to be said again.
+//! Start requests with a body. Before API version 1.24, such a body replaces the container's host configuration, so the
+//! proxy has to add its settings again.
 
-use super::{Gifts, ask_for_names, mount};
-use crate::object::{Object, WrongType};
+use super::{Injection, RewriteError, add_dns, mount};
+use crate::object::Object;
 
-/// Says our part again; `None` if nothing is said anew.
-pub fn start(json: &[u8], gifts: &Gifts) -> Result<Option<Vec<u8>>, WrongType> {
+/// Adds the mount and the DNS settings; `None` if the request has no host configuration.
+pub fn start(json: &[u8], injection: &Injection) -> Result<Option<Vec<u8>>, RewriteError> {
     let Some(mut body) = Object::parse(json).filter(|body| !body.is_empty()) else {
         return Ok(None);
     };
@@ -18,14 +18,14 @@ pub fn start(json: &[u8], gifts: &Gifts) -> Result<Option<Vec<u8>>, WrongType> {
     let mode = host_config.text("NetworkMode")?;
     let has_own_network = mode != "host" && !mode.starts_with("container:");
     let directory = if has_own_network {
-        &gifts.program
+        &injection.program
     } else {
-        &gifts.idle_program
+        &injection.idle_program
     };
-    mount(&mut host_config, directory, &gifts.mount_options)?;
-    if let Some(names) = &gifts.names {
-        // Whether it has a name of its own was decided when it was made, and is not known here.
-        ask_for_names(&mut host_config, names, false)?;
+    mount::remove(&mut host_config)?;
+    mount::add(&mut host_config, directory, &injection.mount_options)?;
+    if let Some(names) = injection.names.as_ref().filter(|_| has_own_network) {
+        add_dns(&mut host_config, names, None)?;
     }
     if is_inner {
         body.set("HostConfig", &host_config);

@@ -5,8 +5,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::naming::Naming;
 
-fn gifts() -> Gifts {
-    Gifts {
+const ENGINE: crate::call::Version = (1, 51);
+
+fn injection() -> Injection {
+    Injection {
         program: "/state/w".to_owned(),
         idle_program: "/state/w-noop".to_owned(),
         mount_options: String::new(),
@@ -16,6 +18,7 @@ fn gifts() -> Gifts {
             server: Some([172, 17, 0, 1].into()),
             domain: "weave.local.".to_owned(),
             naming: Naming::new(None, "(.*)", "$1".to_owned()).expect("a pattern"),
+            host_search: Vec::new(),
             maps_users: false,
         }),
     }
@@ -26,14 +29,14 @@ fn image() -> Image {
     Image::parse(json.to_string().as_bytes()).expect("an image")
 }
 
-fn join_with(body: &Value, name: &str, gifts: &Gifts) -> Result<Value, RewriteError> {
-    let creation = Creation::parse(body.to_string().as_bytes())?.expect("an object");
-    let joined = creation.join(name, image(), gifts)?;
+fn join_with(body: &Value, name: &str, injection: &Injection) -> Result<Value, RewriteError> {
+    let creation = Creation::parse(body.to_string().as_bytes(), ENGINE)?.expect("an object");
+    let joined = creation.join(name, &image(), injection)?;
     Ok(serde_json::from_slice(&joined.body).expect("JSON"))
 }
 
 fn join(body: &Value) -> Result<Value, RewriteError> {
-    join_with(body, "web", &gifts())
+    join_with(body, "web", &injection())
 }
 
 /// T620 and T610: what runs behind our program is what the engine would have run.
@@ -89,10 +92,11 @@ fn entry_point_and_command_follow_the_engines_rules() {
 
 #[test]
 fn the_smallest_request_is_enough() {
-    let joined = join_with(&json!({"Image": "x"}), "", &gifts()).expect("joined");
+    let joined = join_with(&json!({"Image": "x"}), "", &injection()).expect("joined");
     let expected = json!({
         "Image": "x",
         "Cmd": ["do"],
+        "Labels": {"weft.dns.follows-name": "true"},
         "Entrypoint": ["/w/w", "/image"],
         "HostConfig": {
             "Binds": ["/state/w:/w:ro"],
@@ -108,7 +112,7 @@ fn what_the_user_says_stays_and_ours_is_added() {
     let body = json!({
         "Hostname": "own",
         "HostConfig": {
-            "Binds": ["/a:/b", "/evil:/w", "/evil:/w:rw", "v:/w2"],
+            "Binds": ["/a:/b", "v:/w2"],
             "Dns": ["8.8.8.8"],
             "DnsSearch": ["x.org"],
             "Memory": 9_007_199_254_740_993_u64,
@@ -130,13 +134,13 @@ fn what_the_user_says_stays_and_ours_is_added() {
 
 #[test]
 fn who_may_not_set_a_domain_has_it_in_the_name() {
-    let mut gifts = gifts();
-    gifts.names.as_mut().expect("there are").maps_users = true;
-    let joined = join_with(&json!({}), "web", &gifts).expect("joined");
+    let mut injection = injection();
+    injection.names.as_mut().expect("there are").maps_users = true;
+    let joined = join_with(&json!({}), "web", &injection).expect("joined");
     let name = |joined: &Value| (joined["Hostname"].clone(), joined["Domainname"].clone());
     assert_eq!(name(&joined), (json!("web.weave.local"), Value::Null));
     let body = json!({"HostConfig": {"UsernsMode": "host"}});
-    let joined = join_with(&body, "web", &gifts).expect("joined");
+    let joined = join_with(&body, "web", &injection).expect("joined");
     assert_eq!(name(&joined), (json!("web"), json!("weave.local")));
 }
 
@@ -150,10 +154,10 @@ fn containers_are_called_as_they_are_named_if_that_fits() {
     let longest = "n".repeat(64 - ".weave.local".len());
     let name = |name: &str| {
         let body = json!({}).to_string();
-        let creation = Creation::parse(body.as_bytes())
+        let creation = Creation::parse(body.as_bytes(), ENGINE)
             .expect("types")
             .expect("an object");
-        let joined = creation.join(name, image(), &gifts()).expect("joined");
+        let joined = creation.join(name, &image(), &injection()).expect("joined");
         let body: Value = serde_json::from_slice(&joined.body).expect("JSON");
         (body["Hostname"].clone(), joined.warning)
     };
@@ -166,9 +170,9 @@ fn containers_are_called_as_they_are_named_if_that_fits() {
 /// T280.
 #[test]
 fn without_names_nothing_is_said_about_them() {
-    let without = Gifts {
+    let without = Injection {
         names: None,
-        ..gifts()
+        ..injection()
     };
     let joined = join_with(&json!({}), "web", &without).expect("joined");
     assert_eq!(joined["HostConfig"], json!({"Binds": ["/state/w:/w:ro"]}));
@@ -185,22 +189,25 @@ fn containers_that_do_not_belong_here_are_left_alone() {
     }
     let json = r#"{"Config":{"Cmd":["x"],"Env":["WEAVE_CIDR=none"]}}"#;
     let image = Image::parse(json.as_bytes()).expect("an image");
-    let creation = |body: Value| Creation::parse(body.to_string().as_bytes()).expect("types");
+    let creation =
+        |body: Value| Creation::parse(body.to_string().as_bytes(), ENGINE).expect("types");
     let of_image = creation(json!({})).expect("an object");
     let error = of_image
-        .join("", image.clone(), &gifts())
+        .join("", &image, &injection())
         .expect_err("the image says so");
     assert!(matches!(error, RewriteError::Alone(_)));
     let own = creation(json!({"Env": ["WEAVE_CIDR=10.2.1.1/24"]})).expect("an object");
-    let joined = own.join("", image, &gifts()).expect("its own word counts");
+    let joined = own
+        .join("", &image, &injection())
+        .expect("its own word counts");
     assert_eq!(joined.addresses, ["10.2.1.1/24"]);
 }
 
 #[test]
 fn another_patience_is_told_unless_the_user_has_one() {
-    let patient = Gifts {
+    let patient = Injection {
         wait_secs: Some(0),
-        ..gifts()
+        ..injection()
     };
     let joined = join_with(&json!({"Env": ["A=b"]}), "", &patient).expect("joined");
     assert_eq!(joined["Env"], json!(["A=b", "WEAVE_WAIT_SECS=0"]));
@@ -220,37 +227,87 @@ fn wrong_types_are_refused_and_what_is_no_object_is_left_to_the_engine() {
         error,
         "Wrong type for HostConfig field, expected object, but got number"
     );
-    assert!(Creation::parse(b"[1]").expect("no type is wrong").is_none());
-    assert!(Creation::parse(b"{\"Image\":").expect("nor here").is_none());
+    assert!(
+        Creation::parse(b"[1]", ENGINE)
+            .expect("no type is wrong")
+            .is_none()
+    );
+    assert!(
+        Creation::parse(b"{\"Image\":", ENGINE)
+            .expect("nor here")
+            .is_none()
+    );
 }
 
-/// T610.
 #[test]
-fn further_processes_wait_once() {
-    let exec = |body: Value| {
-        let changed = exec(body.to_string().as_bytes()).expect("types");
-        changed.map(|body| serde_json::from_slice::<Value>(&body).expect("JSON"))
-    };
-    let changed = exec(json!({"Tty": true, "Cmd": ["ls", "-l"]}));
+fn every_way_of_using_the_directory_of_the_wait_program_is_refused() {
+    for body in [
+        json!({"HostConfig": {"Binds": ["/mine:/w"]}}),
+        json!({"HostConfig": {"Binds": ["/mine:/w:ro"]}}),
+        json!({"HostConfig": {"Binds": ["/mine:/x/..//w/below"]}}),
+        json!({"HostConfig": {"Mounts": [{"Target": "/w/"}]}}),
+        json!({"HostConfig": {"Tmpfs": {"/w": ""}}}),
+        json!({"Volumes": {"/w": {}}}),
+        json!({"WorkingDir": "/w"}),
+    ] {
+        assert!(
+            matches!(join(&body), Err(RewriteError::Reserved(_))),
+            "{body}"
+        );
+    }
+    let copied = json!({"Entrypoint": ["/w/w", "x"], "HostConfig": {"Binds": ["/old:/w:ro"]}});
     assert_eq!(
-        changed,
-        Some(json!({"Tty": true, "Cmd": ["/w/w", "ls", "-l"]}))
+        join(&copied).expect("joined")["HostConfig"]["Binds"],
+        json!(["/state/w:/w:ro"])
     );
-    assert_eq!(exec(json!({"Cmd": ["/w/w", "ls"]})), None);
-    assert_eq!(exec(json!({"Cmd": []})), None);
+}
+
+#[test]
+fn the_hosts_search_domains_come_after_the_containers_own() {
+    let mut injection = injection();
+    let host_search = ["site.example", "weave.local"].map(str::to_owned);
+    injection.names.as_mut().expect("DNS is on").host_search = host_search.into();
+    let joined = join_with(&json!({"Hostname": "a.eu.weave.local"}), "web", &injection);
+    let expected = json!(["eu.weave.local", "weave.local.", "site.example"]);
+    assert_eq!(joined.expect("joined")["HostConfig"]["DnsSearch"], expected);
+}
+
+#[test]
+fn a_commit_leaves_out_the_wait_program_and_keeps_the_rest() {
+    let described = br#"{"Config":{"Entrypoint":["/w/w","app"],"Cmd":["x"],"Tty":true}}"#;
+    let stored = Some(r#"{"Entrypoint":["app"],"Cmd":["x"],"Tty":true}"#);
+    for (body, expected) in [
+        ("", stored),
+        ("null\n", stored),
+        ("{}", stored),
+        (
+            r#"{"User":"a"}"#,
+            Some(r#"{"User":"a","Cmd":["x"],"Entrypoint":["app"]}"#),
+        ),
+        (r#"{"Entrypoint":["own"]}"#, None),
+        ("{", None),
+    ] {
+        let expected = expected.map(|text| text.as_bytes().to_vec());
+        assert_eq!(commit(body.as_bytes(), described), Ok(expected), "{body}");
+    }
+    assert_eq!(
+        commit(b"", br#"{"Config":{"Entrypoint":["app"]}}"#),
+        Ok(None)
+    );
 }
 
 /// T666.
 #[test]
 fn starts_that_say_the_host_config_anew_keep_our_part() {
     let start = |body: &str| {
-        let changed = start(body.as_bytes(), &gifts()).expect("types");
+        let changed = start(body.as_bytes(), &injection()).expect("types");
         changed.map(|body| serde_json::from_slice::<Value>(&body).expect("JSON"))
     };
     for nothing in ["", "null", "{}", "[]"] {
         assert_eq!(start(nothing), None, "{nothing}");
     }
     let bare = start(r#"{"NetworkMode":"host","Memory":5}"#).expect("changed");
+    assert_eq!(bare["Dns"], Value::Null);
     assert_eq!(bare["Binds"], json!(["/state/w-noop:/w:ro"]));
     assert_eq!(
         (&bare["NetworkMode"], &bare["Memory"]),

@@ -43,6 +43,7 @@ pub(crate) fn options(
         multicast_route: !flags.no_multicast_route,
         rewrite_hosts: !flags.no_rewrite_hosts,
         rewrite_inspect: flags.rewrite_inspect,
+        rewrite_commit: variables::KEEP_ENTRYPOINT.read().is_none(),
         wait_secs: flags.wait_timeout,
     })
 }

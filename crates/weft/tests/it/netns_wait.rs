@@ -115,18 +115,23 @@ fn what_cannot_be_run_is_named() {
     let Some(sandbox) = Sandbox::new(Variant::Nothing) else {
         return;
     };
-    for (words, expected) in [
-        (&[][..], "No command specified"),
+    for (words, expected, status) in [
+        (&[][..], "No command specified", 1),
         (
             &["nosuch"],
             "exec: \"nosuch\": executable file not found in $PATH",
+            127,
         ),
-        (&["/etc/passwd"], "exec: \"/etc/passwd\": permission denied"),
-        (&["/a/b"], "exec: \"/a/b\": no such file or directory"),
+        (
+            &["/etc/passwd"],
+            "exec: \"/etc/passwd\": permission denied",
+            126,
+        ),
+        (&["/a/b"], "exec: \"/a/b\": no such file or directory", 127),
     ] {
         let output = run(&mut sandbox.command(words));
         assert_eq!(text(&output.stderr).trim_end(), expected);
-        assert_eq!(output.status.code(), Some(1));
+        assert_eq!(output.status.code(), Some(status));
     }
 }
 

@@ -44,6 +44,7 @@ pub(super) fn restart_only(config: &Config) -> Vec<(String, String)> {
         multicast_route,
         rewrite_hosts,
         rewrite_inspect,
+        rewrite_commit,
         wait_secs,
     }) = proxy
     {
@@ -55,6 +56,7 @@ pub(super) fn restart_only(config: &Config) -> Vec<(String, String)> {
             multicast_route,
             rewrite_hosts,
             rewrite_inspect,
+            rewrite_commit,
             wait_secs
         );
     }

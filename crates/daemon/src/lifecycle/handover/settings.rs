@@ -138,6 +138,7 @@ mod tests {
                 gives_unasked: true,
                 multicast_route: true,
                 rewrite_hosts: true,
+                rewrite_commit: true,
                 rewrite_inspect: false,
                 wait_secs: None,
             }))

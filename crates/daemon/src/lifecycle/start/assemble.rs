@@ -237,6 +237,7 @@ impl Core {
             dns,
             store,
             state_dir,
+            host_root: config.host.host_root.clone(),
             tasks: tasks.clone(),
         })?);
         kept.extend(restored);

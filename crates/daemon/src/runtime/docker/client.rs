@@ -408,6 +408,15 @@ impl Docker {
         maps_users
     }
 
+    /// Returns the API version that this client uses: the Engine's newest, up to [`VERSION_MAX`].
+    pub(crate) async fn version(&self) -> Result<Version, DockerError> {
+        let known = *self.known();
+        match known {
+            Some(known) => Ok(known.version),
+            None => self.negotiate().await,
+        }
+    }
+
     /// Negotiates and caches the newest API version that both sides support.
     async fn negotiate(&self) -> Result<Version, DockerError> {
         let version = self.newest().await?.min(VERSION_MAX);

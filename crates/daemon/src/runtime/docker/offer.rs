@@ -46,6 +46,12 @@ impl Offer {
         self.options.mesh_socket.as_deref().map(driver_of)
     }
 
+    /// Returns the names of both drivers.
+    pub(crate) fn drivers(&self) -> Vec<String> {
+        let sockets = self.options.mesh_socket.iter().chain(&self.options.socket);
+        sockets.map(|socket| driver_of(socket)).collect()
+    }
+
     /// Returns the plugin's section of the status report.
     pub(crate) fn shown(&self) -> Shown {
         let options = &self.options;

@@ -89,7 +89,11 @@ impl Bound {
     }
 
     /// Starts serving requests, for as long as the returned tasks live.
-    pub(super) fn start(self, context: &runtime::Context) -> anyhow::Result<Vec<Task>> {
+    pub(super) fn start(
+        self,
+        context: &runtime::Context,
+        drivers: Vec<String>,
+    ) -> anyhow::Result<Vec<Task>> {
         let runtime::Context {
             store,
             tasks,
@@ -129,7 +133,7 @@ impl Bound {
         if !foreign.directories.is_empty() {
             kept.push(tasks.spawn("wait programs", foreign.keep()));
         }
-        let changes = Arc::new(Changes::new(context, docker, options, joins));
+        let changes = Arc::new(Changes::new(context, docker, options, joins, drivers));
         kept.extend(access.map(|access| tasks.keep("docker TLS", access.run())));
         for (listener, access) in listeners {
             let serving = listen::serve(Arc::clone(&changes), listener, access);

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use docker::call::{Asked, Call};
 use docker::container::Container;
 use docker::object::Object;
-use docker::rewrite::{self, Address, Creation, Gifts, Image, Names, RewriteError};
+use docker::rewrite::{self, Address, Creation, Image, Injection, Names, RewriteError};
 use wire::Cidr;
 
 use super::joins::Joins;
 use super::refusal::Refusal;
 use crate::base::config::ProxyOptions;
+use crate::base::task;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 use crate::runtime::context::Context;
@@ -19,6 +20,9 @@ use crate::runtime::docker::client::{Docker, DockerError};
 
 /// This file exists if SELinux is enabled. Containers can then read only files with a suitable SELinux label.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
+
+/// The size limit of the host's `resolv.conf`.
+const RESOLV_CONF_BYTES_MAX: usize = 64 << 10;
 
 /// Rewrites requests and responses.
 pub(super) struct Changes {
@@ -28,6 +32,9 @@ pub(super) struct Changes {
     options: Arc<ProxyOptions>,
     joins: Joins,
     state_dir: PathBuf,
+    resolv_conf: PathBuf,
+    /// The names of Weft's network drivers.
+    drivers: Vec<String>,
     has_labels: bool,
 }
 
@@ -37,6 +44,7 @@ impl Changes {
         docker: Docker,
         options: Arc<ProxyOptions>,
         joins: Joins,
+        drivers: Vec<String>,
     ) -> Self {
         Self {
             endpoints: context.endpoints.clone(),
@@ -45,6 +53,8 @@ impl Changes {
             options,
             joins,
             state_dir: context.state_dir.clone(),
+            resolv_conf: context.host_root.join("etc/resolv.conf"),
+            drivers,
             has_labels: Path::new(SELINUX).exists(),
         }
     }
@@ -65,58 +75,35 @@ impl Changes {
         call: &Call,
         body: &[u8],
     ) -> Result<Option<Vec<u8>>, Refusal> {
-        let changed = match call {
-            Call::Create(name) => return self.create(name.as_deref(), body).await,
-            Call::Exec(id) => {
-                let container = self.container(id).await?;
-                let joins = container.addresses(self.options.gives_unasked).is_ok();
-                if !container.has_program || !joins {
-                    return Ok(None);
-                }
-                rewrite::exec(body)
+        match call {
+            Call::Create(name) => self.create(name.as_deref().unwrap_or_default(), body).await,
+            Call::Commit(id) if self.options.rewrite_commit => {
+                rewrite::commit(body, &self.docker.describe(id).await?).map_err(Refusal::failed)
             }
             Call::Start(id) | Call::Restart(id) => {
-                if !self.container(id).await?.waits {
+                let container = Container::parse(&self.docker.describe(id).await?);
+                if !container.map_err(Refusal::failed)?.waits {
                     return Ok(None);
                 }
-                rewrite::start(body, &self.gifts().await)
+                Ok(rewrite::start(body, &self.injection().await)?)
             }
-            Call::Inspect(_) | Call::InspectExec(_) | Call::Other => Ok(None),
-        };
-        changed.map_err(Refusal::failed)
+            Call::Commit(_) | Call::Inspect(_) | Call::InspectExec(_) | Call::Other => Ok(None),
+        }
     }
 
-    async fn container(&self, reference: &str) -> Result<Container, Refusal> {
-        let told = self.docker.describe(reference).await.map_err(|error| {
-            let status = if matches!(error, DockerError::NoSuchContainer(_)) {
-                404
-            } else {
-                500
-            };
-            let words = error.to_string();
-            Refusal { status, words }
-        })?;
-        Container::parse(&told).map_err(Refusal::failed)
-    }
-
-    async fn create(&self, name: Option<&str>, body: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
-        let Some(creation) = Creation::parse(body).map_err(Refusal::failed)? else {
+    async fn create(&self, name: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
+        let version = self.docker.version().await?;
+        let Some(creation) = Creation::parse(body, version).map_err(Refusal::failed)? else {
             return Ok(None);
         };
-        let joined = match creation.addresses(true) {
-            Ok(_) => {
-                let image = creation.image().map_err(Refusal::failed)?;
-                let image = match self.docker.describe_image(&image).await {
-                    Ok(told) => Image::parse(&told).map_err(Refusal::failed)?,
-                    // The Engine reports this itself, and clients recognise its message and pull the image.
-                    Err(DockerError::NoSuchImage(_)) => return Ok(None),
-                    Err(error) => return Err(Refusal::failed(error)),
-                };
-                creation.join(name.unwrap_or_default(), image, &self.gifts().await)
-            }
-            Err(error) => Err(error),
+        let image = creation.image().map_err(Refusal::failed)?;
+        let image = match self.docker.describe_image(&image).await {
+            // The Engine reports this itself, and clients recognise its message and pull the image.
+            Err(DockerError::NoSuchImage(_)) => return Ok(None),
+            described => Image::parse(&described?).map_err(Refusal::failed)?,
         };
-        match joined {
+        let injection = self.injection().await;
+        match creation.clone().join(name, &image, &injection) {
             Ok(joined) => {
                 let addresses = joined.addresses.join(" ");
                 tracing::info!("Creating container with WEAVE_CIDR \"{addresses}\"");
@@ -127,11 +114,32 @@ impl Changes {
             }
             Err(RewriteError::Alone(exclusion)) => {
                 tracing::info!("Leaving container alone because {exclusion}");
-                Ok(None)
+                let needs_dns = self.is_on_weft_network(&creation).await;
+                let names = injection.names.as_ref().filter(|_| needs_dns);
+                creation
+                    .without_waiting(&image, names)
+                    .map_err(Refusal::failed)
             }
             Err(RewriteError::NoCommand) => Ok(None),
-            Err(error @ RewriteError::Type(_)) => Err(Refusal::failed(error)),
+            Err(error @ (RewriteError::Type(_) | RewriteError::Reserved(_))) => Err(error.into()),
         }
+    }
+
+    /// Returns whether one of a new container's Docker networks has a Weft driver.
+    async fn is_on_weft_network(&self, creation: &Creation) -> bool {
+        for network in creation.networks().unwrap_or_default() {
+            // The Engine reports an unknown network itself.
+            let described = self
+                .docker
+                .describe_network(&network)
+                .await
+                .unwrap_or_default();
+            let driver = Object::parse(&described).unwrap_or_default().text("Driver");
+            if driver.is_ok_and(|driver| self.drivers.contains(&driver)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns whether the response to `call` may have to be rewritten.
@@ -140,10 +148,16 @@ impl Changes {
     }
 
     /// Returns the settings that are currently injected into containers.
-    async fn gifts(&self) -> Gifts {
+    async fn injection(&self) -> Injection {
         let options = &self.options;
         let maps_users = options.names.is_some() && self.docker.maps_users().await;
         let directory = |name: &str| self.state_dir.join(name).to_string_lossy().into_owned();
+        let path = self.resolv_conf.clone();
+        let resolv_conf =
+            task::aside(move || linux::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;
+        let host_search = names::resolv::search_domains(&String::from_utf8_lossy(
+            &resolv_conf.unwrap_or_default(),
+        ));
         let dns = self.dns.as_ref();
         let names = dns.zip(options.names.as_ref()).map(|(dns, naming)| {
             let server = dns.address().map(|address| address.ip());
@@ -151,11 +165,12 @@ impl Changes {
                 // With a loopback address, containers would send DNS queries to themselves.
                 server: server.filter(|server| !server.is_loopback()),
                 domain: dns.domain().to_string(),
+                host_search,
                 naming: naming.clone(),
                 maps_users,
             }
         });
-        Gifts {
+        Injection {
             program: directory(if options.multicast_route {
                 "w"
             } else {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use docker::call::{self, Asked, Call, Version};
-use docker::framing::{self, Body, Request, Rest, with_length};
+use docker::call::{self, Asked, Call};
+use docker::framing::{self, Body, FramingError, Request, Rest, with_length};
 use tokio::io::AsyncWriteExt;
 
 use super::changes::Changes;
@@ -95,11 +95,16 @@ impl Connection {
             Ok(Some(read)) => read,
             Ok(None) => return Ok(Next::End),
             Err(error) if error.get_ref().is_some() => {
-                let status = 400;
-                let words = error.to_string();
-                return self
-                    .refuse(&Refusal { status, words }, None, Next::End)
-                    .await;
+                let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+                let response = if cause == Some(&FramingError::Http2) {
+                    tracing::warn!("refused a client: {error}");
+                    framing::http2_refusal()
+                } else {
+                    let words = error.to_string();
+                    Refusal { status: 400, words }.message("", None)
+                };
+                send(&mut self.to_client, &response).await?;
+                return Ok(Next::End);
             }
             Err(error) => return Err(error),
         };
@@ -110,7 +115,8 @@ impl Connection {
                 Err(refusal) => {
                     let is_whole = refusal.status != 413;
                     let next = if is_whole { Next::Request } else { Next::End };
-                    return self.refuse(&refusal, asked.version, next).await;
+                    refuse(&mut self.to_client, &refusal, &request.method, &asked).await?;
+                    return Ok(next);
                 }
             }
         } else if request.has_odd_host {
@@ -119,18 +125,6 @@ impl Connection {
             (head, Rest::new(request.body))
         };
         self.exchange(&request.method, &asked, &message, rest).await
-    }
-
-    async fn refuse(
-        &mut self,
-        refusal: &Refusal,
-        version: Option<Version>,
-        next: Next,
-    ) -> io::Result<Next> {
-        tracing::debug!(status = refusal.status, "{}", refusal.words);
-        self.to_client.write_all(&refusal.message(version)).await?;
-        self.to_client.flush().await?;
-        Ok(next)
     }
 
     /// Reads a request's body, and returns the rewritten request.
@@ -154,8 +148,10 @@ impl Connection {
         };
         let changed = self.changes.change(call, &body).await;
         Ok(changed.map(|changed| {
+            let is_new_body = changed.is_some() && body.is_empty();
+            let typed = is_new_body.then(|| framing::with_json_type(head));
             let body = changed.unwrap_or(body);
-            let mut message = with_length(head, Some(body.len()));
+            let mut message = with_length(typed.as_deref().unwrap_or(head), Some(body.len()));
             message.extend_from_slice(&body);
             message
         }))
@@ -174,7 +170,8 @@ impl Connection {
                 Ok((reader, writer)) => self.engine = Some((Source::new(reader), writer)),
                 Err(error) => {
                     let refusal = Refusal::failed(format!("Could not connect to target: {error}"));
-                    return self.refuse(&refusal, asked.version, Next::End).await;
+                    refuse(&mut self.to_client, &refusal, method, asked).await?;
+                    return Ok(Next::End);
                 }
             }
         }
@@ -217,7 +214,7 @@ impl Connection {
 /// Returns whether a request may have to be rewritten.
 fn matters(call: &Call, request: &Request) -> bool {
     match call {
-        Call::Create(_) | Call::Exec(_) => true,
+        Call::Create(_) | Call::Commit(_) => true,
         // Only old clients send a body here.
         Call::Start(_) | Call::Restart(_) => request.is_json && request.body != Body::Length(0),
         Call::Inspect(_) | Call::InspectExec(_) | Call::Other => false,
@@ -242,7 +239,7 @@ impl Answer<'_> {
                 .await;
             let Some((response, head)) = head? else {
                 let words = "Could not make request to target: Docker Engine closed the connection";
-                self.refuse(&Refusal::failed(words), asked.version).await?;
+                refuse(self.client, &Refusal::failed(words), method, asked).await?;
                 return Ok((Body::Length(0), Next::End));
             };
             if !response.is_interim() {
@@ -255,7 +252,7 @@ impl Answer<'_> {
             if let Call::Start(container) | Call::Restart(container) = &asked.call
                 && let Err(refusal) = self.changes.joins().joined(container).await
             {
-                self.refuse(&refusal, asked.version).await?;
+                refuse(self.client, &refusal, method, asked).await?;
                 return Ok((Body::Length(0), Next::End));
             }
             if self.changes.describes(&asked.call) && response.body != Body::UntilEnd {
@@ -291,9 +288,19 @@ impl Answer<'_> {
         self.client.flush().await?;
         Ok((Body::Length(0), Next::Request))
     }
+}
 
-    async fn refuse(&mut self, refusal: &Refusal, version: Option<Version>) -> io::Result<()> {
-        self.client.write_all(&refusal.message(version)).await?;
-        self.client.flush().await
-    }
+async fn refuse(
+    client: &mut Sink,
+    refusal: &Refusal,
+    method: &str,
+    asked: &Asked,
+) -> io::Result<()> {
+    tracing::debug!(status = refusal.status, "{}", refusal.words);
+    send(client, &refusal.message(method, asked.version)).await
+}
+
+async fn send(client: &mut Sink, bytes: &[u8]) -> io::Result<()> {
+    client.write_all(bytes).await?;
+    client.flush().await
 }

@@ -1,13 +1,13 @@
 //! Rewrites a container's `/etc/hosts`, which Docker Engine keeps outside the container.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use docker::container::Container;
-use docker::hosts::hosts;
+use docker::hosts::{hosts, link_lines};
 use rustix::fs::OFlags;
 
 use crate::base::task;
@@ -43,36 +43,20 @@ fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
     }
     let mut written = Vec::new();
     (&file).take(BYTES_MAX).read_to_end(&mut written)?;
-    let text = hosts(
-        (&container.host_name, &container.domain),
-        addresses,
-        &container.extra_hosts,
-        &String::from_utf8_lossy(&written),
-    );
+    let written = String::from_utf8_lossy(&written);
+    let names = (container.host_name.as_str(), container.domain.as_str());
+    let text = hosts(names, addresses, &container.extra_hosts, &written)
+        + &link_lines(&container.links, &written);
+    // The file is changed in place, because the container would not see a replacement.
     io::Seek::rewind(&mut file)?;
-    file.set_len(0)?;
     file.write_all(text.as_bytes())?;
-    part(&file, path, &text)
-}
-
-/// Replaces the file at `path` with a copy, so that the Engine's later writes do not reach the container.
-fn part(seen: &File, path: &Path, text: &str) -> io::Result<()> {
-    let owner = seen.metadata()?;
-    let aside = path.with_extension("weft");
-    // A daemon that was killed at this point may have left the file.
-    let _ = fs::remove_file(&aside);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(owner.mode() & 0o777)
-        .open(&aside)?;
-    fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
-    file.write_all(text.as_bytes())?;
-    fs::rename(&aside, path)
+    file.set_len(text.len() as u64)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
+
     use rustix::fs::{CWD, Mode};
 
     use super::*;
@@ -87,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_sees_the_text_and_nothing_the_engine_writes_later() {
+    fn the_file_is_changed_in_place() {
         let scratch = Scratch::new("hosts");
         let directory = scratch.path().join("abc");
         fs::create_dir(&directory).expect("a directory of ours");
@@ -95,7 +79,6 @@ mod tests {
         fs::write(&path, "172.17.0.1\tgate\n".repeat(50)).expect("written");
         let mut seen = File::open(&path).expect("it is there");
         replace(&container(&path), &[[10, 32, 0, 1].into()]).expect("replaced");
-        fs::write(&path, "later").expect("the engine writes");
         let mut text = String::new();
         seen.read_to_string(&mut text).expect("text");
         assert!(

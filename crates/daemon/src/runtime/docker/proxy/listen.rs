@@ -12,6 +12,7 @@ use rustix::net::sockopt::set_socket_keepalive;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::Error as TlsError;
 
 use super::changes::Changes;
 use super::exchange::Connection;
@@ -103,10 +104,12 @@ impl Sockets {
 async fn bind(address: &str) -> io::Result<Listener> {
     if let Some(directory) = Path::new(address)
         .parent()
-        .filter(|_| address.starts_with('/'))
+        .filter(|directory| address.starts_with('/') && !directory.exists())
     {
         let mut builder = std::fs::DirBuilder::new();
         builder.recursive(true).mode(0o755).create(directory)?;
+        // The umask must not keep Docker's other users from the socket.
+        std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o755))?;
     }
     listen::bind(address, None).await
 }
@@ -208,7 +211,15 @@ async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
             Some((Box::new(reader), Box::new(writer)))
         }
         Ok(Err(error)) => {
-            tracing::debug!(%error, "no TLS with a Docker client");
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+            match cause {
+                Some(TlsError::InvalidCertificate(_)) => tracing::warn!(
+                    %error,
+                    "refused the certificate of a Docker client: it must be a valid X.509 version 3 certificate from the proxy's CA"
+                ),
+                Some(_) => tracing::info!(%error, "TLS handshake with a Docker client failed"),
+                None => tracing::debug!(%error, "a Docker client left during the TLS handshake"),
+            }
             None
         }
         Err(_) => None,

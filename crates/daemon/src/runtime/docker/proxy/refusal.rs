@@ -1,6 +1,9 @@
 //! The proxy's own error responses, in Docker Engine's format.
 
 use docker::call::Version;
+use docker::rewrite::RewriteError;
+
+use crate::runtime::docker::client::DockerError;
 
 /// The first API version whose errors are JSON.
 const COMPLAINS_IN_JSON: Version = (1, 24);
@@ -12,6 +15,26 @@ pub(super) struct Refusal {
     pub(super) words: String,
 }
 
+impl From<DockerError> for Refusal {
+    fn from(error: DockerError) -> Self {
+        let is_unknown = matches!(error, DockerError::NoSuchContainer(_));
+        Self {
+            status: if is_unknown { 404 } else { 500 },
+            words: error.to_string(),
+        }
+    }
+}
+
+impl From<RewriteError> for Refusal {
+    fn from(error: RewriteError) -> Self {
+        let is_conflict = matches!(error, RewriteError::Reserved(_));
+        Self {
+            status: if is_conflict { 400 } else { 500 },
+            words: error.to_string(),
+        }
+    }
+}
+
 impl Refusal {
     /// Creates a 500 response, for a failure in the proxy.
     pub(super) fn failed(words: impl ToString) -> Self {
@@ -21,8 +44,8 @@ impl Refusal {
         }
     }
 
-    /// Returns the HTTP response for a request of this API version.
-    pub(super) fn message(&self, version: Option<Version>) -> Vec<u8> {
+    /// Returns the HTTP response for a request with this method and API version.
+    pub(super) fn message(&self, method: &str, version: Option<Version>) -> Vec<u8> {
         let phrase = match self.status {
             400 => "Bad Request",
             404 => "Not Found",
@@ -40,6 +63,6 @@ impl Refusal {
         let head = format!(
             "HTTP/1.1 {status} {phrase}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
         );
-        (head + &body).into_bytes()
+        (head + if method == "HEAD" { "" } else { &body }).into_bytes()
     }
 }
