@@ -29,7 +29,7 @@ pub use output::{CAPABILITY, CHANNEL, NamesOutput, WEFT_CHANNEL};
 pub use registry::{
     ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNSEEN_MAX, for_wefts,
 };
-pub use request::{Add, Refusal, Remove};
+pub use request::{Add, Refusal, Remove, Retain, Suspend};
 pub use snapshot::{Entry, NamesCounts, NamesSnapshot};
 
 #[cfg(test)]

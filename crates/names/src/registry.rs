@@ -10,6 +10,7 @@
 mod compare;
 mod gossip;
 mod handover;
+mod suspend;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -22,7 +23,9 @@ use wire::nameserver;
 
 use crate::clock::Clock;
 use crate::shelf::{Key, Secs, Shelf, Told};
-use crate::{Add, Change, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Refusal, Remove};
+use crate::{
+    Add, Change, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Refusal, Remove, Retain,
+};
 use compare::Comparing;
 
 pub use compare::for_wefts;
@@ -103,6 +106,8 @@ pub struct Registry {
     changes: Vec<Change>,
     /// Our own that somebody gave.
     given: BTreeSet<Given>,
+    /// The names of each suspended container. They are not live on our shelf, so peers do not know them.
+    suspended: BTreeMap<Arc<str>, BTreeSet<Given>>,
     outputs: VecDeque<NamesOutput>,
     /// Whether it was logged lately that there is no more room.
     logged_full: bool,
@@ -167,6 +172,7 @@ impl Registry {
             untold: Vec::new(),
             changes: Vec::new(),
             given: BTreeSet::new(),
+            suspended: BTreeMap::new(),
             outputs: VecDeque::new(),
             logged_full: false,
         }
@@ -200,7 +206,7 @@ impl Registry {
             container: container.into(),
             address,
         };
-        if self.shelves[&self.us].shelf.has(&key) {
+        if self.add_suspended(&key)? || self.shelves[&self.us].shelf.has(&key) {
             self.remember(&key, is_given);
             return Ok(());
         }
@@ -239,7 +245,7 @@ impl Registry {
                 && container.as_deref().is_none_or(|id| *id == *key.container)
                 && address.is_none_or(|address| address == key.address)
         };
-        let count = self.delete_own(is_meant, now).len();
+        let count = self.delete_suspended(is_meant) + self.delete_own(is_meant, now).len();
         if count > 0 {
             let shown = |text: Option<String>| text.unwrap_or_else(|| "*".to_owned());
             self.say(format_args!(
@@ -253,8 +259,31 @@ impl Registry {
         count
     }
 
+    /// Deletes the outdated names of a container's address.
+    pub fn retain(&mut self, which: &Retain, now: Instant) {
+        let live = self.shelves[&self.us].shelf.live().map(|(key, _)| of(key));
+        let suspended = self.suspended.get(&*which.container).into_iter().flatten();
+        let is_outdated = |name: &Given| {
+            let (hostname, container, address) = name;
+            (&**container, *address) == (&*which.container, which.address)
+                && !which.hostnames.contains(hostname)
+                && !self.given.contains(name)
+        };
+        let outdated: Vec<Given> = live.chain(suspended.cloned()).filter(is_outdated).collect();
+        for (hostname, container, address) in outdated {
+            let remove = Remove {
+                hostname: Some(hostname),
+                container: Some(container.to_string()),
+                address: Some(address),
+            };
+            self.remove(&remove, now);
+        }
+    }
+
     /// A container stopped or is gone: its names go.
     pub fn handle_container_gone(&mut self, container: &str, now: Instant) {
+        self.delete_suspended(|key| *key.container == *container);
+        self.suspended.remove(container);
         for key in self.delete_own(|key| *key.container == *container, now) {
             let Key {
                 hostname, address, ..
@@ -446,7 +475,9 @@ impl Registry {
         self.untold.push(to_wire(self.us, &key, told));
         self.put(self.us, key.clone(), told, now);
         let is_dead = !self.shelves[&self.us].shelf.has(&key);
-        if is_dead && self.given.remove(&of(&key)) {
+        let suspended = self.suspended.get(&key.container);
+        let is_suspended = suspended.is_some_and(|names| names.contains(&of(&key)));
+        if is_dead && !is_suspended && self.given.remove(&of(&key)) {
             self.tell_given(key, false);
         }
     }

@@ -29,6 +29,26 @@ pub struct Remove {
     pub address: Option<Ipv4Addr>,
 }
 
+/// Deletes the names of a container's address, except these and those that somebody gave.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Retain {
+    /// The container's id.
+    pub container: String,
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The names to keep.
+    pub hostnames: Vec<Hostname>,
+}
+
+/// Takes all present and future names of a container out of DNS without forgetting them, or puts them back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Suspend {
+    /// The container's id.
+    pub container: String,
+    /// Whether the names are out of DNS.
+    pub is_suspended: bool,
+}
+
 /// Why a name was not registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

@@ -592,3 +592,67 @@ fn a_name_that_somebody_gave_is_remembered_as_long_as_it_lives() {
     story.given.sort();
     assert_eq!(story.given, ["-own.weave.local.", "-web.weave.local."]);
 }
+
+#[test]
+fn suspended_names_return_with_the_changes_made_meanwhile() {
+    let mut story = Story::begin();
+    let suspend = |story: &mut Story, is_suspended| {
+        let which = names::Suspend {
+            container: "web".to_owned(),
+            is_suspended,
+        };
+        story.registry.suspend(&which, story.now);
+        story.listen();
+    };
+    story.add("old.weave.local", "web", 1).unwrap();
+    story.give("kept.weave.local", "web");
+    suspend(&mut story, true);
+    assert_eq!(
+        story.told[2..],
+        [
+            "-kept.weave.local. 10.32.0.1",
+            "-old.weave.local. 10.32.0.1"
+        ]
+    );
+    story.told.clear();
+    story.give("brief.weave.local", "web");
+    story.add("new.weave.local", "web", 1).unwrap();
+    let retain = names::Retain {
+        container: "web".to_owned(),
+        address: Ipv4Addr::new(10, 32, 0, 1),
+        hostnames: vec![Hostname::parse("new.weave.local").unwrap()],
+    };
+    story.registry.retain(&retain, story.now);
+    let hostname = Hostname::parse("brief.weave.local").ok();
+    assert_eq!(
+        story.remove(&Remove {
+            hostname,
+            ..Remove::default()
+        }),
+        1
+    );
+    assert!(story.told.is_empty());
+    suspend(&mut story, false);
+    assert_eq!(
+        story.told,
+        [
+            "+kept.weave.local. 10.32.0.1",
+            "+new.weave.local. 10.32.0.1"
+        ]
+    );
+    assert_eq!(
+        story.given,
+        [
+            "+kept.weave.local.",
+            "+brief.weave.local.",
+            "-brief.weave.local."
+        ]
+    );
+    suspend(&mut story, true);
+    story.registry.handle_container_gone("web", story.now);
+    suspend(&mut story, false);
+    assert_eq!(
+        (story.told.len(), &*story.given[3]),
+        (4, "-kept.weave.local.")
+    );
+}

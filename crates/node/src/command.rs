@@ -96,6 +96,10 @@ pub enum Command {
     Register(names::Add),
     /// See [`names::Remove`].
     RemoveNames(names::Remove),
+    /// See [`names::Retain`].
+    RetainNames(names::Retain),
+    /// See [`names::Suspend`].
+    SuspendNames(names::Suspend),
     /// See [`TestTunnel`].
     TestTunnel(LinkId),
     /// See [`RotateKeys`].
@@ -266,6 +270,30 @@ impl Ask for names::Remove {
             return None;
         };
         Some(outcome)
+    }
+}
+
+impl Ask for names::Retain {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::RetainNames(self)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        matches!(reply, Reply::Done).then_some(())
+    }
+}
+
+impl Ask for names::Suspend {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::SuspendNames(self)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        matches!(reply, Reply::Done).then_some(())
     }
 }
 

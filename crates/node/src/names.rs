@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use mesh::{Dialect, GossipContent, Mesh, MeshOutput};
 use names::{
     Add, CAPABILITY, CHANNEL, Change, MeshView, NamesConfig, NamesOutput, Refusal, Registry,
-    Remove, WEFT_CHANNEL, for_wefts,
+    Remove, Retain, Suspend, WEFT_CHANNEL, for_wefts,
 };
 use tracing::debug;
 use wire::handover::Reader;
@@ -71,6 +71,14 @@ impl Names {
 
     pub(crate) fn remove(&mut self, which: &Remove, now: Instant) -> usize {
         self.registry.remove(which, now)
+    }
+
+    pub(crate) fn retain(&mut self, which: &Retain, now: Instant) {
+        self.registry.retain(which, now);
+    }
+
+    pub(crate) fn suspend(&mut self, which: &Suspend, now: Instant) {
+        self.registry.suspend(which, now);
     }
 
     /// Notes what in the mesh the registry is to be told of.

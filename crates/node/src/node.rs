@@ -413,6 +413,18 @@ impl Node {
                 let names = self.names.as_mut().ok_or(names::Refusal::Disabled);
                 Some(Reply::Names(names.and_then(|names| names.add(add, now))))
             }
+            Command::RetainNames(which) => {
+                if let Some(names) = &mut self.names {
+                    names.retain(&which, now);
+                }
+                Some(Reply::Done)
+            }
+            Command::SuspendNames(which) => {
+                if let Some(names) = &mut self.names {
+                    names.suspend(&which, now);
+                }
+                Some(Reply::Done)
+            }
             Command::RemoveNames(which) => {
                 let names = self.names.as_mut().ok_or(names::Refusal::Disabled);
                 Some(Reply::Names(names.map(|names| names.remove(&which, now))))

@@ -1,0 +1,68 @@
+//! Suspended containers: their names are remembered but out of DNS, as while a health check fails.
+
+use std::time::Instant;
+
+use super::{Given, PEER_ENTRIES_MAX, Registry, of};
+use crate::shelf::Key;
+use crate::{Add, Refusal, Suspend};
+
+impl Registry {
+    /// Takes a container's names out of DNS, or puts them back. Repeating either changes nothing.
+    pub fn suspend(&mut self, which: &Suspend, now: Instant) {
+        let container = which.container.as_str();
+        if !which.is_suspended {
+            for (hostname, _, address) in self.suspended.remove(container).unwrap_or_default() {
+                let add = Add {
+                    hostname,
+                    container: container.to_owned(),
+                    address,
+                    is_given: false,
+                };
+                if let Err(refusal) = self.add(add, now) {
+                    tracing::warn!(container, "cannot register a name again: {refusal}");
+                }
+            }
+        } else if !self.suspended.contains_key(container) {
+            let is_meant = |key: &Key| *key.container == *container;
+            let live = self.shelves[&self.us].shelf.live().map(|(key, _)| key);
+            let names = live.filter(|key| is_meant(key)).map(of).collect();
+            self.suspended.insert(container.into(), names);
+            self.delete_own(is_meant, now);
+            self.say(format_args!("suspending the names of {container}"));
+            self.finish(now);
+        }
+    }
+
+    /// Remembers a name if its container is suspended, and returns whether it is.
+    pub(super) fn add_suspended(&mut self, key: &Key) -> Result<bool, Refusal> {
+        let Some(names) = self.suspended.get_mut(&key.container) else {
+            return Ok(false);
+        };
+        if names.len() >= PEER_ENTRIES_MAX {
+            return Err(Refusal::Full {
+                limit: PEER_ENTRIES_MAX,
+            });
+        }
+        names.insert(of(key));
+        Ok(true)
+    }
+
+    /// Forgets suspended names, and returns their number.
+    pub(super) fn delete_suspended(&mut self, is_meant: impl Fn(&Key) -> bool) -> usize {
+        let key = |(hostname, container, address): Given| Key {
+            hostname,
+            container,
+            address,
+        };
+        let mut deleted = Vec::new();
+        for names in self.suspended.values_mut() {
+            deleted.extend(names.extract_if(.., |name| is_meant(&key(name.clone()))));
+        }
+        for name in &deleted {
+            if self.given.remove(name) {
+                self.tell_given(key(name.clone()), false);
+            }
+        }
+        deleted.len()
+    }
+}
