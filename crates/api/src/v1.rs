@@ -41,6 +41,12 @@ pub struct AttachRequest {
     /// The interface, by the name it is created with; `ethwe` if absent. Each interface has its own addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
+    /// Whether to leave the container's own name out of DNS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_dns: bool,
+    /// If present, a Docker container's `/etc/hosts` is rewritten, with these further `NAME:ADDRESS` entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<Vec<String>>,
 }
 
 /// A request to claim addresses for a namespace without attaching it.
@@ -157,10 +163,13 @@ pub struct Attachment {
 }
 
 /// The containers on a Docker network, which cannot be removed while it has any.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guests {
-    /// The short container ids.
+    /// The short ids of the running containers.
     pub containers: Vec<String>,
+    /// The short ids of the stopped containers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped: Vec<String>,
 }
 
 /// A liveness response, for a client that is waiting for another request to finish.

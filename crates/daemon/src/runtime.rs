@@ -65,8 +65,10 @@ impl Runtimes {
     }
 
     /// Starts serving, for as long as the returned tasks live.
-    pub(crate) fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
-        self.docker
-            .map_or_else(|| Ok(Vec::new()), |docker| docker.start(context))
+    pub(crate) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
+        match self.docker {
+            Some(docker) => docker.start(context).await,
+            None => Ok(Vec::new()),
+        }
     }
 }

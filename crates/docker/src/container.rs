@@ -1,9 +1,15 @@
-//! A container as its engine describes it, as far as joining the network needs it.
+//! A container as Docker Engine describes it, and the DNS names that follow from that.
+
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
 use crate::PROGRAM;
 use crate::membership::{self, Exclusion};
+use crate::naming::{FOLLOWS_NAME_LABEL, Naming, SHORT_ID_CHARS};
+
+/// A container with this label is in DNS only while its health check passes.
+pub const HEALTH_LABEL: &str = "weft.dns.require-healthy";
 
 /// A container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,8 +32,46 @@ pub struct Container {
     pub waits: bool,
     /// Its `--link` options.
     pub links: Vec<String>,
+    /// The file that Docker Engine mounts as its `/etc/hostname`.
+    pub hostname_path: String,
+    /// Its endpoints in Docker networks.
+    pub endpoints: Vec<Endpoint>,
+    /// Whether its health check passes; `None` if it has none.
+    pub is_healthy: Option<bool>,
+    labels: BTreeMap<String, String>,
     network_mode: String,
     variables: Vec<String>,
+}
+
+/// A container's endpoint in one Docker network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Endpoint {
+    /// The id of the network.
+    #[serde(rename = "NetworkID")]
+    pub network: String,
+    /// The id of the endpoint; empty unless the container runs.
+    #[serde(rename = "EndpointID")]
+    pub id: String,
+    /// The IPv4 address, which may be empty.
+    #[serde(rename = "IPAddress")]
+    pub address: String,
+    #[serde(rename = "Aliases")]
+    aliases: Option<Vec<String>>,
+}
+
+/// The networks in a container's description, and in a list of containers.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct NetworkSettings {
+    /// The endpoints, by the name of their network.
+    pub networks: Option<BTreeMap<String, Endpoint>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Health {
+    status: String,
 }
 
 #[derive(Deserialize)]
@@ -43,6 +87,8 @@ struct Described {
     #[serde(default)]
     host_config: HostConfig,
     hosts_path: Option<String>,
+    hostname_path: Option<String>,
+    network_settings: Option<NetworkSettings>,
 }
 
 #[derive(Default, Deserialize)]
@@ -50,6 +96,7 @@ struct Described {
 struct State {
     running: bool,
     pid: u32,
+    health: Option<Health>,
 }
 
 #[derive(Default, Deserialize)]
@@ -57,6 +104,7 @@ struct State {
 struct Config {
     hostname: String,
     domainname: String,
+    labels: Option<BTreeMap<String, String>>,
     env: Option<Vec<String>>,
     entrypoint: Option<Vec<String>>,
 }
@@ -74,6 +122,7 @@ impl Container {
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         let told: Described = serde_json::from_slice(json)?;
         let entrypoint = told.config.entrypoint.unwrap_or_default();
+        let networks = told.network_settings.and_then(|settings| settings.networks);
         Ok(Self {
             id: told.id,
             name: told.name.trim_start_matches('/').to_owned(),
@@ -84,6 +133,10 @@ impl Container {
             hosts_path: told.hosts_path.unwrap_or_default(),
             waits: entrypoint.first().is_some_and(|first| first == PROGRAM),
             links: told.host_config.links.unwrap_or_default(),
+            hostname_path: told.hostname_path.unwrap_or_default(),
+            endpoints: networks.unwrap_or_default().into_values().collect(),
+            is_healthy: told.state.health.map(|health| health.status == "healthy"),
+            labels: told.config.labels.unwrap_or_default(),
             network_mode: told.host_config.network_mode,
             variables: told.config.env.unwrap_or_default(),
         })
@@ -96,10 +149,77 @@ impl Container {
             .find_map(|text| text.strip_prefix(name))
     }
 
+    /// Returns whether it uses the network namespace of the host or of another container.
+    pub fn shares_network(&self) -> bool {
+        self.network_mode == "host" || self.network_mode.starts_with("container:")
+    }
+
+    /// Returns whether it asks to be in DNS only while its health check passes.
+    pub fn requires_health(&self) -> bool {
+        self.is_label_on(HEALTH_LABEL)
+    }
+
+    fn is_label_on(&self, label: &str) -> bool {
+        let is_off = |value: &str| {
+            ["false", "0", "no", "off"]
+                .iter()
+                .any(|off| value.eq_ignore_ascii_case(off))
+        };
+        self.labels.get(label).is_some_and(|value| !is_off(value))
+    }
+
+    /// Returns the DNS names for the interface that Weft attaches. They may be outside `domain`.
+    pub fn interface_names(&self, domain: &str, naming: Option<&Naming>) -> Vec<String> {
+        match naming.filter(|_| self.waits && self.is_label_on(FOLLOWS_NAME_LABEL)) {
+            Some(naming) => {
+                let name = naming.host_name(&self.name, &self.labels);
+                let domains = [domain, &self.domain]
+                    .into_iter()
+                    .filter(|domain| !domain.is_empty() && !name.is_empty());
+                domains.map(|domain| format!("{name}.{domain}")).collect()
+            }
+            None if !self.domain.is_empty() => vec![format!("{}.{}", self.host_name, self.domain)],
+            None if is_qualified(&self.host_name) => vec![self.host_name.clone()],
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns the DNS names for an endpoint in a Docker network: also the container's name and its aliases there.
+    pub fn endpoint_names(
+        &self,
+        endpoint: &Endpoint,
+        domain: &str,
+        naming: Option<&Naming>,
+    ) -> Vec<String> {
+        let mut names = self.interface_names(domain, naming);
+        names.push(format!("{}.{domain}", self.name));
+        // Engines before version 26 add the short id as an alias, and the host name, which a rename does not change.
+        let is_implied = |alias: &&String| {
+            self.id.get(..SHORT_ID_CHARS) == Some(alias) || self.waits && **alias == self.host_name
+        };
+        for alias in endpoint
+            .aliases
+            .iter()
+            .flatten()
+            .filter(|alias| !is_implied(alias))
+        {
+            names.push(if is_qualified(alias) {
+                alias.clone()
+            } else {
+                format!("{alias}.{domain}")
+            });
+        }
+        names
+    }
+
     /// The addresses it asks for, or why it is left alone.
     pub fn addresses(&self, gives_unasked: bool) -> Result<Vec<String>, Exclusion> {
         membership::addresses(&self.network_mode, &self.variables, gives_unasked)
     }
+}
+
+fn is_qualified(name: &str) -> bool {
+    name.trim_end_matches('.').contains('.')
 }
 
 #[cfg(test)]
@@ -121,6 +241,18 @@ mod tests {
         assert_eq!(
             container.addresses(false),
             Ok(vec!["net:10.2.0.0/16".to_owned()])
+        );
+    }
+
+    #[test]
+    fn an_endpoint_has_the_host_name_the_container_name_and_the_aliases() {
+        let json = br#"{"Id":"0123456789abcdef","Name":"/web","Config":{"Hostname":"h","Domainname":"weave.local"},
+            "NetworkSettings":{"Networks":{"weave":{"Aliases":["short","0123456789ab","other.weave.local"]}}}}"#;
+        let container = Container::parse(json).expect("a container");
+        let names = container.endpoint_names(&container.endpoints[0], "weave.local", None);
+        assert_eq!(
+            names,
+            ["h", "web", "short", "other"].map(|name| format!("{name}.weave.local"))
         );
     }
 

@@ -17,6 +17,7 @@ pub mod framing;
 pub mod hosts;
 pub mod membership;
 pub mod naming;
+pub mod network;
 pub mod object;
 pub mod rewrite;
 

@@ -38,6 +38,23 @@ impl Endpoint {
         })
     }
 
+    /// Lists the pairs whose other end is not in a container, by the start of their id and their tag.
+    pub fn unused() -> Result<Vec<(String, IfaliasTag)>, AttachError> {
+        let links = Netlink::open()?.links()?.into_iter();
+        let unused = links.filter(|link| link.peer_netns_id.is_none());
+        Ok(unused
+            .filter_map(|link| Some((link.name.strip_prefix(PORT_PREFIX)?.to_owned(), link.label?)))
+            .collect())
+    }
+
+    /// Counts the pairs whose other end is in a container.
+    pub fn count_in_use() -> Result<usize, AttachError> {
+        let links = Netlink::open()?.links()?.into_iter();
+        Ok(links
+            .filter(|link| link.name.starts_with(PORT_PREFIX) && link.peer_netns_id.is_some())
+            .count())
+    }
+
     /// Returns the name of the container's end before Docker Engine moves it.
     pub fn guest(&self) -> &str {
         &self.guest

@@ -6,6 +6,7 @@
 //! It knows no peer, no protocol and no state directory: names, addresses and MTUs are given.
 #![allow(unsafe_code)]
 
+pub mod acl;
 mod arp;
 pub mod attach;
 pub mod attach_config;
@@ -38,6 +39,7 @@ pub mod sandbox_reconcile;
 pub mod socket_owner;
 mod steering;
 mod sysctl;
+pub mod systemd;
 pub mod tap;
 pub mod udp;
 pub mod uts;

@@ -1,4 +1,4 @@
-//! The firewall programs we run: with a clean environment, and never for long.
+//! Runs the firewall programs and `systemctl`: with a clean environment, and never for long.
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;

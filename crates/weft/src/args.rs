@@ -390,13 +390,13 @@ pub(crate) struct AttachArgs {
 #[derive(Args)]
 pub(crate) struct AttachNameFlags {
     /// Do not register a DNS name for the container.
-    #[arg(long, hide = true)]
+    #[arg(long)]
     pub(crate) without_dns: bool,
-    /// Write the container's /etc/hosts.
-    #[arg(long, hide = true)]
+    /// Rewrite the container's /etc/hosts, so that its host name has its addresses in the network.
+    #[arg(long)]
     pub(crate) rewrite_hosts: bool,
-    /// Add an entry to the container's /etc/hosts.
-    #[arg(long, hide = true, value_name = "NAME:ADDRESS")]
+    /// Add an entry to the container's /etc/hosts; implies --rewrite-hosts; can be repeated.
+    #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) add_host: Vec<String>,
 }
 

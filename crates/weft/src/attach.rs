@@ -16,11 +16,7 @@ use crate::hints;
 use crate::output::is_terminal;
 
 pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
-    if args.names.rewrite_hosts || !args.names.add_host.is_empty() {
-        let program = client.program;
-        let message = format!("{program}: rewriting hosts files is not supported");
-        return Err(Failure::exit(1, message));
-    }
+    let names = args.names;
     let (target, addresses) = target_and_addresses(&args.target, args.words)?;
     warn_of_reserved(&addresses);
     let request = AttachRequest {
@@ -29,6 +25,8 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
         multicast: !args.no_multicast_route,
         wait: args.wait.wait,
         interface: None,
+        without_dns: names.without_dns,
+        hosts: (names.rewrite_hosts || !names.add_host.is_empty()).then_some(names.add_host),
     };
     change(
         client,

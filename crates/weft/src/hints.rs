@@ -182,6 +182,26 @@ pub(crate) fn still_on_network(program: CalledAs, containers: &[String]) -> Stri
     )
 }
 
+/// Returns the warning that the Docker network stays for these stopped containers.
+pub(crate) fn network_is_kept(program: CalledAs, stopped: &[String]) -> String {
+    format!(
+        "the Docker network \"weave\" is kept for these stopped containers: {}\n\
+         They cannot start, and Docker itself may start slowly, while {program} is not running.",
+        stopped.join(" ")
+    )
+}
+
+/// Returns the warning that a reset leaves containers on Docker networks without their driver.
+pub(crate) fn slow_removal(program: CalledAs) -> String {
+    let hint = line(&format!(
+        "to avoid that, run '{program} launch', remove the containers and their networks, and reset again"
+    ));
+    format!(
+        "containers still run on Weft's Docker networks; stopping or removing each will take about a minute, \
+         because Docker waits for the driver\n{hint}"
+    )
+}
+
 /// Returns the warning that a reset left `count` addresses with this peer.
 pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> String {
     let remedy =

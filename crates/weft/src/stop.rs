@@ -52,8 +52,11 @@ fn leave_docker(client: &Client) -> bool {
     if Lock::holder(&state_dir()).is_none() {
         return false;
     }
-    let containers = match client.waiting("Docker").delete_json("/v1/docker-network") {
-        Ok(Guests { containers }) => containers,
+    let Guests {
+        containers,
+        stopped,
+    } = match client.waiting("Docker").delete_json("/v1/docker-network") {
+        Ok(guests) => guests,
         Err(Failure::Exit { message, code }) if code == client.codes.unreachable => {
             let cause = message.lines().next().unwrap_or_default();
             eprintln!("{cause}; stopping it with a signal");
@@ -64,6 +67,8 @@ fn leave_docker(client: &Client) -> bool {
     };
     if !containers.is_empty() {
         eprintln!("{}", hints::still_on_network(client.program, &containers));
+    } else if !stopped.is_empty() {
+        hints::warn([hints::network_is_kept(client.program, &stopped)]);
     }
     true
 }
@@ -84,6 +89,8 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
     }
     end_daemon()?;
+    let in_use = linux::endpoint::Endpoint::count_in_use().unwrap_or(0);
+    hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
     let failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
     if failures.is_empty() {
         return client.say(&json!({ "stopped": running }), "");

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
+use linux::systemd::is_running;
 
 use crate::variables::{has_usual_directories, read};
 
@@ -67,11 +68,6 @@ pub(crate) fn stop_service() -> anyhow::Result<()> {
     } else {
         Ok(())
     }
-}
-
-/// sd_booted(3).
-fn is_running() -> bool {
-    Path::new("/run/systemd/system").is_dir()
 }
 
 fn systemctl(words: &[&str]) -> anyhow::Result<()> {

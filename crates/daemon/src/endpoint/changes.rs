@@ -37,6 +37,11 @@ impl Changes {
         self.sender.subscribe()
     }
 
+    /// Returns the addresses that an endpoint has.
+    pub(super) fn addresses(&self, id: &str) -> BTreeSet<Ipv4Addr> {
+        self.lock().get(id).cloned().unwrap_or_default()
+    }
+
     /// Records that an endpoint has these addresses.
     pub(super) fn add(&self, id: &str, addresses: &[Ipv4Addr]) {
         if addresses.is_empty() {

@@ -22,7 +22,7 @@ use crate::base::task::{Task, Tasks, wait_to_be_stopped};
 use crate::cluster::driver::Stopped;
 
 /// How long a start waits for a runtime. At boot, Docker may have a socket and wait for Weft.
-const RUNTIME_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const RUNTIME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The garbage collector, before it is started.
 pub(crate) struct GarbageCollector {
@@ -118,10 +118,17 @@ impl GarbageCollector {
             self.workers.tell_death(&ident);
             self.steps.changes.remove(&ident, |_| true);
         }
-        self.steps
-            .names
+        let names = &self.steps.names;
+        names
             .driver
-            .ask(Container { ident, event })
-            .await
+            .ask(Container {
+                ident: ident.clone(),
+                event,
+            })
+            .await?;
+        if event != ContainerEvent::Started {
+            names.forget(&ident);
+        }
+        Ok(())
     }
 }

@@ -1,26 +1,119 @@
 //! The DNS names of endpoints: registered with their addresses, removed with them, and restored at a start.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use names::{Add, Hostname, Refusal, Remove};
+use names::{Add, Hostname, Refusal, Remove, Retain, Suspend};
 use node::Register;
 use tokio::task::JoinSet;
 
+use super::runtime::OwnNames;
 use crate::base::store::Store;
 use crate::base::task;
 use crate::cluster::driver::Handle;
 use crate::cluster::given_names;
+
+/// The own names that each address of each owner was last given.
+type Assigned = BTreeMap<(String, Ipv4Addr), Vec<String>>;
+
+/// Which of an owner's own names are registered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Adding {
+    All,
+    /// Those that it did not have last time, so that reconciliation does not undo `dns-remove`.
+    New,
+    /// As `New`, for an address that the allocator holds under the id of a pair, or not at all.
+    NewOfPair,
+    Nothing,
+}
+
+/// Where a name comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Own,
+    Pair,
+    User,
+}
 
 /// Changes the name table; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Names {
     pub(super) driver: Handle,
     /// False with `--no-dns`.
-    pub(super) is_enabled: bool,
+    is_enabled: bool,
+    assigned: Arc<Mutex<Assigned>>,
 }
 
 impl Names {
+    pub(super) fn new(driver: Handle, is_enabled: bool) -> Self {
+        Self {
+            driver,
+            is_enabled,
+            assigned: Arc::default(),
+        }
+    }
+
+    fn assigned(&self) -> MutexGuard<'_, Assigned> {
+        self.assigned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives addresses their owner's own names, and removes outdated ones. Returns a warning if a name is refused.
+    pub(super) async fn assign(
+        &self,
+        id: &str,
+        addresses: &[Ipv4Addr],
+        own: &OwnNames,
+        adding: Adding,
+    ) -> Option<String> {
+        if !self.is_enabled {
+            return None;
+        }
+        let suspend = Suspend {
+            container: id.to_owned(),
+            is_suspended: own.is_suspended,
+        };
+        self.driver.ask(suspend).await.ok()?;
+        let mut warning = None;
+        for &address in addresses {
+            let before = self
+                .assigned()
+                .insert((id.to_owned(), address), own.hostnames.clone());
+            for name in &own.hostnames {
+                let is_new = before.as_ref().is_none_or(|before| !before.contains(name));
+                if adding == Adding::All || is_new && adding != Adding::Nothing {
+                    let origin = if adding == Adding::NewOfPair {
+                        Origin::Pair
+                    } else {
+                        Origin::Own
+                    };
+                    warning = self
+                        .register(id, name, &[address], origin)
+                        .await
+                        .or(warning);
+                }
+            }
+            if before.as_ref() != Some(&own.hostnames) {
+                let hostnames = own
+                    .hostnames
+                    .iter()
+                    .filter_map(|name| Hostname::parse(name).ok());
+                let retain = Retain {
+                    container: id.to_owned(),
+                    address,
+                    hostnames: hostnames.collect(),
+                };
+                self.driver.ask(retain).await.ok()?;
+            }
+        }
+        warning
+    }
+
+    /// Records that an owner has ended, and the node has removed its names.
+    pub(super) fn forget(&self, id: &str) {
+        self.assigned().retain(|(owner, _), _| owner != id);
+    }
+
     /// Registers the host name of a process, if that is in the network's domain. Returns a warning if it cannot.
     pub(super) async fn add_hostname(
         &self,
@@ -31,7 +124,7 @@ impl Names {
         if !self.is_enabled {
             return None;
         }
-        self.register(id, &hostname_of(pid).await?, addresses, false)
+        self.register(id, &hostname_of(pid).await?, addresses, Origin::Own)
             .await
     }
 
@@ -45,7 +138,7 @@ impl Names {
         if !self.is_enabled {
             return Some(format!("{name} was not registered: DNS is disabled"));
         }
-        self.register(id, name, addresses, true).await
+        self.register(id, name, addresses, Origin::User).await
     }
 
     async fn register(
@@ -53,8 +146,9 @@ impl Names {
         id: &str,
         name: &str,
         addresses: &[Ipv4Addr],
-        is_given: bool,
+        origin: Origin,
     ) -> Option<String> {
+        let is_given = origin == Origin::User;
         let Ok(hostname) = Hostname::parse(name) else {
             return Some(format!(
                 "{name:?} was not registered: it is not a valid domain name"
@@ -67,7 +161,11 @@ impl Names {
                 address,
                 is_given,
             };
-            match self.driver.ask(Register(add)).await {
+            let added = match origin {
+                Origin::Pair => self.driver.ask(add).await,
+                Origin::Own | Origin::User => self.driver.ask(Register(add)).await,
+            };
+            match added {
                 Ok(Ok(())) => {}
                 // Nobody asked for a host name in another domain to be registered.
                 Ok(Err(Refusal::OutsideDomain { .. })) if !is_given => break,
@@ -86,6 +184,7 @@ impl Names {
             address: Some(address),
         })
         .await;
+        self.assigned().remove(&(id.to_owned(), address));
     }
 
     pub(super) async fn remove_matching(&self, which: Remove) {

@@ -2,39 +2,27 @@
 //!
 //! The runtime first reserves an address, then creates the veth pair, and names the container only after it has started.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use host::{EndpointId, IfaliasTag};
-use ipam::{Allocate, Claim, Free, List, WaitPolicy};
-use linux::attach::AttachError;
+use host::{DOCKER, EndpointId, IfaliasTag, LivenessEvent};
 use linux::endpoint::Endpoint as VethPair;
-use names::{Add, Hostname, Remove};
 use wire::Ipv4Cidr;
 use wire::ethernet::MacAddr;
 
-use super::addresses::{AddressError, Wanted};
+use super::names::Adding;
+use super::reservations::{PairError, is_reservation, new_id};
+use super::runtime::OwnNames;
 use super::service::Endpoints;
-use crate::base::{random, task};
-
-/// Why a request for a pair failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PairError {
-    #[error(transparent)]
-    Address(#[from] AddressError),
-    #[error(transparent)]
-    Interface(#[from] AttachError),
-    #[error("cannot generate an endpoint id: {0}")]
-    Random(#[from] std::io::Error),
-}
+use crate::base::task;
 
 /// The container that uses a pair, and its DNS names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PairUser {
     pub(crate) container: String,
     pub(crate) address: Ipv4Addr,
-    pub(crate) names: Vec<Hostname>,
+    pub(crate) names: OwnNames,
 }
 
 /// The users of all pairs, by the runtime's id of the pair. The runtime reports them again after a restart.
@@ -48,63 +36,6 @@ impl PairUsers {
 }
 
 impl Endpoints {
-    /// Reserves an address for a pair that does not exist yet, or for a gateway, which never has one.
-    pub(crate) async fn reserve_address(
-        &self,
-        wanted: Wanted,
-        is_gateway: bool,
-    ) -> Result<Ipv4Addr, PairError> {
-        self.reserve_for(new_id()?, wanted, !is_gateway).await
-    }
-
-    async fn reserve_for(
-        &self,
-        ident: String,
-        wanted: Wanted,
-        is_container: bool,
-    ) -> Result<Ipv4Addr, PairError> {
-        let wait = WaitPolicy::Short;
-        let cidr = match wanted {
-            Wanted::In(subnet) => {
-                self.ask(Allocate {
-                    ident,
-                    subnet,
-                    is_container,
-                    wait,
-                })
-                .await?
-            }
-            Wanted::Exactly(cidr) => {
-                self.ask(Claim {
-                    ident,
-                    cidr,
-                    is_container,
-                    no_error_on_unknown: false,
-                    wait,
-                })
-                .await?;
-                cidr
-            }
-        };
-        Ok(cidr.address())
-    }
-
-    /// Releases a reserved address. Returns false if it was not reserved.
-    pub(crate) async fn release_address(&self, address: Ipv4Addr) -> Result<bool, PairError> {
-        let Some(ident) = self.owner_of(address).await? else {
-            return Ok(false);
-        };
-        self.ask(Free { ident, address }).await?;
-        Ok(true)
-    }
-
-    async fn owner_of(&self, address: Ipv4Addr) -> Result<Option<String>, AddressError> {
-        let mut holdings = self.ask(List).await?.into_iter();
-        let holding =
-            holdings.find(|holding| holding.cidrs.iter().any(|cidr| cidr.address() == address));
-        Ok(holding.map(|holding| holding.ident))
-    }
-
     /// Creates a pair and returns its MAC address. `reserved` is its address, unless the runtime allocates those itself.
     pub(crate) async fn create_pair(
         &self,
@@ -112,49 +43,43 @@ impl Endpoints {
         reserved: Option<Ipv4Cidr>,
         mac: Option<MacAddr>,
     ) -> Result<MacAddr, PairError> {
-        let mut id = new_id()?;
-        if let Some(cidr) = reserved {
-            match self.owner_of(cidr.address()).await? {
-                Some(owner) => id = owner,
-                // The runtime has remembered the address longer than the daemon.
-                None => drop(
-                    self.reserve_for(id.clone(), Wanted::Exactly(cidr), true)
-                        .await?,
-                ),
-            }
-        }
+        let id = match reserved {
+            Some(cidr) => self.reservation_for_pair(cidr).await?,
+            None => new_id()?,
+        };
         let (veth, bridge) = (VethPair::new(pair)?, self.steps.veths.bridge.clone());
         let tag = IfaliasTag::new(&EndpointId::parse(&id), "");
-        Ok(task::aside(move || veth.create(&bridge, mac, &tag)).await?)
+        let mac = task::aside(move || veth.create(&bridge, mac, &tag)).await?;
+        // The garbage collector may have taken the reservation for dead while it had no interface.
+        self.gc().attached(&id).await;
+        self.gc().event(DOCKER, id, LivenessEvent::Started).await;
+        Ok(mac)
     }
 
-    /// Records the user of a pair, and makes its DNS names exactly the given ones. Returns false if there is no such pair.
+    /// Returns the addresses of a container's pairs.
+    pub(crate) fn pair_addresses(&self, container: &str) -> Vec<Ipv4Addr> {
+        let users = self.pair_users.lock();
+        let own = users.values().filter(|user| user.container == container);
+        own.map(|user| user.address).collect()
+    }
+
+    /// Records the user of a pair, and brings its DNS names up to date. Returns whether the pair exists and had no user.
     pub(crate) async fn set_pair_user(&self, pair: &str, user: PairUser) -> bool {
         let Some(id) = tag_pair(pair, &user.container).await else {
             return false;
         };
         let names = &self.steps.names;
         let before = self.pair_users.lock().insert(pair.to_owned(), user.clone());
-        let outdated = before.into_iter().flat_map(|before| before.names);
-        for hostname in outdated.filter(|name| !user.names.contains(name)) {
-            let (container, address) = (Some(user.container.clone()), Some(user.address));
-            names
-                .remove_matching(Remove {
-                    hostname: Some(hostname),
-                    container,
-                    address,
-                })
-                .await;
-        }
-        for hostname in &user.names {
-            let add = Add {
-                hostname: hostname.clone(),
-                container: user.container.clone(),
-                address: user.address,
-                is_given: false,
-            };
-            // Names in other domains are refused, and ignored.
-            let _ = names.driver.ask(add).await;
+        if let Some(warning) = names
+            .assign(
+                &user.container,
+                &[user.address],
+                &user.names,
+                Adding::NewOfPair,
+            )
+            .await
+        {
+            tracing::warn!(id = user.container, "{warning}");
         }
         self.steps.changes.add(&id, &[user.address]);
         if tag_pair(pair, &user.container).await.is_none() {
@@ -163,7 +88,7 @@ impl Endpoints {
             names.remove(&user.container, user.address).await;
             self.steps.changes.remove(&id, |_| true);
         }
-        true
+        before.is_none()
     }
 
     /// Deletes a pair and its DNS names. The runtime releases the address afterwards.
@@ -173,15 +98,63 @@ impl Endpoints {
             let tag = veth.label()?;
             veth.remove().map(|()| tag)
         };
-        if let Some(tag) = task::aside(delete).await? {
-            self.steps.changes.remove(tag.ident(), |_| true);
-        }
-        let user = self.pair_users.lock().remove(pair);
-        if let Some(user) = user {
+        let tag = task::aside(delete).await?;
+        let users = Vec::from_iter(
+            self.pair_users
+                .lock()
+                .extract_if(.., |id, _| id.starts_with(pair)),
+        );
+        for (_, user) in &users {
             self.steps.names.remove(&user.container, user.address).await;
+        }
+        let Some(tag) = tag else {
+            return Ok(());
+        };
+        self.steps.changes.remove(tag.ident(), |_| true);
+        // After a handover, a pair has its names before the runtime has reported its user.
+        if let Some(container) = user_of(&tag).filter(|_| users.is_empty()) {
+            for cidr in self.reserved_for(&tag).await? {
+                self.steps.names.remove(container, cidr.address()).await;
+            }
         }
         Ok(())
     }
+
+    /// Deletes the pairs that their container has left while no daemon ran, and releases their addresses. The runtime also
+    /// moves an interface out for a moment, so only `suspects` from the previous call are deleted.
+    pub(crate) async fn delete_abandoned_pairs(
+        &self,
+        suspects: &mut BTreeSet<String>,
+    ) -> Result<(), PairError> {
+        let before = std::mem::take(suspects);
+        let unused = task::aside(VethPair::unused).await?;
+        for (pair, tag) in unused.into_iter().filter(|(_, tag)| user_of(tag).is_some()) {
+            if before.contains(&pair) {
+                self.delete_pair(&pair).await?;
+                self.steps
+                    .allocator
+                    .free(tag.ident(), &self.reserved_for(&tag).await?)
+                    .await;
+                tracing::info!(
+                    endpoint = pair,
+                    "removed an interface that its container has left"
+                );
+            } else {
+                suspects.insert(pair);
+            }
+        }
+        Ok(())
+    }
+
+    async fn reserved_for(&self, tag: &IfaliasTag) -> Result<Vec<Ipv4Cidr>, PairError> {
+        let holding = self.steps.allocator.holding(tag.ident()).await?;
+        Ok(holding.map(|holding| holding.cidrs).unwrap_or_default())
+    }
+}
+
+/// Returns the id of the container that uses a pair, which is the owner of its DNS names.
+pub(super) fn user_of(tag: &IfaliasTag) -> Option<&str> {
+    Some(tag.called()).filter(|user| !user.is_empty() && is_reservation(tag.ident()))
 }
 
 /// Writes the container's id into the tag of a pair. Returns the endpoint's id, if the pair exists.
@@ -198,10 +171,4 @@ async fn tag_pair(pair: &str, container: &str) -> Option<String> {
         Some(tag.ident().to_owned())
     })
     .await
-}
-
-/// Returns a random endpoint id, because the runtime asks for an address before it says for whom.
-fn new_id() -> std::io::Result<String> {
-    let number = u64::from_ne_bytes(random::bytes()?);
-    Ok(EndpointId::Libnetwork(format!("{number:016x}")).to_string())
 }

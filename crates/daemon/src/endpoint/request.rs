@@ -7,7 +7,7 @@ use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::Wanted;
-use super::runtime::Container;
+use super::runtime::{Container, OwnNames};
 
 /// A network namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub(crate) struct Target {
     pub(crate) container: Option<Container>,
     /// The name with which the interface is created.
     pub(crate) interface: String,
+    /// The names that the runtime has for the container. Without them, the host name of the process counts.
+    pub(crate) names: Option<OwnNames>,
 }
 
 impl Target {
@@ -35,6 +37,7 @@ impl Target {
             sandbox,
             container: None,
             interface: DEFAULT_INTERFACE.to_owned(),
+            names: None,
         }
     }
 }
@@ -48,7 +51,7 @@ pub(crate) struct Request {
     pub(crate) mac: Option<MacAddr>,
     /// Whether multicast is routed through the interface.
     pub(crate) multicast_route: bool,
-    /// Whether the sandbox's own host name is registered in DNS, if it is in the network's domain.
+    /// Whether the sandbox's own names are registered in DNS, if they are in the network's domain.
     pub(crate) register_hostname: bool,
     /// Further DNS names, fully qualified. They are stored, and survive a restart.
     pub(crate) aliases: Vec<String>,

@@ -142,7 +142,10 @@ impl Restorer {
             for id in runtime.running().await.unwrap_or_default() {
                 // The container may have ended just now.
                 if let Ok(found) = runtime.inspect(&id).await
-                    && let Some(Ok(netns)) = found.pid.map(Netns::of_process)
+                    && let Some(Ok(netns)) = found
+                        .pid
+                        .filter(|_| found.is_visible)
+                        .map(Netns::of_process)
                     && let Ok(id) = found.container.endpoint_id(DEFAULT_INTERFACE)
                 {
                     tags.insert(

@@ -1,6 +1,7 @@
 //! What the endpoint service asks of a container runtime. The implementations are in `crate::runtime`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,14 @@ pub(crate) trait Runtime: Send + Sync {
 
     /// Looks up a container by id or name.
     fn inspect<'a>(&'a self, reference: &'a str) -> Answer<'a, Inspected>;
+
+    /// Rewrites a container's `/etc/hosts` with its addresses and further `NAME:ADDRESS` entries.
+    fn write_hosts<'a>(
+        &'a self,
+        id: &'a str,
+        addresses: Vec<Ipv4Addr>,
+        entries: Vec<String>,
+    ) -> Answer<'a, ()>;
 }
 
 /// A container in one network of its runtime.
@@ -51,6 +60,18 @@ pub(crate) struct Inspected {
     pub(crate) container: Container,
     /// Its first process, if it runs.
     pub(crate) pid: Option<u32>,
+    /// Whether that number means the same process to this daemon. It does not in another PID namespace.
+    pub(crate) is_visible: bool,
+    pub(crate) names: OwnNames,
+}
+
+/// The DNS names that a container has by its configuration, as opposed to those from `dns-add`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct OwnNames {
+    /// Fully qualified names. Those outside the network's domain are ignored.
+    pub(crate) hostnames: Vec<String>,
+    /// Whether all names of the container are to be out of DNS for now.
+    pub(crate) is_suspended: bool,
 }
 
 /// Why a runtime gave no answer. The texts are the runtime's own.

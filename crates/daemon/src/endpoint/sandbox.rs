@@ -8,7 +8,7 @@ use linux::attach::AttachError;
 use linux::netns::Netns;
 
 use super::request::{Sandbox, Target};
-use super::runtime::RuntimeError;
+use super::runtime::{OwnNames, RuntimeError};
 use super::veth::Veths;
 use crate::host::HostError;
 
@@ -20,6 +20,11 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) enum TargetError {
     #[error("container {0} not running")]
     NotRunning(String),
+    #[error(
+        "process {pid} of container {container} is not visible to Weft: the container has just exited, or its runtime \
+         is in another PID namespace; run Weft in the same one (--pid host), or use the Docker network weave"
+    )]
+    NotVisible { container: String, pid: u32 },
     #[error(
         "interface {interface} in this namespace already belongs to {owner}: delete it first, or use another name"
     )]
@@ -51,6 +56,8 @@ pub(super) struct OpenSandbox {
     pub(super) is_attached: bool,
     /// The process by which the namespace was found.
     pub(super) pid: Option<u32>,
+    /// The names that the runtime has for the container.
+    pub(super) names: Option<OwnNames>,
     namespace: Mutex<linux::attach::Sandbox>,
 }
 
@@ -61,6 +68,7 @@ impl OpenSandbox {
             sandbox,
             container,
             interface,
+            names,
         } = target;
         let requested = container
             .as_ref()
@@ -110,6 +118,7 @@ impl OpenSandbox {
             interface,
             is_attached,
             pid,
+            names,
             namespace: Mutex::new(namespace),
         })
     }

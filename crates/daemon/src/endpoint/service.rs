@@ -12,10 +12,11 @@ use wire::Cidr;
 
 use super::addresses::{AddressError, Owner, Wanted};
 use super::changes::Change;
-use super::gc::GarbageCollector;
+use super::gc::{GarbageCollector, RUNTIME_TIMEOUT};
 use super::gc_handle::GcHandle;
-use super::names::Names;
-use super::pairs::PairUsers;
+use super::names::{Adding, Names};
+use super::pairs::{PairUsers, user_of};
+use super::refresh::{Refresh, interface_of};
 use super::request::{Endpoint, EndpointResult, Request, Sandbox, Target};
 use super::restore::Restorer;
 use super::runtime::{Runtime, RuntimeError, Runtimes};
@@ -72,14 +73,7 @@ impl Endpoints {
     ) -> (Self, GarbageCollector) {
         let (gc, reports) = GcHandle::new();
         let plugged = host.plugged();
-        let steps = Steps::new(
-            host,
-            Names {
-                driver,
-                is_enabled: has_dns,
-            },
-            gc.clone(),
-        );
+        let steps = Steps::new(host, Names::new(driver, has_dns), gc.clone());
         let workers = Workers::new(steps.clone(), tasks.clone());
         let collector = GarbageCollector {
             steps: steps.clone(),
@@ -159,23 +153,109 @@ impl Endpoints {
                 );
             }
         }
+        let (mut of_pairs, mut is_responsive) = (Vec::new(), true);
         for endpoint in self.list().await.unwrap_or_default() {
-            let ident = endpoint.tag.ident();
-            let addresses = record(ident, endpoint.addresses);
-            let runtime_gives_names = matches!(
-                EndpointId::parse(ident),
-                EndpointId::Libnetwork(_) | EndpointId::Managed(_)
-            );
-            if let Some(pid) = endpoint.pid.filter(|_| !runtime_gives_names)
-                && let Some(warning) = self.steps.names.add_hostname(ident, pid, &addresses).await
+            let addresses = record(endpoint.tag.ident(), endpoint.addresses.clone());
+            if let Some(container) = user_of(&endpoint.tag) {
+                of_pairs.extend(
+                    addresses
+                        .iter()
+                        .map(|address| (container.to_owned(), *address)),
+                );
+            }
+            if let Some(warning) = self
+                .restore_own_names(&endpoint, &addresses, &mut is_responsive)
+                .await
             {
-                tracing::warn!(ident, "{warning}");
+                tracing::warn!(ident = endpoint.tag.ident(), "{warning}");
             }
         }
+        present.extend(of_pairs);
         self.steps
             .names
             .restore(store, &present, keeps_extern)
             .await;
+    }
+
+    /// Registers an endpoint's own names: those that its runtime reports, or else its host name. After one timeout, the
+    /// runtimes are not asked again.
+    async fn restore_own_names(
+        &self,
+        endpoint: &Endpoint,
+        addresses: &[Ipv4Addr],
+        is_responsive: &mut bool,
+    ) -> Option<String> {
+        let (tag, names) = (&endpoint.tag, &self.steps.names);
+        let id = user_of(tag).unwrap_or_else(|| tag.ident());
+        // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
+        let is_named_later = matches!(
+            EndpointId::parse(tag.ident()),
+            EndpointId::Libnetwork(_) | EndpointId::Managed(_)
+        );
+        let addresses = if is_named_later { &[] } else { addresses };
+        if tag.is_container() && *is_responsive {
+            match tokio::time::timeout(RUNTIME_TIMEOUT, self.runtimes.inspect(id)).await {
+                Ok(Ok(found)) => {
+                    return names.assign(id, addresses, &found.names, Adding::All).await;
+                }
+                Ok(Err(error)) => tracing::debug!(id, %error, "cannot inspect the container"),
+                Err(_) => *is_responsive = false,
+            }
+        }
+        names
+            .add_hostname(id, endpoint.pid.filter(|_| !is_named_later)?, addresses)
+            .await
+    }
+
+    /// Brings the names of a running container's default interface up to date.
+    pub(crate) async fn refresh(&self, container: &str, refresh: Refresh) {
+        // The interface may have been attached under the id of its namespace.
+        let found = interface_of(refresh.pid).await.ok().flatten();
+        let mut owners = BTreeSet::from_iter(found.map(|found| found.owner));
+        owners.retain(|id| !matches!(EndpointId::parse(id), EndpointId::Managed(_)));
+        if !self.steps.changes.addresses(container).is_empty() {
+            owners.insert(container.to_owned());
+        }
+        for id in owners {
+            let spec = Spec {
+                owner: Owner::new(&id, true),
+                request: Request::new(Vec::new(), WaitPolicy::Forever),
+                place: Place::Names(refresh.clone()),
+            };
+            if let Err(error) = self.join(spec).await {
+                tracing::debug!(id, %error, "cannot refresh DNS names");
+            }
+        }
+    }
+
+    /// Returns whether a process has the placeholder interface of an attachment that waited for its address.
+    pub(crate) async fn has_placeholder(&self, container: &str, pid: u32) -> bool {
+        self.steps.changes.addresses(container).is_empty()
+            && matches!(interface_of(pid).await, Ok(Some(found)) if found.addresses.is_empty())
+    }
+
+    /// Has a container's runtime rewrite its `/etc/hosts`, with further `NAME:ADDRESS` entries.
+    pub(crate) async fn write_hosts(
+        &self,
+        target: &Target,
+        entries: Vec<String>,
+    ) -> Result<(), TargetError> {
+        let addresses = self.resolve(target).await?.addresses.into_iter();
+        let addresses = addresses
+            .filter_map(|cidr| Some(cidr.ipv4()?.address()))
+            .collect();
+        if let Some(container) = &target.container
+            && let Some(runtime) = self
+                .runtimes
+                .0
+                .iter()
+                .find(|it| it.name() == container.runtime)
+        {
+            runtime
+                .write_hosts(&container.id, addresses, entries)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Gives a sandbox an interface with addresses and names. On failure, or if the caller goes away while an address is
@@ -350,7 +430,14 @@ impl Endpoints {
         let pid = found
             .pid
             .ok_or_else(|| TargetError::NotRunning(container.to_owned()))?;
+        if !found.is_visible {
+            return Err(TargetError::NotVisible {
+                container: found.container.name,
+                pid,
+            });
+        }
         Ok(Target {
+            names: Some(found.names),
             container: Some(found.container),
             ..Target::bare(Sandbox::Process(pid))
         })

@@ -16,7 +16,8 @@ use wire::{Cidr, Ipv4Cidr};
 use super::addresses::{AddressError, Allocator, Owner, Wanted, refuse_other_prefix};
 use super::changes::Changes;
 use super::gc_handle::GcHandle;
-use super::names::Names;
+use super::names::{Adding, Names};
+use super::refresh::Refresh;
 use super::request::{Interface, Request};
 use super::sandbox::OpenSandbox;
 use super::veth::Veths;
@@ -53,13 +54,19 @@ pub(super) enum Place {
     Nowhere,
     /// The allocator alone releases one address, or all, whatever the interfaces have.
     List(Option<Ipv4Addr>),
+    /// No address changes: the owner's DNS names are brought up to date.
+    Names(Refresh),
 }
 
 impl Place {
     pub(super) fn sandbox(&self) -> Option<&Arc<OpenSandbox>> {
         match self {
             Self::Sandbox(sandbox) | Self::Reserved(sandbox) => Some(sandbox),
-            Self::AnySandbox | Self::Bridge { .. } | Self::Nowhere | Self::List(_) => None,
+            Self::AnySandbox
+            | Self::Bridge { .. }
+            | Self::Nowhere
+            | Self::List(_)
+            | Self::Names(_) => None,
         }
     }
 }
@@ -157,12 +164,26 @@ impl Steps {
     async fn add(&self, spec: &Arc<Spec>, cidrs: &[Ipv4Cidr]) -> Performed {
         let (id, request) = (&spec.owner.ident, &spec.request);
         let addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
-        let mut warning = None;
-        let pid = spec.place.sandbox().and_then(|sandbox| sandbox.pid);
-        // This comes first, because a container that waits for its interface may look itself up at once.
-        if let Some(pid) = pid.filter(|_| request.register_hostname) {
-            warning = self.names.add_hostname(id, pid, &addresses).await;
-        }
+        let (own, pid) = match &spec.place {
+            Place::Sandbox(sandbox) => (sandbox.names.as_ref(), sandbox.pid),
+            Place::Reserved(_)
+            | Place::AnySandbox
+            | Place::Bridge { .. }
+            | Place::Nowhere
+            | Place::List(_)
+            | Place::Names(_) => (None, None),
+        };
+        // Names come first, because a container that waits for its interface may look itself up at once.
+        let warning = match (own, pid, request.register_hostname) {
+            (Some(own), _, true) => self.names.assign(id, &addresses, own, Adding::All).await,
+            (Some(own), _, false) => {
+                self.names
+                    .assign(id, &addresses, own, Adding::Nothing)
+                    .await
+            }
+            (None, Some(pid), true) => self.names.add_hostname(id, pid, &addresses).await,
+            (None, _, _) => None,
+        };
         let mut performed = self
             .plug(spec, cidrs.iter().copied().map(Cidr::from).collect())
             .await;
@@ -182,6 +203,12 @@ impl Steps {
     async fn plug(&self, spec: &Arc<Spec>, addresses: Vec<Cidr>) -> Performed {
         match &spec.place {
             Place::AnySandbox | Place::Nowhere | Place::List(_) => Outcome::Plugged.into(),
+            Place::Names(refresh) => {
+                refresh
+                    .apply(&spec.owner.ident, &self.names, &self.changes)
+                    .await;
+                Outcome::Plugged.into()
+            }
             Place::Reserved(sandbox) => match self.announce(sandbox).await {
                 Ok(()) => Outcome::Plugged.into(),
                 Err(error) => Performed::not_plugged(error, &[]),
@@ -235,6 +262,7 @@ impl Steps {
         let id = &spec.owner.ident;
         let sandbox = match &spec.place {
             &Place::List(address) => return self.forget(id, address).await.map(|()| Vec::new()),
+            Place::Names(_) => return Ok(Vec::new()),
             Place::AnySandbox => return self.delete_interface(id).await,
             Place::Sandbox(sandbox) | Place::Reserved(sandbox) => Some(Arc::clone(sandbox)),
             Place::Bridge { .. } | Place::Nowhere => None,
@@ -395,7 +423,11 @@ impl Steps {
                 self.in_turn(move || veths.addresses(&sandbox)).await
             }
             Place::Bridge { .. } => self.host.call(|host| Ok(host.exposed())).await.ok()?,
-            Place::Reserved(_) | Place::AnySandbox | Place::Nowhere | Place::List(_) => {
+            Place::Reserved(_)
+            | Place::AnySandbox
+            | Place::Nowhere
+            | Place::List(_)
+            | Place::Names(_) => {
                 return None;
             }
         };

@@ -158,7 +158,11 @@ impl PendingRequest {
             Place::AnySandbox if !cidrs.is_empty() => tracing::info!(addresses, ident, "detached"),
             Place::Bridge { .. } if is_leave => tracing::info!(addresses, "hidden"),
             Place::Bridge { .. } => tracing::info!(addresses, "exposed"),
-            Place::Reserved(_) | Place::AnySandbox | Place::Nowhere | Place::List(_) => {}
+            Place::Reserved(_)
+            | Place::AnySandbox
+            | Place::Nowhere
+            | Place::List(_)
+            | Place::Names(_) => {}
         }
     }
 }

@@ -59,11 +59,35 @@ async fn attach(State(app): Shared, body: Body<AttachRequest>) -> Answer<Address
     let Json(body) = body?;
     let request = Request {
         multicast_route: body.multicast,
-        register_hostname: true,
+        register_hostname: !body.without_dns,
         ..request(&body.addresses, body.wait)?
     };
+    if let Some(entries) = &body.hosts {
+        check_hosts(&body.target, entries)?;
+    }
     let target = locate(&app, &body.target, body.interface).await?;
-    Ok(answer(app.endpoints.add(&target, request).await?))
+    let mut added = app.endpoints.add(&target, request).await?;
+    if let Some(entries) = body.hosts {
+        let written = app.endpoints.write_hosts(&target, entries).await;
+        added
+            .warnings
+            .extend(written.err().map(|error| error.to_string()));
+    }
+    Ok(answer(added))
+}
+
+fn check_hosts(target: &v1::Target, entries: &[String]) -> Result<(), Refusal> {
+    if !matches!(target, v1::Target::Container(_)) {
+        return Err(Refusal::bad(
+            "--rewrite-hosts and --add-host need a Docker container, not --netns or --pid",
+        ));
+    }
+    match entries.iter().find(|entry| !docker::hosts::is_entry(entry)) {
+        Some(entry) => Err(Refusal::bad(format!(
+            "invalid --add-host {entry:?}: use NAME:ADDRESS, such as db:10.32.0.9"
+        ))),
+        None => Ok(()),
+    }
 }
 
 async fn detach(State(app): Shared, body: Body<DetachRequest>) -> Answer<Addresses> {

@@ -75,6 +75,7 @@ async fn add(State(app): Shared, body: Body<AddRequest>) -> Answer<v1::Endpoint>
             name,
         }),
         interface,
+        names: None,
     };
     Ok(answer(&id, app.endpoints.add(&target, request).await?))
 }

@@ -120,6 +120,7 @@ impl From<TargetError> for Refusal {
     fn from(error: TargetError) -> Self {
         match error {
             TargetError::NotRunning(_)
+            | TargetError::NotVisible { .. }
             | TargetError::InterfaceInUse { .. }
             | TargetError::InvalidId(_) => Self::bad(error.to_string()),
             TargetError::Runtime(error) => error.into(),

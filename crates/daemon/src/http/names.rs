@@ -234,6 +234,8 @@ async fn delete(app: &Api, remove: Remove) -> Response {
 struct Owner {
     ident: String,
     addresses: Vec<Ipv4Addr>,
+    /// Its addresses in Docker networks.
+    of_pairs: Vec<Ipv4Addr>,
     hostname: Option<String>,
 }
 
@@ -242,6 +244,7 @@ async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
         return Ok(Owner {
             ident: EXTERN.to_owned(),
             addresses: Vec::new(),
+            of_pairs: Vec::new(),
             hostname: None,
         });
     };
@@ -257,16 +260,23 @@ async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
         Some(pid) if request.hostname.is_none() => hostname_of(pid).await,
         Some(_) | None => None,
     };
+    let of_pairs = app.endpoints.pair_addresses(&resolved.id);
+    let of_interface = resolved
+        .addresses
+        .into_iter()
+        .filter_map(v4)
+        .filter(|address| !of_pairs.contains(address));
     Ok(Owner {
         ident: resolved.id,
-        addresses: resolved.addresses.into_iter().filter_map(v4).collect(),
+        addresses: of_interface.collect(),
+        of_pairs,
         hostname,
     })
 }
 
 fn addresses(request: &NameRequest, holder: &Owner) -> Result<Vec<Ipv4Addr>, Refusal> {
     if request.addresses.is_empty() {
-        return Ok(holder.addresses.clone());
+        return Ok([&holder.addresses[..], &holder.of_pairs].concat());
     }
     if request.addresses.len() > ADDRESSES_MAX {
         return Err(Refusal::bad(format!("more than {ADDRESSES_MAX} addresses")));

@@ -1,12 +1,16 @@
 //! The Docker runtime: the Engine client, the API proxy and the libnetwork drivers. No other module talks to the Engine.
 
+mod activation;
 mod bridges;
 mod client;
+mod containers;
+mod hosts_file;
 pub mod libnetwork;
-mod liveness;
 mod offer;
+mod process;
 pub mod proxy;
 mod proxy_access;
+mod reconcile;
 
 use std::sync::Arc;
 
@@ -24,12 +28,16 @@ use crate::host::BridgeSource;
 use crate::http::{self, Answer};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 use client::{Docker, DockerError};
+use containers::Containers;
+use libnetwork::DefaultNetwork;
 use offer::Offer;
 use proxy_access::TcpPorts;
+use reconcile::Reconciler;
 
 /// The Docker runtime, before it is started.
 pub(super) struct DockerRuntime {
     client: Docker,
+    containers: Arc<Containers>,
     proxy: Option<proxy::Bound>,
     libnetwork: Option<libnetwork::Bound>,
 }
@@ -41,7 +49,13 @@ impl DockerRuntime {
             return Ok(None);
         };
         let client = Docker::new(address, tasks.clone())?;
+        let domain = config.dns.as_ref().map_or("", |dns| dns.domain.as_str());
         Ok(Some(Self {
+            containers: Arc::new(Containers {
+                docker: client.clone(),
+                domain: domain.trim_end_matches('.').to_owned(),
+                naming: config.proxy.as_ref().and_then(|proxy| proxy.names.clone()),
+            }),
             client,
             proxy: None,
             libnetwork: None,
@@ -50,7 +64,9 @@ impl DockerRuntime {
 
     pub(super) async fn bind(&mut self, config: &Config) -> anyhow::Result<()> {
         if let Some(options) = &config.proxy {
-            self.proxy = Some(proxy::Bound::new(options.clone(), &self.client).await?);
+            self.proxy = Some(
+                proxy::Bound::new(options.clone(), &self.client, &config.host.state_dir).await?,
+            );
         }
         if let Some(options) = &config.plugin {
             let default = config.ipam.as_ref().map(|ipam| ipam.default_subnet);
@@ -58,6 +74,10 @@ impl DockerRuntime {
                 docker: self.client.clone(),
                 options: options.clone(),
                 default: default.map(|subnet| subnet.cidr(subnet.base())),
+                range: config
+                    .ipam
+                    .as_ref()
+                    .map(|ipam| ipam.universe.cidr(ipam.universe.base())),
                 has_names: config.dns.is_some(),
             };
             self.libnetwork = Some(libnetwork::Bound::new(offer).await?);
@@ -66,7 +86,7 @@ impl DockerRuntime {
     }
 
     pub(super) fn for_endpoints(&self) -> Arc<dyn Runtime> {
-        Arc::new(self.client.clone())
+        Arc::<Containers>::clone(&self.containers)
     }
 
     pub(super) fn for_firewall(&self) -> Box<dyn BridgeSource> {
@@ -82,6 +102,11 @@ impl DockerRuntime {
             proxy_addresses: self.proxy.as_ref().map(proxy::Bound::addresses),
             proxy_ports: self.proxy.as_ref().and_then(proxy::Bound::tcp_ports),
             offer: self.libnetwork.as_ref().map(libnetwork::Bound::offer),
+            programs: self.proxy.as_ref().map(|proxy| Arc::clone(&proxy.programs)),
+            network: self
+                .libnetwork
+                .as_ref()
+                .map(|it| Arc::clone(&it.default_network)),
         }
     }
 
@@ -89,7 +114,7 @@ impl DockerRuntime {
     pub(super) fn routes(this: Option<&Self>) -> Router {
         let Services {
             proxy_addresses,
-            offer,
+            network,
             ..
         } = this.map(Self::services).unwrap_or_default();
         let show_addresses = move || async move {
@@ -103,30 +128,44 @@ impl DockerRuntime {
         };
         Router::new()
             .route("/proxyaddrs", get(show_addresses))
-            .route("/v1/docker-network", delete(move || remove_network(offer)))
+            .route(
+                "/v1/docker-network",
+                delete(move || remove_network(network)),
+            )
     }
 
-    pub(super) fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
-        let reports = liveness::report(self.client, context.endpoints.gc());
-        let mut kept = vec![context.tasks.keep("docker watch", reports)];
-        if let Some(proxy) = self.proxy {
-            let drivers = self.libnetwork.as_ref().map(|it| it.offer().drivers());
-            kept.extend(proxy.start(context, drivers.unwrap_or_default())?);
-        }
-        if let Some(libnetwork) = self.libnetwork {
-            kept.extend(libnetwork.start(context)?);
-        }
+    pub(super) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
+        let mut kept = Vec::new();
+        let drivers = self
+            .libnetwork
+            .as_ref()
+            .map(|it| it.offer().drivers())
+            .unwrap_or_default();
+        let proxy = self
+            .proxy
+            .map(|proxy| proxy.start(context, drivers, &mut kept))
+            .transpose()?;
+        let plugin = self
+            .libnetwork
+            .map(|it| it.start(context, &mut kept))
+            .transpose()?
+            .flatten();
+        let (endpoints, tasks) = (context.endpoints.clone(), context.tasks.clone());
+        kept.extend(
+            Reconciler::new(self.containers, endpoints, proxy, plugin, tasks)
+                .start()
+                .await,
+        );
         Ok(kept)
     }
 }
 
-/// Removes the Docker network `weave`, or lists the containers that still use it.
-async fn remove_network(offer: Option<Arc<Offer>>) -> Answer<Guests> {
-    let containers = match offer {
-        Some(offer) => offer.remove_network().await.map_err(RuntimeError::from)?,
-        None => Vec::new(),
-    };
-    Ok(Json(Guests { containers }))
+/// Removes the Docker network `weave`, or lists the containers that still refer to it.
+async fn remove_network(network: Option<Arc<DefaultNetwork>>) -> Answer<Guests> {
+    Ok(Json(match network {
+        Some(network) => network.remove().await.map_err(RuntimeError::from)?,
+        None => Guests::default(),
+    }))
 }
 
 /// The proxy and the drivers as the status shows them. Each is absent if it is off.
@@ -135,6 +174,8 @@ struct Services {
     proxy_addresses: Option<Vec<String>>,
     proxy_ports: Option<TcpPorts>,
     offer: Option<Arc<Offer>>,
+    programs: Option<Arc<proxy::WaitPrograms>>,
+    network: Option<Arc<DefaultNetwork>>,
 }
 
 impl RuntimeSource for Services {
@@ -147,6 +188,16 @@ impl RuntimeSource for Services {
         self.proxy_ports
             .iter()
             .filter_map(TcpPorts::condition)
+            .chain(
+                self.programs
+                    .as_ref()
+                    .and_then(|programs| programs.condition()),
+            )
+            .chain(
+                self.network
+                    .as_ref()
+                    .and_then(|network| network.condition()),
+            )
             .collect()
     }
 }

@@ -82,6 +82,12 @@ catalogue! {
     /// The Docker proxy serves nothing on its TCP port, because it does not know whether it must verify clients.
     ProxyPortClosed, "proxy-port-closed", Warning,
         "start or restart Docker, or launch with --tlsverify, --tls or --no-detect-tls";
+    /// Containers cannot execute the wait program in the state directory.
+    WaitProgramUnusable, "wait-program-unusable", Warning,
+        "put the state directory (WEFT_STATE_DIR) on a file system that allows execution and ACLs, or launch with --proxy=false";
+    /// The Docker network `weave` cannot be created, or gets no addresses.
+    DockerNetworkUnusable, "docker-network-unusable", Warning,
+        "fix the cause; Weft creates the network again after 'docker network rm weave'";
     /// The passphrase has characters that an editor or a shell probably added.
     PassphraseSuspect, "passphrase-suspect", Warning,
         "if peers do not connect, remove the extra characters and restart; all hosts need the same bytes";

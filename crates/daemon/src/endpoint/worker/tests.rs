@@ -11,15 +11,13 @@ use crate::endpoint::addresses::Owner;
 use crate::endpoint::gc::GarbageCollector;
 use crate::endpoint::names::Names;
 use crate::endpoint::runtime::Runtimes;
-use crate::endpoint::{GcHandle, Request, Wanted};
+use crate::endpoint::gc_handle::GcHandle;
+use crate::endpoint::{Request, Wanted};
 use crate::host::HostHandle;
 
 /// Returns the workers of a peer that allocates alone, or that has no quorum yet.
 fn workers(has_quorum: bool) -> Workers {
-    let names = Names {
-        driver: fake::alone(has_quorum),
-        is_enabled: true,
-    };
+    let names = Names::new(fake::alone(has_quorum), true);
     let steps = Steps::new(HostHandle::ended(), names, GcHandle::new().0);
     Workers::new(steps, Tasks::default())
 }

@@ -232,14 +232,15 @@ impl Core {
         });
         let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
         let state_dir = config.host.state_dir.clone();
-        kept.extend(runtimes.start(&runtime::Context {
+        let context = runtime::Context {
             endpoints,
             dns,
             store,
             state_dir,
             host_root: config.host.host_root.clone(),
             tasks: tasks.clone(),
-        })?);
+        };
+        kept.extend(runtimes.start(&context).await?);
         kept.extend(restored);
         Ok((api, kept))
     }

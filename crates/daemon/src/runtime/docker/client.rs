@@ -3,21 +3,26 @@
 //! Each call uses a connection of its own, over the Engine's Unix socket or plain TCP. Format: the Docker Engine API,
 //! versions 1.24 to current.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+mod events;
+
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use docker::container::{Container, NetworkSettings};
+use docker::network::Network;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use ipam::ContainerEvent;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
+use super::activation::EngineSocket;
 use crate::base::task::{Task, Tasks};
+pub(crate) use events::Event;
 
 /// The newest API version that this client supports.
 const VERSION_MAX: Version = (1, 51);
@@ -28,17 +33,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a response body, in bytes.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// The initial and maximum backoff before resubscribing to events. It is short, because containers may wait for Weft.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// The size limit of an event, in bytes. An event includes the container's labels.
-const EVENT_BYTES_MAX: usize = 4 << 20;
-
 /// A client of one Docker Engine.
 #[derive(Debug, Clone)]
 pub(crate) struct Docker {
     address: String,
     place: Place,
+    /// Whether a call may start a socket-activated Engine that systemd has stopped.
+    may_activate: bool,
     tasks: Tasks,
     known: Arc<Mutex<Option<Known>>>,
 }
@@ -57,19 +58,8 @@ pub(crate) type Version = (u32, u32);
 
 #[derive(Debug, Clone)]
 enum Place {
-    Unix(PathBuf),
+    Unix(EngineSocket),
     Tcp(String),
-}
-
-/// The properties of a container that attaching needs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Container {
-    /// The full id.
-    pub id: String,
-    /// The name, without the leading slash.
-    pub name: String,
-    /// The PID of its init process; `None` unless it runs.
-    pub pid: Option<u32>,
 }
 
 /// The read and write halves of a connection.
@@ -109,6 +99,12 @@ pub(crate) enum DockerError {
     TooOld(String),
 }
 
+impl From<serde_json::Error> for DockerError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Versions {
@@ -122,55 +118,18 @@ struct Info {
     security_options: Option<Vec<String>>,
 }
 
+/// A container in a list.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Inspected {
-    id: String,
+pub(crate) struct Listed {
+    pub(crate) id: String,
     #[serde(default)]
-    name: String,
-    state: State,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct State {
-    #[serde(default)]
-    running: bool,
-    #[serde(default)]
-    pid: u32,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listed {
-    id: String,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Network {
-    options: Option<BTreeMap<String, String>>,
+    pub(crate) state: String,
+    pub(crate) network_settings: Option<NetworkSettings>,
 }
 
 /// The network option that holds the name of the network's bridge.
 const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
-
-/// An event in the Engine's JSON format.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Happened {
-    #[serde(default)]
-    r#type: String,
-    #[serde(default)]
-    action: String,
-    actor: Actor,
-}
-
-#[derive(Deserialize)]
-struct Actor {
-    #[serde(rename = "ID", default)]
-    id: String,
-}
 
 #[derive(Deserialize)]
 struct Complaint {
@@ -182,9 +141,9 @@ impl Docker {
     pub(crate) fn new(address: &str, tasks: Tasks) -> Result<Self, DockerError> {
         let bad = || DockerError::Address(address.to_owned());
         let place = if let Some(path) = address.strip_prefix("unix://") {
-            Place::Unix(PathBuf::from(path))
+            Place::Unix(EngineSocket::new(path.into()))
         } else if address.starts_with('/') {
-            Place::Unix(PathBuf::from(address))
+            Place::Unix(EngineSocket::new(address.into()))
         } else if let Some(host) = address.strip_prefix("tcp://") {
             let host = host.trim_end_matches('/');
             if host.is_empty() {
@@ -202,21 +161,23 @@ impl Docker {
         Ok(Self {
             address: address.to_owned(),
             place,
+            may_activate: false,
             tasks,
             known: Arc::default(),
         })
     }
 
+    /// Returns a client for requests on behalf of a Docker client, which start a socket-activated Engine as its own would.
+    pub(crate) fn activating(&self) -> Self {
+        Self {
+            may_activate: true,
+            ..self.clone()
+        }
+    }
+
     /// Looks up a container by id, id prefix or name.
     pub(crate) async fn inspect(&self, container: &str) -> Result<Container, DockerError> {
-        let inspected: Inspected = serde_json::from_slice(&self.describe(container).await?)
-            .map_err(|error| DockerError::Refused(error.to_string()))?;
-        let running = inspected.state.running && inspected.state.pid != 0;
-        Ok(Container {
-            id: inspected.id,
-            name: inspected.name.trim_start_matches('/').to_owned(),
-            pid: running.then_some(inspected.state.pid),
-        })
+        Ok(Container::parse(&self.describe(container).await?)?)
     }
 
     /// Returns the Engine's description of a container, as JSON.
@@ -252,8 +213,25 @@ impl Docker {
 
     /// Creates a network from its JSON description.
     pub(crate) async fn create_network(&self, description: Vec<u8>) -> Result<(), DockerError> {
-        let path = versioned(self.negotiate().await?, "networks/create");
-        let (status, body) = self.send(Method::POST, &path, description).await?;
+        self.post("networks/create", description).await
+    }
+
+    /// Connects a container to the network with this id.
+    pub(crate) async fn connect_container(
+        &self,
+        network: &str,
+        request: Vec<u8>,
+    ) -> Result<(), DockerError> {
+        if !is_reference(network) {
+            return Err(DockerError::NoSuchNetwork(network.to_owned()));
+        }
+        self.post(&format!("networks/{network}/connect"), request)
+            .await
+    }
+
+    async fn post(&self, path: &str, request: Vec<u8>) -> Result<(), DockerError> {
+        let path = versioned(self.negotiate().await?, path);
+        let (status, body) = self.send(Method::POST, &path, request).await?;
         let unknown = || DockerError::Refused(complaint(&body));
         told(status, body.clone(), unknown).map(drop)
     }
@@ -293,7 +271,7 @@ impl Docker {
         Ok(match &self.place {
             Place::Unix(socket) => {
                 let stream =
-                    self.in_time(async { UnixStream::connect(socket).await.map_err(failed) });
+                    self.in_time(async { self.connect_unix(socket).await.map_err(failed) });
                 let (reader, writer) = stream.await?.into_split();
                 (Box::new(reader), Box::new(writer))
             }
@@ -308,8 +286,16 @@ impl Docker {
         })
     }
 
-    /// Returns the path of the Engine's Unix socket; `None` for TCP.
-    pub(crate) fn socket(&self) -> Option<&Path> {
+    async fn connect_unix(&self, socket: &EngineSocket) -> std::io::Result<UnixStream> {
+        if self.may_activate {
+            UnixStream::connect(socket.path()).await
+        } else {
+            socket.connect().await
+        }
+    }
+
+    /// Returns the Engine's Unix socket; `None` for TCP.
+    pub(crate) fn socket(&self) -> Option<&EngineSocket> {
         match &self.place {
             Place::Unix(socket) => Some(socket),
             Place::Tcp(_) => None,
@@ -318,50 +304,43 @@ impl Docker {
 
     /// Returns the ids of the running containers.
     pub(crate) async fn running(&self) -> Result<BTreeSet<String>, DockerError> {
-        let (status, body) = self.call("containers/json").await?;
+        let listed: Vec<Listed> = self.list("containers/json").await?;
+        Ok(listed.into_iter().map(|container| container.id).collect())
+    }
+
+    /// Lists all containers, including stopped ones.
+    pub(crate) async fn all_containers(&self) -> Result<Vec<Listed>, DockerError> {
+        self.list("containers/json?all=1").await
+    }
+
+    /// Lists all networks, without their containers.
+    pub(crate) async fn networks(&self) -> Result<Vec<Network>, DockerError> {
+        self.list("networks").await
+    }
+
+    /// Looks up a network with its running containers.
+    pub(crate) async fn network(&self, network: &str) -> Result<Network, DockerError> {
+        Ok(serde_json::from_slice(
+            &self.describe_network(network).await?,
+        )?)
+    }
+
+    async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, DockerError> {
+        let (status, body) = self.call(path).await?;
         if status != 200 {
             return Err(DockerError::Refused(complaint(&body)));
         }
-        let listed: Vec<Listed> = serde_json::from_slice(&body)
-            .map_err(|error| DockerError::Refused(error.to_string()))?;
-        Ok(listed.into_iter().map(|container| container.id).collect())
+        Ok(serde_json::from_slice(&body)?)
     }
 
     /// Returns the interface names of Docker's bridge networks.
     pub(crate) async fn bridges(&self) -> Result<BTreeSet<String>, DockerError> {
         let query = api::client::encode_form([("filters", r#"{"driver":["bridge"]}"#)]);
-        let (status, body) = self.call(&format!("networks?{query}")).await?;
-        if status != 200 {
-            return Err(DockerError::Refused(complaint(&body)));
-        }
-        let listed: Vec<Network> = serde_json::from_slice(&body)
-            .map_err(|error| DockerError::Refused(error.to_string()))?;
+        let listed: Vec<Network> = self.list(&format!("networks?{query}")).await?;
         let named = listed
             .into_iter()
             .filter_map(|network| network.options?.remove(BRIDGE_NAME));
         Ok(named.collect())
-    }
-
-    /// Subscribes to container events.
-    pub(crate) async fn events(&self) -> Result<Events, DockerError> {
-        // The Engine may have been replaced since the last negotiation.
-        let version = self.negotiate().await?;
-        let filters = r#"{"type":["container"],"event":["start","die","destroy"]}"#;
-        let query = api::client::encode_form([("filters", filters)]);
-        let path = versioned(version, &format!("events?{query}"));
-        let (response, connection) = self
-            .in_time(self.open(Method::GET, &path, Vec::new()))
-            .await?;
-        if response.status() != 200 {
-            let status = response.status();
-            return Err(DockerError::Refused(format!("events: {status}")));
-        }
-        Ok(Events {
-            address: self.address.clone(),
-            body: response.into_body(),
-            buffer: Vec::new(),
-            _connection: connection,
-        })
     }
 
     /// Sends a GET request with the cached API version. Negotiates a version if there is none or the request fails.
@@ -406,6 +385,16 @@ impl Docker {
             known.maps_users = Some(maps_users);
         }
         maps_users
+    }
+
+    /// Returns whether the Engine runs in rootless mode.
+    pub(crate) async fn is_rootless(&self) -> Result<bool, DockerError> {
+        let info: Info = serde_json::from_slice(&self.call("info").await?.1)?;
+        Ok(info
+            .security_options
+            .iter()
+            .flatten()
+            .any(|option| option == "name=rootless"))
     }
 
     /// Returns the API version that this client uses: the Engine's newest, up to [`VERSION_MAX`].
@@ -497,7 +486,7 @@ impl Docker {
         let failed = |error: std::io::Error| self.unreachable(crate::cluster::links::words(&error));
         let answer = match &self.place {
             Place::Unix(socket) => {
-                let stream = UnixStream::connect(socket).await.map_err(failed)?;
+                let stream = self.connect_unix(socket).await.map_err(failed)?;
                 self.exchange(stream, method, path, body).await
             }
             Place::Tcp(host) => {
@@ -534,114 +523,6 @@ impl Docker {
             .expect("paths are made of plain characters");
         Ok((sender.send_request(request).await?, connection))
     }
-}
-
-/// An update about the Engine's containers.
-#[derive(Debug)]
-pub(crate) enum Heard {
-    /// The ids of the running containers, after each new subscription: earlier events may have been missed.
-    Running(BTreeSet<String>),
-    /// An event of the container with this id.
-    Event(String, ContainerEvent),
-}
-
-/// Follows the Engine's container events indefinitely, and resubscribes when the Engine restarts.
-#[derive(Debug)]
-pub(crate) struct Follower {
-    docker: Docker,
-    events: Option<Events>,
-    pause: Duration,
-}
-
-impl Follower {
-    /// Creates a follower of this Engine.
-    pub(crate) const fn new(docker: Docker) -> Self {
-        Self {
-            docker,
-            events: None,
-            pause: PAUSE_MIN,
-        }
-    }
-
-    /// Waits for the next update.
-    pub(crate) async fn next(&mut self) -> Heard {
-        loop {
-            match self.try_next().await {
-                Ok(Some(heard)) => return heard,
-                // The Engine is shutting down.
-                Ok(None) => self.pause = PAUSE_MIN,
-                Err(error) => {
-                    tracing::debug!(%error, "events of Docker not followed");
-                    self.pause = self.pause.mul_f32(1.5).min(PAUSE_MAX);
-                }
-            }
-            self.events = None;
-            tokio::time::sleep(self.pause).await;
-        }
-    }
-
-    async fn try_next(&mut self) -> Result<Option<Heard>, DockerError> {
-        if let Some(events) = &mut self.events {
-            let event = events.next().await?;
-            return Ok(event.map(|(id, event)| Heard::Event(id, event)));
-        }
-        let events = self.docker.events().await?;
-        // The list is taken after subscribing, so that no event falls between the two.
-        let running = self.docker.running().await?;
-        self.events = Some(events);
-        self.pause = PAUSE_MIN;
-        Ok(Some(Heard::Running(running)))
-    }
-}
-
-/// A stream of container events.
-#[derive(Debug)]
-pub(crate) struct Events {
-    address: String,
-    body: Incoming,
-    /// The received bytes that are not parsed yet.
-    buffer: Vec<u8>,
-    _connection: Task,
-}
-
-impl Events {
-    /// Waits for the next event, and returns it with the container's id. Returns `None` when the Engine ends the stream.
-    pub(crate) async fn next(&mut self) -> Result<Option<(String, ContainerEvent)>, DockerError> {
-        loop {
-            while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.buffer.drain(..=end).collect();
-                if let Some(event) = event_of(&line) {
-                    return Ok(Some(event));
-                }
-            }
-            let unreachable = |cause: String| DockerError::Unreachable {
-                address: self.address.clone(),
-                cause,
-            };
-            let frame = match self.body.frame().await {
-                Some(frame) => frame.map_err(|error| unreachable(error.to_string()))?,
-                None => return Ok(None),
-            };
-            if let Ok(bytes) = frame.into_data() {
-                self.buffer.extend_from_slice(&bytes);
-            }
-            if self.buffer.len() > EVENT_BYTES_MAX {
-                return Err(unreachable("an event is too long".to_owned()));
-            }
-        }
-    }
-}
-
-/// Parses one line of the event stream. Returns `None` for an event that Weft does not follow.
-fn event_of(line: &[u8]) -> Option<(String, ContainerEvent)> {
-    let happened: Happened = serde_json::from_slice(line).ok()?;
-    let event = match happened.action.as_str() {
-        "start" => ContainerEvent::Started,
-        "die" => ContainerEvent::Died,
-        "destroy" => ContainerEvent::Destroyed,
-        _ => return None,
-    };
-    (happened.r#type == "container").then_some((happened.actor.id, event))
 }
 
 /// Returns the body of a successful response, and otherwise the error for its status.

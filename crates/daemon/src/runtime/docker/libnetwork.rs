@@ -3,12 +3,14 @@
 //!
 //! ```text
 //!   Docker Engine ── calls ──► drivers ───► addresses, the veth pair; the Engine moves one end into the container
-//!                 ── events ─► endpoints ─► DNS names, neighbour caches
+//!                 ── events ─► networks ──► the network `weave`, gateways and auxiliary addresses
 //! ```
 
+mod default_network;
 mod drivers;
-mod endpoints;
 mod messages;
+mod networks;
+mod pools;
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -27,7 +29,9 @@ use crate::base::task::Task;
 use crate::http::listen::{self, Listener};
 use crate::runtime::context as runtime;
 use crate::runtime::docker::offer::Offer;
-use drivers::{Complaint, NETWORKS, Plugin};
+pub(super) use default_network::DefaultNetwork;
+pub(super) use drivers::Plugin;
+use drivers::{Complaint, NETWORKS};
 
 /// The content type of the plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";
@@ -47,6 +51,7 @@ enum Kind {
 pub(super) struct Bound {
     sockets: Vec<(Listener, Kind)>,
     offer: Arc<Offer>,
+    pub(super) default_network: Arc<DefaultNetwork>,
 }
 
 impl Bound {
@@ -63,9 +68,11 @@ impl Bound {
                 sockets.push((bind(path).await?, kind));
             }
         }
+        let offer = Arc::new(offer);
         Ok(Self {
             sockets,
-            offer: Arc::new(offer),
+            default_network: Arc::new(DefaultNetwork::new(Arc::clone(&offer))),
+            offer,
         })
     }
 
@@ -74,17 +81,22 @@ impl Bound {
         Arc::clone(&self.offer)
     }
 
-    /// Starts serving requests, for as long as the returned tasks live.
-    pub(super) fn start(self, context: &runtime::Context) -> Result<Vec<Task>, StoreError> {
+    /// Starts serving requests, for as long as the tasks in `kept` live. Returns the plugin if it may call the Engine.
+    pub(super) fn start(
+        self,
+        context: &runtime::Context,
+        kept: &mut Vec<Task>,
+    ) -> Result<Option<Arc<Plugin>>, StoreError> {
         let runtime::Context { store, tasks, .. } = context;
         let plugin = Arc::new(Plugin {
             endpoints: context.endpoints.clone(),
-            domain: context.dns.as_ref().map(|dns| dns.domain().clone()),
+            default_network: self.default_network,
+            pools: Mutex::default(),
+            pass_wanted: tokio::sync::Notify::new(),
             offer: self.offer,
             networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
             store: Arc::clone(store),
         });
-        let mut kept = Vec::new();
         for (listener, kind) in self.sockets {
             let router = Router::new()
                 .fallback(post(answer))
@@ -99,11 +111,7 @@ impl Bound {
             ));
         }
         // A managed plugin has no access to the Engine's API.
-        if !plugin.offer.options.is_managed {
-            let follow = endpoints::follow(plugin, tasks.clone());
-            kept.push(tasks.keep("Docker networks", follow));
-        }
-        Ok(kept)
+        Ok((!plugin.offer.options.is_managed).then_some(plugin))
     }
 }
 

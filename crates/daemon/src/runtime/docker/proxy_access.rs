@@ -8,7 +8,6 @@ mod tls;
 
 use std::convert::Infallible;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -17,6 +16,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
+use super::activation::EngineSocket;
 use crate::base::config::{ProxyTls, TlsOptions};
 use crate::base::task;
 
@@ -42,7 +42,7 @@ pub(crate) enum Access {
 pub(crate) struct Follower {
     current: watch::Sender<Access>,
     /// The Engine's Unix socket; `None` if it is reached by TCP.
-    socket: Option<PathBuf>,
+    socket: Option<EngineSocket>,
     /// Whether flags have set the policy.
     is_fixed: bool,
     /// A pidfd of the Engine process that the policy was copied from.
@@ -74,7 +74,7 @@ impl Access {
 
 impl Follower {
     /// Determines the initial policy. Fails only if files that the user named cannot be used.
-    pub(crate) async fn new(tls: &ProxyTls, socket: Option<PathBuf>) -> anyhow::Result<Self> {
+    pub(crate) async fn new(tls: &ProxyTls, socket: Option<EngineSocket>) -> anyhow::Result<Self> {
         let (access, engine) = match tls {
             ProxyTls::Off => (Access::Plain, None),
             ProxyTls::On(options) => (Access::of(Some(options))?, None),
@@ -127,7 +127,7 @@ fn has_ended(process: &OwnedFd) -> bool {
     ) == Ok(1)
 }
 
-async fn inspect(socket: Option<PathBuf>) -> (Access, Option<OwnedFd>) {
+async fn inspect(socket: Option<EngineSocket>) -> (Access, Option<OwnedFd>) {
     let inspected = async {
         let engine = engine_tls::inspect(socket).await?;
         let access = task::aside(move || Access::of(engine.tls.as_ref())).await;

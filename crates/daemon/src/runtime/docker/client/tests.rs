@@ -28,12 +28,10 @@ async fn containers_are_found_by_the_newest_common_version() {
     )
     .await;
     let container = docker.inspect("web").await.expect("found");
-    let expected = Container {
-        id: "abc".into(),
-        name: "web".into(),
-        pid: Some(42),
-    };
-    assert_eq!(container, expected);
+    assert_eq!(
+        (&*container.id, &*container.name, container.pid),
+        ("abc", "web", Some(42))
+    );
 }
 
 #[tokio::test]
@@ -101,7 +99,7 @@ async fn events_are_told_one_by_one() {
     let lines = concat!(
         r#"{"Type":"container","Action":"start","Actor":{"ID":"abc","Attributes":{}},"id":"abc"}"#,
         "\n",
-        r#"{"Type":"network","Action":"destroy","Actor":{"ID":"n"}}"#,
+        r#"{"Type":"volume","Action":"destroy","Actor":{"ID":"n"}}"#,
         "\nnonsense\n",
         r#"{"Type":"container","Action":"die","Actor":{"ID":"abc"}}"#,
         "\n",
@@ -109,9 +107,8 @@ async fn events_are_told_one_by_one() {
     let docker = engine("1.51", "/v1.51/events?filters=", lines).await;
     let mut events = docker.events().await.expect("a stream");
     let mut next = async || events.next().await.expect("no error");
-    let told = |event| Some(("abc".to_owned(), event));
-    assert_eq!(next().await, told(ContainerEvent::Started));
-    assert_eq!(next().await, told(ContainerEvent::Died));
+    assert_eq!(next().await, Some(Event::Started("abc".to_owned())));
+    assert_eq!(next().await, Some(Event::Died("abc".to_owned())));
     assert_eq!(next().await, None);
 }
 

@@ -7,25 +7,33 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipam::address::Subnet;
 use linux::endpoint::{Endpoint, INSIDE_PREFIX};
-use names::Hostname;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
+use tokio::sync::Notify;
 use wire::Ipv4Cidr;
 use wire::ethernet::MacAddr;
 
 use super::Kind;
+use super::default_network::DefaultNetwork;
 use super::messages::{
     CreateEndpoint, CreateNetwork, OfEndpoint, OfPool, Pool, RequestPool, multicast,
 };
+use super::pools::Pools;
+use crate::base::clock;
 use crate::base::store::Store;
 use crate::endpoint::{Endpoints, Wanted};
 use crate::runtime::docker::offer::Offer;
 
+/// How often the default subnet is offered for one network. Docker Engine asks again for as long as it rejects the answer.
+const OFFERS_MAX: u32 = 32;
+
 /// The state of both drivers, shared by all sockets.
-pub(super) struct Plugin {
+pub(crate) struct Plugin {
     pub(super) endpoints: Endpoints,
-    /// The DNS domain of containers; absent with `--no-dns`.
-    pub(super) domain: Option<Hostname>,
+    pub(super) default_network: Arc<DefaultNetwork>,
+    pub(super) pools: Mutex<Pools>,
+    /// Wakes the reconciliation of networks.
+    pub(super) pass_wanted: Notify,
     pub(super) offer: Arc<Offer>,
     /// Whether each known network has a multicast route, by network id.
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
@@ -115,7 +123,19 @@ impl Plugin {
             tracing::warn!(network = request.network, "unrecognized option {option:?}");
         }
         self.note(&request.network, is_multicast);
+        for subnet in request
+            .pools
+            .iter()
+            .flatten()
+            .filter_map(|data| data.pool.parse().ok())
+        {
+            self.pools().finish(subnet);
+        }
         Ok(json!({}))
+    }
+
+    pub(super) fn pools(&self) -> MutexGuard<'_, Pools> {
+        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn networks(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
@@ -215,7 +235,16 @@ impl Plugin {
                 "GlobalDefaultAddressSpace": "weaveglobal"
             })),
             "RequestPool" => self.request_pool(&read(body)?),
-            "ReleasePool" => Ok(json!({})),
+            "ReleasePool" => {
+                if let Ok(pool) = self.pool(&read::<OfPool>(body)?.pool) {
+                    // A network that failed to be created causes no event.
+                    if self.pools().is_creating(pool.subnet, clock::now()) {
+                        self.pools().finish(pool.subnet);
+                        self.request_pass();
+                    }
+                }
+                Ok(json!({}))
+            }
             "RequestAddress" => self.request_address(&read(body)?).await,
             "ReleaseAddress" => self.release_address(&read(body)?).await,
             _ => Err(Complaint::Unknown),
@@ -238,6 +267,12 @@ impl Plugin {
         };
         let subnet = part(&request.pool, self.default_subnet()?)?;
         let range = part(&request.sub_pool, subnet)?;
+        if self.pools().begin(subnet, clock::now()) > OFFERS_MAX && request.pool.is_empty() {
+            return Err(Complaint::Refused(format!(
+                "Docker rejects the default subnet {subnet}, because it overlaps a route or a name server of this \
+                 host, as after 'weft expose': give --subnet"
+            )));
+        }
         let pool = Pool { subnet, range };
         // A dummy gateway: without one, Docker Engine would allocate an address of the network for it.
         Ok(json!({
@@ -253,26 +288,68 @@ impl Plugin {
 
     async fn request_address(&self, request: &OfPool) -> Answer {
         let pool = self.pool(&request.pool)?;
-        let wanted = if request.address.is_empty() {
-            Wanted::In(Some(Subnet::new(pool.range).map_err(Complaint::refused)?))
+        let address = if request.address.is_empty() {
+            self.allocate(pool).await?
         } else {
-            let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
-            Wanted::Exactly(pool.cidr(address).ok_or(Complaint::Unknown)?)
+            let address = request.address.parse().map_err(Complaint::refused)?;
+            self.claim(pool, address, request.is_gateway()).await?
         };
-        let reserved = self
-            .endpoints
-            .reserve_address(wanted, request.is_gateway())
-            .await;
-        let address = reserved.map_err(Complaint::refused)?;
         let cidr = pool.cidr(address).map(|cidr| cidr.to_string());
         Ok(json!({ "Address": cidr, "Data": {} }))
+    }
+
+    async fn allocate(&self, pool: Pool) -> Result<Ipv4Addr, Complaint> {
+        let wanted = Wanted::In(Some(Subnet::new(pool.range).map_err(Complaint::refused)?));
+        loop {
+            let address = self
+                .endpoints
+                .reserve_address(wanted)
+                .await
+                .map_err(Complaint::refused)?;
+            if !self.pools().reserved.contains(&address) {
+                return Ok(address);
+            }
+            // The host that held this gateway or auxiliary address has just released it.
+            let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
+            self.endpoints
+                .reserve_lasting(cidr)
+                .await
+                .map_err(Complaint::refused)?;
+        }
+    }
+
+    async fn claim(
+        &self,
+        pool: Pool,
+        address: Ipv4Addr,
+        is_gateway: bool,
+    ) -> Result<Ipv4Addr, Complaint> {
+        let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
+        if is_gateway || self.pools().is_creating(pool.subnet, clock::now()) {
+            self.pools().begin(pool.subnet, clock::now());
+            self.pools().reserved.insert(address);
+            self.endpoints
+                .reserve_lasting(cidr)
+                .await
+                .map_err(Complaint::refused)?;
+            return Ok(address);
+        }
+        if self.pools().reserved.contains(&address) {
+            return Err(Complaint::Refused(format!(
+                "{address} is a gateway or an auxiliary address of a Docker network: choose another address"
+            )));
+        }
+        self.endpoints
+            .reserve_address(Wanted::Exactly(cidr))
+            .await
+            .map_err(Complaint::refused)
     }
 
     async fn release_address(&self, request: &OfPool) -> Answer {
         let pool = self.pool(&request.pool)?;
         let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
-        if address == pool.subnet.address() {
-            // This is the dummy gateway, which was never allocated.
+        // The dummy gateway was never allocated. Reconciliation releases a reserved address with its last network.
+        if address == pool.subnet.address() || self.pools().reserved.contains(&address) {
             return Ok(json!({}));
         }
         let released = self.endpoints.release_address(address).await;

@@ -24,6 +24,8 @@ pub(super) struct CreateNetwork {
     pub(super) network: String,
     #[serde(rename = "Options", default)]
     options: Option<Map<String, Value>>,
+    #[serde(rename = "IPv4Data", default)]
+    pub(super) pools: Option<Vec<RequestPool>>,
 }
 
 /// A request to create a container's interface in a network.

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use docker::call::{Asked, Call};
-use docker::container::Container;
 use docker::object::Object;
 use docker::rewrite::{self, Address, Creation, Image, Injection, Names, RewriteError};
 use wire::Cidr;
@@ -81,8 +80,7 @@ impl Changes {
                 rewrite::commit(body, &self.docker.describe(id).await?).map_err(Refusal::failed)
             }
             Call::Start(id) | Call::Restart(id) => {
-                let container = Container::parse(&self.docker.describe(id).await?);
-                if !container.map_err(Refusal::failed)?.waits {
+                if !self.docker.inspect(id).await?.waits {
                     return Ok(None);
                 }
                 Ok(rewrite::start(body, &self.injection().await)?)
@@ -129,13 +127,8 @@ impl Changes {
     async fn is_on_weft_network(&self, creation: &Creation) -> bool {
         for network in creation.networks().unwrap_or_default() {
             // The Engine reports an unknown network itself.
-            let described = self
-                .docker
-                .describe_network(&network)
-                .await
-                .unwrap_or_default();
-            let driver = Object::parse(&described).unwrap_or_default().text("Driver");
-            if driver.is_ok_and(|driver| self.drivers.contains(&driver)) {
+            let found = self.docker.network(&network).await;
+            if found.is_ok_and(|found| self.drivers.contains(&found.driver)) {
                 return true;
             }
         }

@@ -1,9 +1,7 @@
 //! Attachment of containers that wait for their network: once per start, triggered by an Engine event or a start
 //! request, whichever comes first. Events cover every start; a start request through the proxy waits for the result.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fs::File;
-use std::io::Read;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,9 +10,8 @@ use docker::container::Container;
 use host::DEFAULT_INTERFACE;
 use ipam::WaitPolicy;
 use tokio::sync::watch;
-use wait::{Variant, timeout};
+use wait::timeout;
 
-use super::hosts_file;
 use super::refusal::Refusal;
 use crate::base::clock;
 use crate::base::config::ProxyOptions;
@@ -23,6 +20,7 @@ use crate::endpoint::{
     AddressError, EndpointError, Endpoints, Request, RuntimeError, TargetError, Wanted,
 };
 use crate::runtime::docker::client::{Docker, DockerError};
+use crate::runtime::docker::{hosts_file, process};
 
 /// The initial and maximum backoff before a failed attachment is retried.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
@@ -31,11 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The interval between checks whether a waiting container has its interface.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 const LOOK_PERIOD_MIN: Duration = Duration::from_millis(10);
-/// The size limit of the interface list that is read, in bytes.
-const INTERFACES_BYTES_MAX: u64 = 1 << 20;
 
-/// The maximum number of a container's processes that are searched for the wait program.
-const PROCESSES_MAX: usize = 4;
 /// The number of exited containers that are remembered.
 const JOINED_KEPT: usize = 512;
 /// The error for a container that exited, or gave up waiting, before it was attached.
@@ -120,15 +114,22 @@ impl Joins {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Inspects a container that has started, and attaches it if it waits for the network.
-    pub(super) fn look(&self, id: String) {
-        let joins = self.clone();
-        self.tasks.detach("look at a container", async move {
-            match joins.shell.describe(&id).await {
-                Ok(container) => drop(joins.join(container)),
-                Err(error) => tracing::debug!(id, %error, "container not looked at"),
-            }
-        });
+    /// Attaches a running container if it waits for the network. One that has got past the wait program is left as it is,
+    /// because the operator may have detached it or changed its addresses.
+    pub(super) async fn reconcile(&self, container: &Container, has_started: bool) {
+        let Some(pid) = container.pid.filter(|_| container.waits) else {
+            return;
+        };
+        if has_started
+            || task::aside(move || process::is_waiting(pid)).await
+            || self
+                .shell
+                .endpoints
+                .has_placeholder(&container.id, pid)
+                .await
+        {
+            self.join(container.clone());
+        }
     }
 
     /// Cancels the job of a container that has exited.
@@ -138,22 +139,11 @@ impl Joins {
         drop(job);
     }
 
-    /// Reconciles the jobs with the list of running containers, after events may have been missed.
-    pub(super) fn look_at_all(&self, running: BTreeSet<String>) {
-        let ended: Vec<String> = {
-            let jobs = self.jobs();
-            let ended = jobs.by_id.keys().filter(|id| !running.contains(*id));
-            ended.cloned().collect()
-        };
-        ended.iter().for_each(|id| self.forget(id));
-        running.into_iter().for_each(|id| self.look(id));
-    }
-
     /// Waits until a started container is attached, if it is to be. If attaching fails, kills the container and returns
     /// the error for the client that started it.
     pub(super) async fn joined(&self, reference: &str) -> Result<(), Refusal> {
         let since = clock::now();
-        let mut container = match self.shell.describe(reference).await {
+        let mut container = match self.shell.docker.inspect(reference).await {
             Ok(container) => container,
             // The container has already been removed.
             Err(DockerError::NoSuchContainer(_)) => return Ok(()),
@@ -180,7 +170,7 @@ impl Joins {
                 Some(Err(words)) => Some(words),
                 None => None,
             };
-            let now = self.shell.describe(&id).await;
+            let now = self.shell.docker.inspect(&id).await;
             let now = now.ok().filter(|now| now.pid == pid);
             match (now, words) {
                 (Some(_), Some(words)) => {
@@ -238,11 +228,6 @@ impl Joins {
 }
 
 impl Shell {
-    async fn describe(&self, reference: &str) -> Result<Container, DockerError> {
-        let told = self.docker.describe(reference).await?;
-        Container::parse(&told).map_err(|error| DockerError::Refused(error.to_string()))
-    }
-
     /// Retries the attachment until it succeeds or the container exits.
     async fn join(
         self: Arc<Self>,
@@ -265,7 +250,7 @@ impl Shell {
             }
             tokio::time::sleep(pause).await;
             pause = pause.mul_f32(1.5).min(PAUSE_MAX);
-            match self.describe(&container.id).await {
+            match self.docker.inspect(&container.id).await {
                 Ok(now) if now.pid == Some(pid) => container = now,
                 Ok(_) | Err(DockerError::NoSuchContainer(_)) => return,
                 Err(error) => tracing::debug!(%error, "container not looked at"),
@@ -306,25 +291,29 @@ impl Shell {
             match reserved.await {
                 Ok(reserved) => cidrs.extend(reserved.cidrs),
                 Err(error) if has_ended(&error) => return Err(ENDED.to_owned()),
+                Err(EndpointError::Target(error)) => return Err(error.to_string()),
                 Err(error) => return Err(failed(&error)),
             }
         }
         if self.options.rewrite_hosts {
             let addresses: Vec<Ipv4Addr> = cidrs.iter().map(|cidr| cidr.address()).collect();
-            hosts_file::write(container.clone(), addresses).await;
+            // A failure must not keep the container waiting.
+            if let Err(error) = hosts_file::write(container.clone(), addresses).await {
+                tracing::warn!(name = container.name, "{error}");
+            }
         }
         let request = Request {
             multicast_route: self.options.multicast_route
-                || task::aside(move || wants_route(pid)).await,
+                || task::aside(move || process::wants_route(pid)).await,
             register_hostname: self.options.names.is_some(),
             ..Request::new(
                 cidrs.into_iter().map(Wanted::Exactly).collect(),
                 WaitPolicy::Short,
             )
         };
-        told.send_modify(|now| now.is_released = true);
         let added = async {
             let target = self.endpoints.locate(&container.id).await?;
+            told.send_modify(|now| now.is_released = true);
             self.endpoints.add(&target, request).await
         };
         match added.await {
@@ -355,39 +344,12 @@ async fn is_left_without_interface(
     let limit = limit.mul_f32(0.9);
     while let Some(left) = limit.checked_sub(clock::now() - since) {
         // Nothing is known about a process that has exited.
-        if lacks_interface(pid) != Some(true) {
+        if !process::lacks_interface(pid, DEFAULT_INTERFACE) {
             since = clock::now();
         }
         tokio::time::sleep(LOOK_PERIOD.min(left.max(LOOK_PERIOD_MIN))).await;
     }
     format!("no interface after {limit:.1?}: see 'weft log'")
-}
-
-/// Returns whether a process lacks the Weft interface; `None` if it has exited.
-fn lacks_interface(pid: u32) -> Option<bool> {
-    let mut interfaces = String::new();
-    let file = File::open(format!("/proc/{pid}/net/dev")).ok()?;
-    let mut file = file.take(INTERFACES_BYTES_MAX);
-    file.read_to_string(&mut interfaces).ok()?;
-    let mut names = interfaces.lines().filter_map(|line| line.split_once(':'));
-    Some(!names.any(|(name, _)| name.trim() == DEFAULT_INTERFACE))
-}
-
-/// Returns whether a container's wait program waits for the multicast route. The container may have been started before
-/// this daemon, which is configured not to add that route.
-fn wants_route(pid: u32) -> bool {
-    let program = wait::program(Variant::Route);
-    // With `--init`, the wait program is a child of the init process.
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-    let children = children.unwrap_or_default();
-    let pids = std::iter::once(pid).chain(children.split(' ').filter_map(|pid| pid.parse().ok()));
-    let mut pids = pids.take(PROCESSES_MAX);
-    pids.any(|pid| {
-        let mut own = Vec::new();
-        let file = File::open(format!("/proc/{pid}/exe"));
-        let read = file.and_then(|file| file.take(program.len() as u64 + 1).read_to_end(&mut own));
-        read.is_ok() && own == program
-    })
 }
 
 /// Returns whether an attachment failed because the container has exited.
@@ -426,11 +388,5 @@ mod tests {
         assert!(jobs.remove("quick", Some(7)).is_some());
         assert!(jobs.remove("late", None).is_some());
         assert_eq!(jobs.joined, [("quick".to_owned(), 7)]);
-    }
-
-    #[test]
-    fn no_other_program_is_taken_for_the_one_that_wants_the_route() {
-        assert!(!wants_route(std::process::id()));
-        assert!(!wants_route(u32::MAX));
     }
 }

@@ -19,6 +19,7 @@ use super::exchange::Connection;
 use crate::base::config::ProxyOptions;
 use crate::base::task::pass_panic_on;
 use crate::http::listen::{self, Listener};
+use crate::runtime::docker::activation::EngineSocket;
 use crate::runtime::docker::client::Halves;
 use crate::runtime::docker::proxy_access::{Access, Follower, RETRY_PAUSE, TcpPorts};
 
@@ -45,7 +46,7 @@ impl Sockets {
     /// Binds the configured addresses. `engine` is Docker Engine's socket, unless Weft reaches it by TCP.
     pub(super) async fn bind(
         options: &ProxyOptions,
-        engine: Option<&Path>,
+        engine: Option<&EngineSocket>,
     ) -> anyhow::Result<Self> {
         let mut sockets = Self {
             listeners: Vec::new(),
@@ -54,7 +55,7 @@ impl Sockets {
             access: None,
         };
         if options.has_tcp_port() {
-            let access = Follower::new(&options.tls, engine.map(Path::to_owned)).await;
+            let access = Follower::new(&options.tls, engine.cloned()).await;
             sockets.access = Some(access.context("Could not start proxy")?);
         }
         for address in &options.listen {
@@ -115,7 +116,7 @@ async fn bind(address: &str) -> io::Result<Listener> {
 }
 
 /// Gives a socket the owner and mode of Docker Engine's socket, so that exactly the same users can connect.
-pub(super) fn dress(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
+pub(super) fn copy_permissions(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
     let likeness = engine.and_then(|engine| std::fs::metadata(engine).ok());
     let (owner, mode) = match likeness {
         Some(engine) => ((engine.uid(), engine.gid()), engine.mode() & 0o777),

@@ -12,11 +12,11 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
-use tokio::net::UnixStream;
 
 use crate::base::clock;
 use crate::base::config::TlsOptions;
 use crate::base::task;
+use crate::runtime::docker::activation::EngineSocket;
 
 const PROGRAM: &str = "dockerd";
 const USUAL_CONFIG_FILE: &str = "/etc/docker/daemon.json";
@@ -35,17 +35,16 @@ pub(super) struct Engine {
 }
 
 /// Inspects the Docker Engine behind a Unix socket, or, without one, the Engine that Weft reaches by TCP.
-pub(super) async fn inspect(socket: Option<PathBuf>) -> anyhow::Result<Engine> {
+pub(super) async fn inspect(socket: Option<EngineSocket>) -> anyhow::Result<Engine> {
     let Some(socket) = socket else {
         return task::aside(behind_tcp).await;
     };
-    let connected = UnixStream::connect(&socket)
-        .await
-        .and_then(|stream| stream.peer_cred());
-    let credentials = connected.with_context(|| format!("connecting to {}", socket.display()))?;
+    let connected = socket.connect().await.and_then(|stream| stream.peer_cred());
+    let credentials =
+        connected.with_context(|| format!("connecting to {}", socket.path().display()))?;
     // A process outside our PID namespace appears as 0.
     let listener = credentials.pid().unwrap_or(0).cast_unsigned();
-    task::aside(move || behind_socket(&socket, listener)).await
+    task::aside(move || behind_socket(socket.path(), listener)).await
 }
 
 /// Inspects an Engine reached by TCP. It uses no TLS, because Weft's client has none. The TLS settings of a local

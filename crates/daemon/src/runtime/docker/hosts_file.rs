@@ -15,12 +15,10 @@ use crate::base::task;
 /// The maximum number of bytes that are read from the existing file.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Writes the hosts file with these addresses. A failure is only logged, so that the container does not keep waiting.
-pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) {
-    let name = container.name.clone();
-    if let Err(error) = task::aside(move || replace(&container, &addresses)).await {
-        tracing::warn!(name, %error, "cannot write the container's /etc/hosts");
-    }
+/// Writes the hosts file with these addresses.
+pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) -> Result<(), String> {
+    let written = task::aside(move || replace(&container, &addresses)).await;
+    written.map_err(|error| format!("cannot write the container's /etc/hosts: {error}"))
 }
 
 fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {

@@ -1,0 +1,180 @@
+//! Addresses that a runtime reserves by number, as Docker's libnetwork does. Each has an owner of its own with a random id.
+//!
+//! A reservation is either for a pair that is about to be created, and ends with that, or *lasting*: it has no interface of
+//! Weft's, like a gateway, and stays until the runtime gives it up.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use host::EndpointId;
+use ipam::{Allocate, Claim, Free, Holding, List, Refusal, WaitPolicy};
+use linux::attach::AttachError;
+use wire::Ipv4Cidr;
+
+use super::addresses::{AddressError, Wanted};
+use super::service::Endpoints;
+use super::veth;
+use crate::base::{random, task};
+
+/// Why a request for a reservation or a pair failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PairError {
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(transparent)]
+    Interface(#[from] AttachError),
+    #[error("address {0} is already in use on this host")]
+    InUse(Ipv4Addr),
+    #[error("cannot generate an endpoint id: {0}")]
+    Random(#[from] std::io::Error),
+}
+
+impl Endpoints {
+    /// Reserves an address for a pair that does not exist yet.
+    pub(crate) async fn reserve_address(&self, wanted: Wanted) -> Result<Ipv4Addr, PairError> {
+        let ident = new_id()?;
+        let cidr = match wanted {
+            Wanted::In(subnet) => {
+                self.ask(Allocate {
+                    ident,
+                    subnet,
+                    is_container: true,
+                    wait: WaitPolicy::Short,
+                })
+                .await?
+            }
+            Wanted::Exactly(cidr) => self.ask(claim(ident, cidr, true)).await.map(|()| cidr)?,
+        };
+        Ok(cidr.address())
+    }
+
+    /// Makes sure that an address is not allocated to anything new. That is also so if it is in use here or on another
+    /// host; the caller repeats the request in case that use ends.
+    pub(crate) async fn reserve_lasting(&self, cidr: Ipv4Cidr) -> Result<(), PairError> {
+        let address = cidr.address();
+        let claimed = self.ask(claim(new_id()?, cidr, false));
+        let claimed = match self.holder_of(address).await? {
+            None => claimed.await,
+            Some(holder)
+                if holder.is_container && self.is_idle_reservation(&holder, address).await? =>
+            {
+                // Both requests are sent before either is answered.
+                tokio::join!(biased; self.ask(Free { ident: holder.ident, address }), claimed).1
+            }
+            Some(_) => Ok(()),
+        };
+        match claimed {
+            Err(AddressError::Refused(
+                Refusal::OwnedElsewhere { .. } | Refusal::OwnedHere { .. } | Refusal::InUse { .. },
+            )) => Ok(()),
+            claimed => Ok(claimed?),
+        }
+    }
+
+    /// Releases all lasting reservations except these.
+    pub(crate) async fn retain_lasting(&self, keep: &BTreeSet<Ipv4Addr>) -> Result<(), PairError> {
+        for holder in self
+            .ask(List)
+            .await?
+            .iter()
+            .filter(|holder| is_lasting(holder))
+        {
+            for address in holder
+                .cidrs
+                .iter()
+                .map(Ipv4Cidr::address)
+                .filter(|address| !keep.contains(address))
+            {
+                self.release_reservation(holder, address).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases a reserved address. Returns false if nothing holds it.
+    ///
+    /// A runtime may release an address that it got before a reset, and that has another owner by now. That owner keeps it.
+    pub(crate) async fn release_address(&self, address: Ipv4Addr) -> Result<bool, PairError> {
+        let Some(holder) = self.holder_of(address).await? else {
+            return Ok(false);
+        };
+        self.release_reservation(&holder, address).await?;
+        Ok(true)
+    }
+
+    async fn release_reservation(
+        &self,
+        holder: &Holding,
+        address: Ipv4Addr,
+    ) -> Result<(), AddressError> {
+        let ident = holder.ident.clone();
+        if self.is_idle_reservation(holder, address).await? {
+            return self.ask(Free { ident, address }).await;
+        }
+        tracing::info!(%address, ident, "not releasing an address that is in use");
+        Ok(())
+    }
+
+    /// Returns the id under which a new pair holds its address.
+    pub(super) async fn reservation_for_pair(&self, cidr: Ipv4Cidr) -> Result<String, PairError> {
+        let address = cidr.address();
+        let Some(holder) = self.holder_of(address).await? else {
+            // The runtime has remembered the address longer than the daemon.
+            let id = new_id()?;
+            self.ask(claim(id.clone(), cidr, true)).await?;
+            return Ok(id);
+        };
+        if is_lasting(&holder) || !self.is_idle_reservation(&holder, address).await? {
+            return Err(PairError::InUse(address));
+        }
+        Ok(holder.ident)
+    }
+
+    async fn holder_of(&self, address: Ipv4Addr) -> Result<Option<Holding>, AddressError> {
+        let mut holdings = self.ask(List).await?.into_iter();
+        Ok(holdings.find(|holding| holding.cidrs.iter().any(|cidr| cidr.address() == address)))
+    }
+
+    /// Returns whether an address is held by a reservation, and is on no interface.
+    async fn is_idle_reservation(
+        &self,
+        holder: &Holding,
+        address: Ipv4Addr,
+    ) -> Result<bool, AddressError> {
+        // Weave Net's driver holds an address under its own text, which no interface has as its tag.
+        if holder.ident == address.to_string() {
+            let mut in_use = self
+                .list()
+                .await?
+                .into_iter()
+                .flat_map(|endpoint| endpoint.addresses);
+            return Ok(in_use.all(|cidr| cidr.address() != address));
+        }
+        let tags = task::aside(veth::tags).await?;
+        Ok(is_reservation(&holder.ident) && tags.iter().all(|tag| tag.ident() != holder.ident))
+    }
+}
+
+const fn claim(ident: String, cidr: Ipv4Cidr, is_container: bool) -> Claim {
+    Claim {
+        ident,
+        cidr,
+        is_container,
+        no_error_on_unknown: false,
+        wait: WaitPolicy::Short,
+    }
+}
+
+pub(super) fn is_reservation(id: &str) -> bool {
+    matches!(EndpointId::parse(id), EndpointId::Libnetwork(_))
+}
+
+fn is_lasting(holder: &Holding) -> bool {
+    !holder.is_container && is_reservation(&holder.ident)
+}
+
+/// Returns a random endpoint id, because the runtime asks for an address before it says for whom.
+pub(super) fn new_id() -> std::io::Result<String> {
+    let number = u64::from_ne_bytes(random::bytes()?);
+    Ok(EndpointId::Libnetwork(format!("{number:016x}")).to_string())
+}

@@ -1,0 +1,82 @@
+//! Socket activation: keeps Weft's own connections from starting a Docker Engine that systemd has stopped.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use linux::systemd;
+use tokio::net::UnixStream;
+
+use crate::base::{clock, task};
+
+/// How long a service counts as running after systemd said so. A burst of requests then costs one query.
+const RUNNING_VALID: Duration = Duration::from_millis(100);
+
+/// The Unix socket of a Docker Engine; cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct EngineSocket {
+    path: PathBuf,
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The inode and change time of the socket for which `service` was looked up.
+    file: Option<(u64, i64)>,
+    /// The service that a connection would start.
+    service: Option<String>,
+    running_at: Option<Instant>,
+}
+
+impl EngineSocket {
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            known: Arc::default(),
+        }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Connects, unless that would start a service that has been stopped.
+    pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
+        if systemd::is_running() {
+            let this = self.clone();
+            match task::aside(move || this.stopped_service()).await {
+                Ok(Some(service)) => {
+                    return Err(io::Error::other(format!("systemd has stopped {service}")));
+                }
+                Ok(None) => {}
+                Err(error) => tracing::debug!(%error, "cannot ask systemd about Docker's socket"),
+            }
+        }
+        UnixStream::connect(&self.path).await
+    }
+
+    fn stopped_service(&self) -> io::Result<Option<String>> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let metadata = std::fs::metadata(&self.path)?;
+        let file = Some((metadata.ino(), metadata.ctime()));
+        if known.file != file {
+            *known = Known {
+                file,
+                service: systemd::activated_service(&self.path)?,
+                running_at: None,
+            };
+        }
+        let is_recent = known
+            .running_at
+            .is_some_and(|at| clock::now() - at < RUNNING_VALID);
+        if let Some(service) = known.service.clone().filter(|_| !is_recent) {
+            if systemd::is_stopped(&service)? {
+                return Ok(Some(service));
+            }
+            known.running_at = Some(clock::now());
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,160 @@
+//! The event stream of Docker Engine.
+
+use http_body_util::BodyExt;
+use hyper::Method;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Docker, DockerError, versioned};
+use crate::base::task::Task;
+
+/// The size limit of an event, in bytes. An event includes the container's labels.
+const EVENT_BYTES_MAX: usize = 4 << 20;
+/// The actions of containers and networks that Weft subscribes to.
+const ACTIONS: [&str; 11] = [
+    "start",
+    "die",
+    "destroy",
+    "rename",
+    "health_status",
+    "pause",
+    "unpause",
+    "create",
+    "connect",
+    "disconnect",
+    "prune",
+];
+
+/// An event that concerns Weft. Containers are given by their id.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    Started(String),
+    Died(String),
+    Destroyed(String),
+    /// The name or the health of a container has changed.
+    Changed(String),
+    /// A container was connected to the network with this id.
+    Connected {
+        container: String,
+        network: String,
+    },
+    Disconnected {
+        network: String,
+    },
+    NetworkCreated,
+    NetworkRemoved {
+        name: String,
+    },
+    NetworksPruned,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Message {
+    r#type: String,
+    action: String,
+    actor: Actor,
+}
+
+#[derive(Deserialize)]
+struct Actor {
+    #[serde(rename = "ID", default)]
+    id: String,
+    #[serde(rename = "Attributes")]
+    attributes: Option<Attributes>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Attributes {
+    container: String,
+    name: String,
+}
+
+impl Docker {
+    /// Subscribes to the events of containers and networks.
+    pub(crate) async fn events(&self) -> Result<Events, DockerError> {
+        // The Engine may have been replaced since the last negotiation.
+        let version = self.negotiate().await?;
+        let filters = json!({ "type": ["container", "network"], "event": ACTIONS }).to_string();
+        let query = api::client::encode_form([("filters", filters.as_str())]);
+        let path = versioned(version, &format!("events?{query}"));
+        let (response, connection) = self
+            .in_time(self.open(Method::GET, &path, Vec::new()))
+            .await?;
+        if response.status() != 200 {
+            let status = response.status();
+            return Err(DockerError::Refused(format!("events: {status}")));
+        }
+        Ok(Events {
+            address: self.address.clone(),
+            body: response.into_body(),
+            buffer: Vec::new(),
+            _connection: connection,
+        })
+    }
+}
+
+/// A stream of events.
+#[derive(Debug)]
+pub(crate) struct Events {
+    address: String,
+    body: Incoming,
+    /// The received bytes that are not parsed yet.
+    buffer: Vec<u8>,
+    _connection: Task,
+}
+
+impl Events {
+    /// Waits for the next event; this is cancel-safe. Returns `None` when the Engine ends the stream.
+    pub(crate) async fn next(&mut self) -> Result<Option<Event>, DockerError> {
+        loop {
+            while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=end).collect();
+                if let Some(event) = event_of(&line) {
+                    return Ok(Some(event));
+                }
+            }
+            let unreachable = |cause: String| DockerError::Unreachable {
+                address: self.address.clone(),
+                cause,
+            };
+            let frame = match self.body.frame().await {
+                Some(frame) => frame.map_err(|error| unreachable(error.to_string()))?,
+                None => return Ok(None),
+            };
+            if let Ok(bytes) = frame.into_data() {
+                self.buffer.extend_from_slice(&bytes);
+            }
+            if self.buffer.len() > EVENT_BYTES_MAX {
+                return Err(unreachable("an event is too long".to_owned()));
+            }
+        }
+    }
+}
+
+/// Parses one line of the event stream. Returns `None` for an event that Weft does not follow.
+fn event_of(line: &[u8]) -> Option<Event> {
+    let Message {
+        r#type,
+        action,
+        actor,
+    } = serde_json::from_slice(line).ok()?;
+    let (id, Attributes { container, name }) = (actor.id, actor.attributes.unwrap_or_default());
+    Some(match (r#type.as_str(), action.split(':').next()?) {
+        ("container", "start") => Event::Started(id),
+        ("container", "die") => Event::Died(id),
+        ("container", "destroy") => Event::Destroyed(id),
+        ("container", "rename" | "health_status" | "pause" | "unpause") => Event::Changed(id),
+        ("network", "connect") => Event::Connected {
+            container,
+            network: id,
+        },
+        ("network", "disconnect") => Event::Disconnected { network: id },
+        ("network", "create") => Event::NetworkCreated,
+        ("network", "destroy") => Event::NetworkRemoved { name },
+        ("network", "prune") => Event::NetworksPruned,
+        _ => return None,
+    })
+}

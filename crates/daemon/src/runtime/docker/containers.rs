@@ -1,0 +1,120 @@
+//! Docker's containers as the endpoint service sees them: their processes and their DNS names.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use docker::container::{Container as Described, Endpoint};
+use docker::naming::Naming;
+use host::DOCKER;
+
+use super::client::{Docker, DockerError};
+use super::{hosts_file, process};
+use crate::endpoint::{Answer, Container, Inspected, OwnNames, Runtime, RuntimeError};
+
+/// The containers of one Docker Engine.
+pub(super) struct Containers {
+    pub(super) docker: Docker,
+    /// The DNS domain, without the final dot; empty with `--no-dns`.
+    pub(super) domain: String,
+    /// How the proxy derives host names, if it does.
+    pub(super) naming: Option<Naming>,
+}
+
+impl Containers {
+    /// Returns the DNS names of a container's endpoint in a Docker network, or else of the interface that Weft attaches.
+    pub(super) fn names(&self, container: &Described, endpoint: Option<&Endpoint>) -> OwnNames {
+        let (domain, naming) = (&self.domain, self.naming.as_ref());
+        OwnNames {
+            hostnames: match endpoint {
+                Some(endpoint) => container.endpoint_names(endpoint, domain, naming),
+                None => container.interface_names(domain, naming),
+            },
+            is_suspended: container.requires_health() && container.is_healthy == Some(false),
+        }
+    }
+}
+
+impl Runtime for Containers {
+    fn name(&self) -> &'static str {
+        DOCKER
+    }
+
+    fn running(&self) -> Answer<'_, BTreeSet<String>> {
+        Box::pin(async { Ok(self.docker.running().await?) })
+    }
+
+    fn inspect<'a>(&'a self, reference: &'a str) -> Answer<'a, Inspected> {
+        Box::pin(async {
+            let found = self.docker.inspect(reference).await?;
+            Ok(Inspected {
+                pid: found.pid,
+                is_visible: process::visible_pid(&found).await.is_some(),
+                names: self.names(&found, None),
+                container: Container {
+                    runtime: DOCKER.to_owned(),
+                    network: String::new(),
+                    id: found.id,
+                    name: found.name,
+                },
+            })
+        })
+    }
+
+    fn write_hosts<'a>(
+        &'a self,
+        id: &'a str,
+        addresses: Vec<Ipv4Addr>,
+        entries: Vec<String>,
+    ) -> Answer<'a, ()> {
+        Box::pin(async {
+            let mut container = self.docker.inspect(id).await?;
+            container.extra_hosts.extend(entries);
+            hosts_file::write(container, addresses)
+                .await
+                .map_err(RuntimeError::Failed)
+        })
+    }
+}
+
+impl From<DockerError> for RuntimeError {
+    fn from(error: DockerError) -> Self {
+        let text = error.to_string();
+        match error {
+            DockerError::NoSuchContainer(_)
+            | DockerError::NoSuchNetwork(_)
+            | DockerError::NoSuchImage(_) => Self::NotFound(text),
+            DockerError::Unreachable { .. } => Self::Unreachable(text),
+            DockerError::Address(_) | DockerError::Refused(_) | DockerError::TooOld(_) => {
+                Self::Failed(text)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::client::tests::engine;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_container_is_where_the_engine_says() {
+        for (state, pid) in [
+            (r#"{"Running":true,"Pid":42}"#, Some(42)),
+            (r#"{"Running":false,"Pid":0}"#, None),
+        ] {
+            let described = format!(r#"{{"Id":"abc","Name":"/web","State":{state}}}"#);
+            let docker = engine("1.41", "/v1.41/containers/web/json", &described).await;
+            let containers = Containers {
+                docker,
+                domain: String::new(),
+                naming: None,
+            };
+            let found = containers.inspect("web").await.expect("it exists");
+            assert!(!found.is_visible, "process 42 is not in that container");
+            assert_eq!(
+                (found.pid, &*found.container.id, &*found.container.name),
+                (pid, "abc", "web")
+            );
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The files of the wait program, which containers mount at `/w`.
+
+use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use report::health::{Condition, Kind};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use wait::Variant;
+
+/// The mode of the program and of its directory. Any user of a container may execute it.
+const MODE: u32 = 0o755;
+
+/// The subdirectories of the state directory that hold the variants of the wait program.
+const DIRECTORIES: [&str; 3] = ["w", "w-nomcast", "w-noop"];
+
+/// The name of the record that lists the directories in which containers created by Weave Net find the wait program,
+/// each with the name of the Weft directory that it corresponds to.
+pub(crate) const FOREIGN_DIRECTORIES: &str = "wait_directories";
+/// The interval between checks that those directories exist. They are volumes, removed with Weave Net's containers.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Returns whether an entry of the state directory is a directory of the wait program.
+pub fn is_program_directory(name: &OsStr) -> bool {
+    DIRECTORIES.iter().any(|own| name == *own)
+}
+
+/// Returns the variant of the wait program for a directory. A container keeps the directory that it was created with,
+/// but each start uses the current settings.
+fn variant(directory: &str, multicast_route: bool) -> Variant {
+    match directory {
+        "w-noop" => Variant::Nothing,
+        _ if multicast_route => Variant::Route,
+        _ => Variant::Interface,
+    }
+}
+
+/// The wait programs in the state directory.
+pub(crate) struct WaitPrograms {
+    state_dir: PathBuf,
+    /// Why a rootless Engine could not be given access.
+    denial: Mutex<Option<String>>,
+}
+
+impl WaitPrograms {
+    pub(super) fn new(state_dir: PathBuf) -> Self {
+        Self {
+            state_dir,
+            denial: Mutex::default(),
+        }
+    }
+
+    /// Returns whether a proxy has run since the last reset.
+    pub(super) fn exist(&self) -> bool {
+        self.state_dir.join("w/w").exists()
+    }
+
+    pub(super) fn install(&self, multicast_route: bool) -> anyhow::Result<()> {
+        DIRECTORIES
+            .iter()
+            .try_for_each(|name| install_program(&self.state_dir.join(name), name, multicast_route))
+    }
+
+    /// Lets the user who owns the socket of a rootless Engine pass through the state directory.
+    pub(super) fn admit(&self, engine: Option<&Path>) {
+        let owner = engine
+            .and_then(|socket| fs::metadata(socket).ok())
+            .map(|socket| socket.uid());
+        let denial = owner.filter(|uid| *uid != 0).and_then(|uid| {
+            let error = linux::acl::allow_search(&self.state_dir, uid).err()?;
+            Some(format!(
+                "cannot be opened to user {uid} of the rootless Docker Engine ({error})"
+            ))
+        });
+        *self.denial.lock().unwrap_or_else(PoisonError::into_inner) = denial;
+    }
+
+    /// Returns a health condition if containers cannot execute the program.
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        let flags = statvfs(self.state_dir.join("w")).ok()?.f_flag;
+        let cause = if flags.contains(StatVfsMountFlags::NOEXEC) {
+            "is on a file system mounted noexec".to_owned()
+        } else {
+            self.denial
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()?
+        };
+        let evidence = format!(
+            "{} {cause}, so containers of the proxy may fail to run /w/w",
+            self.state_dir.display()
+        );
+        Some(Condition::new(Kind::WaitProgramUnusable, evidence))
+    }
+}
+
+/// The directories in which containers created by Weave Net find the wait program.
+pub(super) struct Foreign {
+    pub(super) directories: Vec<(PathBuf, String)>,
+    pub(super) multicast_route: bool,
+}
+
+impl Foreign {
+    pub(super) async fn keep(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            self.put_back();
+        }
+    }
+
+    pub(super) fn put_back(&self) {
+        self.install(|directory| !directory.join("w").exists());
+    }
+
+    pub(super) fn install(&self, is_wanted: impl Fn(&Path) -> bool) {
+        for (directory, name) in self
+            .directories
+            .iter()
+            .filter(|(directory, _)| is_wanted(directory))
+        {
+            if let Err(error) = install_program(directory, name, self.multicast_route) {
+                tracing::warn!("{error:#}");
+            }
+        }
+    }
+}
+
+/// Installs the wait program of Weft's directory `name` in `directory`.
+pub fn install_program(directory: &Path, name: &str, multicast_route: bool) -> anyhow::Result<()> {
+    install(directory, &wait::program(variant(name, multicast_route)))
+        .with_context(|| format!("writing the wait program to {}", directory.display()))
+}
+
+/// Writes the wait program atomically, unless it is already there. Running processes keep the old file.
+fn install(directory: &Path, program: &[u8]) -> io::Result<()> {
+    let path = directory.join("w");
+    if fs::read(&path).is_ok_and(|there| there == program) {
+        return set_mode(&[directory, &path]);
+    }
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true).mode(MODE).create(directory)?;
+    let fresh = directory.join("w.new");
+    // A daemon that was killed at this point may have left the file.
+    let _ = fs::remove_file(&fresh);
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(MODE)
+        .open(&fresh)?;
+    file.write_all(program)?;
+    drop(file);
+    set_mode(&[directory, &fresh])?;
+    fs::rename(fresh, path)
+}
+
+/// Undoes the umask. A correct mode is not set again, because the disk may be read-only.
+fn set_mode(paths: &[&Path]) -> io::Result<()> {
+    for path in paths {
+        if fs::metadata(path)?.mode() & 0o777 != MODE {
+            fs::set_permissions(path, Permissions::from_mode(MODE))?;
+        }
+    }
+    Ok(())
+}

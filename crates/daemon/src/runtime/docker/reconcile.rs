@@ -1,0 +1,311 @@
+//! Reconciliation with Docker Engine: keeps attachments, DNS names and networks equal to what the Engine has.
+//!
+//! ```text
+//!   subscription, timer ─► list ─┐  ┌─► starts and exits, in order ─► garbage collection
+//!                                ├──┼─► a pass for each container: inspect ─► attachment, DNS names
+//!   events ──────────────────────┘  └─► a pass over the networks (`libnetwork::networks`)
+//! ```
+//!
+//! An event only says what to inspect. Each pass works from the Engine's current description, so a missed event delays a
+//! change by at most one period.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use docker::container::{Container, HEALTH_LABEL};
+use host::{DOCKER, LivenessEvent};
+use linux::netns::Netns;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::client::{DockerError, Event};
+use super::containers::Containers;
+use super::libnetwork::Plugin;
+use super::process;
+use super::proxy::Proxy;
+use crate::base::task::{self, Task, Tasks};
+use crate::endpoint::{Endpoints, PairUser, Refresh};
+
+/// The interval between passes over everything. The first one after a subscription comes sooner, for what was in progress.
+const PERIOD: Duration = Duration::from_secs(30);
+const FIRST_PERIOD: Duration = Duration::from_secs(5);
+/// The initial and maximum backoff before resubscribing to events. It is short, because containers may wait for Weft.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+/// How long the daemon's start waits for the first passes. At boot, Docker may have a socket and wait for Weft.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most containers that are inspected concurrently.
+const INSPECTIONS_MAX: usize = 16;
+
+/// Reconciles with one Docker Engine.
+pub(super) struct Reconciler {
+    containers: Arc<Containers>,
+    endpoints: Endpoints,
+    proxy: Option<Proxy>,
+    plugin: Option<Arc<Plugin>>,
+    tasks: Tasks,
+    /// The containers whose pass is in progress, each with the cause of the next one, if that is wanted.
+    passes: Mutex<BTreeMap<String, Option<Cause>>>,
+    inspections: Semaphore,
+}
+
+/// Why a container is inspected. If several requests wait, the greatest cause counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Change,
+    Start,
+}
+
+/// The state of the task that follows the Engine.
+struct Following {
+    running: BTreeSet<String>,
+    backoff: Duration,
+    /// The cause of the passes for the next list of containers.
+    cause: Cause,
+    /// The daemon's start waits until all clones of this are dropped.
+    starting: Option<mpsc::Sender<()>>,
+}
+
+impl Reconciler {
+    pub(super) fn new(
+        containers: Arc<Containers>,
+        endpoints: Endpoints,
+        proxy: Option<Proxy>,
+        plugin: Option<Arc<Plugin>>,
+        tasks: Tasks,
+    ) -> Self {
+        Self {
+            containers,
+            endpoints,
+            proxy,
+            plugin,
+            tasks,
+            passes: Mutex::default(),
+            inspections: Semaphore::new(INSPECTIONS_MAX),
+        }
+    }
+
+    /// Starts reconciling, for as long as the returned tasks live. It waits for the first passes, so that the network
+    /// `weave` and all names exist when `launch` returns.
+    pub(super) async fn start(self) -> Vec<Task> {
+        let (starting, mut started) = mpsc::channel(1);
+        let tasks = self.tasks.clone();
+        let networks = self
+            .plugin
+            .clone()
+            .map(|plugin| plugin.reconcile_networks(starting.clone()));
+        let mut kept =
+            Vec::from_iter(networks.map(|networks| tasks.keep("Docker networks", networks)));
+        kept.push(tasks.keep("Docker events", Arc::new(self).follow(starting)));
+        if tokio::time::timeout(START_TIMEOUT, started.recv())
+            .await
+            .is_err()
+        {
+            tracing::debug!("starting before the first reconciliation with Docker is complete");
+        }
+        kept
+    }
+
+    async fn follow(self: Arc<Self>, starting: mpsc::Sender<()>) -> Result<(), Infallible> {
+        let is_first_start = self
+            .proxy
+            .as_ref()
+            .is_some_and(|proxy| proxy.is_first_start);
+        let mut state = Following {
+            running: BTreeSet::new(),
+            backoff: BACKOFF_MIN,
+            cause: if is_first_start {
+                Cause::Start
+            } else {
+                Cause::Change
+            },
+            starting: Some(starting),
+        };
+        loop {
+            if let Err(error) = self.follow_subscription(&mut state).await {
+                tracing::debug!(%error, "cannot follow Docker's events");
+                state.backoff = state.backoff.mul_f32(1.5).min(BACKOFF_MAX);
+            }
+            state.starting = None;
+            tokio::time::sleep(state.backoff).await;
+        }
+    }
+
+    /// Follows the Engine until it ends the stream of events.
+    async fn follow_subscription(
+        self: &Arc<Self>,
+        state: &mut Following,
+    ) -> Result<(), DockerError> {
+        let docker = &self.containers.docker;
+        let mut events = docker.events().await?;
+        // The list is taken after subscribing, so that no event falls between the two.
+        let running = docker.running().await?;
+        state.backoff = BACKOFF_MIN;
+        self.proxy.iter().for_each(Proxy::follow_permissions);
+        self.endpoints.gc().running(DOCKER, running.clone()).await;
+        self.handle_list(running, state).await;
+        let mut timer = tokio::time::interval(PERIOD);
+        timer.reset_after(FIRST_PERIOD);
+        loop {
+            tokio::select! {
+                event = events.next() => match event? {
+                    Some(event) => self.handle_event(event, &mut state.running).await,
+                    None => return Ok(()),
+                },
+                _ = timer.tick() => {
+                    match docker.running().await {
+                        Ok(running) => self.handle_list(running, state).await,
+                        Err(error) => tracing::debug!(%error, "cannot list Docker's containers"),
+                    }
+                    timer.reset();
+                }
+            }
+        }
+    }
+
+    async fn handle_list(self: &Arc<Self>, running: BTreeSet<String>, state: &mut Following) {
+        for id in state.running.difference(&running) {
+            self.report(id.clone(), LivenessEvent::Died).await;
+        }
+        for id in running.difference(&state.running) {
+            self.report(id.clone(), LivenessEvent::Started).await;
+        }
+        for id in &running {
+            self.request_pass(id.clone(), state.cause, state.starting.clone());
+        }
+        self.plugin.iter().for_each(|plugin| plugin.request_pass());
+        (state.running, state.cause, state.starting) = (running, Cause::Change, None);
+    }
+
+    async fn handle_event(self: &Arc<Self>, event: Event, running: &mut BTreeSet<String>) {
+        self.plugin
+            .iter()
+            .for_each(|plugin| plugin.handle_event(&event));
+        match event {
+            Event::Started(id) => {
+                running.insert(id.clone());
+                self.report(id.clone(), LivenessEvent::Started).await;
+                self.request_pass(id, Cause::Start, None);
+            }
+            Event::Died(id) => {
+                running.remove(&id);
+                self.report(id, LivenessEvent::Died).await;
+            }
+            Event::Destroyed(id) => {
+                running.remove(&id);
+                self.report(id, LivenessEvent::Destroyed).await;
+            }
+            Event::Changed(id) | Event::Connected { container: id, .. } => {
+                if running.contains(&id) {
+                    self.request_pass(id, Cause::Change, None);
+                }
+            }
+            // The driver has removed the names of a disconnected endpoint.
+            Event::Disconnected { .. }
+            | Event::NetworkCreated
+            | Event::NetworkRemoved { .. }
+            | Event::NetworksPruned => {}
+        }
+    }
+
+    async fn report(&self, id: String, event: LivenessEvent) {
+        if let Some(proxy) = self
+            .proxy
+            .as_ref()
+            .filter(|_| event != LivenessEvent::Started)
+        {
+            proxy.forget(&id);
+        }
+        self.endpoints.gc().event(DOCKER, id, event).await;
+    }
+
+    fn passes(&self) -> MutexGuard<'_, BTreeMap<String, Option<Cause>>> {
+        self.passes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Schedules a pass for a container. Its passes never overlap, and do not wait for those of other containers.
+    fn request_pass(
+        self: &Arc<Self>,
+        id: String,
+        cause: Cause,
+        starting: Option<mpsc::Sender<()>>,
+    ) {
+        match self.passes().entry(id.clone()) {
+            Entry::Occupied(mut next) => return *next.get_mut() = Some(cause).max(*next.get()),
+            Entry::Vacant(next) => next.insert(Some(cause)),
+        };
+        let this = Arc::clone(self);
+        self.tasks.detach("Docker container", async move {
+            while let Some(cause) = this.next_pass(&id) {
+                if let Err(error) = this.pass(&id, cause == Cause::Start).await {
+                    tracing::debug!(id, %error, "cannot inspect the container");
+                }
+            }
+            drop(starting);
+        });
+    }
+
+    fn next_pass(&self, id: &str) -> Option<Cause> {
+        let mut passes = self.passes();
+        passes.get_mut(id)?.take().or_else(|| passes.remove(id)?)
+    }
+
+    async fn pass(&self, id: &str, has_started: bool) -> Result<(), DockerError> {
+        let permit = self.inspections.acquire().await;
+        let container = self.containers.docker.inspect(id).await?;
+        if container.pid.is_none() || container.shares_network() {
+            return Ok(());
+        }
+        if has_started && container.requires_health() && container.is_healthy.is_none() {
+            tracing::warn!(
+                name = container.name,
+                "the label {HEALTH_LABEL} has no effect: the container has no health check"
+            );
+        }
+        if let Some(proxy) = &self.proxy {
+            proxy.reconcile(&container, has_started).await;
+        }
+        let has_new_pair = self.name_pairs(&container).await;
+        let Some(pid) = process::visible_pid(&container).await else {
+            return Ok(());
+        };
+        if has_new_pair
+            && let Err(error) =
+                task::aside(move || linux::endpoint::introduce(&Netns::of_process(pid)?)).await
+        {
+            tracing::debug!(id, %error, "cannot announce the container's addresses");
+        }
+        // The refresh may have to wait for an attachment.
+        drop(permit);
+        let refresh = Refresh {
+            pid,
+            names: self.containers.names(&container, None),
+            has_started,
+            pair_addresses: self.endpoints.pair_addresses(id),
+        };
+        self.endpoints.refresh(id, refresh).await;
+        Ok(())
+    }
+
+    /// Names a container's endpoints in Weft's Docker networks. Returns whether one of them is new.
+    async fn name_pairs(&self, container: &Container) -> bool {
+        let mut has_new = false;
+        for endpoint in &container.endpoints {
+            let (Some(plugin), Ok(address)) = (&self.plugin, endpoint.address.parse()) else {
+                continue;
+            };
+            let user = PairUser {
+                container: container.id.clone(),
+                address,
+                names: self.containers.names(container, Some(endpoint)),
+            };
+            if self.endpoints.set_pair_user(&endpoint.id, user).await {
+                plugin.remember_network(&endpoint.network).await;
+                has_new = true;
+            }
+        }
+        has_new
+    }
+}
