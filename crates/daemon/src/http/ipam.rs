@@ -6,6 +6,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -20,6 +21,7 @@ use wire::Ipv4Cidr;
 
 use super::state::{Api, Shared};
 use super::text::{BadForm, failure, form, not_found, text};
+use crate::base::clock;
 use crate::endpoint::AddressError;
 
 /// Returns the routes, relative to the root.
@@ -335,6 +337,10 @@ async fn leave(State(app): Shared) -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
+/// How long `rmpeer` waits for the other peers to report that their connections to a peer have just closed.
+const DEATH_NOTICE_MAX: Duration = Duration::from_secs(3);
+const DEATH_POLL_PERIOD: Duration = Duration::from_millis(20);
+
 async fn take_over(
     State(app): Shared,
     Path(peer): Path<String>,
@@ -345,8 +351,18 @@ async fn take_over(
         Ok(options) => options.is_forced,
         Err(error) => return failure(400, &error),
     };
-    let name = peer.clone();
-    let taken = app.endpoints.ask(TakeOver { peer, is_forced }).await;
+    let (name, deadline) = (peer.clone(), clock::now() + DEATH_NOTICE_MAX);
+    let request = TakeOver { peer, is_forced };
+    let taken = loop {
+        match app.endpoints.ask(request.clone()).await {
+            Err(AddressError::Refused(ipam::Refusal::PeerInReach(_)))
+                if clock::now() < deadline =>
+            {
+                tokio::time::sleep(DEATH_POLL_PERIOD).await;
+            }
+            taken => break taken,
+        }
+    };
     if let Ok(addresses) = taken {
         tracing::info!(peer = name, addresses, forced = is_forced, "peer removed");
     }
