@@ -49,6 +49,14 @@ pub struct AttachRequest {
     pub hosts: Option<Vec<String>>,
 }
 
+/// A request to make another bridge part of the network, and its response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AttachBridge {
+    /// The interface name of the bridge.
+    pub bridge: String,
+}
+
 /// A request to claim addresses for a namespace without attaching it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -122,7 +122,7 @@ impl HostError {
     pub fn is_refusal(&self) -> bool {
         use linux::attach::AttachError as A;
         match self {
-            Self::Netns(_) => true,
+            Self::Netns(_) | Self::Bridge(BridgeError::NotAttachable(_)) => true,
             Self::Attach(error) => matches!(
                 error,
                 A::Netns(_)
@@ -427,6 +427,14 @@ impl Host {
             return Err(error.into());
         }
         self.desired.exposed = exposed;
+        self.update_firewall();
+        Ok(())
+    }
+
+    /// Makes another bridge part of the network.
+    pub fn attach_bridge(&mut self, other: &str) -> Result<(), HostError> {
+        linux::bridge_link::attach(&self.desired.bridge.name, other)?;
+        tracing::info!(bridge = other, "attached");
         self.update_firewall();
         Ok(())
     }

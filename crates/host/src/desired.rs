@@ -11,6 +11,9 @@ use crate::IfaliasTag;
 /// (`docs/protocol/docker.md` C1, D2).
 pub const BRIDGE_PORT_PREFIXES: [&str; 2] = ["vethwepl", "vethwl"];
 
+/// The name prefix of the veth ends by which `attach-bridge` connects the bridge to another one.
+pub const BRIDGE_LINK_PREFIX: &str = "vethwebl";
+
 /// Everything this host should have for the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use wire::Cidr;
 
 use crate::change::{Change, Property, Repair, Resource};
-use crate::desired::{BRIDGE_PORT_PREFIXES, Desired};
+use crate::desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Desired};
 use crate::observed::{Link, LinkKind, Observed, Rules};
 
 /// Returns all needed repairs in dependency order. Repairs that depend on a missing resource follow in the next scan.
@@ -161,7 +161,8 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
     let is_plugged = port.master == Some(bridge.index);
     let mut lacks = Lacks::nothing();
     let unplugged = "was not attached to the bridge";
-    if desired.ports.contains(&port.name) {
+    let is_bridge_link = port.kind == LinkKind::Veth && port.name.starts_with(BRIDGE_LINK_PREFIX);
+    if is_bridge_link || desired.ports.contains(&port.name) {
         // Clamp to the device's maximum: a TAP accepts 65521 bytes, less than a bridge.
         let limit = match port.max_mtu_bytes {
             0 => u32::MAX,

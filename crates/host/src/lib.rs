@@ -31,7 +31,7 @@ mod reconciler;
 pub use attachment::{Attachment, End, Grant, Job, JobId, Outcome, Step};
 pub use change::{Change, Property, Repair, Resource};
 pub use claims::{Claims, InUse, believable};
-pub use desired::{BRIDGE_PORT_PREFIXES, Bridge, Desired, Kept};
+pub use desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Bridge, Desired, Kept};
 pub use difference::differences;
 pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
 pub use ifalias::IfaliasTag;

@@ -60,6 +60,11 @@ pub enum BridgeError {
     /// The bridge is not there.
     #[error("bridge {0:?} not present; did you launch weave?")]
     NoBridge(String),
+    /// `attach-bridge` names an interface that it cannot attach.
+    #[error(
+        "cannot attach {0:?}: name a bridge other than Weft's own; 'ip link show type bridge' lists them"
+    )]
+    NotAttachable(String),
     /// The port is plugged into another bridge.
     #[error("interface {port} belongs to another bridge")]
     PortTaken {

@@ -100,6 +100,7 @@ impl Kernel {
             docker_bridge: None,
             guarded: Guarded::default(),
             exposed: Vec::new(),
+            bridged: BTreeSet::new(),
         };
         Self {
             ports,
@@ -191,6 +192,7 @@ impl Kernel {
                 peers: self.surroundings.peers.clone(),
             },
             exposed: exposed(desired),
+            bridged: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
         self.rules = rules;

@@ -12,6 +12,7 @@ pub mod attach;
 pub mod attach_config;
 pub mod attachments;
 pub mod bridge;
+pub mod bridge_link;
 pub mod capture;
 pub mod control;
 pub mod datagrams;

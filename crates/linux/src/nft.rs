@@ -27,6 +27,8 @@ pub struct HostRules {
     pub guarded: Guarded,
     /// The subnets the host is exposed to.
     pub exposed: Vec<Exposed>,
+    /// The IPv4 subnets of the bridges that `attach-bridge` has connected.
+    pub bridged: BTreeSet<Cidr>,
 }
 
 /// Ports that are for peers and for this host itself.
@@ -71,6 +73,7 @@ impl HostRules {
         let mut text = replacing(HOST_TABLE);
         self.render_input(&mut text);
         self.render_forward(&mut text);
+        self.render_bridged(&mut text);
         self.render_postrouting(&mut text);
         text.push_str("}\n");
         text
@@ -141,6 +144,27 @@ impl HostRules {
                     ),
                 );
             }
+        }
+        close_chain(text);
+    }
+
+    /// Docker masquerades traffic from its subnet that leaves by any other bridge. Only the first translation of a
+    /// connection counts, so translating the source address to itself prevents that.
+    fn render_bridged(&self, text: &mut String) {
+        if self.bridged.is_empty() {
+            return;
+        }
+        open_chain(
+            text,
+            "bridged",
+            "type nat hook postrouting priority 99; policy accept;",
+        );
+        let bridge = &self.bridge;
+        for subnet in &self.bridged {
+            rule(
+                text,
+                format_args!("oifname \"{bridge}\" ip saddr {subnet} snat ip to ip saddr"),
+            );
         }
         close_chain(text);
     }
@@ -406,6 +430,7 @@ mod tests {
             docker_bridge: Some("docker0".to_owned()),
             guarded,
             exposed,
+            bridged: BTreeSet::new(),
         }
     }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod absent;
 pub(crate) mod daemon;
+mod ignored;
 pub(crate) mod parse;
 
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
@@ -196,6 +197,12 @@ pub(crate) enum Verb {
     /// Remove addresses that expose gave this host.
     #[command(after_help = ADDRESSES)]
     Hide(HideArgs),
+    /// Make another bridge, with everything on it, part of the network.
+    AttachBridge(AttachBridgeArgs),
+    /// Print bridged_fastdp if the bridge has the fast datapath, and otherwise bridge.
+    BridgeType,
+    /// Print the address of Docker's bridge, on which the DNS server listens.
+    DockerBridgeIp,
     /// List attached containers with their MAC and IP addresses.
     Ps(PsArgs),
     /// Wait until addresses can be allocated.
@@ -398,6 +405,13 @@ pub(crate) struct AttachNameFlags {
     /// Add an entry to the container's /etc/hosts; implies --rewrite-hosts; can be repeated.
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) add_host: Vec<String>,
+}
+
+/// Arguments of `attach-bridge`.
+#[derive(Args)]
+pub(crate) struct AttachBridgeArgs {
+    /// Name of the bridge [default: Docker's].
+    pub(crate) bridge: Option<String>,
 }
 
 /// Words of `detach`.

@@ -26,11 +26,11 @@ use crate::args::{DaemonArgs, LaunchArgs};
 use crate::argv0::CalledAs;
 use crate::client::Client;
 use crate::config::passphrase::read_input;
-use crate::config::{Options, addresses, names, proxy, warnings};
+use crate::config::{Options, addresses, names, warnings};
 use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
 use crate::variables::{self, PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir};
-use crate::{diagnose, hints, systemd};
+use crate::{diagnose, docker_host, hints, systemd};
 
 /// Exit status when a daemon runs already.
 const EXIT_RUNNING: u8 = 3;
@@ -61,11 +61,12 @@ pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outco
         return Ok(());
     }
     need_root(program)?;
+    docker_host::settle(program, "launch", &args.daemon, given)?;
     hints::warn(warnings::conflicting_variables());
     if args.launch.foreground {
         move_password("launch", &args.daemon, given)?;
     }
-    proxy::refuse_tls_engine(&args.daemon.host.docker_api)?;
+    docker_host::check(program, &args.daemon.host.docker_api)?;
     warn(&args.daemon);
     refuse_wrong_words(&args.daemon, &options)?;
     if let Some(orphan) = orphan().filter(|_| !args.launch.foreground) {
@@ -122,6 +123,7 @@ pub(crate) fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Ou
 }
 
 fn warn(args: &DaemonArgs) {
+    hints::warn(variables::without_effect());
     for warning in args.absent.warnings() {
         eprintln!("{warning}");
     }
@@ -365,6 +367,7 @@ pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outco
         return Ok(());
     }
     need_root(program)?;
+    docker_host::settle(program, "daemon", args, given)?;
     hints::warn(warnings::conflicting_variables());
     move_password("daemon", args, given)?;
     warn(args);

@@ -14,9 +14,11 @@ macro_rules! eprintln {
 mod args;
 mod argv0;
 mod attach;
+mod bridges;
 mod client;
 mod config;
 mod diagnose;
+mod docker_host;
 mod encoding;
 mod encryption;
 mod error;
@@ -123,6 +125,9 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Claim(args) => attach::claim(&client, args),
         Verb::Expose(args) => attach::expose(&client, args),
         Verb::Hide(args) => attach::hide(&client, args),
+        Verb::AttachBridge(args) => bridges::attach(&client, args),
+        Verb::BridgeType => bridges::bridge_type(&client),
+        Verb::DockerBridgeIp => bridges::docker_bridge_ip(&client),
         Verb::Ps(args) => attach::ps(&client, &args),
         Verb::DnsAdd(args) => names::add(&client, args),
         Verb::DnsRemove(args) => names::remove(&client, args),

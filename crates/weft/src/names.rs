@@ -91,9 +91,14 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
     let address = match variables::DNS_ADDRESS.read() {
         Some(address) => address,
         None => {
-            let address = client.get_if_there("/dns-address")?;
+            let address = match client.get("/dns-address") {
+                Err(Failure::Exit { code, .. }) if code == client.codes.not_found => {
+                    return Ok(None);
+                }
+                address => address?,
+            };
             // An empty one would keep Docker from running anything.
-            if address.as_deref() == Some("") {
+            if address.is_empty() {
                 let program = client.program;
                 eprintln!(
                     "{program}: the DNS server is not listening: '{program} status' shows why"
@@ -101,7 +106,7 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
                 return Ok(None);
             }
             say_who_asks_where(client);
-            address.unwrap_or_default()
+            address
         }
     };
     Ok((!is_unreachable(&address)).then_some((address, domain)))

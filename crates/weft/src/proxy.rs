@@ -3,16 +3,16 @@
 use serde_json::json;
 
 use crate::args::EnvArgs;
+use crate::argv0::CalledAs;
 use crate::client::Client;
+use crate::docker_host::{self, HOST, HOST_BEFORE};
 use crate::error::{Failure, Outcome};
 use crate::variables;
 
-/// Where Docker clients look for the engine.
-const HOST: &str = "DOCKER_HOST";
-/// Where they looked before; empty for the usual place.
-const HOST_BEFORE: &str = "ORIG_DOCKER_HOST";
+const PROXY_IS_OFF: &str =
+    "the Docker proxy is not running: launch without --proxy=false or --docker-api=";
 
-/// Prints a command for the shell. Nothing where no daemon runs: scripts of old rely on that.
+/// Prints a command for the shell.
 pub(crate) fn env(client: &Client, args: &EnvArgs) -> Outcome {
     let host = variables::read(HOST).unwrap_or_default();
     if args.restore {
@@ -27,7 +27,10 @@ pub(crate) fn env(client: &Client, args: &EnvArgs) -> Outcome {
             )),
         };
     }
-    let Some(address) = address(client, &host)? else {
+    let Some(address) = address(client)? else {
+        if client.program == CalledAs::Weft {
+            crate::hints::warn([PROXY_IS_OFF.to_owned()]);
+        }
         return client.say(&json!({ "docker_host": null }), "");
     };
     let before = if host == address {
@@ -41,21 +44,43 @@ pub(crate) fn env(client: &Client, args: &EnvArgs) -> Outcome {
 
 /// Prints a flag of Docker clients.
 pub(crate) fn config(client: &Client) -> Outcome {
-    let host = variables::read(HOST).unwrap_or_default();
-    match address(client, &host)? {
+    let found = address(client).map_err(|mut failure| {
+        // This verb has always exited with 1 if no daemon runs.
+        if let Failure::Absent { code, .. } = &mut failure {
+            *code = 1;
+        }
+        failure
+    });
+    match found? {
         Some(address) => client.say(
             &json!({ "docker_host": address }),
             &format!("-H={address}\n"),
         ),
-        None if client.json => Err(Failure::exit(1, "the Docker proxy is not running")),
+        None if client.json || client.program == CalledAs::Weft => {
+            Err(Failure::exit(1, PROXY_IS_OFF))
+        }
         None => Err(Failure::exit(1, "")),
     }
 }
 
-/// Where this client finds the proxy; `None` if there is none.
-fn address(client: &Client, host: &str) -> Result<Option<String>, Failure> {
-    let addresses = client.get_if_there("/proxyaddrs")?.unwrap_or_default();
-    Ok(addresses.lines().next().map(|first| reachable(first, host)))
+/// Returns where this client finds the proxy, or `None` if it is off. Called as `weave`, a missing daemon counts as that,
+/// because Weave Net's scripts expect no output then.
+fn address(client: &Client) -> Result<Option<String>, Failure> {
+    let is_weave = client.program == CalledAs::Weave;
+    let addresses = match client.get("/proxyaddrs") {
+        Err(Failure::Exit { code, .. }) if code == client.codes.not_found => return Ok(None),
+        Err(Failure::Absent { .. }) if is_weave => return Ok(None),
+        addresses => addresses?,
+    };
+    let named = variables::PROXY_HOST
+        .read()
+        .filter(|_| is_weave)
+        .map(|host| format!("tcp://{host}:"));
+    let host = named.or_else(docker_host::of_client).unwrap_or_default();
+    Ok(addresses
+        .lines()
+        .next()
+        .map(|first| reachable(first, &host)))
 }
 
 /// All addresses of a host are reached by the one that it is called by.

@@ -80,6 +80,50 @@ pub(crate) const KEEP_ENTRYPOINT: Variable = Variable {
     help: "if set, as by 'weave launch', an image committed through the proxy keeps /w/w in its entry point",
 };
 
+/// The flags that Weave Net's script passes to Docker's client.
+pub(crate) const CLIENT_ARGS: Variable = Variable {
+    name: "DOCKER_CLIENT_ARGS",
+    help: "flags of Docker's client: -H overrides DOCKER_HOST, and --tls counts as DOCKER_TLS_VERIFY",
+};
+/// Other programs use this name for HTTP proxies, so it counts only under the name `weave`.
+pub(crate) const PROXY_HOST: Variable = Variable {
+    name: "PROXY_HOST",
+    help: "'weave env', 'weave config': host to print for a proxy that listens on 0.0.0.0",
+};
+
+/// Weave Net's variables that Weft does not follow, with the reason. `CHECKPOINT_DISABLE` always holds.
+const WITHOUT_EFFECT: [(&str, &str); 9] = [
+    (
+        "WEAVE_VERSION WEAVE_DOCKER_ARGS WEAVEEXEC_DOCKER_ARGS DOCKERHUB_USER EXEC_IMAGE",
+        "Weft runs on the host and uses no images",
+    ),
+    (
+        "WEAVE_CNI_PLUGIN_DIR HAIRPIN_MODE",
+        "the CNI plugin is not supported",
+    ),
+    (
+        "WEAVE_NO_BRIDGED_FASTDP",
+        "containers are always attached to a Linux bridge",
+    ),
+    ("AWSVPC", "AWS VPC mode is not supported"),
+    ("DOCKER_CLIENT_HOST", "use DOCKER_HOST or -H"),
+    ("DOCKER_BRIDGE_IP", "use --dns-listen-address"),
+    ("HOST_ROOT", "use --host-root"),
+    (
+        "DOCKER_API_VERSION",
+        "Weft negotiates the version with Docker Engine",
+    ),
+    ("IPTABLES_BACKEND", "Weft detects the back ends in use"),
+];
+
+/// Returns a warning for each variable of Weave Net that is set and has no effect.
+pub(crate) fn without_effect() -> impl Iterator<Item = String> {
+    WITHOUT_EFFECT.into_iter().flat_map(|(names, reason)| {
+        let set = names.split(' ').filter(|name| read(name).is_some());
+        set.map(move |name| format!("{name} has no effect: {reason}"))
+    })
+}
+
 /// Where `dns-args` and `dns-lookup` take the name server to be.
 pub(crate) const DNS_ADDRESS: Variable = Variable {
     name: "DNS_ADDRESS",
@@ -124,7 +168,7 @@ const FOLLOWED: [(&str, &str); 16] = [
     ),
     (
         "ORIG_DOCKER_HOST",
-        "previous DOCKER_HOST, saved by env for env --restore",
+        "previous DOCKER_HOST, saved by env; used by env --restore, and by launch if DOCKER_HOST is the proxy",
     ),
     (
         "PATH",
@@ -172,6 +216,8 @@ const VARIABLES: &[Variable] = &[
     FASTDP,
     WIREGUARD,
     KEEP_ENTRYPOINT,
+    CLIENT_ARGS,
+    PROXY_HOST,
     DNS_ADDRESS,
     DNS_DOMAIN,
 ];

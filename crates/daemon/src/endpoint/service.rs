@@ -368,6 +368,14 @@ impl Endpoints {
         Ok(exposed)
     }
 
+    /// Makes another bridge part of the network. Weft does not manage the addresses behind it.
+    pub(crate) async fn attach_bridge(&self, bridge: String) -> Result<(), HostError> {
+        self.steps
+            .host
+            .call(move |host| host.attach_bridge(&bridge))
+            .await
+    }
+
     /// Removes addresses of the host with their names. It never waits for other peers.
     pub(crate) async fn hide(
         &self,

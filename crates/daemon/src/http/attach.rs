@@ -1,11 +1,11 @@
-//! The routes behind `attach`, `detach`, `claim`, `expose`, `hide` and `ps`.
+//! The routes behind `attach`, `attach-bridge`, `detach`, `claim`, `expose`, `hide` and `ps`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::v1::{
-    self, Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest,
-    HideRequest,
+    self, Addresses, AttachBridge, AttachRequest, Attachment, ClaimRequest, DetachRequest,
+    ExposeRequest, HideRequest,
 };
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -33,6 +33,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/v1/ps", get(ps))
         .route("/v1/attach", post(attach))
+        .route("/v1/attach-bridge", post(attach_bridge))
         .route("/v1/detach", post(detach))
         .route("/v1/claim", post(claim))
         .route("/v1/expose", post(expose))
@@ -88,6 +89,12 @@ fn check_hosts(target: &v1::Target, entries: &[String]) -> Result<(), Refusal> {
         ))),
         None => Ok(()),
     }
+}
+
+async fn attach_bridge(State(app): Shared, body: Body<AttachBridge>) -> Answer<AttachBridge> {
+    let body = body?;
+    app.endpoints.attach_bridge(body.bridge.clone()).await?;
+    Ok(body)
 }
 
 async fn detach(State(app): Shared, body: Body<DetachRequest>) -> Answer<Addresses> {

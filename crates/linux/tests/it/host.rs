@@ -28,6 +28,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         docker_bridge: None,
         guarded: Guarded::default(),
         exposed: exposed.collect(),
+        bridged: [].into(),
     }
 }
 

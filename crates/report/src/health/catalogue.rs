@@ -78,7 +78,7 @@ catalogue! {
         "check that nft and iptables work and that no other program changes Weft's rules";
     /// The Docker proxy has a TCP port that does not verify clients.
     ProxyUnauthenticated, "proxy-unauthenticated", Warning,
-        "launch with --tlsverify, or without -H tcp://";
+        "launch with --tlsverify, or with -H unix:///var/run/weave/weave.sock alone";
     /// The Docker proxy serves nothing on its TCP port, because it does not know whether it must verify clients.
     ProxyPortClosed, "proxy-port-closed", Warning,
         "start or restart Docker, or launch with --tlsverify, --tls or --no-detect-tls";

@@ -9,6 +9,8 @@ use crate::variables;
 
 /// What addresses are allocated from unless the user says otherwise.
 pub(crate) const DEFAULT_RANGE: &str = "10.32.0.0/12";
+/// The name of Docker's default bridge.
+pub(crate) const DEFAULT_DOCKER_BRIDGE: &str = "docker0";
 
 /// Words of `launch`.
 #[derive(Args)]
@@ -173,7 +175,7 @@ pub(crate) struct HostFlags {
         long,
         value_name = "NAME",
         env = "DOCKER_BRIDGE",
-        default_value = "docker0"
+        default_value = DEFAULT_DOCKER_BRIDGE
     )]
     pub(crate) docker_bridge: String,
     /// Address of Docker Engine; empty to run without Docker.

@@ -11,6 +11,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches};
 
+use super::ignored::without_extra_words;
 use super::{CommandLine, PageArgs, Verb, declaration};
 use crate::argv0::CalledAs;
 use crate::error::UsageError;
@@ -132,7 +133,7 @@ pub(crate) fn parse(
         })
     });
     grammar.build();
-    let line = Line::read(&grammar, words);
+    let line = Line::read(&grammar, &without_extra_words(program, words));
     let json = line.wants_json();
     let declared = declaration(program);
     let verb = line

@@ -7,12 +7,10 @@ use docker::naming::Naming;
 
 use crate::args::daemon::{ProxyFlags, TlsFlags};
 use crate::args::parse::Given;
-use crate::error::{Failure, Outcome};
+use crate::error::Failure;
 use crate::variables;
 use crate::variables::run_dir;
 
-/// Clients of Docker talk TLS if it is set.
-const TLS_VERIFY: &str = "DOCKER_TLS_VERIFY";
 /// Where clients look for the original's proxy.
 const SOCKET: &str = "/var/run/weave/weave.sock";
 /// Name of the socket of a daemon that does not use the usual directories.
@@ -49,7 +47,7 @@ pub(crate) fn options(
 }
 
 /// Where clients find the proxy unless it is told to listen elsewhere.
-fn usual_socket(run_dir: &Path) -> PathBuf {
+pub(crate) fn usual_socket(run_dir: &Path) -> PathBuf {
     if run_dir == Path::new(DEFAULT_RUN_DIR) {
         PathBuf::from(SOCKET)
     } else {
@@ -107,21 +105,6 @@ fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
         key: file(&flags.tlskey, "key.pem"),
         authority: verifies.then(|| file(&flags.tlscacert, "ca.pem")),
     })
-}
-
-/// Refuses an engine that clients reach by TLS: the daemon speaks none to it.
-pub(crate) fn refuse_tls_engine(address: &str) -> Outcome {
-    if variables::read(TLS_VERIFY).is_none() || !address.starts_with("tcp://") {
-        return Ok(());
-    }
-    Err(Failure::exit(
-        1,
-        format!(
-            "Docker Engine at {address} uses TLS ({TLS_VERIFY} is set), which Weft does not \
-             support: use --docker-api=unix:///var/run/docker.sock, or --docker-api= to run \
-             without Docker, or unset {TLS_VERIFY} if that address accepts plain TCP"
-        ),
-    ))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use anyhow::Context;
 use api::client::Endpoint;
 use api::v1::Status;
 use daemon::base::store::Lock;
+use report::health::Kind;
 
 use crate::argv0::{self, CalledAs};
 use crate::client::Client;
@@ -16,6 +17,13 @@ use crate::error::{Failure, Outcome};
 use crate::timeout::TIMEOUT;
 use crate::variables::state_dir;
 use crate::{diagnose, hints};
+
+/// The health conditions that `launch` itself prints.
+const SHOWN: [Kind; 3] = [
+    Kind::ProxyUnauthenticated,
+    Kind::WaitProgramUnusable,
+    Kind::DockerNetworkUnusable,
+];
 
 /// The word of the supervisor; empty if it ended without one, as it does when the daemon dies. Meanwhile the user is told
 /// how far the daemon is: it answers no request before it is ready, so kernel and log are asked.
@@ -72,6 +80,19 @@ pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
         let what = status.as_ref().map(in_words).unwrap_or_default();
         eprintln!("{} started{what}", client.program);
     }
+    let proxy = daemon
+        .probe("/proxyaddrs", TIMEOUT)
+        .map(|answer| answer.body)
+        .unwrap_or_default();
+    for address in proxy
+        .lines()
+        .filter(|address| address.starts_with("tcp://"))
+    {
+        eprintln!("the Docker proxy listens on {address}");
+    }
+    let troubles = status.iter().flat_map(|status| &status.troubles);
+    let shown = troubles.filter(|trouble| SHOWN.iter().any(|kind| kind.id() == trouble.id));
+    hints::warn(shown.map(|trouble| format!("{}; {}", trouble.what, trouble.remedy)));
     client.say(&status, "")
 }
 

@@ -131,7 +131,7 @@ fn clients_are_told_the_way_and_find_nobody_where_nobody_is() {
         "{by_tls:?}"
     );
     place.host.set_environment("DOCKER_TLS_VERIFY", "");
-    assert_eq!(weft(&["env"], ""), (Some(0), String::new()));
+    assert_eq!(weft(&["env"], ""), (Some(7), String::new()));
 
     let socket = place.directory().join("own/docker.sock");
     let unix = format!("unix://{}", socket.display());
@@ -162,7 +162,7 @@ fn clients_are_told_the_way_and_find_nobody_where_nobody_is() {
 }
 
 /// Writes `ca.pem`, and `cert.pem` and `key.pem` for both server and client.
-fn make_certificates(directory: &Path) {
+pub(crate) fn make_certificates(directory: &Path) {
     let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let openssl = |words: &str| {
         let words: Vec<String> = words

@@ -370,7 +370,7 @@ stats | 1 | /hint | "did you mean status?"
 daemon --mtu=5 | 1 | /error
 launch --version | 0 | /text
 daemon --print-peer-name | 0 | /name
-dns-args | 0 | /address | null
+dns-args | 7 | /exit_status | 7
 launch --name=::1 --nickname=a | 0 | /nickname | "a"
 verify-encryption | 1 | /code | "no-connection"
 prime | 0 | /primed | true

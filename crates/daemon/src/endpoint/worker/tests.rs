@@ -9,9 +9,9 @@ use crate::base::task::Task;
 use crate::cluster::driver::fake;
 use crate::endpoint::addresses::Owner;
 use crate::endpoint::gc::GarbageCollector;
+use crate::endpoint::gc_handle::GcHandle;
 use crate::endpoint::names::Names;
 use crate::endpoint::runtime::Runtimes;
-use crate::endpoint::gc_handle::GcHandle;
 use crate::endpoint::{Request, Wanted};
 use crate::host::HostHandle;
 

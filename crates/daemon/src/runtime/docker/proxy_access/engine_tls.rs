@@ -61,6 +61,11 @@ fn behind_tcp() -> anyhow::Result<Engine> {
         .unwrap_or(remote))
 }
 
+/// Returns whether a Docker Engine on this host requires client certificates.
+pub fn local_engine_verifies_clients() -> bool {
+    behind_tcp().is_ok_and(|engine| engine.tls.is_some_and(|tls| tls.authority.is_some()))
+}
+
 /// Inspects the Engine behind a Unix socket. `listener` is the process that created the socket.
 fn behind_socket(socket: &Path, listener: u32) -> anyhow::Result<Engine> {
     let shown = socket.display();
