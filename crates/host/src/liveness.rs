@@ -63,6 +63,19 @@ impl Liveness {
         }
     }
 
+    /// Returns whether a container has exited, and only its interface keeps it from having ended.
+    pub fn is_ending(&self, ident: &str) -> bool {
+        self.ending.contains_key(ident)
+    }
+
+    /// Handles the news that the interface of an exited container is gone, ahead of the next scan.
+    pub fn handle_vacated(&mut self, ident: &str) {
+        if let Some(event) = self.ending.remove(ident) {
+            self.plugged.remove(ident);
+            self.events.push_back((ident.to_owned(), event));
+        }
+    }
+
     /// A runtime reports an event of a container. It is ignored unless that runtime owns the endpoint.
     pub fn handle_runtime(&mut self, runtime: &str, ident: &str, event: LivenessEvent) {
         if reporter_of(&EndpointId::parse(ident)) != Some(runtime) {

@@ -3,7 +3,7 @@
 //! Used by `ps`, by `reset`, and by a daemon that starts with containers already attached. Nothing is stored on disk:
 //! the kernel has all the state, including each owner ([`host::IfaliasTag`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 
 use host::NamespaceId;
@@ -89,6 +89,33 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     }
     found.sort_by(|a, b| a.port.name.cmp(&b.port.name));
     Ok(found)
+}
+
+/// Deletes the interfaces of these owners whose namespace has no process and no name any more, which the kernel can take
+/// long to do. Returns the owners that have no interface left.
+pub fn remove_vacated(mut owners: BTreeSet<String>) -> Result<BTreeSet<String>, LinkError> {
+    let mut host = Netlink::open()?;
+    let mut ports = host.links()?;
+    ports.retain(|port| {
+        port.label
+            .as_ref()
+            .is_some_and(|tag| owners.contains(tag.ident()))
+    });
+    if ports.is_empty() {
+        return Ok(owners);
+    }
+    let mut in_use = BTreeSet::new();
+    for (_, netns) in namespaces() {
+        in_use.extend(host.netns_id(netns.as_fd())?);
+    }
+    for port in ports {
+        if port.peer_netns_id.is_some_and(|id| !in_use.contains(&id)) {
+            host.delete_link(&port)?;
+        } else if let Some(tag) = &port.label {
+            owners.remove(tag.ident());
+        }
+    }
+    Ok(owners)
 }
 
 /// The state of an interface, read from inside its namespace.

@@ -296,6 +296,11 @@ impl Plane {
         }]
     }
 
+    /// Logs an error if hairpin mode has been turned on for the bridge port. It costs one netlink request.
+    pub fn check_hairpin(&self) {
+        self.hairpin.check();
+    }
+
     /// Looks at what others may have changed: complains of hairpin mode, puts programs back, and ends if its devices are
     /// gone. Blocks for a moment, and wants to be called now and then in the network namespace it was started in.
     pub fn reconcile(&self) {

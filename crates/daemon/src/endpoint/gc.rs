@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use host::{Liveness, LivenessEvent};
 use ipam::ContainerEvent;
+use linux::attachments::remove_vacated;
 use names::Remove;
 use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
@@ -18,7 +19,7 @@ use super::gc_handle::Report;
 use super::runtime::Runtimes;
 use super::steps::Steps;
 use super::worker::Workers;
-use crate::base::task::{Task, Tasks, wait_to_be_stopped};
+use crate::base::task::{self, Task, Tasks, wait_to_be_stopped};
 use crate::cluster::driver::Stopped;
 
 /// How long a start waits for a runtime. At boot, Docker may have a socket and wait for Weft.
@@ -78,8 +79,22 @@ impl GarbageCollector {
     }
 
     async fn run(mut self, mut liveness: Liveness) -> Result<(), Infallible> {
+        // Scans of the host are rate-limited, but a user who removes a container may reuse its address at once.
+        let (mut exited, mut check) = (BTreeSet::new(), None);
         loop {
+            if check.is_none() && !exited.is_empty() {
+                let owners = std::mem::take(&mut exited);
+                check = Some(Box::pin(task::aside(|| remove_vacated(owners))));
+            }
             tokio::select! {
+                Some(vacated) = async { Some(check.as_mut()?.await) } => {
+                    check = None;
+                    let attaching = self.workers.with_sandbox();
+                    // After an error, the next scan decides.
+                    for id in vacated.iter().flatten().filter(|id| !attaching.contains(id)) {
+                        liveness.handle_vacated(id);
+                    }
+                }
                 changed = self.plugged.changed() => {
                     if changed.is_err() {
                         return wait_to_be_stopped().await;
@@ -91,7 +106,10 @@ impl GarbageCollector {
                 }
                 report = self.reports.recv() => match report {
                     Some(Report::Attached(id)) => liveness.handle_attached(&id),
-                    Some(Report::Event { runtime, id, event }) => liveness.handle_runtime(runtime, &id, event),
+                    Some(Report::Event { runtime, id, event }) => {
+                        liveness.handle_runtime(runtime, &id, event);
+                        exited.extend(liveness.is_ending(&id).then_some(id));
+                    }
                     Some(Report::Running { runtime, ids }) => match self.owners().await {
                         Ok(owners) => liveness.handle_running(runtime, &ids, &owners),
                         Err(error) => tracing::debug!(%error, "cannot list the owners of addresses"),

@@ -46,7 +46,11 @@ fn keep_looking(
         if heard.is_anything() {
             due = host.call_and_wait(move |host| Ok(host.hear(heard)))?;
             // Debounce: handle the notifications that follow immediately in the same pass.
-            std::thread::sleep(due.saturating_duration_since(clock::now()));
+            while let Some(left) = due.checked_duration_since(clock::now()) {
+                // Hairpin mode causes a broadcast storm, so its report does not wait for the pass.
+                plane.check_hairpin();
+                std::thread::sleep(left.min(GATHER));
+            }
             let heard = hear(wait(links, firewall, Duration::ZERO), containers);
             if heard.rules || heard.is_incomplete {
                 host.call_and_wait(move |host| Ok(host.hear(heard)))?;
