@@ -4,6 +4,7 @@
 
 mod commit;
 mod create;
+mod error;
 mod inspect;
 mod mount;
 mod start;
@@ -12,10 +13,10 @@ use std::net::IpAddr;
 
 pub use commit::commit;
 pub use create::{Creation, Image, Joined};
+pub use error::RewriteError;
 pub use inspect::{Address, inspect, inspect_exec};
 pub use start::start;
 
-use crate::membership::Exclusion;
 use crate::naming::Naming;
 use crate::object::{Object, WrongType};
 
@@ -50,26 +51,6 @@ pub struct Names {
     /// Whether containers have a user namespace by default. They cannot set a domain name then, so the host name has to
     /// include it.
     pub maps_users: bool,
-}
-
-/// Why a request is refused or left unchanged.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RewriteError {
-    /// The container does not join the network.
-    #[error("{0}")]
-    Alone(Exclusion),
-    /// The container has no command. Docker Engine reports that itself.
-    #[error("No command specified")]
-    NoCommand,
-    /// The container uses this path, which the wait program's mount would hide.
-    #[error(
-        "Weft's proxy mounts its wait program at /w, so the container cannot use {0:?}: choose another path, \
-         use --net weave, or keep the container off the network with -e WEAVE_CIDR=none"
-    )]
-    Reserved(String),
-    /// A field has the wrong type.
-    #[error(transparent)]
-    Type(#[from] WrongType),
 }
 
 /// Appends Weft's DNS server to the container's, and sets the search domains unless the user has.

@@ -1,6 +1,6 @@
 //! The mount of the wait program, and its conflicts with the user's own paths.
 
-use super::RewriteError;
+use super::error::RewriteError;
 use crate::DIRECTORY;
 use crate::object::{Object, WrongType};
 

@@ -72,12 +72,25 @@ impl WaitPrograms {
             .and_then(|socket| fs::metadata(socket).ok())
             .map(|socket| socket.uid());
         let denial = owner.filter(|uid| *uid != 0).and_then(|uid| {
-            let error = linux::acl::allow_search(&self.state_dir, uid).err()?;
+            let error = self.admit_user(uid).err()?;
             Some(format!(
                 "cannot be opened to user {uid} of the rootless Docker Engine ({error})"
             ))
         });
         *self.denial.lock().unwrap_or_else(PoisonError::into_inner) = denial;
+    }
+
+    fn admit_user(&self, uid: u32) -> io::Result<()> {
+        // Until now, the directory alone has kept the state and its lock private.
+        for entry in fs::read_dir(&self.state_dir)?.flatten() {
+            let is_shared = entry
+                .metadata()
+                .is_ok_and(|file| file.is_file() && file.mode() & 0o077 != 0);
+            if is_shared && entry.file_name().to_string_lossy().starts_with("weft.") {
+                fs::set_permissions(entry.path(), Permissions::from_mode(0o600))?;
+            }
+        }
+        linux::acl::allow_search(&self.state_dir, uid)
     }
 
     /// Returns a health condition if containers cannot execute the program.
