@@ -167,6 +167,36 @@ fn getting_started_works_on_two_fresh_hosts() {
     site.follow(include_str!("../../../../docs/getting-started.md"));
 }
 
+/// Compose comes with the newer engine, so `.config/nextest.toml` runs this test only with that.
+#[test]
+fn compose_works_on_two_hosts() {
+    let Some(mut site) = Site::launched(206) else {
+        return;
+    };
+    lab::require::programs(&["docker-compose"]);
+    let page = include_str!("../../../../docs/compose.md");
+    for (host, shell) in site.hosts.iter().zip(&mut site.shells) {
+        let project = host.path("shop");
+        std::fs::create_dir(&project).expect("the directory is writable");
+        let server = host.weft(&["docker-bridge-ip"]).ok();
+        let file = blocks(page, "yaml")[0].replace("172.17.0.1", &server);
+        std::fs::write(project.join("compose.yaml"), file).expect("the directory is writable");
+        *shell = format!("cd {}\n", project.display());
+    }
+    site.follow(&page.replace("docker compose", "docker-compose"));
+
+    // On the default bridge, the proxy attaches the service. Compose renames its replacement after creating it.
+    for version in 1..=2 {
+        let service = format!(
+            "image: busybox, command: sleep 1000{version}, network_mode: bridge, container_name: solo, stop_signal: KILL"
+        );
+        site.hosts[0].shell(&format!(
+            r#"eval $(weft env); echo 'services: {{ solo: {{ {service} }} }}' | docker-compose -p solo -f - up -d
+            test "$(docker exec solo hostname) $(docker exec solo hostname -i)" = "solo $(weft dns-lookup solo)""#
+        )).ok();
+    }
+}
+
 #[test]
 fn the_guides_to_docker_dns_addresses_and_security_work() {
     let Some(mut site) = Site::launched(204) else {

@@ -153,6 +153,9 @@ fn nobody_hangs_on_the_driver_of_a_daemon_that_died() {
     assert_eq!(refused.code, 125, "{refused:?}");
     engine.docker(&["rm", "-f", "web"]);
     place.launch(&[]);
+    wait_until("the abandoned interface to be removed", || {
+        host.namespace.interfaces("vethwl").is_empty()
+    });
     assert!(place.start("again", "weave", &[]).starts_with("10.32."));
 }
 

@@ -56,6 +56,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     assert_hardening_takes_nothing(&machine);
     change_in_place(&machine, &mut guide);
     assert_left_alone(&machine);
+    assert_stopped_engine_stays_stopped(&machine);
     boot_in_any_order(&mut machine);
     run_otherwise(&machine, &mut guide, &mut install);
     machine.run(&format!(
@@ -168,6 +169,18 @@ fn assert_left_alone(machine: &Machine) {
         assert_attached(machine);
         machine.run(&format!("systemctl stop {manager}"));
     }
+}
+
+/// Any connection to Docker's socket would start it again. Only that of a Docker client may.
+fn assert_stopped_engine_stays_stopped(machine: &Machine) {
+    let states = machine.run(
+        "systemctl stop docker.service; sleep 5; weft reload; weft ps >/dev/null
+        weft attach proxied 2>&1 | grep -q 'systemd has stopped docker.service'; sleep 5
+        systemctl is-active docker.socket docker.service",
+    );
+    assert_eq!(states, "active\ninactive\n");
+    machine.run("docker $(weft config) ps");
+    assert_attached(machine);
 }
 
 fn boot_in_any_order(machine: &mut Machine) {
