@@ -47,7 +47,7 @@ fn environment(command: &Command) -> List {
             ))
         })
         .collect();
-    entries.extend(variables::all().map(|(name, help)| (name.to_owned(), help.to_owned())));
+    entries.extend(variables::all().map(|(name, help)| (name.to_owned(), help)));
     entries.sort();
     List {
         title: "Environment",

@@ -77,7 +77,7 @@ pub(crate) const WIREGUARD: Variable = Variable {
 /// daemon with a flag that it does not know.
 pub(crate) const KEEP_ENTRYPOINT: Variable = Variable {
     name: "WEFT_KEEP_ENTRYPOINT",
-    help: "if set, as by 'weave launch', an image committed through the proxy keeps /w/w in its entry point",
+    help: "if set, or if launched as weave, an image committed through the proxy keeps /w/w in its entry point",
 };
 
 /// The flags that Weave Net's script passes to Docker's client.
@@ -88,7 +88,7 @@ pub(crate) const CLIENT_ARGS: Variable = Variable {
 /// Other programs use this name for HTTP proxies, so it counts only under the name `weave`.
 pub(crate) const PROXY_HOST: Variable = Variable {
     name: "PROXY_HOST",
-    help: "'weave env', 'weave config': host to print for a proxy that listens on 0.0.0.0",
+    help: "env and config, called as weave: host to print for a proxy that listens on 0.0.0.0",
 };
 
 /// Weave Net's variables that Weft does not follow, with the reason. `CHECKPOINT_DISABLE` always holds.
@@ -198,11 +198,18 @@ const FOLLOWED: [(&str, &str); 16] = [
 ];
 
 /// Names and lines of help of all that no flag stands for.
-pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn all() -> impl Iterator<Item = (&'static str, String)> {
     let own = VARIABLES
         .iter()
         .map(|variable| (variable.name, variable.help));
-    own.chain(FOLLOWED)
+    let ignored = WITHOUT_EFFECT.into_iter().flat_map(|(names, reason)| {
+        let names = names.split(' ');
+        names.map(move |name| (name, format!("no effect: {reason}")))
+    });
+    let effective = own.chain(FOLLOWED);
+    effective
+        .map(|(name, help)| (name, help.to_owned()))
+        .chain(ignored)
 }
 
 const VARIABLES: &[Variable] = &[

@@ -31,7 +31,10 @@ pub(super) fn without_extra_words(program: CalledAs, words: &[String]) -> Vec<St
             .split('=')
             .next()
             .unwrap_or_default();
-        word.starts_with('-') && ["json", "help"].contains(&name)
+        // These flags are so short that two edits make an unrelated word.
+        let is_common =
+            |flag: &&str| means(name, flag) && strsim::damerau_levenshtein(name, flag) <= 1;
+        word.starts_with('-') && ["json", "help"].iter().any(is_common)
             || own_flag.is_some_and(|flag| means(name, flag))
     };
     head.iter()
