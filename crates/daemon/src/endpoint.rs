@@ -28,6 +28,7 @@ mod runtime;
 mod sandbox;
 mod service;
 mod steps;
+mod unnamed;
 mod veth;
 mod worker;
 

@@ -15,6 +15,7 @@ pub use commit::commit;
 pub use create::{Creation, Image, Joined};
 pub use error::RewriteError;
 pub use inspect::{Address, inspect, inspect_exec};
+pub use mount::check_shared_volumes;
 pub use start::start;
 
 use crate::naming::Naming;

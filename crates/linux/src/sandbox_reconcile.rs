@@ -454,9 +454,14 @@ fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
         let is_crowded = all.len() > CROWD;
         let own = all.into_iter().filter(|(index, _)| *index == link.index);
         let addresses = own.map(|(_, cidr)| cidr).collect();
-        // The route cannot exist while the interface is down.
+        // The route cannot exist while the interface is down, and another of Weft's interfaces may have it.
         let is_up = is_routed && link.up;
-        let lacks_route = is_up && !inner.has_route(&link, Cidr::MULTICAST_V4).ok()?;
+        let lacks_route = is_up
+            && inner
+                .routes()
+                .ok()?
+                .iter()
+                .all(|route| route.destination != Cidr::MULTICAST_V4);
         let inside = Inside {
             addresses,
             guard,

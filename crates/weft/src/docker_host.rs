@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, anyhow};
 use daemon::base::config::{Config, DEFAULT_DOCKER_ADDRESS};
-use daemon::runtime::docker::local_engine_verifies_clients;
+use daemon::runtime::docker::local_engine_tls;
 use linux::netlink::Netlink;
 
 use crate::args::DaemonArgs;
@@ -139,17 +139,26 @@ fn tcp_proxy_flags(host: &str, args: &DaemonArgs, given: &Given) -> Vec<String> 
     };
     let listen = format!("-H=tcp://{}", SocketAddr::new(engine.ip(), PROXY_PORT));
     let tls = &args.proxy.tls;
-    let copies_verification = || !tls.tls && !tls.no_detect_tls && local_engine_verifies_clients();
+    let mut flags = vec![listen];
     if args.host.docker_api == host && tls_variable().is_none() {
-        vec![listen]
-    } else if !tls.tlsverify && !copies_verification() {
-        Vec::new()
-    } else if given.has("docker-api") {
-        vec![listen]
-    } else {
-        // The daemon itself speaks no TLS to the Engine.
-        vec![listen, format!("--docker-api={DEFAULT_DOCKER_ADDRESS}")]
+        return flags;
     }
+    if !tls.tlsverify {
+        // The files are named, so that the port keeps verifying clients if the Engine restarts without TLS.
+        let Some([certificate, key, authority]) = local_engine_tls()
+            .filter(|_| !tls.tls && !tls.no_detect_tls && !given.has("tlsverify"))
+        else {
+            return Vec::new();
+        };
+        let files = [("cert", certificate), ("key", key), ("cacert", authority)];
+        flags.push("--tlsverify".to_owned());
+        flags.extend(files.map(|(flag, file)| format!("--tls{flag}={}", file.display())));
+    }
+    if !given.has("docker-api") {
+        // The daemon itself speaks no TLS to the Engine.
+        flags.push(format!("--docker-api={DEFAULT_DOCKER_ADDRESS}"));
+    }
+    flags
 }
 
 /// Returns the variable that makes Docker's client use TLS, if one does.

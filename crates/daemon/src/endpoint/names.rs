@@ -9,6 +9,7 @@ use node::Register;
 use tokio::task::JoinSet;
 
 use super::runtime::OwnNames;
+use super::unnamed::Unnamed;
 use crate::base::store::Store;
 use crate::base::task;
 use crate::cluster::driver::Handle;
@@ -25,7 +26,6 @@ pub(super) enum Adding {
     New,
     /// As `New`, for an address that the allocator holds under the id of a pair, or not at all.
     NewOfPair,
-    Nothing,
 }
 
 /// Where a name comes from.
@@ -43,14 +43,16 @@ pub(super) struct Names {
     /// False with `--no-dns`.
     is_enabled: bool,
     assigned: Arc<Mutex<Assigned>>,
+    pub(super) unnamed: Unnamed,
 }
 
 impl Names {
-    pub(super) fn new(driver: Handle, is_enabled: bool) -> Self {
+    pub(super) fn new(driver: Handle, is_enabled: bool, store: Arc<Store>) -> Self {
         Self {
             driver,
             is_enabled,
             assigned: Arc::default(),
+            unnamed: Unnamed::load(store),
         }
     }
 
@@ -81,7 +83,7 @@ impl Names {
                 .insert((id.to_owned(), address), own.hostnames.clone());
             for name in &own.hostnames {
                 let is_new = before.as_ref().is_none_or(|before| !before.contains(name));
-                if adding == Adding::All || is_new && adding != Adding::Nothing {
+                if (adding == Adding::All || is_new) && !self.unnamed.contains(id, address) {
                     let origin = if adding == Adding::NewOfPair {
                         Origin::Pair
                     } else {
@@ -112,6 +114,7 @@ impl Names {
     /// Records that an owner has ended, and the node has removed its names.
     pub(super) fn forget(&self, id: &str) {
         self.assigned().retain(|(owner, _), _| owner != id);
+        self.unnamed.retain(|(owner, _)| owner != id);
     }
 
     /// Registers the host name of a process, if that is in the network's domain. Returns a warning if it cannot.
@@ -206,6 +209,7 @@ impl Names {
         if !self.is_enabled {
             return;
         }
+        self.unnamed.retain(|entry| present.contains(entry));
         let names = match given_names::restore(store, present, keeps_extern) {
             Ok(names) => names,
             Err(error) => return tracing::warn!(%error, "cannot load the saved DNS names"),

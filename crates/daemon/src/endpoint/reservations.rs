@@ -71,6 +71,18 @@ impl Endpoints {
         }
     }
 
+    /// Fails if a container on this host uses an address.
+    pub(crate) async fn check_unused(&self, address: Ipv4Addr) -> Result<(), PairError> {
+        match self.holder_of(address).await? {
+            Some(holder)
+                if holder.is_container && !self.is_idle_reservation(&holder, address).await? =>
+            {
+                Err(PairError::InUse(address))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Releases all lasting reservations except these.
     pub(crate) async fn retain_lasting(&self, keep: &BTreeSet<Ipv4Addr>) -> Result<(), PairError> {
         for holder in self
@@ -94,11 +106,23 @@ impl Endpoints {
     /// Releases a reserved address. Returns false if nothing holds it.
     ///
     /// A runtime may release an address that it got before a reset, and that has another owner by now. That owner keeps it.
-    pub(crate) async fn release_address(&self, address: Ipv4Addr) -> Result<bool, PairError> {
+    /// Without an interface, only the `prefix_lens` of the releasing pool tell the two apart.
+    pub(crate) async fn release_address(
+        &self,
+        address: Ipv4Addr,
+        prefix_lens: [u8; 2],
+    ) -> Result<bool, PairError> {
         let Some(holder) = self.holder_of(address).await? else {
             return Ok(false);
         };
-        self.release_reservation(&holder, address).await?;
+        if !is_reservation(&holder.ident)
+            || holder
+                .cidrs
+                .iter()
+                .any(|cidr| prefix_lens.contains(&cidr.prefix_len()))
+        {
+            self.release_reservation(&holder, address).await?;
+        }
         Ok(true)
     }
 

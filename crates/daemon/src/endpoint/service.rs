@@ -69,11 +69,12 @@ impl Endpoints {
         host: HostHandle,
         runtimes: Vec<Arc<dyn Runtime>>,
         has_dns: bool,
+        store: Arc<Store>,
         tasks: &Tasks,
     ) -> (Self, GarbageCollector) {
         let (gc, reports) = GcHandle::new();
         let plugged = host.plugged();
-        let steps = Steps::new(host, Names::new(driver, has_dns), gc.clone());
+        let steps = Steps::new(host, Names::new(driver, has_dns, store), gc.clone());
         let workers = Workers::new(steps.clone(), tasks.clone());
         let collector = GarbageCollector {
             steps: steps.clone(),

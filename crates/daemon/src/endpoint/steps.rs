@@ -175,11 +175,12 @@ impl Steps {
         };
         // Names come first, because a container that waits for its interface may look itself up at once.
         let warning = match (own, pid, request.register_hostname) {
-            (Some(own), _, true) => self.names.assign(id, &addresses, own, Adding::All).await,
-            (Some(own), _, false) => {
+            (Some(own), _, is_named) => {
                 self.names
-                    .assign(id, &addresses, own, Adding::Nothing)
-                    .await
+                    .unnamed
+                    .set(id, &addresses, !is_named && !own.hostnames.is_empty())
+                    .await;
+                self.names.assign(id, &addresses, own, Adding::All).await
             }
             (None, Some(pid), true) => self.names.add_hostname(id, pid, &addresses).await,
             (None, _, _) => None,

@@ -32,7 +32,7 @@ use containers::Containers;
 use libnetwork::DefaultNetwork;
 use offer::Offer;
 use proxy_access::TcpPorts;
-pub use proxy_access::local_engine_verifies_clients;
+pub use proxy_access::local_engine_tls;
 use reconcile::Reconciler;
 
 /// The Docker runtime, before it is started.

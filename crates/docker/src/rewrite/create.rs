@@ -96,6 +96,16 @@ impl Creation {
             .collect())
     }
 
+    /// Returns the containers of `--volumes-from`.
+    pub fn volume_sources(&self) -> Result<Vec<String>, WrongType> {
+        let sources = self.host_config.texts("VolumesFrom")?.unwrap_or_default();
+        Ok(sources
+            .iter()
+            .filter_map(|source| source.split(':').next())
+            .map(str::to_owned)
+            .collect())
+    }
+
     /// Rewrites the request so that the container joins the network. `name` is empty if the request gives none.
     pub fn join(
         mut self,

@@ -1,8 +1,8 @@
 //! The mount of the wait program, and its conflicts with the user's own paths.
 
 use super::error::RewriteError;
-use crate::DIRECTORY;
 use crate::object::{Object, WrongType};
+use crate::{DIRECTORY, PROGRAM};
 
 /// Removes the wait program's mount from a configuration that was copied from another container, as tools do that
 /// recreate containers. Its source may be a directory of Weave Net or of another Weft installation.
@@ -34,6 +34,24 @@ pub(super) fn add(
     }
     binds.push(own);
     host_config.set("Binds", &binds);
+    Ok(())
+}
+
+/// Fails if the wait program would hide a volume of the described container, which a new one is to share.
+pub fn check_shared_volumes(description: &[u8]) -> Result<(), RewriteError> {
+    let Some(container) = Object::parse(description) else {
+        return Ok(());
+    };
+    for mount in container.objects("Mounts")? {
+        let source = mount.text("Source")?;
+        let is_wait_program = mount.text("Type")? == "bind"
+            && ["/w", "/w-noop", "/w-nomcast"]
+                .iter()
+                .any(|end| source.ends_with(end));
+        if !is_wait_program && container.text("Path")? != PROGRAM {
+            refuse_hidden([mount.text("Destination")?.as_str()])?;
+        }
+    }
     Ok(())
 }
 

@@ -67,3 +67,19 @@ fn an_address_on_a_network_of_another_driver_survives_a_reload() {
     shell.run("docker rm -f web");
     shell.wait(HELD, "10.40.0.1");
 }
+
+#[test]
+fn a_late_release_does_not_free_an_address_of_another_pool() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    shell.run("docker run -d --name old --net weave --ip 10.42.0.1 box");
+    shell.fails(
+        "network --subnet 10.42.0.0/24 --aux-address nas=10.42.0.1 shop",
+        "in use",
+    );
+    shell.run(
+        "weft reset; launch; docker network create --ipam-driver $DRIVER --subnet 10.42.0.0/24 own",
+    );
+    shell.run("docker run -d --net own box; docker rm -f old");
+    assert_eq!(shell.run(HELD), "10.42.0.1");
+}

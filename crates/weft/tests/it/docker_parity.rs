@@ -103,3 +103,15 @@ fn refusals_suit_head_requests_and_http2_clients() {
         "{frames:?}"
     );
 }
+
+#[test]
+fn a_shared_volume_at_the_place_of_the_wait_program_is_refused() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    shell.run("docker create --name data -v /w box; px create --name plain -v /data box");
+    shell.fails(
+        "px run --volumes-from data:ro box echo",
+        "choose another path",
+    );
+    shell.run("px run --volumes-from plain box grep /data /proc/mounts");
+}

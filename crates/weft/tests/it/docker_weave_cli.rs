@@ -56,13 +56,18 @@ fn the_proxy_port_of_weave_verifies_clients_as_the_engine_does() {
     let flags = format!(
         "-H tcp://127.0.0.1:2376 --tlsverify --tlscacert {keys}/ca.pem --tlscert {keys}/cert.pem --tlskey {keys}/key.pem"
     );
-    let shell = Shell::new(lab.host("a"), &Vec::from_iter(flags.split(' ')));
+    let mut shell = Shell::new(lab.host("a"), &Vec::from_iter(flags.split(' ')));
     shell.run(&format!(
         "export DOCKER_HOST=tcp://127.0.0.1:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH={keys}
         weave launch --docker-api $DIR/docker.sock; docker $(weave config) run --rm box ip link show ethwe"
     ));
     assert_eq!(shell.run(PROXY_PORTS), "127.0.0.1:12375");
     shell.fails("curl -sSk https://127.0.0.1:12375/_ping", "curl:");
+    shell.engine.stop();
+    shell.run("rm -r docker/root");
+    let _without_tls = lab::docker::Engine::start_with(&shell.host, &[]);
+    shell.run("weft reload");
+    shell.fails("curl -sSf http://127.0.0.1:12375/_ping", "curl:");
 }
 
 /// T280.
@@ -73,7 +78,7 @@ fn attach_rewrites_the_hosts_file_and_can_leave_dns_alone() {
     shell.run("docker run -d $(weave dns-args --name=web -h x) --name web -h web.weave.local box");
     shell.fails("weft attach --add-host nonsense web", "use NAME:ADDRESS");
     assert_eq!(shell.run("addresses web"), "");
-    shell.run("weft attach --rewrite-hosts --without-dns web");
+    shell.run("weft attach --rewrite-hosts --without-dns web; weft reload");
     assert_eq!(
         shell.run("docker exec web hostname -i; weft dns-lookup web"),
         "10.32.0.1"

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use ipam::List;
 
 use super::*;
+use crate::base::scratch::Scratch;
+use crate::base::store::Store;
 use crate::base::task::Task;
 use crate::cluster::driver::fake;
 use crate::endpoint::addresses::Owner;
@@ -17,7 +19,9 @@ use crate::host::HostHandle;
 
 /// Returns the workers of a peer that allocates alone, or that has no quorum yet.
 fn workers(has_quorum: bool) -> Workers {
-    let names = Names::new(fake::alone(has_quorum), true);
+    let scratch = Scratch::new(&format!("workers-{:?}", std::thread::current().id()));
+    let store = Store::open(scratch.path()).expect("an empty directory");
+    let names = Names::new(fake::alone(has_quorum), true, store.into());
     let steps = Steps::new(HostHandle::ended(), names, GcHandle::new().0);
     Workers::new(steps, Tasks::default())
 }

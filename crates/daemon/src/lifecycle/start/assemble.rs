@@ -199,6 +199,7 @@ impl Core {
             host.clone(),
             runtimes.for_endpoints(),
             dns.is_some(),
+            Arc::clone(&store),
             tasks,
         );
         let keeps_extern_names =

@@ -29,7 +29,9 @@ impl Containers {
                 Some(endpoint) => container.endpoint_names(endpoint, domain, naming),
                 None => container.interface_names(domain, naming),
             },
-            is_suspended: container.requires_health() && container.is_healthy == Some(false),
+            is_suspended: container.requires_health()
+                && !container.shares_network()
+                && container.is_healthy == Some(false),
         }
     }
 }

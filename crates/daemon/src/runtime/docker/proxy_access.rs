@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use super::activation::EngineSocket;
 use crate::base::config::{ProxyTls, TlsOptions};
 use crate::base::task;
-pub use engine_tls::local_engine_verifies_clients;
+pub use engine_tls::local_engine_tls;
 
 /// The interval between attempts to inspect Docker Engine.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -326,6 +326,10 @@ impl Plugin {
     ) -> Result<Ipv4Addr, Complaint> {
         let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
         if is_gateway || self.pools().is_creating(pool.subnet, clock::now()) {
+            self.endpoints
+                .check_unused(address)
+                .await
+                .map_err(Complaint::refused)?;
             self.pools().begin(pool.subnet, clock::now());
             self.pools().reserved.insert(address);
             self.endpoints
@@ -352,7 +356,10 @@ impl Plugin {
         if address == pool.subnet.address() || self.pools().reserved.contains(&address) {
             return Ok(json!({}));
         }
-        let released = self.endpoints.release_address(address).await;
+        let released = self
+            .endpoints
+            .release_address(address, [pool.subnet.prefix_len(), pool.range.prefix_len()])
+            .await;
         if !released.map_err(Complaint::refused)? {
             let error = format!("400 Bad Request: Delete: no addresses for {address}\n");
             return Err(Complaint::Refused(error));

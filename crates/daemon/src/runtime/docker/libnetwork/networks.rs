@@ -80,6 +80,7 @@ impl Plugin {
         else {
             return Ok(());
         };
+        self.pools().begin_listing(clock::now());
         let mut networks = self.offer.docker.networks().await?;
         let default = self.default_network.reconcile(&networks).await;
         networks.retain(|network| network.ipam.driver == driver);
@@ -110,7 +111,7 @@ impl Plugin {
         }
         let is_complete = self
             .pools()
-            .set_reserved(wanted.iter().map(Ipv4Cidr::address), clock::now());
+            .set_reserved(wanted.iter().map(Ipv4Cidr::address));
         // With another network driver, such as macvlan, no interface of Weft's shows that an address is in use.
         let foreign = networks.iter().filter(|network| network.driver != driver);
         let foreign: BTreeSet<String> = foreign.map(|network| network.id.clone()).collect();

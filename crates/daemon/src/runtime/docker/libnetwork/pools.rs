@@ -16,6 +16,8 @@ const CREATION_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Pools {
     /// The subnets of networks that are being created, with the time of the last request and the number of requests.
     creating: BTreeMap<Ipv4Cidr, (Instant, u32)>,
+    /// Whether a network was being created at any time since the Engine was last asked for its networks.
+    is_list_stale: bool,
     /// The gateways and auxiliary addresses of this Engine's networks, whichever host holds them.
     pub(super) reserved: BTreeSet<Ipv4Addr>,
     /// The ids of the networks that combine Weft's IPAM driver with another network driver.
@@ -26,6 +28,7 @@ impl Pools {
     /// Records a request that is part of creating a network. Returns how many there have been for this subnet.
     pub(super) fn begin(&mut self, subnet: Ipv4Cidr, now: Instant) -> u32 {
         self.expire(now);
+        self.is_list_stale = true;
         let (at, count) = self.creating.entry(subnet).or_insert((now, 0));
         (*at, *count) = (now, count.saturating_add(1));
         *count
@@ -41,19 +44,20 @@ impl Pools {
         self.creating.contains_key(&subnet)
     }
 
+    /// Records that the Engine is about to be asked for its networks.
+    pub(super) fn begin_listing(&mut self, now: Instant) {
+        self.expire(now);
+        self.is_list_stale = !self.creating.is_empty();
+    }
+
     /// Records the reserved addresses of the listed networks. Returns whether those are all: the Engine does not list a
     /// network that it is still creating.
-    pub(super) fn set_reserved(
-        &mut self,
-        listed: impl Iterator<Item = Ipv4Addr>,
-        now: Instant,
-    ) -> bool {
-        self.expire(now);
-        if self.creating.is_empty() {
+    pub(super) fn set_reserved(&mut self, listed: impl Iterator<Item = Ipv4Addr>) -> bool {
+        if !self.is_list_stale {
             self.reserved.clear();
         }
         self.reserved.extend(listed);
-        self.creating.is_empty()
+        !self.is_list_stale
     }
 
     fn expire(&mut self, now: Instant) {

@@ -103,6 +103,12 @@ impl Changes {
         let injection = self.injection().await;
         match creation.clone().join(name, &image, &injection) {
             Ok(joined) => {
+                for source in creation.volume_sources().map_err(Refusal::failed)? {
+                    // The Engine reports an unknown container itself.
+                    rewrite::check_shared_volumes(
+                        &self.docker.describe(&source).await.unwrap_or_default(),
+                    )?;
+                }
                 let addresses = joined.addresses.join(" ");
                 tracing::info!("Creating container with WEAVE_CIDR \"{addresses}\"");
                 if let Some(warning) = joined.warning {

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -61,9 +62,21 @@ fn behind_tcp() -> anyhow::Result<Engine> {
         .unwrap_or(remote))
 }
 
-/// Returns whether a Docker Engine on this host requires client certificates.
-pub fn local_engine_verifies_clients() -> bool {
-    behind_tcp().is_ok_and(|engine| engine.tls.is_some_and(|tls| tls.authority.is_some()))
+/// Returns the certificate, key and authority of a Docker Engine on this host that verifies clients, by paths that
+/// outlast its process.
+pub fn local_engine_tls() -> Option<[PathBuf; 3]> {
+    let tls = behind_tcp().ok()?.tls?;
+    let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    let lasting = |path: PathBuf| {
+        path.canonicalize()
+            .ok()
+            .filter(|own| identity(own) == identity(&path))
+    };
+    Some([
+        lasting(tls.certificate)?,
+        lasting(tls.key)?,
+        lasting(tls.authority?)?,
+    ])
 }
 
 /// Inspects the Engine behind a Unix socket. `listener` is the process that created the socket.

@@ -1,0 +1,59 @@
+//! The addresses that were attached with `--without-dns`. They are stored, so that a restart does not name them.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::base::store::Store;
+use crate::base::task;
+
+/// The store key.
+const RECORD: &str = "without_dns";
+
+type Entries = BTreeSet<(String, Ipv4Addr)>;
+
+/// Those addresses with their owners; cheap to clone.
+#[derive(Clone)]
+pub(super) struct Unnamed {
+    store: Arc<Store>,
+    entries: Arc<Mutex<Entries>>,
+}
+
+impl Unnamed {
+    pub(super) fn load(store: Arc<Store>) -> Self {
+        let stored = store.get(RECORD).inspect_err(
+            |error| tracing::warn!(%error, "cannot load the containers without DNS names"),
+        );
+        let entries = Arc::new(Mutex::new(stored.ok().flatten().unwrap_or_default()));
+        Self { store, entries }
+    }
+
+    pub(super) fn contains(&self, id: &str, address: Ipv4Addr) -> bool {
+        self.entries().contains(&(id.to_owned(), address))
+    }
+
+    /// Records whether an owner's addresses are to have no names.
+    pub(super) async fn set(&self, id: &str, addresses: &[Ipv4Addr], is_unnamed: bool) {
+        let mut has_changed = false;
+        for entry in addresses.iter().map(|address| (id.to_owned(), *address)) {
+            has_changed |= if is_unnamed {
+                self.entries().insert(entry)
+            } else {
+                self.entries().remove(&entry)
+            };
+        }
+        if has_changed {
+            let this = self.clone();
+            task::aside(move || this.store.put_eventually(RECORD, &*this.entries())).await;
+        }
+    }
+
+    /// Forgets entries. The next write removes them from the store.
+    pub(super) fn retain(&self, keep: impl FnMut(&(String, Ipv4Addr)) -> bool) {
+        self.entries().retain(keep);
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
