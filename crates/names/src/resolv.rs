@@ -1,16 +1,19 @@
 //! The list of other resolvers that a host keeps (resolv.conf(5)).
 
-use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 /// Port of resolvers; the file has no word for another.
 const PORT: u16 = 53;
+
+/// glibc ignores further resolvers (`MAXNS`).
+const NAMESERVERS_MAX: usize = 3;
 
 /// A resolver as the file names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Nameserver {
     /// Its address.
     pub address: IpAddr,
-    /// The interface behind which it is, for addresses that mean something on one link only.
+    /// The name or index of its interface, for addresses that mean something on one link only.
     pub interface: Option<String>,
 }
 
@@ -24,29 +27,59 @@ impl Nameserver {
     }
 }
 
-/// The resolvers in their order. Lines that say something else, or nothing that can be understood, are for others.
+/// Returns the resolvers that glibc would use, in order. Unlike glibc, it also accepts CRLF line endings.
 pub fn nameservers(text: &str) -> Vec<Nameserver> {
     let nameserver = |line: &str| {
-        let mut words = line.split_whitespace();
-        if words.next() != Some("nameserver") {
-            return None;
+        let word = values(line, "nameserver")?.next()?;
+        if let Some(address) = inet_aton(word) {
+            return Some(Nameserver {
+                address: address.into(),
+                interface: None,
+            });
         }
-        let word = words.next()?;
         let (address, interface) = match word.split_once('%') {
             Some((address, interface)) => (address, Some(interface.to_owned())),
             None => (word, None),
         };
-        let address = address.parse().ok()?;
+        let address = IpAddr::V6(address.parse().ok()?);
         Some(Nameserver { address, interface })
     };
-    text.lines().filter_map(nameserver).collect()
+    text.lines()
+        .filter_map(nameserver)
+        .take(NAMESERVERS_MAX)
+        .collect()
+}
+
+/// Returns the words after a keyword, which must begin the line.
+fn values<'a>(line: &'a str, keyword: &str) -> Option<std::str::SplitWhitespace<'a>> {
+    Some(
+        line.strip_prefix(keyword)?
+            .strip_prefix([' ', '\t'])?
+            .split_whitespace(),
+    )
+}
+
+/// Parses the forms of `inet_aton(3)`: up to four decimal, octal or hexadecimal numbers, of which the last fills the rest.
+fn inet_aton(word: &str) -> Option<Ipv4Addr> {
+    let number = |part: &str| match part.to_ascii_lowercase().strip_prefix("0x") {
+        _ if part.contains('+') => None,
+        Some(digits) => u32::from_str_radix(digits, 16).ok(),
+        None => u32::from_str_radix(part, if part.starts_with('0') { 8 } else { 10 }).ok(),
+    };
+    let numbers: Vec<u32> = word.splitn(4, '.').map(number).collect::<Option<_>>()?;
+    let (last, leading) = numbers.split_last()?;
+    let mut octets = last.to_be_bytes();
+    for (octet, number) in octets.iter_mut().zip(leading) {
+        *octet = u8::try_from(*number).ok().filter(|_| *octet == 0)?;
+    }
+    Some(octets.into())
 }
 
 /// Returns the search domains: those of the last `search` or `domain` line.
 pub fn search_domains(text: &str) -> Vec<String> {
     let last = text.lines().rev().find_map(|line| {
-        let mut words = line.split(['#', ';']).next()?.split_whitespace();
-        matches!(words.next()?, "search" | "domain").then_some(words)
+        let line = line.split(['#', ';']).next()?;
+        values(line, "search").or_else(|| values(line, "domain"))
     });
     let domains = last.into_iter().flatten().filter(|domain| *domain != ".");
     domains.map(str::to_owned).collect()
@@ -55,6 +88,24 @@ pub fn search_domains(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_have_the_forms_of_inet_aton() {
+        for word in ["127.1", "0177.0.0.01", "0x7F.0.1", "2130706433"] {
+            assert_eq!(inet_aton(word), Some(Ipv4Addr::LOCALHOST), "{word}");
+        }
+        for word in [
+            "",
+            "1.2.3.256",
+            "1.2.3.4.5",
+            "08.1",
+            "+1",
+            "256.1",
+            "1.2.3.4#",
+        ] {
+            assert_eq!(inet_aton(word), None, "{word}");
+        }
+    }
 
     #[test]
     fn the_last_search_or_domain_line_counts() {
@@ -69,8 +120,8 @@ mod tests {
     #[test]
     fn nameservers_are_taken_in_order_and_the_rest_is_left_alone() {
         let text = "# nameserver 10.0.0.9\nsearch example.com\nnameserver 10.0.0.1 # first\n\
-                    \tnameserver\tfe80::1%eth0\nnameserver nonsense\nnameserver\noptions edns0\r\n\
-                    nameserver ::1\r\n";
+                    \tnameserver 10.0.0.8\nnameserver\tfe80::1%eth0\nnameserver nonsense\nnameserver\noptions edns0\r\n\
+                    nameserver ::1\r\nnameserver 10.0.0.4";
         let found: Vec<String> = nameservers(text)
             .iter()
             .map(|server| format!("{} {:?}", server.socket_address(7), server.interface))

@@ -2,7 +2,7 @@
 
 use std::fs::{File, Metadata};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -257,13 +257,33 @@ impl AddressWatcher {
             }
             self.list_trouble = trouble;
         }
-        let no_upstream = self.servers.is_empty().then(|| {
+        // `/dev/null` is how an operator asks for no upstream resolver.
+        let wants_upstream = self.options.resolv_conf.as_os_str() != "/dev/null";
+        if wants_upstream && self.servers.is_empty() {
+            self.use_local_resolver();
+        }
+        let no_upstream = (wants_upstream && self.servers.is_empty()).then(|| {
             let path = self.options.resolv_conf.display();
             let cause = self.list_trouble.clone();
             let cause = cause.unwrap_or_else(|| format!("{path} lists no other name server"));
             format!("containers cannot resolve external names: {cause}")
         });
         change_shown(&self.shown, |shown| shown.no_upstream = no_upstream);
+    }
+
+    /// Falls back to the resolver on this host, as glibc does, if there is one besides Weft.
+    fn use_local_resolver(&mut self) {
+        let local = Nameserver {
+            address: Ipv4Addr::LOCALHOST.into(),
+            interface: None,
+        };
+        let is_own = |Open { address, .. }: &Open| {
+            address.port() == PORT
+                && (address.ip() == local.address || address.ip().is_unspecified())
+        };
+        if !self.open.iter().any(is_own) && is_listening(local.socket_address(0)) {
+            self.take_servers(&[local]);
+        }
     }
 
     fn take_servers(&mut self, list: &[Nameserver]) {
@@ -305,7 +325,20 @@ fn state(metadata: &Metadata) -> (i64, i64, u64, u64) {
 
 fn interface_index(name: &str) -> u32 {
     let link = Netlink::open().and_then(|mut netlink| netlink.link(name));
-    link.ok().flatten().map_or(0, |link| link.index)
+    link.ok()
+        .flatten()
+        .map_or_else(|| name.parse().unwrap_or(0), |link| link.index)
+}
+
+/// Returns whether anything listens at a UDP port on loopback, where a closed port reports an error at once.
+fn is_listening(address: SocketAddr) -> bool {
+    let error = || {
+        let socket = UdpSocket::bind((address.ip(), 0))?;
+        socket.connect(address)?;
+        socket.send(&[])?;
+        socket.take_error()
+    };
+    matches!(error(), Ok(None))
 }
 
 #[cfg(test)]
