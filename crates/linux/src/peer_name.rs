@@ -113,6 +113,11 @@ impl MachineIdentity {
                 match crate::file::read(&path, MACHINE_ID_BYTES_MAX) {
                     Ok(bytes) => return Ok(Some(bytes)),
                     Err(error) if is_absence(&error) => {}
+                    // In an unprivileged container, these files are the outer host's, and root may not read them.
+                    Err(error)
+                        if error.kind() == io::ErrorKind::PermissionDenied
+                            && path.starts_with(sys)
+                            && rustix::process::geteuid().is_root() => {}
                     Err(source) => return Err(PeerNameError::Unreadable { path, source }),
                 }
             }

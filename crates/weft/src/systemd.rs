@@ -14,7 +14,7 @@ const SOCKET: &str = "weft-plugin.socket";
 /// What runs a program so that it outlives the session it was started from: in a scope, which leaves it our input, output
 /// and namespaces. Whoever runs in a unit already, or has no systemd to ask, gets the bare program.
 pub(crate) fn in_own_unit(program: &Path) -> Command {
-    let scope = |unit: &str| {
+    let scope = |unit: &str, option: Option<&str>| {
         let mut command = Command::new("systemd-run");
         command.args([
             "--scope",
@@ -23,19 +23,25 @@ pub(crate) fn in_own_unit(program: &Path) -> Command {
             "--description=Weft, started by weft launch",
         ]);
         command
+            .args(option)
             .arg(format!("--unit=weft-{unit}-{}", std::process::id()))
             .arg(program);
         command
     };
-    let works = || {
-        scope("trial")
+    let works = |option: &Option<&str>| {
+        scope("trial", *option)
             .arg("help")
             .stdin(Stdio::null())
             .output()
             .is_ok_and(|ran| ran.status.success())
     };
-    if is_running() && read("INVOCATION_ID").is_none() && works() {
-        scope("launched")
+    // Since version 258, systemd-run expands `$` in the arguments of a scope. Versions before 254 lack the option.
+    let options = [Some("--expand-environment=no"), None];
+    if is_running()
+        && read("INVOCATION_ID").is_none()
+        && let Some(option) = options.into_iter().find(works)
+    {
+        scope("launched", option)
     } else {
         Command::new(program)
     }
