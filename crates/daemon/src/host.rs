@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 
 use host::{Change, Desired, IfaliasTag, Notice, Observed, Reconciler, Resource, differences};
 use linux::bridge::BridgeError;
+use linux::firewall::Services;
 use linux::kernel::{ChangeError, Kernel, Ports, Surroundings};
-use linux::netlink::LinkError;
+use linux::netlink::{LinkError, LinkKind, PORTS_MAX};
 use linux::sandbox_reconcile::Containers;
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ use crate::base::clock;
 use crate::base::store::{Store, StoreError};
 use crate::base::task::Tasks;
 
-pub(crate) use surroundings::{BridgeSource, follow};
+pub(crate) use surroundings::{BridgeSource, HostBridges, follow};
 use watch::Heard;
 pub use watch::watch;
 
@@ -37,7 +38,7 @@ const EXPOSED: &str = "exposed";
 const JOBS_MAX: usize = 64;
 /// The maximum number of reconcile passes during set-up. Each pass may enable further changes in the next.
 const SETUP_LOOKS_MAX: usize = 8;
-/// The intervals between firewall checks, each of which spawns two processes: the period with kernel notifications, the
+/// The intervals between firewall checks, each of which spawns processes: the period with kernel notifications, the
 /// period without them, and the minimum interval after a change.
 const FIREWALL_PERIOD_TOLD: Duration = Duration::from_secs(60);
 const FIREWALL_PERIOD: Duration = Duration::from_secs(10);
@@ -54,6 +55,8 @@ pub struct HostConfig {
     pub bridge: host::Bridge,
     /// The ports that the firewall protects.
     pub ports: Ports,
+    /// What other programs' firewalls must pass.
+    pub services: Services,
 }
 
 /// The stored form of an exposed address.
@@ -170,7 +173,7 @@ fn condition_of(
     }: host::Trouble,
 ) -> Condition {
     let kind = match resource {
-        Resource::Table | Resource::Forwarding => Kind::FirewallNotOurs,
+        Resource::Table => Kind::FirewallNotOurs,
         Resource::Bridge(_)
         | Resource::Port(_)
         | Resource::Container(_)
@@ -196,6 +199,9 @@ pub struct Host {
     is_told: bool,
     /// Whether the last reconcile pass failed to read the host's configuration.
     is_blind: bool,
+    /// The names of all bridges, and the number of ports on Weft's.
+    bridges: BTreeSet<String>,
+    port_count: usize,
     troubles: Troubles,
     containers: Containers,
     /// When all containers were last checked, and whether notifications have been lost since.
@@ -207,7 +213,11 @@ pub struct Host {
 impl Host {
     /// Creates the bridge, or adopts an existing one with its addresses and container interfaces.
     pub fn new(config: HostConfig, store: Arc<Store>) -> Result<Self, HostError> {
-        let HostConfig { bridge, ports } = config;
+        let HostConfig {
+            bridge,
+            ports,
+            services,
+        } = config;
         let containers = Containers::default();
         let remembered: Vec<ExposedRecord> = store.get(EXPOSED)?.unwrap_or_default();
         let mut exposed: BTreeMap<Cidr, bool> = remembered
@@ -233,11 +243,13 @@ impl Host {
                 exposed,
                 containers: BTreeMap::new(),
             },
-            kernel: Kernel::new(ports, containers.clone()),
+            kernel: Kernel::new(ports, services, containers.clone()),
             reconciler: Reconciler::new(clock::now()),
             firewall: (None, true),
             is_told: false,
             is_blind: false,
+            bridges: BTreeSet::new(),
+            port_count: 0,
             troubles: Troubles::default(),
             containers,
             inside: (clock::now(), false),
@@ -265,7 +277,10 @@ impl Host {
             .map(|port| port.interface.to_owned())
             .collect();
         self.reconciler = Reconciler::new(clock::now());
-        self.set_up()
+        self.set_up()?;
+        self.kernel.reconcile_firewall(true);
+        self.tell();
+        Ok(())
     }
 
     /// Performs the initial set-up. The bridge and its ports must succeed; other failures are retried later.
@@ -292,6 +307,7 @@ impl Host {
         self.desired.containers = self.containers.given();
         let observed = self.kernel.look(&self.desired, firewall)?;
         self.tell_plugged(&observed);
+        self.note_bridges(&observed);
         self.kernel.pin_docker_mac(&observed);
         let found = differences(&self.desired, &observed);
         let mut done = Vec::new();
@@ -308,6 +324,18 @@ impl Host {
             done.push((repair.resource, result));
         }
         Ok(done)
+    }
+
+    fn note_bridges(&mut self, Observed { links, .. }: &Observed) {
+        let mut bridges = links.iter().filter(|link| link.kind == LinkKind::Bridge);
+        self.bridges = bridges.clone().map(|link| link.name.clone()).collect();
+        let own = bridges.find(|link| link.name == self.desired.bridge.name);
+        self.port_count = own.map_or(0, |own| {
+            links
+                .iter()
+                .filter(|link| link.master == Some(own.index))
+                .count()
+        });
     }
 
     fn tell_plugged(&self, observed: &Observed) {
@@ -358,7 +386,10 @@ impl Host {
             self.containers.hear_all();
         }
         match self.mend(firewall) {
-            Ok(_) => self.is_blind = false,
+            Ok(_) => {
+                self.is_blind = false;
+                self.kernel.reconcile_firewall(firewall);
+            }
             Err(error) => {
                 if !std::mem::replace(&mut self.is_blind, true) {
                     tracing::error!(%error, "cannot read the host's network configuration");
@@ -405,7 +436,14 @@ impl Host {
         };
         let blind = self.is_blind.then(blind).into_iter();
         let wrong = self.reconciler.troubles().map(condition_of);
-        self.troubles.set(blind.chain(wrong).collect());
+        let blocked = self
+            .kernel
+            .blocked_traffic()
+            .map(|what| Condition::new(Kind::FirewallBlocks, what));
+        let full = (self.port_count >= PORTS_MAX)
+            .then(|| Condition::new(Kind::BridgeFull, LinkError::BridgeFull));
+        self.troubles
+            .set(blind.chain(wrong).chain(blocked).chain(full).collect());
     }
 
     /// Returns a shared view of the health conditions.
@@ -459,12 +497,14 @@ impl Host {
             return;
         };
         for repair in differences(&self.desired, &observed) {
-            if matches!(repair.change, Change::LoadTable | Change::OpenForwarding)
+            if repair.change == Change::LoadTable
                 && let Err(error) = self.kernel.apply(&self.desired, &repair.change)
             {
                 tracing::debug!(%error, "firewall does not follow yet");
             }
         }
+        self.kernel.reconcile_firewall(false);
+        self.tell();
     }
 
     /// Updates the firewall's view of peer addresses and of the bridges that belong to container runtimes.
@@ -486,10 +526,8 @@ impl Host {
 
     /// Returns the MAC address of the bridge.
     pub fn bridge_mac(&self) -> Result<Option<String>, HostError> {
-        let state = linux::bridge::bridge_state(&self.desired.bridge.name)?;
-        Ok(state
-            .and_then(|state| state.link.mac)
-            .map(|mac| mac.to_string()))
+        let mac = linux::bridge::existing_mac(&self.desired.bridge.name)?;
+        Ok(mac.map(|mac| mac.to_string()))
     }
 }
 

@@ -22,8 +22,6 @@ pub enum Resource {
     Exposed(Cidr),
     /// Weft's firewall table.
     Table,
-    /// Other programs' firewall chains that container traffic traverses.
-    Forwarding,
 }
 
 impl fmt::Display for Resource {
@@ -35,7 +33,6 @@ impl fmt::Display for Resource {
             Self::Inside(name) => write!(f, "container behind {name}"),
             Self::Exposed(cidr) => write!(f, "exposed address {cidr}"),
             Self::Table => f.write_str("firewall table inet weft"),
-            Self::Forwarding => f.write_str("FORWARD chain"),
         }
     }
 }
@@ -49,6 +46,13 @@ pub struct Repair {
     pub why: String,
     /// The change that fixes it.
     pub change: Change,
+}
+
+impl Repair {
+    /// Returns whether this follows a change in the desired firewall rules. Such an update is no fault, and has no backoff.
+    pub fn is_update(&self) -> bool {
+        self.change == Change::LoadTable && self.why.is_empty()
+    }
 }
 
 /// An idempotent change to kernel state.
@@ -78,8 +82,6 @@ pub enum Change {
     AddAddress(Cidr),
     /// Loads Weft's firewall table.
     LoadTable,
-    /// Allows container traffic through other programs' chains.
-    OpenForwarding,
 }
 
 /// A property of a link.

@@ -56,28 +56,16 @@ pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
             change: Change::MakeBridge,
         }),
     }
-    for (rules, resource, why, change) in [
-        (
-            observed.table,
-            Resource::Table,
-            "was modified",
-            Change::LoadTable,
-        ),
-        (
-            observed.forwarding,
-            Resource::Forwarding,
-            "may drop container traffic",
-            Change::OpenForwarding,
-        ),
-    ] {
-        if rules == Rules::Missing {
-            repairs.push(Repair {
-                resource,
-                why: why.to_owned(),
-                change,
-            });
-        }
-    }
+    let why = match observed.table {
+        Rules::Missing => Some("was modified"),
+        Rules::Outdated => Some(""),
+        Rules::Unseen | Rules::InPlace => None,
+    };
+    repairs.extend(why.map(|why| Repair {
+        resource: Resource::Table,
+        why: why.to_owned(),
+        change: Change::LoadTable,
+    }));
     repairs
 }
 

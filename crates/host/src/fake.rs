@@ -53,7 +53,6 @@ impl Host {
             lost: BTreeMap::new(),
             changing: BTreeSet::new(),
             table: Rules::Missing,
-            forwarding: Rules::InPlace,
         };
         let exposed = "10.32.1.254/24".parse().expect("an address");
         let given = "10.32.1.7/24".parse().expect("an address");
@@ -234,7 +233,6 @@ impl Host {
             }
             Change::AddAddress(cidr) => self.observed.exposed.push(*cidr),
             Change::LoadTable => self.observed.table = Rules::InPlace,
-            Change::OpenForwarding => self.observed.forwarding = Rules::InPlace,
         }
     }
 

@@ -22,6 +22,7 @@ mod difference;
 mod endpoint_id;
 #[cfg(test)]
 mod fake;
+pub mod firewall;
 mod ifalias;
 mod liveness;
 mod managed_id;

@@ -24,8 +24,6 @@ pub struct Observed {
     pub changing: BTreeSet<String>,
     /// Weft's firewall table.
     pub table: Rules,
-    /// Other programs' chains that forwarding through this host depends on.
-    pub forwarding: Rules,
 }
 
 /// The observed state of a container's end of its veth pair.
@@ -50,6 +48,8 @@ pub enum Rules {
     Unseen,
     /// The rules are as desired.
     InPlace,
+    /// The rules are as Weft left them, but Weft now wants others.
+    Outdated,
     /// The rules were removed, modified or not yet created.
     Missing,
 }

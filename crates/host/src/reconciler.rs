@@ -160,7 +160,8 @@ impl Reconciler {
             }
             record.is_wrong = true;
             record.why.clone_from(&repair.why);
-            match record.next_try().filter(|at| *at > now) {
+            let can_wait = !repair.is_update() || record.error.is_some();
+            match record.next_try().filter(|at| can_wait && *at > now) {
                 Some(at) => self.look_by(at.max(now + LOOK_PAUSE), "time to try again"),
                 None => repairs.push(repair),
             }
@@ -194,8 +195,10 @@ impl Reconciler {
         let Some(record) = self.records.get_mut(&repair.resource) else {
             return;
         };
-        record.times += 1;
-        record.tried_at = Some(now);
+        if !repair.is_update() || result.is_err() {
+            record.times += 1;
+            record.tried_at = Some(now);
+        }
         let (resource, why) = (repair.resource.clone(), repair.why.clone());
         match result {
             Ok(()) => {
@@ -379,11 +382,6 @@ mod tests {
             "own rules flushed",
             |host| host.observed.table = crate::Rules::Missing,
             "firewall table inet weft was modified",
-        ),
-        (
-            "forwarding closed",
-            |host| host.observed.forwarding = crate::Rules::Missing,
-            "FORWARD chain may drop container traffic",
         ),
     ];
 

@@ -271,7 +271,7 @@ impl Sandbox {
             let is_bare = self.is_bare(&pair)?;
             return Ok((pair, is_bare));
         }
-        let links = host.links()?;
+        let links = crate::netlink::cached_links()?;
         refuse_moved(&links, config.label.as_ref())?;
         let is_taken = links.iter().any(|link| link.name == names.host);
         let spare = config.spare_id.as_deref().filter(|_| is_taken);

@@ -95,7 +95,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
 /// long to do. Returns the owners that have no interface left.
 pub fn remove_vacated(mut owners: BTreeSet<String>) -> Result<BTreeSet<String>, LinkError> {
     let mut host = Netlink::open()?;
-    let mut ports = host.links()?;
+    let mut ports = crate::netlink::cached_links()?;
     ports.retain(|port| {
         port.label
             .as_ref()

@@ -248,7 +248,7 @@ impl Fastdp {
                 );
             }
         }
-        self.is_shaped = netlink.queueing_links()?.contains(&self.port.index);
+        self.is_shaped = netlink.has_queue(&self.port)?;
         Ok(true)
     }
 

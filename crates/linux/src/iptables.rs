@@ -1,16 +1,8 @@
-//! Rules in firewall tables that are not ours, through `iptables`; as few as possible.
-//!
-//! Docker and some distributions let the `FORWARD` chain drop what nobody accepts, and where bridged
-//! frames pass `iptables` that includes traffic between containers on our bridge. A table of our own
-//! cannot overrule that. So where, and only where, forwarding is closed, a few rules marked with
-//! the comment `weft` open it for the bridge. The other job here is removing what the original left.
+//! Runs the iptables programs, and removes the rules that Weave Net left.
 
 use std::io;
-use std::process::Output;
 
-use wire::Cidr;
-
-use crate::program;
+use crate::{netlink, program};
 
 /// Why foreign tables could not be read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -18,16 +10,16 @@ pub enum IptablesError {
     /// The program could not be run.
     #[error("{program}: {source}")]
     Io {
-        /// Which of the two programs.
-        program: &'static str,
+        /// Its name.
+        program: String,
         /// The kernel's reason.
         source: io::Error,
     },
     /// The program refused.
     #[error("{program} {arguments}: {message}")]
     Refused {
-        /// Which of the two programs.
-        program: &'static str,
+        /// Its name.
+        program: String,
         /// What it was asked.
         arguments: String,
         /// What it said.
@@ -35,99 +27,150 @@ pub enum IptablesError {
     },
 }
 
-/// Opens the `FORWARD` chain for the bridge where it is closed; `true` if it had to be opened.
-///
-/// `exposed` are the subnets that other hosts may reach through this one. Without `iptables` there is
-/// nothing to open. Removes rules of an earlier call that no longer apply.
-pub fn ensure_forwarding(bridge: &str, exposed: &[Cidr]) -> Result<bool, IptablesError> {
-    let mut opened = false;
-    for program in programs() {
-        let Some(Rules { wanted, present }) = forwarding(program, bridge, exposed)? else {
-            continue;
-        };
-        opened |= !wanted.is_empty();
-        if present == wanted {
-            continue;
-        }
-        for rule in &present {
-            call(program, "filter", "-D", &["FORWARD"], rule)?;
-        }
-        for rule in wanted.iter().rev() {
-            call(program, "filter", "-I", &["FORWARD", "1"], rule)?;
-        }
-    }
-    Ok(opened)
+/// One of the four forms of iptables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Program {
+    pub(crate) is_ipv6: bool,
+    is_legacy: bool,
 }
 
-/// Whether [`ensure_forwarding`] would change nothing.
-pub fn is_forwarding_ensured(bridge: &str, exposed: &[Cidr]) -> Result<bool, IptablesError> {
-    for program in programs() {
-        let rules = forwarding(program, bridge, exposed)?;
-        if rules.is_some_and(|rules| rules.wanted != rules.present) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Our rules in a `FORWARD` chain.
-struct Rules {
-    /// Those it needs: none where it is open.
-    wanted: Vec<Rule>,
-    /// Those it has.
-    present: Vec<Rule>,
-}
-
-/// `None` without the program.
-fn forwarding(
-    program: &'static str,
-    bridge: &str,
-    exposed: &[Cidr],
-) -> Result<Option<Rules>, IptablesError> {
-    let listing = list(program, "filter", Some("FORWARD"))?;
-    Ok(listing.map(|listing| Rules {
-        wanted: if is_closed(&listing) {
-            forward_rules(bridge, exposed)
-        } else {
-            Vec::new()
+impl Program {
+    pub(crate) const ALL: [Self; 4] = [
+        Self {
+            is_ipv6: false,
+            is_legacy: false,
         },
-        present: marked(&listing),
-    }))
-}
+        Self {
+            is_ipv6: false,
+            is_legacy: true,
+        },
+        Self {
+            is_ipv6: true,
+            is_legacy: false,
+        },
+        Self {
+            is_ipv6: true,
+            is_legacy: true,
+        },
+    ];
 
-/// Removes the rules [`ensure_forwarding`] made.
-pub fn remove_forwarding() -> Result<(), IptablesError> {
-    for program in programs() {
-        let Some(listing) = list(program, "filter", Some("FORWARD"))? else {
-            continue;
+    /// Returns those that have a table, given the tables of nftables. Listing a legacy table would create it.
+    pub(crate) fn in_use(nftables: &[String], table: &str) -> Vec<Self> {
+        let has_table = |program: &Self| match program.nftables_name(table) {
+            Some(name) => nftables.contains(&name),
+            None => program.legacy_tables().lines().any(|name| name == table),
         };
-        for rule in marked(&listing) {
-            call(program, "filter", "-D", &["FORWARD"], &rule)?;
+        Self::ALL.into_iter().filter(has_table).collect()
+    }
+
+    /// Returns what nftables calls a table, unless this is a legacy program.
+    pub(crate) fn nftables_name(self, table: &str) -> Option<String> {
+        (!self.is_legacy).then(|| format!("{} {table}", self.family()))
+    }
+
+    /// Returns the command. A system with only one back end may install it without a suffix.
+    pub(crate) fn name(self) -> String {
+        let plain = format!("{}tables", self.family());
+        let exact = format!("{plain}-{}", if self.is_legacy { "legacy" } else { "nft" });
+        let is_nft = program::locate(&plain)
+            .and_then(|path| Some(path.file_name()?.to_str()?.contains("nft")));
+        if program::locate(&exact).is_none() && is_nft == Some(!self.is_legacy) {
+            plain
+        } else {
+            exact
         }
     }
-    Ok(())
+
+    /// Returns the rules of a table, or `None` if the program is missing or the table has rules that only `nft` knows.
+    pub(crate) fn list(self, table: &str) -> Result<Option<String>, IptablesError> {
+        match run(self.name(), &["-t", table, "-S"], "") {
+            Ok(listing) => {
+                Ok(Some(listing)
+                    .filter(|listing| listing.lines().any(|line| line.starts_with("-P "))))
+            }
+            Err(IptablesError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                Ok(None)
+            }
+            Err(IptablesError::Refused { message, .. })
+                if ["incompatible", "Parsing nftables"]
+                    .iter()
+                    .any(|words| message.contains(words)) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Applies lines of `iptables-restore` in one transaction.
+    pub(crate) fn restore(self, table: &str, lines: &str) -> Result<(), IptablesError> {
+        run(
+            format!("{}-restore", self.name()),
+            &["--noflush"],
+            &format!("*{table}\n{lines}COMMIT\n"),
+        )
+        .map(drop)
+    }
+
+    fn call(
+        self,
+        table: &str,
+        flag: &str,
+        chain: &str,
+        rule: &[String],
+    ) -> Result<(), IptablesError> {
+        let mut arguments = vec!["-t", table, flag, chain];
+        arguments.extend(rule.iter().map(String::as_str));
+        run(self.name(), &arguments, "").map(drop)
+    }
+
+    const fn family(self) -> &'static str {
+        if self.is_ipv6 { "ip6" } else { "ip" }
+    }
+
+    fn legacy_tables(self) -> String {
+        std::fs::read_to_string(format!(
+            "/proc/thread-self/net/{}_tables_names",
+            self.family()
+        ))
+        .unwrap_or_default()
+    }
 }
 
-/// Removes chains and rules the original made (`docs/protocol/cli-api.md` section 9), but for those about these ports.
+/// Removes Weave Net's chains and rules (`docs/protocol/cli-api.md` section 9), except the rules for these ports.
 pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), IptablesError> {
-    for program in programs() {
-        for table in ["filter", "nat", "mangle"] {
-            let Some(listing) = list(program, table, None)? else {
-                continue;
-            };
-            for (chain, rule) in original_rules(&listing, bridge) {
-                let is_kept =
-                    |w: &[String]| w[0] == "--dport" && kept_ports.contains(&w[1].as_str());
-                if !rule.windows(2).any(is_kept) {
-                    call(program, table, "-D", &[chain.as_str()], &rule)?;
-                }
+    let nftables = netlink::tables().unwrap_or_default();
+    let mut listings = Vec::new();
+    for table in ["filter", "nat", "mangle"] {
+        for program in Program::in_use(&nftables, table)
+            .into_iter()
+            .filter(|program| !program.is_ipv6)
+        {
+            listings.extend(
+                program
+                    .list(table)?
+                    .map(|listing| (program, table, listing)),
+            );
+        }
+    }
+    // Weave Net does not mark its rules. Where it has left no chain, rules of the same form are the operator's.
+    if listings
+        .iter()
+        .all(|(.., listing)| original_chains(listing).is_empty())
+    {
+        return Ok(());
+    }
+    for (program, table, listing) in listings {
+        for (chain, rule) in original_rules(&listing, bridge) {
+            let is_kept = |w: &[String]| w[0] == "--dport" && kept_ports.contains(&w[1].as_str());
+            if !rule.windows(2).any(is_kept) {
+                program.call(table, "-D", &chain, &rule)?;
             }
-            // Chains may jump to each other: empty all before deleting any.
-            let chains = original_chains(&listing);
-            for flag in ["-F", "-X"] {
-                for chain in &chains {
-                    call(program, table, flag, &[chain.as_str()], &[])?;
-                }
+        }
+        // Chains may jump to each other: empty all before deleting any.
+        for flag in ["-F", "-X"] {
+            for chain in original_chains(&listing) {
+                program.call(table, flag, &chain, &[])?;
             }
         }
     }
@@ -135,42 +178,6 @@ pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptables
 }
 
 type Rule = Vec<String>;
-
-fn forward_rules(bridge: &str, exposed: &[Cidr]) -> Vec<Rule> {
-    let mut subnets: Vec<_> = exposed
-        .iter()
-        .map(Cidr::network)
-        .filter(|s| s.address().is_ipv4())
-        .collect();
-    subnets.sort();
-    subnets.dedup();
-    let mut rules = vec![format!("-i {bridge} -o {bridge} {MARK} -j ACCEPT")];
-    rules.extend(
-        subnets
-            .iter()
-            .map(|s| format!("-d {s} -o {bridge} {MARK} -j ACCEPT")),
-    );
-    rules.push(format!("-i {bridge} ! -o {bridge} {MARK} -j ACCEPT"));
-    let answers = "-m conntrack --ctstate RELATED,ESTABLISHED";
-    rules.push(format!("-o {bridge} {answers} {MARK} -j ACCEPT"));
-    rules.iter().map(|r| words(r)).collect()
-}
-
-/// Whether what no rule accepts is dropped, by policy or by a last rule for everything.
-fn is_closed(listing: &str) -> bool {
-    listing.lines().any(|line| {
-        line == "-P FORWARD DROP"
-            || line.starts_with("-A FORWARD -j REJECT")
-            || line == "-A FORWARD -j DROP"
-    })
-}
-
-fn marked(listing: &str) -> Vec<Rule> {
-    let rules = listing.lines().filter_map(rule_of).filter(|(chain, rule)| {
-        chain == "FORWARD" && rule.windows(2).any(|w| w == ["--comment", "weft"])
-    });
-    rules.map(|(_, rule)| rule).collect()
-}
 
 /// The original's rules in chains that are not its own: jumps to its chains, and the exact forms of
 /// the others, so that a rule a user wrote for the same bridge stays.
@@ -220,7 +227,7 @@ fn rule_of(line: &str) -> Option<(String, Rule)> {
 }
 
 /// Splits a line as a shell would, as far as `iptables -S` quotes: double quotes and backslashes.
-fn words(line: &str) -> Vec<String> {
+pub(crate) fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted, mut begun) = (Vec::new(), String::new(), false, false);
     let mut characters = line.chars();
     while let Some(c) = characters.next() {
@@ -245,99 +252,35 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// Whether the older form of `iptables` is in use here, of whose changes the kernel tells nobody.
+/// Returns whether iptables-legacy is in use. The kernel sends no notifications of its changes.
 pub fn has_legacy_tables() -> bool {
-    let names = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names");
-    names.is_ok_and(|names| names.lines().any(|name| name == "filter"))
+    Program::ALL
+        .iter()
+        .any(|program| program.is_legacy && !program.legacy_tables().is_empty())
 }
 
-/// `iptables`, and its older form where that has tables in use; asking it otherwise makes some.
-fn programs() -> Vec<&'static str> {
-    if has_legacy_tables() {
-        vec!["iptables", "iptables-legacy"]
-    } else {
-        vec!["iptables"]
-    }
-}
-
-/// The rules of a table or chain; `None` without the program.
-fn list(
-    program: &'static str,
-    table: &str,
-    chain: Option<&str>,
-) -> Result<Option<String>, IptablesError> {
-    let mut arguments = vec!["-w", "5", "-t", table, "-S"];
-    arguments.extend(chain);
-    match run(program, &arguments) {
-        Ok(output) => Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned())),
-        Err(IptablesError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            Ok(None)
+fn run(program: String, arguments: &[&str], input: &str) -> Result<String, IptablesError> {
+    match program::output(&program, &[&["-w", "5"], arguments].concat(), input) {
+        Ok(output) if output.status.success() => {
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         }
-        Err(error) => Err(error),
+        Ok(output) => Err(IptablesError::Refused {
+            program,
+            arguments: arguments.join(" "),
+            message: Vec::from_iter(
+                String::from_utf8_lossy(&output.stderr)
+                    .split_whitespace()
+                    .take(64),
+            )
+            .join(" "),
+        }),
+        Err(source) => Err(IptablesError::Io { program, source }),
     }
 }
-
-fn call(
-    program: &'static str,
-    table: &str,
-    flag: &str,
-    place: &[&str],
-    rule: &[String],
-) -> Result<(), IptablesError> {
-    let mut arguments = vec!["-w", "5", "-t", table, flag];
-    arguments.extend(place);
-    arguments.extend(rule.iter().map(String::as_str));
-    run(program, &arguments).map(drop)
-}
-
-fn run(name: &'static str, arguments: &[&str]) -> Result<Output, IptablesError> {
-    let output = program::output(name, arguments, "");
-    let output = output.map_err(|source| IptablesError::Io {
-        program: name,
-        source,
-    })?;
-    if output.status.success() {
-        return Ok(output);
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    let message = text.lines().next().unwrap_or("refused").trim().to_owned();
-    Err(IptablesError::Refused {
-        program: name,
-        arguments: arguments.join(" "),
-        message,
-    })
-}
-
-const MARK: &str = "-m comment --comment weft";
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const DOCKER: &str = "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n";
-
-    #[test]
-    fn an_open_chain_is_told_from_a_closed_one() {
-        assert!(is_closed(DOCKER));
-        assert!(is_closed(
-            "-P FORWARD ACCEPT\n-A FORWARD -j REJECT --reject-with icmp-host-prohibited"
-        ));
-        assert!(!is_closed(
-            "-P FORWARD ACCEPT\n-A FORWARD -i docker0 -o weave -j DROP\n"
-        ));
-    }
-
-    #[test]
-    fn our_own_rules_are_recognised_as_listed() {
-        let rules = forward_rules("weave", &["10.2.1.7/24".parse().unwrap()]);
-        let lines: Vec<_> = rules
-            .iter()
-            .map(|r| format!("-A FORWARD {}\n", r.join(" ")))
-            .collect();
-        let listing = format!("{DOCKER}{}", lines.concat().replace(" weft ", " \"weft\" "));
-        assert_eq!(marked(&listing), rules);
-        assert_eq!(rules.len(), 4);
-    }
 
     #[test]
     fn words_are_split_as_the_listing_quotes_them() {

@@ -9,8 +9,8 @@ use wire::Cidr;
 
 use crate::attach::{self, AttachError};
 use crate::bridge::{self, BridgeConfig, BridgeError, need_bridge};
-use crate::iptables::{self, IptablesError};
-use crate::netlink::{LinkError, LinkProperty, Netlink, generated_address};
+use crate::firewall::{Firewall, Services, Traffic};
+use crate::netlink::{LinkError, LinkProperty, Netlink, check_name, generated_address};
 use crate::nft::{self, Exposed, Guarded, HostRules, NftError};
 use crate::sandbox_reconcile::{Containers, MendError};
 use crate::{expose, sysctl};
@@ -37,6 +37,8 @@ pub struct Surroundings {
     pub sure: BTreeSet<IpAddr>,
     /// Bridges of the container engine's networks that do not show it by their names.
     pub engine_bridges: BTreeSet<String>,
+    /// The bridges that the engine has been asked about; `None` means all. Newer ones are guarded like the engine's.
+    pub examined_bridges: Option<BTreeSet<String>>,
 }
 
 /// The host's side of the kernel, in the network namespace of the calling thread.
@@ -51,8 +53,11 @@ pub struct Kernel {
     /// The table that [`Change::LoadTable`] loads, as of the last look.
     rules: HostRules,
     /// What the last look at the firewall found.
-    forwarding: Rules,
     table: Rules,
+    services: Services,
+    /// What other programs' firewalls must pass, as of the last look.
+    traffic: Traffic,
+    firewall: Firewall,
     /// Docker's bridge as it was last seen, by its index.
     docker_index: Option<u32>,
     containers: Containers,
@@ -76,24 +81,11 @@ pub enum ChangeError {
     /// Our table was not loaded.
     #[error(transparent)]
     Nft(#[from] NftError),
-    /// Somebody's chain drops what containers send.
-    #[error(
-        "{chain} has a drop policy: add rules there that accept traffic to and from \"{bridge}\""
-    )]
-    Closed {
-        /// Which, in words.
-        chain: String,
-        /// The interface that is to pass.
-        bridge: String,
-    },
-    /// Foreign tables were not changed.
-    #[error(transparent)]
-    Iptables(#[from] IptablesError),
 }
 
 impl Kernel {
     /// Of a host whose firewall nobody has seen, and of these containers.
-    pub fn new(ports: Ports, containers: Containers) -> Self {
+    pub fn new(ports: Ports, services: Services, containers: Containers) -> Self {
         let rules = HostRules {
             bridge: String::new(),
             control_port: ports.control,
@@ -108,7 +100,9 @@ impl Kernel {
             is_inherited: crate::inherited::is_borrowed(),
             loaded: None,
             rules,
-            forwarding: Rules::Unseen,
+            services,
+            traffic: Traffic::default(),
+            firewall: Firewall::default(),
             table: Rules::Unseen,
             docker_index: None,
             containers,
@@ -122,31 +116,47 @@ impl Kernel {
         is_news
     }
 
-    /// Names of the interfaces that containers come by: those of our bridge, and of the engine's networks unless the way
-    /// to a peer leads there, or that to everybody: a peer may come by it that we do not know yet.
-    fn guarded_links(
-        &self,
-        netlink: &mut Netlink,
-        bridge: &str,
-        links: &[Link],
-    ) -> BTreeSet<String> {
-        let sure = self.surroundings.sure.iter();
-        let ways = sure.filter_map(|peer| netlink.way_to(*peer).ok().flatten());
-        let mut ways: BTreeSet<u32> = ways.collect();
-        let routes = netlink.routes().unwrap_or_default().into_iter();
-        // Containers can announce themselves as routers.
-        let default = routes.filter(|r| r.destination.prefix_len() == 0 && !r.is_announced);
-        ways.extend(default.filter_map(|route| route.out_index));
-        let is_engines = |link: &Link| {
-            let is_named = self.surroundings.engine_bridges.contains(&link.name);
-            let is_usual = self.ports.docker_bridge.as_ref() == Some(&link.name);
-            link.kind == LinkKind::Bridge && (is_named || is_usual || is_engine_name(&link.name))
-        };
-        let others = links
+    /// Returns what containers must not reach, and from which bridges. A bridge of the engine is left open if a peer or a
+    /// default route is behind it, because peers may connect through it.
+    fn guarded(&self, netlink: &mut Netlink, own: &str, links: &[Link]) -> Guarded {
+        let Surroundings {
+            peers,
+            sure,
+            engine_bridges,
+            examined_bridges,
+        } = &self.surroundings;
+        let ways: BTreeSet<u32> = sure
             .iter()
-            .filter(|link| is_engines(link) && !ways.contains(&link.index));
-        let names = others.map(|link| link.name.clone());
-        names.chain([bridge.to_owned()]).collect()
+            .filter_map(|peer| netlink.way_to(*peer).ok().flatten())
+            .collect();
+        let (mut from, mut others) = (BTreeSet::from([own.to_owned()]), BTreeSet::new());
+        for Link { name, index, .. } in links
+            .iter()
+            .filter(|link| link.kind == LinkKind::Bridge && link.name != own)
+        {
+            let is_engines = engine_bridges.contains(name)
+                || self.ports.docker_bridge.as_ref() == Some(name)
+                || is_engine_name(name);
+            let is_examined = examined_bridges
+                .as_ref()
+                .is_none_or(|all| all.contains(name));
+            if !is_engines && is_examined
+                || ways.contains(index)
+                || netlink.has_default_route(*index)
+            {
+                others.insert(name.clone());
+            } else if is_engines && check_name(name).is_ok() {
+                from.insert(name.clone());
+            }
+        }
+        Guarded {
+            from,
+            other_bridges: Some(others)
+                .filter(|all| all.iter().all(|name| check_name(name).is_ok())),
+            tcp: self.ports.tcp.clone(),
+            udp: self.ports.udp.clone(),
+            peers: peers.clone(),
+        }
     }
 
     /// Gives Docker's bridge an address that stays, when it has come or come back.
@@ -172,32 +182,29 @@ impl Kernel {
         }
     }
 
-    /// Looks at links and addresses, and at the firewall if it may have changed: that costs two
-    /// processes.
+    /// Looks at links and addresses, and at the firewall if it may have changed: that costs a process.
     pub fn look(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut changing = self.containers.changing();
-        let links = netlink.links()?;
+        let links = crate::netlink::cached_links()?;
         changing.extend(self.containers.changing());
-        let addresses = netlink.all_addresses()?;
         let bridge = &desired.bridge.name;
+        let mut addresses = Vec::new();
+        for link in links.iter().filter(|link| link.kind == LinkKind::Bridge) {
+            addresses.extend(netlink.addresses_at(link.index)?);
+        }
         let rules = HostRules {
             bridge: bridge.clone(),
             control_port: self.ports.control,
             docker_bridge: self.ports.docker_bridge.clone(),
-            guarded: Guarded {
-                from: self.guarded_links(&mut netlink, bridge, &links),
-                tcp: self.ports.tcp.clone(),
-                udp: self.ports.udp.clone(),
-                peers: self.surroundings.peers.clone(),
-            },
+            guarded: self.guarded(&mut netlink, bridge, &links),
             exposed: exposed(desired),
             bridged: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
         self.rules = rules;
         if (firewall || is_news) && !self.is_inherited {
-            self.look_at_firewall(desired);
+            self.table = self.look_at_table();
         }
         let link = links.iter().find(|link| link.name == *bridge);
         let own = addresses.iter().filter(|(index, cidr)| {
@@ -209,7 +216,7 @@ impl Kernel {
             .iter()
             .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
         let (containers, lost) = self.containers.look(&mut netlink, &links);
-        Ok(Observed {
+        let observed = Observed {
             exposed,
             is_self_addressed,
             containers,
@@ -217,27 +224,33 @@ impl Kernel {
             links,
             changing,
             table: self.table,
-            forwarding: self.forwarding,
-        })
+        };
+        let bridges = (
+            self.ports.docker_bridge.as_deref(),
+            &self.rules.guarded.from,
+        );
+        self.traffic = Traffic::new((desired, &observed), self.services, bridges, &addresses);
+        Ok(observed)
     }
 
-    fn look_at_firewall(&mut self, desired: &Desired) {
-        let is_loaded = match &self.loaded {
-            Some((rules, listing)) if *rules == self.rules => nft::is_intact(listing),
-            Some(_) | None => Ok(false),
-        };
-        self.table = match is_loaded {
-            Ok(true) => Rules::InPlace,
-            Ok(false) | Err(_) => Rules::Missing,
-        };
-        let subnets = subnets(desired);
-        let bridge = &desired.bridge.name;
-        self.forwarding = match iptables::is_forwarding_ensured(bridge, &subnets) {
-            // Without nftables there is no such chain.
-            Ok(true) if !matches!(nft::closed_chain(bridge), Ok(Some(_))) => Rules::InPlace,
-            // Trying to change it says why.
-            Ok(_) | Err(_) => Rules::Missing,
-        };
+    fn look_at_table(&self) -> Rules {
+        match &self.loaded {
+            Some((_, listing)) if !matches!(nft::is_intact(listing), Ok(true)) => Rules::Missing,
+            Some((rules, _)) if *rules == self.rules => Rules::InPlace,
+            Some(_) | None => Rules::Outdated,
+        }
+    }
+
+    /// Opens other programs' firewalls for the traffic of the last look, and probes them.
+    pub fn reconcile_firewall(&mut self, may_have_changed: bool) {
+        if !self.is_inherited {
+            self.firewall.reconcile(&self.traffic, may_have_changed);
+        }
+    }
+
+    /// Describes the traffic that those firewalls block.
+    pub fn blocked_traffic(&self) -> impl Iterator<Item = String> {
+        self.firewall.blocked()
     }
 
     /// Whether the bridge is still the one of that look, or still missing.
@@ -270,15 +283,6 @@ impl Kernel {
                 let listing = nft::apply(&self.rules)?;
                 self.loaded = Some((self.rules.clone(), listing));
                 self.table = Rules::InPlace;
-            }
-            Change::OpenForwarding => {
-                let bridge = &desired.bridge.name;
-                iptables::ensure_forwarding(bridge, &subnets(desired))?;
-                if let Ok(Some(chain)) = nft::closed_chain(bridge) {
-                    let bridge = bridge.clone();
-                    return Err(ChangeError::Closed { chain, bridge });
-                }
-                self.forwarding = Rules::InPlace;
             }
         }
         Ok(())
@@ -349,10 +353,6 @@ fn exposed(desired: &Desired) -> Vec<Exposed> {
     exposed
         .map(|(&cidr, &masquerade)| Exposed { cidr, masquerade })
         .collect()
-}
-
-fn subnets(desired: &Desired) -> Vec<Cidr> {
-    desired.exposed.keys().map(Cidr::network).collect()
 }
 
 fn is_link_local(cidr: &Cidr) -> bool {

@@ -6,6 +6,16 @@
 //! It knows no peer, no protocol and no state directory: names, addresses and MTUs are given.
 #![allow(unsafe_code)]
 
+#[cfg(any(
+    target_endian = "big",
+    target_arch = "powerpc64",
+    target_arch = "mips",
+    target_arch = "mips64"
+))]
+compile_error!(
+    "Weft's eBPF object is little-endian, and its ioctl numbers are wrong for PowerPC and MIPS"
+);
+
 pub mod acl;
 mod arp;
 pub mod attach;
@@ -20,6 +30,7 @@ pub mod endpoint;
 pub mod expose;
 pub mod fastdp;
 pub mod file;
+pub mod firewall;
 pub mod inherited;
 pub mod ipsec;
 pub mod iptables;

@@ -5,6 +5,8 @@
 //! opened it, for as long as it lives, whatever that thread does later. Message formats: `rtnetlink(7)`.
 
 mod address;
+mod attributes;
+mod cache;
 mod chain;
 mod generic;
 mod link;
@@ -17,10 +19,11 @@ mod watch;
 pub(crate) mod wireguard;
 pub(crate) mod xfrm;
 
+pub use cache::cached_links;
 pub use host::{Link, LinkKind};
 pub use link::{LinkProperty, VethConfig};
 pub use route::Route;
-pub use socket::{LinkError, Netlink, check_name};
+pub use socket::{LinkError, Netlink, PORTS_MAX, check_name};
 pub use watch::{News, Watch};
 
 pub(crate) use address::generated_address;

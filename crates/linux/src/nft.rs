@@ -36,12 +36,28 @@ pub struct HostRules {
 pub struct Guarded {
     /// Names of the interfaces that containers come by.
     pub from: BTreeSet<String>,
+    /// The bridges that are known to have no containers. If given, every other bridge is guarded, even before Weft has seen it.
+    pub other_bridges: Option<BTreeSet<String>>,
     /// TCP ports of this host, whatever the address.
     pub tcp: BTreeSet<u16>,
     /// UDP ports likewise.
     pub udp: BTreeSet<u16>,
     /// Where peers listen. Behind this host containers would have its address.
     pub peers: BTreeSet<SocketAddr>,
+}
+
+impl Guarded {
+    /// Returns the match for packets from containers, if there can be any.
+    fn source(&self) -> Option<String> {
+        match &self.other_bridges {
+            Some(others) if others.is_empty() => Some("meta iifkind \"bridge\"".to_owned()),
+            Some(others) => Some(format!(
+                "meta iifkind \"bridge\" iifname != {}",
+                names(others)
+            )),
+            None => (!self.from.is_empty()).then(|| format!("iifname {}", names(&self.from))),
+        }
+    }
 }
 
 /// An address of the host on the bridge.
@@ -97,14 +113,11 @@ impl HostRules {
             ),
         );
         // Nor here: what is dropped is not looked up in any connection.
-        let Guarded { from, tcp, udp, .. } = &self.guarded;
+        let Guarded { tcp, udp, .. } = &self.guarded;
         for (protocol, ports) in [("tcp", tcp), ("udp", udp)] {
-            if !from.is_empty() && !ports.is_empty() {
-                let (from, ports) = (names(from), set(ports));
-                rule(
-                    text,
-                    format_args!("iifname {from} {protocol} dport {ports} drop"),
-                );
+            if let Some(from) = self.guarded.source().filter(|_| !ports.is_empty()) {
+                let ports = set(ports);
+                rule(text, format_args!("{from} {protocol} dport {ports} drop"));
             }
         }
         close_chain(text);
@@ -123,7 +136,7 @@ impl HostRules {
                 format_args!("iifname \"{from}\" oifname \"{to}\" drop"),
             );
         }
-        let Guarded { from, peers, .. } = &self.guarded;
+        let peers = &self.guarded.peers;
         for (family, is_of) in [
             ("ip", SocketAddr::is_ipv4 as fn(&SocketAddr) -> bool),
             ("ip6", SocketAddr::is_ipv6),
@@ -134,14 +147,12 @@ impl HostRules {
             let pairs = peers.flat_map(|peer| ports(peer).map(|port| (peer.ip(), port)));
             let pairs: BTreeSet<String> =
                 pairs.map(|(ip, port)| format!("{ip} . {port}")).collect();
-            if !from.is_empty() && !pairs.is_empty() {
-                let (from, pairs) = (names(from), set(&pairs));
+            if let Some(from) = self.guarded.source().filter(|_| !pairs.is_empty()) {
+                let pairs = set(&pairs);
                 let transport = "meta l4proto { tcp, udp }";
                 rule(
                     text,
-                    format_args!(
-                        "iifname {from} {transport} {family} daddr . th dport {pairs} drop"
-                    ),
+                    format_args!("{from} {transport} {family} daddr . th dport {pairs} drop"),
                 );
             }
         }
@@ -250,47 +261,14 @@ fn list() -> Result<String, NftError> {
     }
 }
 
-/// A chain of somebody else that drops what containers send because nothing there accepts it, in words; those
-/// that `iptables` makes are another matter.
-///
-/// A rule of ours elsewhere cannot overrule it. Where the bridge is named in its table, somebody has seen to it.
-pub(crate) fn closed_chain(bridge: &str) -> Result<Option<String>, NftError> {
-    let chains = run(&["list", "chains"], "")?;
-    if !chains.status.success() {
-        return Err(refused(&chains));
+/// Returns the result of `nft list`, without the elements of named sets.
+pub(crate) fn list_json(what: &str) -> Result<serde_json::Value, NftError> {
+    let output = run(&["--json", "--terse", "list", what], "")?;
+    if !output.status.success() {
+        return Err(refused(&output));
     }
-    let named = format!("\"{bridge}\"");
-    for (table, chain) in closed_chains(&String::from_utf8_lossy(&chains.stdout)) {
-        let words: Vec<&str> = ["list", "table"]
-            .into_iter()
-            .chain(table.split(' '))
-            .collect();
-        let listing = run(&words, "")?;
-        if !String::from_utf8_lossy(&listing.stdout).contains(&named) {
-            return Ok(Some(format!("chain {chain} of nftables table {table}")));
-        }
-    }
-    Ok(None)
-}
-
-/// Tables and chains that drop by policy what is forwarded.
-fn closed_chains(listing: &str) -> Vec<(&str, &str)> {
-    let (mut table, mut chain, mut closed) = ("", "", Vec::new());
-    for line in listing.lines().map(str::trim) {
-        let name = |kind: &str| line.strip_prefix(kind)?.strip_suffix(" {");
-        if let Some(name) = name("table ") {
-            table = name;
-        } else if let Some(name) = name("chain ") {
-            chain = name;
-        } else if line.contains("hook forward") && line.contains("policy drop") {
-            let is_ours = table == HOST_TABLE || (chain == "FORWARD" && table.ends_with(" filter"));
-            let has_ipv4 = table.starts_with("ip ") || table.starts_with("inet ");
-            if has_ipv4 && !is_ours {
-                closed.push((table, chain));
-            }
-        }
-    }
-    closed
+    serde_json::from_str(&String::from_utf8_lossy(&output.stdout))
+        .map_err(|error| NftError::Io(error.into()))
 }
 
 /// Rules of a container's namespace: multicast is accepted from its own subnets only, so that
@@ -439,6 +417,7 @@ mod tests {
         let peers = ["10.0.0.2:6783", "10.0.0.3:7000", "[fd01::2]:6783"];
         let guarded = Guarded {
             from: ["weave", "docker0"].map(str::to_owned).into(),
+            other_bridges: None,
             tcp: [6782, 6783, 6784].into(),
             udp: [6783, 6784].into(),
             peers: peers.map(|peer| peer.parse().unwrap()).into(),
@@ -465,16 +444,6 @@ mod tests {
         let subnets = ["10.2.2.0/24", "10.2.1.0/24", "fd00::/64"].map(|s| s.parse().unwrap());
         let text = render_multicast_guard("ethwe", 7, &BTreeSet::from(subnets));
         assert_eq!(text, include_str!("../testdata/multicast_guard.nft"));
-    }
-
-    #[test]
-    fn chains_that_drop_what_is_forwarded_are_found() {
-        let listing = "table ip filter {\n\tchain FORWARD {\n\t\ttype filter hook forward priority filter; \
-             policy drop;\n\t}\n}\ntable ip mine {\n\tchain open {\n\t\ttype filter hook forward priority 0; \
-             policy accept;\n\t}\n\tchain shut {\n\t\ttype filter hook forward priority 0; policy drop;\n\t}\n\
-             \tchain other {\n\t}\n}\n";
-        assert_eq!(closed_chains(listing), [("ip mine", "shut")]);
-        assert_eq!(closed_chains("table ip {\npolicy drop hook forward"), []);
     }
 
     #[test]

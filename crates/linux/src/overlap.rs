@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 use wire::Cidr;
 
-use crate::netlink::{LinkError, Netlink};
+use crate::netlink::{LinkError, Netlink, Route, check_name};
 
 /// A route of this host that leads to addresses we asked about.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,38 +31,60 @@ impl fmt::Display for Overlap {
 }
 
 /// Routes of the calling thread's namespace that overlap `wanted`: a subnet when its host bits are
-/// zero, else the one address. Routes by the interface `except`, our own bridge, do not count.
+/// zero, else the one address. Routes by the interface `except`, our own bridge, do not count. For one address, only
+/// the route that the host would use counts, so that an attach does not list all routes.
 pub fn routes_overlapping(wanted: Cidr, except: &str) -> Result<Vec<Overlap>, LinkError> {
-    let mut routes = foreign_routes(except)?;
+    let mut netlink = Netlink::open()?;
+    let mut routes = if wanted.network() == wanted {
+        netlink.routes()?
+    } else {
+        netlink.routes_to(wanted.address())?
+    };
     routes.retain(|route| clashes(wanted, route.destination));
-    Ok(routes)
+    let mut overlaps = Vec::new();
+    for Route {
+        destination,
+        out_index,
+        ..
+    } in foreign(&mut netlink, routes, except)?
+    {
+        let link = out_index
+            .map(|index| netlink.link_by_index(index))
+            .transpose()?
+            .flatten();
+        overlaps.push(Overlap {
+            destination,
+            interface: link.map(|link| link.name),
+        });
+    }
+    Ok(overlaps)
 }
 
 /// A private range of `2^(32 - prefix_len)` addresses to which no route of this host leads; the same
 /// one for the same routes. `None` when there is none.
 pub fn free_range(prefix_len: u8, except: &str) -> Result<Option<Cidr>, LinkError> {
-    let taken: Vec<Cidr> = foreign_routes(except)?
+    let mut netlink = Netlink::open()?;
+    let routes = netlink.routes()?;
+    let taken: Vec<Cidr> = foreign(&mut netlink, routes, except)?
         .into_iter()
         .map(|route| route.destination)
         .collect();
     Ok(find_free(prefix_len, &taken))
 }
 
-fn foreign_routes(except: &str) -> Result<Vec<Overlap>, LinkError> {
-    let mut netlink = Netlink::open()?;
-    let links = netlink.links()?;
-    let name = |index: Option<u32>| {
-        let link = links.iter().find(|link| Some(link.index) == index);
-        link.map(|link| link.name.clone())
-    };
-    let routes = netlink.routes()?.into_iter().map(|route| Overlap {
-        destination: route.destination,
-        interface: name(route.out_index),
+fn foreign(
+    netlink: &mut Netlink,
+    mut routes: Vec<Route>,
+    except: &str,
+) -> Result<Vec<Route>, LinkError> {
+    // An invalid name is reported where the bridge is created.
+    let own = check_name(except)
+        .map_or(Ok(None), |()| netlink.link(except))?
+        .map(|link| link.index);
+    routes.retain(|route| {
+        route.destination.prefix_len() > 0 && (own.is_none() || route.out_index != own)
     });
-    let counts = |route: &Overlap| {
-        route.destination.prefix_len() > 0 && route.interface.as_deref() != Some(except)
-    };
-    Ok(routes.filter(counts).collect())
+    Ok(routes)
 }
 
 fn clashes(wanted: Cidr, route: Cidr) -> bool {

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -17,17 +18,23 @@ const LIMIT: Duration = Duration::from_secs(10);
 ///
 /// It sees nothing of our environment but the path: what we were started with may hold a passphrase.
 pub(crate) fn output(name: &str, arguments: &[&str], input: &str) -> io::Result<Output> {
-    let own = std::env::var("PATH").unwrap_or_default();
-    let path = if own.is_empty() {
-        PATH.to_owned()
-    } else {
-        format!("{own}:{PATH}")
-    };
     let mut command = Command::new(name);
     command.args(arguments);
-    command.env_clear().env("PATH", path).env("LC_ALL", "C");
+    command.env_clear().env("PATH", path()).env("LC_ALL", "C");
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     run(command, input, LIMIT)
+}
+
+/// Returns the file that [`output`] would run, with symbolic links resolved.
+pub(crate) fn locate(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&path()).find_map(|directory| directory.join(name).canonicalize().ok())
+}
+
+fn path() -> String {
+    match std::env::var("PATH") {
+        Ok(own) if !own.is_empty() => format!("{own}:{PATH}"),
+        _ => PATH.to_owned(),
+    }
 }
 
 fn run(mut command: Command, input: &str, limit: Duration) -> io::Result<Output> {

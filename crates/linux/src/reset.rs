@@ -3,6 +3,7 @@
 //! `docs/protocol/cli-api.md` sections 9 and 10. Runs to the end whatever fails, and again as often as wanted.
 
 use crate::attachments::find_attachments;
+use crate::firewall::{self, FirewallError};
 use crate::ipsec::{self, IpsecError};
 use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
@@ -30,7 +31,10 @@ pub enum ResetError {
     /// The kernel's WireGuard, or what guards it.
     #[error(transparent)]
     Wireguard(#[from] WireguardError),
-    /// Rules in foreign tables.
+    /// Weft's rules in other programs' tables.
+    #[error(transparent)]
+    Firewall(#[from] FirewallError),
+    /// Weave Net's rules.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
 }
@@ -67,14 +71,8 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         Err(NftError::Missing) => {}
         Err(error) => note(error.into()),
     }
-    for done in [
-        iptables::remove_forwarding(),
-        iptables::remove_original(bridge, &[]),
-    ] {
-        if let Err(error) = done {
-            note(error.into());
-        }
-    }
+    firewall::remove_rules().unwrap_or_else(|error| note(error.into()));
+    iptables::remove_original(bridge, &[]).unwrap_or_else(|error| note(error.into()));
     errors
 }
 

@@ -11,6 +11,7 @@ use wire::ethernet::MacAddr;
 
 use crate::attachments::find_attachments;
 use crate::bridge::BridgeError;
+use crate::firewall::{self, FirewallError};
 use crate::iptables::{self, IptablesError};
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, openvswitch, xfrm};
 use crate::netns::run_in;
@@ -59,6 +60,9 @@ pub enum WeaveError {
     /// Removing iptables rules failed, either Weave Net's or Weft's.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
+    /// Weft's rules could not be removed from other programs' tables.
+    #[error(transparent)]
+    Firewall(#[from] FirewallError),
     /// Removing Weft's nftables table failed.
     #[error(transparent)]
     Nft(#[from] NftError),
@@ -211,7 +215,7 @@ pub fn remove_protections(bridge: &str) -> Result<(), WeaveError> {
 /// Removes Weft's firewall rules, so that only Weave Net's apply.
 pub fn remove_our_rules() -> Result<(), WeaveError> {
     match nft::remove() {
-        Ok(()) | Err(NftError::Missing) => Ok(iptables::remove_forwarding()?),
+        Ok(()) | Err(NftError::Missing) => Ok(firewall::remove_rules()?),
         Err(error) => Err(error.into()),
     }
 }

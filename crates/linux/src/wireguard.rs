@@ -13,7 +13,7 @@ use wire::Cidr;
 
 use crate::netlink::wireguard::Family;
 pub use crate::netlink::wireguard::{PeerChange, PeerFacts, PrivateKey};
-use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, rules_in};
+use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, Watch, rules_in};
 use crate::nft::{self, NftError};
 use crate::udp::UdpPair;
 
@@ -73,6 +73,8 @@ pub struct Interface {
     link: Link,
     /// Our tunnel address, if we have one yet.
     address: Mutex<Option<Ipv4Addr>>,
+    /// Tells when the routes have to be searched for an overlap again. A router can have a million.
+    routes: Watch,
 }
 
 /// Whether the kernel has it.
@@ -123,7 +125,13 @@ impl Interface {
             family,
             link,
             address: Mutex::new(None),
+            routes: Watch::routes()?,
         };
+        look_for_overlap(
+            &mut Netlink::open()?,
+            setup.range,
+            Some(interface.link.index),
+        )?;
         // The one of another version may say something else.
         nft::load(&guard(&setup))?;
         interface.reconcile()?;
@@ -165,7 +173,12 @@ impl Interface {
         let address = self.address.lock().unwrap_or_else(PoisonError::into_inner);
         self.write_address(&mut netlink, *address)?;
         // Heartbeats are confined to the interface, and would not notice.
-        look_for_overlap(&mut netlink, setup.range, Some(link.index))?;
+        if self
+            .routes
+            .may_have_new_route(|route| is_in_the_way(route, setup.range))
+        {
+            look_for_overlap(&mut netlink, setup.range, Some(link.index))?;
+        }
         let way = netlink.way_to(setup.range.address())?;
         let own = netlink.addresses(&link)?;
         let is_own = own.iter().any(|own| own.address() == setup.range.address());

@@ -279,7 +279,7 @@ pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(),
 
 /// Lists the ifalias tags of this host's interfaces.
 pub(super) fn tags() -> Result<Vec<IfaliasTag>, HostError> {
-    let links = Netlink::open()?.links()?.into_iter();
+    let links = linux::netlink::cached_links()?.into_iter();
     Ok(links.filter_map(|link| link.label).collect())
 }
 

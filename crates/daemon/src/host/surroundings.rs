@@ -19,10 +19,16 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// How long a departed peer's address keeps its priority over unknown sources in the accept queue.
 const MEMORY: Duration = Duration::from_secs(3600);
 
+/// The host's bridges, and those of them that the previous update saw too.
+pub(crate) type HostBridges = [BTreeSet<String>; 2];
+
 /// A container runtime that has bridges of its own. The firewall keeps their containers from the daemon's ports.
 pub(crate) trait BridgeSource: Send {
-    /// Returns the names of its bridges, or the last known ones if it cannot be asked.
-    fn bridges(&mut self) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>>;
+    /// Returns the names of its bridges, or the last known ones if it cannot be asked. They change only with `of_host`.
+    fn bridges(
+        &mut self,
+        of_host: HostBridges,
+    ) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>>;
 }
 
 /// Keeps the firewall up to date, and publishes the addresses of peers in `peers` for the accept queue.
@@ -36,7 +42,7 @@ pub(crate) fn follow(
     tasks: &Tasks,
 ) {
     tasks.detach("surroundings", async move {
-        let mut met = BTreeMap::new();
+        let (mut met, mut previous) = (BTreeMap::new(), None);
         loop {
             let Ok(counts) = node.counts().await else {
                 return;
@@ -46,14 +52,22 @@ pub(crate) fn follow(
             met.extend(known.map(|ip| (*ip, now)));
             met.retain(|_, seen| now - *seen < MEMORY);
             peers.send_replace(met.keys().copied().collect());
+            let Ok(present) = host.call(|host| Ok(host.bridges.clone())).await else {
+                return;
+            };
+            // Docker creates a bridge before it lists the network, so a bridge counts as examined in its second round.
+            let examined = &present & previous.as_ref().unwrap_or(&present);
             let mut engine_bridges = BTreeSet::new();
             for runtime in &mut runtimes {
-                engine_bridges.append(&mut runtime.bridges().await);
+                engine_bridges
+                    .append(&mut runtime.bridges([present.clone(), examined.clone()]).await);
             }
+            previous = Some(present);
             let surroundings = Surroundings {
                 peers: counts.addresses.clone(),
                 sure: counts.sure.clone(),
                 engine_bridges,
+                examined_bridges: (!runtimes.is_empty()).then_some(examined),
             };
             let told = host.call(move |host| {
                 host.set_surroundings(surroundings);

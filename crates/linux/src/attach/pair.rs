@@ -6,7 +6,7 @@ use host::DEFAULT_INTERFACE;
 
 use super::{AttachError, VETH_PREFIX};
 use crate::attach_config::PORT_PREFIX;
-use crate::netlink::{Link, LinkError, LinkKind, Netlink};
+use crate::netlink::{Link, LinkError, LinkKind, Netlink, cached_links};
 use crate::netns::Netns;
 
 /// Both ends of an attachment.
@@ -41,7 +41,7 @@ pub(super) fn find(
     }
     // Where no link leads there is none of ours.
     if let Some(netns_id) = netns_id {
-        for port in host.links()? {
+        for port in cached_links()? {
             let leads_there = is_ours(&port) && port.peer_netns_id == Some(netns_id);
             if !leads_there || !is_meant(&port, interface).unwrap_or(false) {
                 continue;

@@ -17,12 +17,27 @@ impl Netlink {
         self.dump(&query, "list addresses", |reply| address_of(&reply))
     }
 
+    /// The addresses of the link with this index, in the same form.
+    pub(crate) fn addresses_at(&mut self, index: u32) -> Result<Vec<(u32, Cidr)>, LinkError> {
+        let mut query = AddressMessage::default();
+        query.header.index = index;
+        let query = RouteNetlinkMessage::GetAddress(query);
+        match self.dump_matching(&query, "list addresses", |reply| address_of(&reply)) {
+            Err(error) if error.errno() == Some(libc::ENODEV) => Ok(Vec::new()),
+            found => found,
+        }
+    }
+
     /// The addresses of one link, IPv6 link-local ones left out.
     pub fn addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let own = |(index, cidr): (u32, Cidr)| {
             (index == link.index && !is_link_local_v6(cidr.address())).then_some(cidr)
         };
-        Ok(self.all_addresses()?.into_iter().filter_map(own).collect())
+        Ok(self
+            .addresses_at(link.index)?
+            .into_iter()
+            .filter_map(own)
+            .collect())
     }
 
     /// The IPv6 link-local addresses that the kernel gave a link by itself: made of the hardware address, or marked as made

@@ -224,13 +224,28 @@ impl Netlink {
     /// The bridge itself is asked: a change of the link would have the kernel look through all of the
     /// host's IPv6 routes.
     pub fn set_hairpin(&mut self, port: &Link, on: bool) -> Result<(), LinkError> {
+        self.set_port_flags(port, &[IFLA_BRPORT_MODE], on, "set hairpin mode of")
+    }
+
+    /// Keeps the bridge from flooding frames to a port.
+    pub(crate) fn stop_flooding(&mut self, port: &Link) -> Result<(), LinkError> {
+        self.set_port_flags(port, &IFLA_BRPORT_FLOODS, false, "turn off flooding to")
+    }
+
+    fn set_port_flags(
+        &mut self,
+        port: &Link,
+        flags: &[u16],
+        on: bool,
+        what: &str,
+    ) -> Result<(), LinkError> {
         let mut message = named(port.index);
         message.header.interface_family = AddressFamily::Bridge;
-        let mode = DefaultNla::new(IFLA_BRPORT_MODE, vec![u8::from(on)]);
-        let mode = LinkProtoInfoBridge::Other(mode);
-        message.attributes = vec![LinkAttribute::ProtoInfoBridge(vec![mode])];
-        let message = RouteNetlinkMessage::SetLink(message);
-        self.act(message, 0, "set hairpin mode of", &port.name)
+        let flags = flags
+            .iter()
+            .map(|flag| LinkProtoInfoBridge::Other(DefaultNla::new(*flag, vec![u8::from(on)])));
+        message.attributes = vec![LinkAttribute::ProtoInfoBridge(flags.collect())];
+        self.act(RouteNetlinkMessage::SetLink(message), 0, what, &port.name)
     }
 
     /// The number this namespace has for another one, if some link leads there.
@@ -402,3 +417,5 @@ fn kind_of(kind: &InfoKind) -> LinkKind {
 const CREATE: u16 = NLM_F_CREATE | NLM_F_EXCL;
 /// `linux/if_link.h`: hairpin mode of a bridge port.
 const IFLA_BRPORT_MODE: u16 = 4;
+/// The flags for flooding unknown unicast, multicast and broadcast frames to a port.
+const IFLA_BRPORT_FLOODS: [u16; 3] = [9, 27, 30];

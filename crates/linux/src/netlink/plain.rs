@@ -6,7 +6,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     InfoBridge, InfoBridgePort, InfoData, InfoPortData, LinkAttribute, LinkInfo,
 };
-use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
+use netlink_packet_route::tc::{TcAttribute, TcMessage};
 
 use super::link::{link_of, query};
 use super::{Link, LinkError, Netlink};
@@ -38,28 +38,26 @@ impl Netlink {
             .filter(|link| link.up && link.forwarding != Some(false) && is_unheard(link)))
     }
 
+    /// Returns whether frames that leave by a link may have to wait in a queueing discipline.
+    pub(crate) fn has_queue(&mut self, link: &Link) -> Result<bool, LinkError> {
+        let mut question = query();
+        question.header.index = link.index;
+        let reply = self.get(RouteNetlinkMessage::GetLink(question), "read", &link.name)?;
+        let queues = |it: &LinkAttribute| matches!(it, LinkAttribute::Qdisc(kind) if kind != "noqueue" && kind != "noop");
+        Ok(
+            matches!(reply, RouteNetlinkMessage::NewLink(message) if message.attributes.iter().any(queues)),
+        )
+    }
+
     /// Indexes of the links that have a queueing discipline, for either direction.
     pub(crate) fn shaped_links(&mut self) -> Result<BTreeSet<u32>, LinkError> {
-        self.links_with_discipline(|_| true)
-    }
-
-    /// Those of them in which what leaves may have to wait.
-    pub(crate) fn queueing_links(&mut self) -> Result<BTreeSet<u32>, LinkError> {
-        self.links_with_discipline(|parent| parent == TcHandle::ROOT)
-    }
-
-    fn links_with_discipline(
-        &mut self,
-        is_meant: fn(TcHandle) -> bool,
-    ) -> Result<BTreeSet<u32>, LinkError> {
         let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let none = TcAttribute::Kind("noqueue".to_owned());
         let indexes = self.dump(&question, "list queueing disciplines", |reply| {
             let RouteNetlinkMessage::NewQueueDiscipline(message) = reply else {
                 return None;
             };
-            (is_meant(message.header.parent) && !message.attributes.contains(&none))
-                .then_some(message.header.index.cast_unsigned())
+            (!message.attributes.contains(&none)).then_some(message.header.index.cast_unsigned())
         })?;
         Ok(indexes.into_iter().collect())
     }

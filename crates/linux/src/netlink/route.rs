@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
+    RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use wire::Cidr;
@@ -30,9 +31,75 @@ pub struct Route {
 impl Netlink {
     /// The unicast routes of the main table, both families.
     pub fn routes(&mut self) -> Result<Vec<Route>, LinkError> {
-        let query = RouteNetlinkMessage::GetRoute(RouteMessage::default());
-        self.dump(&query, "list routes", |reply| {
-            route_of(&reply, RouteType::Unicast)
+        let mut routes = Vec::new();
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let is_of_family = |route: &Route| self::family(route.destination.address()) == family;
+            routes.extend(self.main_table(family, RouteType::Unicast, |reply| {
+                route_of(&reply, RouteType::Unicast).filter(is_of_family)
+            })?);
+        }
+        Ok(routes)
+    }
+
+    /// Returns the route that packets to an address take, or for one of the host's own addresses, all that contain it.
+    pub(crate) fn routes_to(&mut self, ip: IpAddr) -> Result<Vec<Route>, LinkError> {
+        let mut query = lookup(ip);
+        query.header.flags = RouteFlags::FibMatch;
+        let reply = match self.get(RouteNetlinkMessage::GetRoute(query), "find a route", "") {
+            Err(LinkError::Refused { .. }) => return Ok(Vec::new()),
+            reply => reply?,
+        };
+        Ok(match route_of(&reply, RouteType::Unicast) {
+            Some(route) => vec![route],
+            None => self
+                .routes()?
+                .into_iter()
+                .filter(|route| route.destination.contains(ip))
+                .collect(),
+        })
+    }
+
+    /// Lists the main table's routes of one type. A router can have a million routes in other tables.
+    fn main_table<T>(
+        &mut self,
+        family: AddressFamily,
+        kind: RouteType,
+        read: impl Fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Vec<T>, LinkError> {
+        let mut query = RouteMessage::default();
+        query.header.address_family = family;
+        query.header.table = RouteHeader::RT_TABLE_MAIN;
+        query.header.kind = kind;
+        match self.dump_matching(&RouteNetlinkMessage::GetRoute(query), "list routes", read) {
+            // The kernel creates a table with its first route.
+            Err(error) if error.errno() == Some(libc::ENOENT) => Ok(Vec::new()),
+            found => found,
+        }
+    }
+
+    /// Returns whether a configured route to the internet leaves by an interface. Containers can announce routes, so
+    /// those do not count. It looks up arbitrary public addresses, which costs the same with any number of routes.
+    pub(crate) fn has_default_route(&mut self, index: u32) -> bool {
+        let public: [IpAddr; 2] = [
+            Ipv4Addr::new(1, 2, 3, 4).into(),
+            Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1).into(),
+        ];
+        public.into_iter().any(|ip| {
+            let mut query = lookup(ip);
+            query.header.flags = RouteFlags::FibMatch;
+            query.attributes.push(RouteAttribute::Oif(index));
+            let reply = self.get(
+                RouteNetlinkMessage::GetRoute(query),
+                "find the default route",
+                "",
+            );
+            reply
+                .ok()
+                .and_then(|reply| route_of(&reply, RouteType::Unicast))
+                .is_some_and(|route| {
+                    let leads_away = route.destination.prefix_len() == 0 || route.gateway.is_some();
+                    leads_away && route.out_index == Some(index) && !route.is_announced
+                })
         })
     }
 
@@ -82,22 +149,16 @@ impl Netlink {
 
     /// The networks that any daemon of ours did that for.
     pub(crate) fn fences(&mut self) -> Result<Vec<Cidr>, LinkError> {
-        let mut query = RouteMessage::default();
-        query.header.address_family = AddressFamily::Inet;
-        self.dump(
-            &RouteNetlinkMessage::GetRoute(query),
-            "list routes",
-            |reply| {
-                let RouteNetlinkMessage::NewRoute(message) = &reply else {
-                    return None;
-                };
-                let is_ours = message
-                    .attributes
-                    .contains(&RouteAttribute::Priority(FENCE_METRIC));
-                let route = route_of(&reply, RouteType::Unreachable).filter(|_| is_ours)?;
-                Some(route.destination)
-            },
-        )
+        self.main_table(AddressFamily::Inet, RouteType::Unreachable, |reply| {
+            let RouteNetlinkMessage::NewRoute(message) = &reply else {
+                return None;
+            };
+            let is_ours = message
+                .attributes
+                .contains(&RouteAttribute::Priority(FENCE_METRIC));
+            let route = route_of(&reply, RouteType::Unreachable).filter(|_| is_ours)?;
+            Some(route.destination)
+        })
     }
 
     /// Takes it back.
@@ -113,12 +174,7 @@ impl Netlink {
 
     /// The index of the interface that packets to an address leave by; `None` if there is no way.
     pub fn way_to(&mut self, ip: IpAddr) -> Result<Option<u32>, LinkError> {
-        let mut message = RouteMessage::default();
-        message.header.address_family = family(ip);
-        message.header.destination_prefix_length = if ip.is_ipv4() { 32 } else { 128 };
-        let destination = RouteAttribute::Destination(address(ip));
-        message.attributes.push(destination);
-        let query = RouteNetlinkMessage::GetRoute(message);
+        let query = RouteNetlinkMessage::GetRoute(lookup(ip));
         let answer = match self.get(query, "find the route to", &ip.to_string()) {
             Ok(answer) => answer,
             Err(LinkError::Refused { .. }) => return Ok(None),
@@ -141,6 +197,26 @@ impl Netlink {
         let wanted = |r: &Route| r.destination == destination && r.out_index == Some(link.index);
         Ok(self.routes()?.iter().any(wanted))
     }
+}
+
+/// Returns whether a notification is unreadable, or adds a route to such a destination.
+pub(super) fn may_add(notification: &[u8], is_meant: impl Fn(Cidr) -> bool) -> bool {
+    let Ok(NetlinkPayload::InnerMessage(message)) =
+        NetlinkMessage::deserialize(notification).map(|message| message.payload)
+    else {
+        return true;
+    };
+    route_of(&message, RouteType::Unicast).is_some_and(|route| is_meant(route.destination))
+}
+
+fn lookup(ip: IpAddr) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(ip);
+    message.header.destination_prefix_length = if ip.is_ipv4() { 32 } else { 128 };
+    message
+        .attributes
+        .push(RouteAttribute::Destination(address(ip)));
+    message
 }
 
 fn address(addr: IpAddr) -> RouteAddress {

@@ -31,6 +31,11 @@ pub enum LinkError {
     /// An interface name is empty, longer than 15 bytes or has characters the kernel refuses.
     #[error("invalid interface name {0:?}")]
     Name(String),
+    /// The bridge has no free port.
+    #[error(
+        "the bridge is full: a Linux bridge has at most 1,023 ports, one for each attached container and a few for Weft"
+    )]
+    BridgeFull,
     /// The kernel refused for another reason.
     #[error("{what}: {source}")]
     Refused {
@@ -54,6 +59,7 @@ impl LinkError {
             Self::Refused { source, .. } | Self::Socket(source) => source.raw_os_error(),
             Self::NotFound(_) => Some(libc::ENODEV),
             Self::Exists(_) => Some(libc::EEXIST),
+            Self::BridgeFull => Some(libc::EXFULL),
             Self::Name(_) => Some(libc::EINVAL),
             Self::Malformed(_) => None,
         }
@@ -122,6 +128,23 @@ impl Netlink {
         Ok(found)
     }
 
+    /// Like [`dump`](Self::dump), but the kernel lists only what matches the request's header.
+    pub(super) fn dump_matching<T>(
+        &mut self,
+        message: &RouteNetlinkMessage,
+        what: &str,
+        read: impl Fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Vec<T>, LinkError> {
+        self.socket
+            .set_netlink_get_strict_chk(true)
+            .map_err(LinkError::Socket)?;
+        let found = self.dump(message, what, read);
+        self.socket
+            .set_netlink_get_strict_chk(false)
+            .map_err(LinkError::Socket)?;
+        found
+    }
+
     fn send(&mut self, message: RouteNetlinkMessage, flags: u16) -> Result<(), LinkError> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut header = NetlinkHeader::default();
@@ -161,6 +184,8 @@ impl Netlink {
                 if header.flags & NLM_F_DUMP_INTR != 0 {
                     consistency = Consistency::Torn;
                 }
+                let reduced = super::attributes::reduced(body);
+                let body = reduced.as_deref().unwrap_or(body);
                 match NetlinkMessage::<RouteNetlinkMessage>::deserialize(body).map(|m| m.payload) {
                     Ok(NetlinkPayload::InnerMessage(message)) => each(message),
                     Ok(NetlinkPayload::Done(_)) => return Ok(consistency),
@@ -170,7 +195,6 @@ impl Netlink {
                             Some(_) => Err(refusal(what, name, &error.to_io())),
                         };
                     }
-                    // A list also shows links of kinds we never made; one we cannot read is not ours.
                     Ok(_) => {}
                     Err(error) => tracing::debug!(what, %error, "unreadable netlink message"),
                 }
@@ -207,6 +231,7 @@ fn refusal(what: &str, name: &str, error: &io::Error) -> LinkError {
     match error.raw_os_error() {
         Some(libc::ENODEV) if !name.is_empty() => LinkError::NotFound(name.to_owned()),
         Some(libc::EEXIST) if !name.is_empty() => LinkError::Exists(name.to_owned()),
+        Some(libc::EXFULL) => LinkError::BridgeFull,
         code => LinkError::Refused {
             what: if name.is_empty() {
                 what.to_owned()
@@ -230,6 +255,8 @@ pub fn check_name(name: &str) -> Result<(), LinkError> {
     }
 }
 
+/// The number of ports that a Linux bridge can have.
+pub const PORTS_MAX: usize = 1023;
 /// The kernel answers at once; only a broken one keeps us longer.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lists come in parts of at most 32 KiB; one link with all the names it may have takes up to 64 KiB.

@@ -9,6 +9,7 @@ use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use netlink_sys::{Socket, SocketAddr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
+use wire::Cidr;
 
 use super::LinkError;
 
@@ -53,6 +54,49 @@ impl Watch {
     /// unless it is the legacy one.
     pub fn firewall() -> Result<Self, LinkError> {
         Self::open(NETLINK_NETFILTER, NFTABLES_GROUP)
+    }
+
+    /// Subscribes to changes of links alone, for [`changed_links`](Self::changed_links).
+    pub(super) fn own_links() -> Result<Self, LinkError> {
+        Self::open(NETLINK_ROUTE, LINK_GROUP)
+    }
+
+    /// Returns the indexes of the links that may have changed, or `None` if they are too many to tell.
+    pub(super) fn changed_links(&self) -> Option<BTreeSet<u32>> {
+        let mut changed = BTreeSet::new();
+        for _ in 0..MAX_READ {
+            let mut head = [0; HEAD_BYTES];
+            match self.take(&mut head) {
+                // A namespace can have a number for itself, so notifications with a number count too.
+                Ok(_) => changed.insert(u32::from_ne_bytes(head.as_chunks().0[5])),
+                Err(error) => {
+                    return (error.kind() == io::ErrorKind::WouldBlock).then_some(changed);
+                }
+            };
+        }
+        None
+    }
+
+    /// Subscribes to changes of IPv4 routes, for [`may_have_new_route`](Self::may_have_new_route).
+    pub(crate) fn routes() -> Result<Self, LinkError> {
+        let watch = Self::open(NETLINK_ROUTE, ROUTE_GROUP)?;
+        // If this fails, so did turning it on.
+        let _ = watch.socket.set_listen_all_namespaces(false);
+        Ok(watch)
+    }
+
+    /// Returns whether a route to such a destination was added to the main table, or notifications were lost.
+    pub(crate) fn may_have_new_route(&self, is_meant: impl Fn(Cidr) -> bool) -> bool {
+        let (mut found, mut message) = (false, Vec::with_capacity(4096));
+        for _ in 0..MAX_READ * 16 {
+            message.clear();
+            found |= match self.socket.recv(&mut message, 0) {
+                Ok(_) => found || super::route::may_add(&message, &is_meant),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return found,
+                Err(_) => true,
+            };
+        }
+        true
     }
 
     fn open(protocol: isize, groups: u32) -> Result<Self, LinkError> {
@@ -175,6 +219,8 @@ fn link_set_down(head: &[u8; HEAD_BYTES]) -> Option<u32> {
 const HEAD_BYTES: usize = 32;
 /// Room for changes that nobody has read yet, bytes.
 const BUFFER_BYTES: usize = 4 << 20;
+/// `RTMGRP_IPV4_ROUTE`.
+const ROUTE_GROUP: u32 = 0x40;
 /// `RTMGRP_LINK`.
 const LINK_GROUP: u32 = 1;
 /// `RTMGRP_IPV4_IFADDR` and `RTMGRP_IPV6_IFADDR`.

@@ -5,11 +5,9 @@ use crate::support::{Space, attach, attachment, cidr, links, weave};
 use linux::attachments::find_attachments;
 use linux::bridge::ensure_bridge;
 use linux::expose::{expose, exposed_addresses, hide};
-use linux::iptables::{ensure_forwarding, remove_forwarding};
 use linux::nft::{self, Exposed, Guarded, HostRules};
 use linux::overlap::routes_overlapping;
 use linux::reset::reset;
-use wire::Cidr;
 
 fn host() -> Space {
     let host = Space::new("host");
@@ -145,67 +143,6 @@ fn the_control_port_is_closed_to_routed_packets_only() {
 }
 
 #[test]
-fn a_closed_forward_chain_is_opened_for_the_bridge_and_closed_again() {
-    if !lab::require::root() {
-        return;
-    }
-    let host = host();
-    lab::require::program("iptables");
-    let open = |exposed: &[&str]| {
-        let exposed: Vec<Cidr> = exposed.iter().map(|e| cidr(e)).collect();
-        host.run(move || ensure_forwarding("weave", &exposed))
-            .unwrap()
-    };
-    assert!(!open(&[]));
-    host.sh("iptables -P FORWARD DROP; iptables -A FORWARD -i eth9 -j ACCEPT");
-    let before = host.sh("iptables -S FORWARD");
-    assert!(open(&["10.2.1.5/24"]));
-    let opened = host.sh("iptables -S FORWARD");
-    assert_eq!(opened.matches("--comment weft").count(), 4, "{opened}");
-    assert!(opened.contains("-d 10.2.1.0/24 -o weave"));
-    assert!(open(&["10.2.1.6/24"]));
-    assert_eq!(host.sh("iptables -S FORWARD"), opened);
-    assert!(open(&[]));
-    assert_eq!(
-        host.sh("iptables -S FORWARD")
-            .matches("--comment weft")
-            .count(),
-        3
-    );
-    host.sh("iptables -P FORWARD ACCEPT");
-    assert!(!open(&[]));
-    host.sh("iptables -P FORWARD DROP");
-    assert_eq!(host.sh("iptables -S FORWARD"), before);
-    open(&[]);
-    host.run(remove_forwarding).unwrap();
-    assert_eq!(host.sh("iptables -S FORWARD"), before);
-}
-
-#[test]
-fn bridged_frames_pass_where_docker_closed_forwarding() {
-    if !lab::require::root() {
-        return;
-    }
-    let (host, one, two) = (host(), Space::new("c"), Space::new("c"));
-    let has_setting = host.succeeds("test -e /proc/sys/net/bridge/bridge-nf-call-iptables");
-    if !lab::require::kernel("br_netfilter", has_setting) {
-        return;
-    }
-    let close = "echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables && iptables -P FORWARD DROP";
-    assert!(host.succeeds(close));
-    host.run(|| attach(&one.netns, &attachment("1", &["10.2.1.1/24"])))
-        .unwrap();
-    host.run(|| attach(&two.netns, &attachment("2", &["10.2.1.2/24"])))
-        .unwrap();
-    assert!(
-        !one.succeeds("ping -c 1 -W 1 10.2.1.2"),
-        "the test closes forwarding"
-    );
-    assert!(host.run(|| ensure_forwarding("weave", &[])).unwrap());
-    assert!(one.pings("10.2.1.2"));
-}
-
-#[test]
 fn attachments_are_found_by_their_ports() {
     if !lab::require::root() {
         return;
@@ -278,7 +215,7 @@ fn reset_leaves_nothing_behind() {
     let has_iptables = host.succeeds("iptables -S");
     if has_iptables {
         host.sh("iptables -P FORWARD DROP");
-        host.run(|| ensure_forwarding("weave", &[])).unwrap();
+        host.sh("iptables -A FORWARD -i weave -o weave -m comment --comment weft -j ACCEPT");
         host.sh("for t in mangle nat filter; do iptables -t $t -N WEAVE-CANARY; done");
         host.sh("iptables -t nat -N WEAVE; iptables -t nat -A POSTROUTING -j WEAVE; iptables -t nat -A WEAVE -s 10.32.0.0/12 -j MASQUERADE");
         host.sh("iptables -N WEAVE-EXPOSE; iptables -A FORWARD -o weave -j WEAVE-EXPOSE; iptables -A FORWARD -i weave ! -o weave -j ACCEPT");

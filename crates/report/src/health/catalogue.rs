@@ -73,6 +73,12 @@ catalogue! {
     /// Another program keeps changing the bridge or one of its ports.
     BridgeNotOurs, "bridge-not-ours", Critical,
         "configure other programs to ignore the interfaces weave and vethwe*";
+    /// The bridge has no free port.
+    BridgeFull, "bridge-full", Warning,
+        "detach containers, or run new ones on another host";
+    /// A probe does not pass the host's firewall.
+    FirewallBlocks, "firewall-blocks", Warning,
+        "allow this traffic in the firewall's saved configuration, unless the block is intended";
     /// Weft's firewall rules are missing or changed.
     FirewallNotOurs, "firewall-not-ours", Warning,
         "check that nft and iptables work and that no other program changes Weft's rules";
@@ -88,6 +94,18 @@ catalogue! {
     /// The Docker network `weave` cannot be created, or gets no addresses.
     DockerNetworkUnusable, "docker-network-unusable", Warning,
         "fix the cause; Weft creates the network again after 'docker network rm weave'";
+    /// Two hosts have different passphrases.
+    PassphraseWrong, "passphrase-wrong", Warning,
+        "launch all hosts with the same passphrase";
+    /// Only one of two hosts has a passphrase.
+    PassphraseOneSided, "passphrase-one-sided", Warning,
+        "launch all hosts with the same passphrase, or all without one";
+    /// A configured peer does not respond to TCP.
+    TcpBlocked, "tcp-blocked", Warning,
+        "check that the host is up and that firewalls allow that TCP port, or remove the peer with 'weft forget'";
+    /// A configured peer refuses the TCP connection.
+    PeerNotListening, "peer-not-listening", Warning,
+        "run 'weft launch' on that host and check its port and firewall, or remove the peer with 'weft forget'";
     /// The passphrase has characters that an editor or a shell probably added.
     PassphraseSuspect, "passphrase-suspect", Warning,
         "if peers do not connect, remove the extra characters and restart; all hosts need the same bytes";
@@ -153,7 +171,7 @@ catalogue! {
         "is Docker running? for anything other than a Docker container, use --netns or --pid";
     /// The target of `ping` is neither a peer nor an address.
     PingTargetUnknown, "ping-target-unknown", Error,
-        "'weft status peers' lists the peers; to ping a container, give its address, such as 10.32.0.5";
+        "'weft status peers' lists the peers, and 'weft status dns' the names of containers";
     /// The target of `ping` matches several peers.
     PingTargetAmbiguous, "ping-target-ambiguous", Error,
         "use the peer name";

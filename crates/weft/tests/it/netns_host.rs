@@ -96,29 +96,6 @@ fn firewall_rules_of_ours_come_back_and_a_closed_forward_chain_is_opened_again()
     wait_until("the chain to be open again", is_open);
 }
 
-/// Such as an engine makes that uses no `iptables`.
-#[test]
-fn a_chain_of_nftables_that_drops_what_containers_send_is_named_until_it_lets_them_pass() {
-    let Some(lab) = Lab::plain() else { return };
-    let host = lab.host("a");
-    host.launch(&[]);
-    let nft = |words: &str| {
-        let words: Vec<&str> = words.split(' ').collect();
-        host.namespace.run("nft", &words)
-    };
-    let is_named = || host.weft(&["status"]).ok().contains("chain filter-FORWARD");
-    nft("add table ip docker-bridges");
-    nft(
-        "add chain ip docker-bridges filter-FORWARD { type filter hook forward priority 0 ; policy accept ; }",
-    );
-    nft("add rule ip docker-bridges filter-FORWARD oifname docker0 drop");
-    holds_for(Duration::from_secs(2), "all well", || !is_named());
-    nft("add chain ip docker-bridges filter-FORWARD { policy drop ; }");
-    wait_until("the chain to be named", is_named);
-    nft("insert rule ip docker-bridges filter-FORWARD iifname weave accept");
-    wait_until("the host to be well", || !is_named());
-}
-
 #[test]
 fn a_name_that_is_used_again_while_its_first_namespace_lives_gets_another_address() {
     let Some(lab) = Lab::plain() else { return };

@@ -68,6 +68,16 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
         },
         ports: guarded_ports(mesh, host, http),
+        services: linux::firewall::Services {
+            dns: config
+                .dns
+                .as_ref()
+                .map(|dns| dns.listen.unwrap_or_else(|| ([0; 4], 53).into())),
+            subnet: config
+                .ipam
+                .as_ref()
+                .map(|ipam| ipam.default_subnet.cidr(ipam.default_subnet.base()).into()),
+        },
     }
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 
 use super::client::Docker;
-use crate::host::BridgeSource;
+use crate::host::{BridgeSource, HostBridges};
 
 /// Docker's bridges with custom names. The Engine is asked again only when a bridge has appeared on the host or gone.
 pub(super) struct Bridges {
     docker: Docker,
-    seen: BTreeSet<String>,
+    seen: Option<HostBridges>,
     named: BTreeSet<String>,
 }
 
@@ -17,16 +17,19 @@ impl Bridges {
     pub(super) const fn new(docker: Docker) -> Self {
         Self {
             docker,
-            seen: BTreeSet::new(),
+            seen: None,
             named: BTreeSet::new(),
         }
     }
 }
 
 impl BridgeSource for Bridges {
-    fn bridges(&mut self) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>> {
+    fn bridges(
+        &mut self,
+        of_host: HostBridges,
+    ) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>> {
         Box::pin(async {
-            let present = present();
+            let present = Some(of_host);
             if present != self.seen
                 && let Ok(named) = self.docker.bridges().await
             {
@@ -35,15 +38,4 @@ impl BridgeSource for Bridges {
             self.named.clone()
         })
     }
-}
-
-/// Returns the names of all bridges of this host.
-fn present() -> BTreeSet<String> {
-    let links = std::fs::read_dir("/sys/class/net").into_iter().flatten();
-    let bridges = links
-        .flatten()
-        .filter(|link| link.path().join("bridge").exists());
-    bridges
-        .filter_map(|link| link.file_name().into_string().ok())
-        .collect()
 }

@@ -1,0 +1,144 @@
+//! Other programs' firewalls: opens them for Weft's traffic, and probes whether that traffic passes.
+//!
+//! A packet must be accepted by every table, so a table of Weft's own cannot overrule another. Where a default policy or
+//! a catch-all rule would drop its traffic, Weft therefore adds marked rules directly before that point.
+
+mod iptables;
+mod nftables;
+mod packet;
+mod probe;
+mod remedy;
+mod table;
+mod traffic;
+
+use std::collections::BTreeSet;
+
+use crate::iptables::IptablesError;
+use crate::nft::NftError;
+use probe::{Failure, Prober};
+use table::{Backend, Table};
+pub use traffic::Services;
+pub(crate) use traffic::Traffic;
+
+/// Why a table could not be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum FirewallError {
+    /// `iptables` failed.
+    #[error(transparent)]
+    Iptables(#[from] IptablesError),
+    /// `nft` failed.
+    #[error(transparent)]
+    Nft(#[from] NftError),
+}
+
+/// The firewalls in the network namespace of the calling thread.
+#[derive(Debug, Default)]
+pub(crate) struct Firewall {
+    /// The traffic that the tables were last opened for.
+    traffic: Traffic,
+    tables: Vec<Table>,
+    /// The errors of the last attempt, so that each is logged once.
+    errors: BTreeSet<String>,
+    prober: Prober,
+    failures: Vec<Failure>,
+}
+
+impl Firewall {
+    /// Updates Weft's rules if the traffic has changed or the tables may have, and probes.
+    pub(crate) fn reconcile(&mut self, traffic: &Traffic, may_have_changed: bool) {
+        let is_outdated = may_have_changed || traffic.openings() != self.traffic.openings();
+        self.traffic.clone_from(traffic);
+        if is_outdated {
+            self.open();
+        }
+        let mut failures = self.probe();
+        if failures
+            .iter()
+            .any(|failure| !self.failures.contains(failure))
+        {
+            // A firewall may just have been loaded, and iptables-legacy sends no notifications.
+            self.open();
+            failures = self.probe();
+        }
+        self.failures = failures;
+    }
+
+    /// Describes the traffic that did not pass, with the commands that allow it.
+    pub(crate) fn blocked(&self) -> impl Iterator<Item = String> {
+        self.failures
+            .iter()
+            .filter_map(|failure| remedy::describe(failure, &self.traffic, &self.tables))
+    }
+
+    fn open(&mut self) {
+        let (mut tables, mut errors) = read();
+        for table in &mut tables {
+            match update(table, &self.traffic.openings()) {
+                Ok(false) => {}
+                Ok(true) => tracing::info!("updated Weft's rules in {table}"),
+                Err(error) => {
+                    table.is_locked = true;
+                    errors.push(error);
+                }
+            }
+        }
+        let errors: BTreeSet<String> = errors.iter().map(ToString::to_string).collect();
+        for error in errors.difference(&self.errors) {
+            tracing::warn!(error, "cannot update Weft's rules in the host's firewall");
+        }
+        (self.tables, self.errors) = (tables, errors);
+    }
+
+    fn probe(&mut self) -> Vec<Failure> {
+        if exists() {
+            self.prober.run(&self.traffic)
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+/// Removes Weft's rules from other programs' tables.
+pub fn remove_rules() -> Result<(), FirewallError> {
+    let (tables, mut errors) = read();
+    errors.extend(tables.iter().filter_map(|table| update(table, &[]).err()));
+    errors.pop().map_or(Ok(()), Err)
+}
+
+/// Returns whether any other program has a firewall table.
+fn exists() -> bool {
+    !nftables::foreign_tables().is_empty()
+        || crate::iptables::has_legacy_tables()
+        || std::path::Path::new("/sys/module/ebtables").exists()
+}
+
+/// Reads every table that filters input or forwarded packets.
+fn read() -> (Vec<Table>, Vec<FirewallError>) {
+    let (mut tables, mut errors) = (Vec::new(), Vec::new());
+    let names = nftables::foreign_tables();
+    let mut of_iptables = Vec::new();
+    for program in crate::iptables::Program::in_use(&names, "filter") {
+        match iptables::read(program) {
+            Ok(None) => continue,
+            Ok(Some(table)) => tables.push(table),
+            Err(error) => errors.push(error.into()),
+        }
+        of_iptables.extend(program.nftables_name("filter"));
+    }
+    if !names.is_empty() {
+        match nftables::read(&names, &of_iptables) {
+            Ok(more) => tables.extend(more),
+            Err(NftError::Missing) => {}
+            Err(error) => errors.push(error.into()),
+        }
+    }
+    (tables, errors)
+}
+
+/// Makes a table contain the rules that it needs for `openings`, in one transaction. Returns whether it changed.
+fn update(table: &Table, openings: &[traffic::Opening]) -> Result<bool, FirewallError> {
+    Ok(match &table.backend {
+        Backend::Iptables(program) => iptables::update(*program, table, openings)?,
+        Backend::Nftables(name) => nftables::update(name, table, openings)?,
+    })
+}

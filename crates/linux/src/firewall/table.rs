@@ -1,0 +1,112 @@
+//! Another program's table, with the rules that Weft has in it and those that it needs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use host::firewall::{Chains, Ending, Hook};
+
+use super::traffic::{Opening, Version};
+use crate::iptables::Program;
+
+/// How a table is read and changed.
+#[derive(Debug)]
+pub(super) enum Backend {
+    /// The `filter` table of this program.
+    Iptables(Program),
+    /// A table of nftables, as `FAMILY NAME`.
+    Nftables(String),
+}
+
+/// One of Weft's rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OwnRule {
+    pub(super) chain: String,
+    /// The number of other programs' rules before it.
+    pub(super) position: usize,
+    /// Its matches, as the back end writes them.
+    pub(super) matches: String,
+}
+
+/// A table as it was read.
+#[derive(Debug)]
+pub(super) struct Table {
+    pub(super) backend: Backend,
+    pub(super) chains: Chains,
+    pub(super) own: Vec<OwnRule>,
+    /// In nftables, the handle of each of Weft's rules, and those of the others by chain.
+    pub(super) own_handles: Vec<u64>,
+    pub(super) handles: BTreeMap<String, Vec<u64>>,
+    /// Whether Weft cannot or must not change the table.
+    pub(super) is_locked: bool,
+}
+
+impl Table {
+    pub(super) fn new(backend: Backend) -> Self {
+        Self {
+            backend,
+            chains: Chains::default(),
+            own: Vec::new(),
+            own_handles: Vec::new(),
+            handles: BTreeMap::new(),
+            is_locked: false,
+        }
+    }
+
+    /// Returns whether packets of an IP version pass this table.
+    pub(super) fn sees(&self, version: Version) -> bool {
+        match (&self.backend, version) {
+            (Backend::Iptables(program), _) => program.is_ipv6 == (version == Version::V6),
+            (Backend::Nftables(name), Version::V4) => !name.starts_with("ip6 "),
+            (Backend::Nftables(name), Version::V6) => !name.starts_with("ip "),
+        }
+    }
+
+    /// Returns the rules that are to replace Weft's, or `None` if those are right.
+    pub(super) fn replacement(
+        &self,
+        openings: &[Opening],
+        render: impl Fn(&Opening) -> Option<String>,
+    ) -> Option<Vec<OwnRule>> {
+        let mut wanted = Vec::new();
+        for hook in [Hook::Input, Hook::Forward] {
+            for (_, ending) in self.chains.at(hook) {
+                let Ending::ClosedAt(chain, position) = ending else {
+                    continue;
+                };
+                let needed = openings
+                    .iter()
+                    .filter(|it| it.flow.hook() == hook && self.sees(it.version));
+                for matches in needed.filter_map(&render) {
+                    let rule = OwnRule {
+                        chain: chain.to_owned(),
+                        position,
+                        matches,
+                    };
+                    if !wanted.contains(&rule) {
+                        wanted.push(rule);
+                    }
+                }
+            }
+        }
+        let is_right =
+            wanted.len() == self.own.len() && wanted.iter().all(|rule| self.own.contains(rule));
+        (!is_right && !self.is_locked).then_some(wanted)
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.backend {
+            Backend::Iptables(program) => f.write_str(&program.name()),
+            Backend::Nftables(name) => write!(f, "nftables table {name}"),
+        }
+    }
+}
+
+/// Returns whether a name can stand in rules and shell commands without quotes.
+pub(super) fn is_plain(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_-./".contains(&byte))
+}
