@@ -23,6 +23,12 @@ impl Guide {
         Self(blocks)
     }
 
+    /// Keeps the blocks under some headings.
+    pub fn only(mut self, keeps: impl Fn(&str) -> bool) -> Self {
+        self.0.retain(|(heading, _)| keeps(heading));
+        self
+    }
+
     /// The next block under this heading.
     pub fn take(&mut self, heading: &str) -> String {
         let place = self.0.iter().position(|(above, _)| above == heading);

@@ -10,7 +10,7 @@ use lab::Outcome;
 use lab::cargo::workspace_root;
 
 /// Files of `packaging/`, and where they go.
-const FILES: [(&str, &str); 8] = [
+const FILES: [(&str, &str); 11] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     (
         "weft-plugin.socket",
@@ -25,6 +25,9 @@ const FILES: [(&str, &str); 8] = [
         "debian/lintian-overrides",
         "usr/share/lintian/overrides/weft",
     ),
+    ("firewalld.xml", "usr/lib/firewalld/services/weft.xml"),
+    ("ufw.profile", "etc/ufw/applications.d/weft"),
+    ("debian/conffiles", "DEBIAN/conffiles"),
     ("debian/postinst", "DEBIAN/postinst"),
     ("debian/prerm", "DEBIAN/prerm"),
     ("debian/postrm", "DEBIAN/postrm"),
@@ -45,8 +48,9 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 15] = [
+const GUIDES: [&str; 16] = [
     "addresses.md",
+    "compose.md",
     "concepts.md",
     "dns.md",
     "docker.md",

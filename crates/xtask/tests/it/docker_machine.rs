@@ -12,6 +12,9 @@ use lab::machine::Machine;
 use lab::polling::Stopwatch;
 use lab::program::{command, output};
 
+const OPERATIONS: &str = include_str!("../../../../docs/operations.md");
+/// The sections of that guide that have a test of their own.
+const FIREWALLS: [&str; 2] = ["firewalld", "ufw"];
 const DAEMON: &str = "systemctl show --value --property MainPID weft";
 /// What stays the same for as long as no container is started again.
 const INTERFACE: &str = "docker exec proxied ip -o link show ethwe";
@@ -21,17 +24,11 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     let Some(mut machine) = Machine::new(&["docker.io", "network-manager"]) else {
         return;
     };
-    let mut guide = Guide::new(include_str!("../../../../docs/operations.md"));
+    let mut guide = Guide::new(OPERATIONS).only(|heading| !FIREWALLS.contains(&heading));
     let mut install = Guide::new(include_str!("../../../../docs/install.md"));
     bring_packages(&machine.home());
     machine.boot();
-    machine.run(&format!(
-        r#"mkdir /etc/docker; echo '{{"storage-driver": "vfs", "shutdown-timeout": 1}}' >/etc/docker/daemon.json
-        systemctl enable --now docker
-        cp --parents -t "$(mktemp -d image.XXX)" $(which busybox) $(ldd $(which busybox) 2>/dev/null | grep -o '/[^ ]*')
-        cd image.*; mkdir -p bin; for name in sh sleep ip ping; do ln -s $(which busybox) bin/$name; done
-        tar -c . | docker import - {IMAGE}"#
-    ));
+    start_docker(&machine);
     machine.run(&install.take("Debian package"));
     assert_eq!(
         machine.run("systemd-analyze verify weft.service weft-plugin.socket 2>&1"),
@@ -66,6 +63,56 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     assert_eq!(machine.run("find /etc /usr/bin /usr/lib/systemd /usr/share/man /var/lib/weft/* -name '*weft*' 2>&- || true"), "");
     assert!(!machine.run("ip link; nft list ruleset").contains("weave"));
     take_over(&mut machine);
+}
+
+#[test]
+fn firewalld_and_ufw_pass_container_traffic_also_after_a_reload() {
+    let Some(mut machine) = Machine::new(&["docker.io", "firewalld", "ufw"]) else {
+        return;
+    };
+    let mut guide = Guide::new(OPERATIONS).only(|heading| FIREWALLS.contains(&heading));
+    bring_packages(&machine.home());
+    machine.boot();
+    start_docker(&machine);
+    let peer = "nsenter --net=/run/netns/peer env WEFT_STATE_DIR=/run/peer WEFT_RUN_DIR=/run/peer-run weft";
+    machine.run(&format!(
+        "dpkg -i *.deb; install -D /dev/null /etc/weft/weft.toml; systemctl start weft
+        docker $(weft config) run -d --name web {IMAGE} sleep 100000
+        ip netns add peer; ip netns add db; ip link add lan up type veth peer name lan netns peer
+        ip address add 192.0.2.1/24 dev lan; ip -n peer address add 192.0.2.2/24 dev lan
+        ip -n peer link set lan up; ip -n peer link set lo up
+        ip netns exec db ncat -lk 80 -c 'echo hello' >/dev/null 2>&1 &"
+    ));
+    for (name, start, reload, stop) in [
+        (
+            "firewalld",
+            "systemctl start firewalld; until firewall-cmd --state; do sleep 1; done",
+            "firewall-cmd --reload",
+            "systemctl stop firewalld",
+        ),
+        ("ufw", "ufw --force enable", "ufw reload", "ufw disable"),
+    ] {
+        machine.run(&format!("{start}; {peer} launch --docker-api= 192.0.2.1"));
+        machine.wait(&format!("{peer} status | grep tcp-blocked"));
+        machine.run(&guide.take(name));
+        machine.run(&format!("{peer} connect 192.0.2.1; timeout 60 {peer} attach --wait --netns db; {peer} dns-add --netns db -h db"));
+        for step in ["true", reload] {
+            machine.run(step);
+            machine.wait("docker exec web busybox nc -w 2 db 80 -e busybox grep -q hello");
+            machine.wait("! weft status | grep 'Trouble.*firewall'");
+        }
+        machine.run(&format!("{peer} stop; {stop}"));
+    }
+}
+
+fn start_docker(machine: &Machine) {
+    machine.run(&format!(
+        r#"mkdir /etc/docker; echo '{{"storage-driver": "vfs", "shutdown-timeout": 1}}' >/etc/docker/daemon.json
+        systemctl enable --now docker
+        cp --parents -t "$(mktemp -d image.XXX)" $(which busybox) $(ldd $(which busybox) 2>/dev/null | grep -o '/[^ ]*')
+        cd image.*; mkdir -p bin; for name in sh sleep ip ping; do ln -s $(which busybox) bin/$name; done
+        tar -c . | docker import - {IMAGE}"#
+    ));
 }
 
 fn bring_packages(home: &Path) {
