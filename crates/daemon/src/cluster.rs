@@ -3,6 +3,7 @@
 pub(crate) mod data_plane;
 pub mod driver;
 pub mod encrypted_paths;
+pub(crate) mod failures;
 pub(crate) mod given_names;
 pub mod links;
 pub mod resolve;

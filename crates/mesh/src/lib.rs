@@ -7,6 +7,7 @@
 
 mod bucket;
 mod config;
+pub mod failure;
 mod gossip;
 mod keys;
 mod link;

@@ -296,6 +296,15 @@ impl Maker {
         self.direct.keys().cloned().collect()
     }
 
+    /// The addresses at which each of them is dialled.
+    pub(crate) fn resolved(&self) -> BTreeMap<String, Vec<SocketAddr>> {
+        let complete = |all: &[SocketAddr]| all.iter().map(|one| self.complete(*one)).collect();
+        self.direct
+            .iter()
+            .map(|(text, all)| (text.clone(), complete(all)))
+            .collect()
+    }
+
     /// Those of them that are names without an address.
     pub(crate) fn unresolved(&self) -> Vec<String> {
         let without = self.direct.iter().filter(|(_, found)| found.is_empty());

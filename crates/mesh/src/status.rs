@@ -1,11 +1,13 @@
 //! A readable copy of the mesh's state for status, report and metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use wire::topology::PeerSummary;
 use wire::{LinkId, PeerName};
+
+use crate::failure::Cause;
 
 /// Everything `status` and `report` print about the mesh.
 #[derive(Debug, Clone, Default)]
@@ -38,6 +40,10 @@ pub struct MeshStatus {
     pub direct_peers: Vec<String>,
     /// Those of them that are names without an address.
     pub unresolved: Vec<String>,
+    /// The addresses of each direct peer.
+    pub resolved: BTreeMap<String, Vec<SocketAddr>>,
+    /// The hosts that recently tried to connect with a passphrase that does not match.
+    pub rejected: Vec<(IpAddr, Cause)>,
     /// Ended connections, self connections excepted.
     pub termination_count: u64,
     /// Trusted subnets, as text.

@@ -5,11 +5,15 @@ use std::net::Ipv4Addr;
 
 use host::Grant;
 use ipam::address::{Subnet, SubnetError};
+use ipam::refusal::NoRing;
 use ipam::{Allocate, Ask, Claim, Free, Holding, List, Lookup, Refusal, WaitPolicy};
+use report::health::Condition;
 use wire::Ipv4Cidr;
 use wire::cidr::ParseCidrError;
 
+use crate::base::clock;
 use crate::cluster::driver::{Handle, Stopped};
+use crate::cluster::failures;
 use crate::host::HostError;
 
 /// A requested address.
@@ -49,6 +53,9 @@ pub(crate) enum AddressError {
     /// The allocator refused the request, permanently or temporarily.
     #[error("{}", super::refusal::explain(.0))]
     Refused(Refusal),
+    /// The allocator needs other peers, and this is why they are not connected.
+    #[error("{0}: {1}")]
+    PeersMissing(Refusal, Box<Condition>),
     /// The caller, the container or the daemon is going away.
     #[error("cancelled")]
     Cancelled,
@@ -78,7 +85,7 @@ impl AddressError {
     /// Returns the allocator's error code, if the error comes from the allocator.
     pub(crate) fn code(&self) -> Option<&'static str> {
         match self {
-            Self::Refused(refusal) => Some(refusal.code()),
+            Self::Refused(refusal) | Self::PeersMissing(refusal, _) => Some(refusal.code()),
             Self::Cancelled => Some(Refusal::Cancelled.code()),
             Self::NotEnabled => Some(Refusal::Disabled.code()),
             Self::Busy | Self::OtherPrefix { .. } | Self::Host(_) | Self::Stopped(_) => None,
@@ -130,7 +137,24 @@ impl Allocator {
 
     /// Sends a request. Dropping the future cancels it.
     pub(super) async fn ask<Q: Ask>(&self, request: Q) -> Result<Q::Answer, AddressError> {
-        Ok(self.driver.ask(node::Addresses(request)).await??)
+        self.with_reason(self.driver.ask(node::Addresses(request)).await?)
+            .await
+    }
+
+    /// Adds to a refusal for lack of peers why they are missing, if that is known.
+    async fn with_reason<T>(&self, answer: Result<T, Refusal>) -> Result<T, AddressError> {
+        let Err(
+            refusal @ (Refusal::NoRing(NoRing::Observer | NoRing::NoMajority { .. })
+            | Refusal::PeersUnreachable { .. }),
+        ) = answer
+        else {
+            return Ok(answer?);
+        };
+        let status = self.driver.snapshot().await?.own_status(clock::now());
+        Err(match failures::main_reason(&status.mesh) {
+            Some(reason) => AddressError::PeersMissing(refusal, reason.into()),
+            None => refusal.into(),
+        })
     }
 
     /// Returns the addresses of all owners, or `None` if allocation is off.
@@ -204,7 +228,7 @@ impl Allocator {
                     wait,
                 };
                 let claimed = self.driver.ask_unless(node::Addresses(claim), unwanted);
-                match claimed.await?.map_err(AddressError::from) {
+                match self.with_reason(claimed.await?).await {
                     Ok(()) | Err(AddressError::NotEnabled) => Ok(cidr),
                     Err(error) => Err(error),
                 }
@@ -217,7 +241,7 @@ impl Allocator {
                     wait,
                 };
                 let allocated = self.driver.ask_unless(node::Addresses(allocate), unwanted);
-                Ok(allocated.await??)
+                self.with_reason(allocated.await?).await
             }
         }
     }

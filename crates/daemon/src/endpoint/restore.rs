@@ -213,7 +213,9 @@ impl Restorer {
                 match answer {
                     // A claim is cancelled if its owner has ended.
                     Ok(()) | Err(AddressError::Cancelled) => {}
-                    Err(AddressError::Refused(refusal)) => {
+                    Err(
+                        AddressError::Refused(refusal) | AddressError::PeersMissing(refusal, _),
+                    ) => {
                         let reason = super::refusal::explain(&refusal).to_string();
                         claims.handle_refused(claim, reason, clock::now());
                     }

@@ -92,9 +92,8 @@ impl From<AddressError> for Refusal {
             AddressError::OtherPrefix { had, .. } => Self::new(StatusCode::BAD_REQUEST, text)
                 .hint(&Kind::PrefixDiffers.remedy_with(&[("address", &had)])),
             // Waiting does not help.
-            AddressError::Refused(ipam::Refusal::OtherRange { .. }) => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
-            }
+            AddressError::Refused(ipam::Refusal::OtherRange { .. })
+            | AddressError::PeersMissing(..) => Self::new(StatusCode::SERVICE_UNAVAILABLE, text),
             AddressError::Refused(_) | AddressError::Busy => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text).hint(Kind::AddressPending.remedy())
             }

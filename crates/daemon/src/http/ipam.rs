@@ -107,6 +107,7 @@ fn refusal(error: &AddressError, action: &str) -> Response {
         AddressError::Cancelled => cancelled(),
         AddressError::NotEnabled => text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
         AddressError::Refused(_)
+        | AddressError::PeersMissing(..)
         | AddressError::Busy
         | AddressError::Host(_)
         | AddressError::Stopped(_) => failure(503, error),

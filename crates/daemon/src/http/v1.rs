@@ -74,6 +74,7 @@ async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {
         driver: &app.driver,
         plane: &app.plane,
         bridge: &app.bridge,
+        endpoints: &app.endpoints,
     };
     Ok(Json(means.ping(&request.target).await?))
 }

@@ -13,26 +13,24 @@ use report::health::{Condition, Kind, line, listed};
 use wire::quote::printable;
 
 use crate::base::clock::Calendar;
+use crate::base::config::DEFAULT_PORT;
 use crate::base::store;
+use crate::cluster::failures;
 
 /// Returns all conditions in display order: those of the node, and those found `outside` it.
-pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Condition>) -> Vec<Condition> {
-    outside.extend(of_node(status));
+pub(crate) fn all(status: &NodeStatus, port: u16, mut outside: Vec<Condition>) -> Vec<Condition> {
+    outside.extend(of_node(status, port));
     listed(outside)
 }
 
-fn of_node(status: &NodeStatus) -> Vec<Condition> {
+fn of_node(status: &NodeStatus, port: u16) -> Vec<Condition> {
     let clash = status.namesake.iter();
     let clash = clash.map(|namesake| Condition::new(Kind::NameClash, namesake));
-    let unresolved = status.mesh.unresolved.iter().map(|text| {
-        let what = format!("cannot resolve peer {}", printable(text));
-        Condition::new(Kind::PeersUnresolved, what)
-    });
     let skews = status.names.iter().flat_map(|names| names.skews());
     clash
         .chain(status.ipam.iter().flat_map(of_addresses))
-        .chain(of_tunnels(status))
-        .chain(unresolved)
+        .chain(of_tunnels(status, port))
+        .chain(failures::conditions(&status.mesh))
         .chain(skews.map(of_clock))
         .collect()
 }
@@ -103,8 +101,8 @@ pub(crate) fn range_in_words(range: wire::Range) -> String {
     }
 }
 
-fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Condition> {
-    status.tunnels.iter().filter_map(|tunnel| {
+fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = Condition> {
+    status.tunnels.iter().filter_map(move |tunnel| {
         let way = match tunnel.reason {
             Reason::BlockedOut => "to",
             Reason::BlockedIn => "from",
@@ -124,7 +122,20 @@ fn of_tunnels(status: &NodeStatus) -> impl Iterator<Item = Condition> {
         let connection = connections.find(|connection| connection.link == tunnel.link)?;
         let (name, nickname) = (connection.remote, &connection.remote_nickname);
         let address = connection.remote_address.ip();
+        let is_theirs = connection.outbound && tunnel.reason != Reason::BlockedIn;
+        let first = if is_theirs {
+            connection.remote_address.port()
+        } else {
+            own_port
+        };
+        let last = first.saturating_add(2);
         let what = format!("UDP traffic {way} {name}({nickname}) at {address} is blocked");
+        // The remedy names the default ports.
+        let what = if first == DEFAULT_PORT {
+            what
+        } else {
+            format!("{what} on ports {first}-{last}")
+        };
         Some(Condition::new(Kind::UdpBlocked, what))
     })
 }
@@ -173,7 +184,10 @@ pub(crate) fn why_addresses_wait(status: &NodeStatus) -> Option<String> {
             let (_, address) = ipam.pending_claims.first()?;
             Some(format!("waiting for the owner of {address}"))
         }
-        (None, other) => Some(phase_line(other)),
+        (None, other) => Some(match failures::main_reason(&status.mesh) {
+            Some(reason) => format!("{}: {reason}", phase_line(other)),
+            None => phase_line(other),
+        }),
     }
 }
 

@@ -270,7 +270,7 @@ impl Sources {
         let failure = self.store.failure().borrow().clone();
         let failure = failure.map(|what| Condition::new(Kind::StateNotWritable, what));
         found.extend(conditions::of_state(&self.info.state_dir).or(failure));
-        conditions::all(node, found)
+        conditions::all(node, self.info.port, found)
     }
 }
 

@@ -10,7 +10,8 @@ use api::ping::{Container, Link, Ping, Test, Tunnel};
 use linux::netlink::Netlink;
 use linux::path::Frames;
 use mesh::status::{ConnectionStatus, MeshStatus};
-use node::TestTunnel;
+use names::NamesSnapshot;
+use node::{NodeStatus, TestTunnel};
 use overlay::TunnelStatus;
 use overlay::arp_probe::{self, ArpProbe, Found};
 use overlay::pulse::GIVEN_UP_AFTER;
@@ -21,11 +22,15 @@ use wire::{LinkId, PeerName};
 use crate::base::clock;
 use crate::base::task;
 use crate::cluster::driver::{Handle, Stopped};
+use crate::cluster::failures;
+use crate::endpoint::{Endpoints, Sandbox, Target};
 use crate::status::connections::micros;
 use crate::status::topology::Topology;
 
 /// The timeout for the whole request. Clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_millis(3500);
+/// The timeout for finding a container by its name.
+const RUNTIME_TIME_MAX: Duration = Duration::from_secs(1);
 /// The interval between polls for a probe's response. The node measures the RTT, so polling does not affect it.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -54,6 +59,7 @@ pub(crate) struct Means<'a> {
     pub(crate) driver: &'a Handle,
     pub(crate) plane: &'a Arc<Plane>,
     pub(crate) bridge: &'a str,
+    pub(crate) endpoints: &'a Endpoints,
 }
 
 impl Means<'_> {
@@ -61,17 +67,38 @@ impl Means<'_> {
     pub(crate) async fn ping(&self, word: &str) -> Result<Ping, PingError> {
         let end = clock::now() + TIME_MAX;
         let snapshot = self.driver.snapshot().await?;
-        let mesh = task::aside(move || snapshot.status(clock::now()).mesh).await;
+        let NodeStatus { mesh, names, .. } =
+            task::aside(move || snapshot.status(clock::now())).await;
         let topology = Topology::new(&mesh);
-        let meant = Vec::from_iter(topology.meant_by(word));
-        let (peer, container) = match (&meant[..], word.parse()) {
+        let mut meant = topology.meant_by(word);
+        if meant.is_empty() {
+            let is_given = |text: &str| {
+                text == word || text.rsplit_once(':').is_some_and(|(host, _)| host == word)
+            };
+            if let Some((text, addresses)) = mesh.resolved.iter().find(|(text, _)| is_given(text)) {
+                meant.extend(
+                    addresses
+                        .iter()
+                        .filter_map(|address| topology.listener(*address)),
+                );
+                if meant.is_empty() {
+                    return Ok(not_connected(text, &mesh));
+                }
+            }
+        }
+        let address = match word.parse() {
+            Err(_) if meant.is_empty() => self.address_of(word, names).await.map(IpAddr::V4),
+            parsed => parsed.ok(),
+        };
+        let meant = Vec::from_iter(meant);
+        let (peer, container) = match (&meant[..], address) {
             ([peer], _) => (*peer, None),
-            ([], Ok(IpAddr::V4(address))) => match self.find(address, mesh.name).await? {
+            ([], Some(IpAddr::V4(address))) => match self.find(address, mesh.name).await? {
                 Some((peer, container)) => (peer, container),
                 None => return Ok(silence(address, &mesh)),
             },
-            ([], Ok(address)) => return Err(PingError::NotIpv4(address)),
-            ([], Err(_)) => return Err(PingError::Unknown(printable(word))),
+            ([], Some(address)) => return Err(PingError::NotIpv4(address)),
+            ([], None) => return Err(PingError::Unknown(printable(word))),
             (several, _) => {
                 let labels: Vec<_> = several
                     .iter()
@@ -81,6 +108,19 @@ impl Means<'_> {
                 return Err(PingError::Ambiguous(printable(word), labels.join(", ")));
             }
         };
+        Ok(self
+            .measure(&mesh, &topology, (peer, container), end)
+            .await?)
+    }
+
+    /// Measures the link and the tunnel that lead to a peer.
+    async fn measure(
+        &self,
+        mesh: &MeshStatus,
+        topology: &Topology<'_>,
+        (peer, container): (PeerName, Option<Container>),
+        end: Instant,
+    ) -> Result<Ping, Stopped> {
         let mut ping = Ping {
             peer: Some(topology.named(peer)),
             local: peer == mesh.name,
@@ -106,6 +146,44 @@ impl Means<'_> {
             (None, hop) => format!("no route to {hop}: no working connection leads to it"),
         });
         Ok(ping)
+    }
+
+    /// Returns the address of a name in DNS, or else of a container or namespace on this host.
+    async fn address_of(&self, word: &str, names: Option<NamesSnapshot>) -> Option<Ipv4Addr> {
+        let name = word.trim_end_matches('.').to_owned();
+        let look_up = move || {
+            let names = names?;
+            let forms = [format!("{name}."), format!("{name}.{}", names.domain())];
+            let mut live = names
+                .entries()
+                .into_iter()
+                .filter(|entry| entry.tombstone == 0);
+            live.find(|entry| {
+                forms
+                    .iter()
+                    .any(|form| form.eq_ignore_ascii_case(&entry.hostname.to_string()))
+            })
+        };
+        if let Some(entry) = task::aside(look_up).await {
+            return Some(entry.address);
+        }
+        let located = tokio::time::timeout(RUNTIME_TIME_MAX, self.endpoints.locate(word)).await;
+        let target = located
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or_else(|| Target::bare(Sandbox::Netns(word.to_owned())));
+        let netns = Endpoints::identity(target.sandbox).await.ok()?;
+        let endpoint = self
+            .endpoints
+            .list()
+            .await
+            .ok()?
+            .into_iter()
+            .find(|endpoint| endpoint.netns == netns)?;
+        endpoint
+            .addresses
+            .into_iter()
+            .find_map(|cidr| Some(cidr.ipv4()?.address()))
     }
 
     /// Returns the peer behind which an address is, and the container that has it, unless it is this host's own.
@@ -205,6 +283,24 @@ fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
         mtu_bytes: status.mtu_bytes,
         answered,
         test,
+    }
+}
+
+/// Returns the result for a configured peer that is not connected.
+fn not_connected(text: &str, mesh: &MeshStatus) -> Ping {
+    let mut only = MeshStatus {
+        rejected: Vec::new(),
+        ..mesh.clone()
+    };
+    only.resolved.retain(|given, _| given == text);
+    only.unresolved.retain(|given| given == text);
+    let why = failures::main_reason(&only).map_or_else(
+        || "'status connections' shows why".to_owned(),
+        |reason| reason.to_string(),
+    );
+    Ping {
+        error: Some(format!("{} is not connected; {why}", printable(text))),
+        ..Ping::default()
     }
 }
 

@@ -81,6 +81,8 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
             }],
             direct_peers: Vec::new(),
             unresolved: Vec::new(),
+            resolved: [].into(),
+            rejected: Vec::new(),
             termination_count: 0,
             trusted_subnets: Vec::new(),
         },

@@ -31,6 +31,7 @@ use zeroize::Zeroizing;
 
 use super::session::{Session, SessionError};
 use crate::config::Credentials;
+use crate::failure::{PROBABLY_WRONG_PASSPHRASE, WRONG_PASSPHRASE};
 use crate::peers::{NICKNAME_BYTES_MAX, truncated};
 use agreement::{Agreement, Disagreement};
 
@@ -102,7 +103,7 @@ impl IntroductionError {
     /// What the operator can do about it.
     pub(crate) fn remedy(&self) -> Option<&'static str> {
         if self.is_wrong_passphrase() {
-            return Some("wrong passphrase; both peers need the same one");
+            return Some(WRONG_PASSPHRASE);
         }
         let Self::Handshake(HandshakeError::Incompatible { ours, theirs }) = self else {
             return None;
@@ -210,9 +211,7 @@ impl Handshake {
     /// The reason to log when the link ended with `error`.
     pub(crate) fn cut_short(&self, error: &str) -> String {
         if matches!(&self.stage, Stage::Agreement { agreement, .. } if agreement.has_confirmed()) {
-            return format!(
-                "{error} during authentication: the two hosts probably have different passphrases"
-            );
+            return format!("{error} during authentication: {PROBABLY_WRONG_PASSPHRASE}");
         }
         if self.awaits_proof() {
             return format!(

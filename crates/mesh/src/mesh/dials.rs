@@ -9,6 +9,7 @@ use tracing::info;
 use wire::LinkId;
 
 use super::outputs::Outputs;
+use crate::failure::Rejections;
 use crate::maker::{Attempt, Maker};
 use crate::status::{no_answer, with_next_try};
 use crate::{DirectPeer, MeshOutput};
@@ -25,6 +26,7 @@ pub(super) struct Dials {
     pub(super) maker: Maker,
     /// Handshakes that ended because the other end has another passphrase, whoever dialled.
     pub(super) wrong_passphrases: u64,
+    pub(super) rejections: Rejections,
     /// Number of the next link we dial.
     next: u64,
     pending: BTreeMap<LinkId, Dial>,
@@ -46,6 +48,7 @@ impl Dials {
         Self {
             maker,
             wrong_passphrases: 0,
+            rejections: Rejections::default(),
             next: 0,
             pending: BTreeMap::new(),
             mute: BTreeMap::new(),

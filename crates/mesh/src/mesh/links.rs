@@ -473,6 +473,7 @@ impl Links<'_> {
         let name = self.table.introduced(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
         let adjacency = Adjacency::new(link.remote, id.is_outbound());
+        self.dials.rejections.forget(link.remote);
         self.dials.maker.connection_created(id, link.remote, now);
         let own = self.topology.peers.change_own();
         own.set_adjacency(name, adjacency);
@@ -604,6 +605,9 @@ impl Links<'_> {
                 .push(MeshOutput::ConnectionRemoved { link: id });
         }
         self.dials.stop_awaiting(id);
+        if !id.is_outbound() && link.introduced().is_none() {
+            self.dials.rejections.record(link.remote, error, now);
+        }
         let maker = &mut self.dials.maker;
         maker.connection_ended(id, link.remote, ending, error, now, self.rng);
         link

@@ -143,6 +143,8 @@ impl Mesh {
                 .collect(),
             targets: self.dials.maker.snapshot(),
             direct_peers: self.dials.maker.direct_peers(),
+            resolved: self.dials.maker.resolved(),
+            rejections: self.dials.rejections.clone(),
             unresolved: self.dials.maker.unresolved(),
             termination_count: self.dials.maker.termination_count(),
             trusted_subnets: config.trusted_subnets.clone(),

@@ -12,6 +12,7 @@ use wire::quote::printable;
 use wire::topology::PeerSummary;
 use wire::{Cidr, LinkId, PeerName};
 
+use crate::failure::Rejections;
 use crate::maker::Target;
 use crate::peers::Peer;
 use crate::status::{ConnectionStatus, MeshStatus, TargetStatus};
@@ -29,6 +30,8 @@ pub struct MeshSnapshot {
     /// In all states.
     pub(crate) targets: Vec<(SocketAddr, Target)>,
     pub(crate) direct_peers: Vec<String>,
+    pub(crate) resolved: BTreeMap<String, Vec<SocketAddr>>,
+    pub(crate) rejections: Rejections,
     pub(crate) unresolved: Vec<String>,
     pub(crate) termination_count: u64,
     pub(crate) trusted_subnets: Vec<Cidr>,
@@ -95,6 +98,8 @@ impl MeshSnapshot {
                 })
                 .collect(),
             direct_peers: self.direct_peers.clone(),
+            resolved: self.resolved.clone(),
+            rejected: self.rejections.recent(now),
             unresolved: self.unresolved.clone(),
             termination_count: self.termination_count,
             trusted_subnets: self

@@ -4,10 +4,12 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::ChildStdout;
 use std::sync::mpsc::channel;
+use std::time::Duration;
 
 use anyhow::Context;
 use api::client::Endpoint;
 use api::v1::Status;
+use daemon::base::clock;
 use daemon::base::store::Lock;
 use report::health::Kind;
 
@@ -18,8 +20,19 @@ use crate::timeout::TIMEOUT;
 use crate::variables::state_dir;
 use crate::{diagnose, hints};
 
+/// How long `launch` waits for its first peer, and how often it looks.
+const PEER_WAIT: Duration = Duration::from_secs(2);
+const PEER_POLL: Duration = Duration::from_millis(25);
+
 /// The health conditions that `launch` itself prints.
-const SHOWN: [Kind; 3] = [
+const SHOWN: [Kind; 10] = [
+    Kind::RangesDiffer,
+    Kind::FirewallBlocks,
+    Kind::PassphraseWrong,
+    Kind::PassphraseOneSided,
+    Kind::TcpBlocked,
+    Kind::PeerNotListening,
+    Kind::PeersUnresolved,
     Kind::ProxyUnauthenticated,
     Kind::WaitProgramUnusable,
     Kind::DockerNetworkUnusable,
@@ -74,8 +87,7 @@ pub(super) fn wait(
 /// Says in one line what runs now; in JSON its whole status.
 pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
     let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
-    let answer = daemon.probe("/v1/status", TIMEOUT).ok();
-    let status = answer.and_then(|answer| serde_json::from_str::<Status>(&answer.body).ok());
+    let status = wait_for_first_peer(&daemon);
     if !client.json {
         let what = status.as_ref().map(in_words).unwrap_or_default();
         eprintln!("{} started{what}", client.program);
@@ -94,6 +106,28 @@ pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
     let shown = troubles.filter(|trouble| SHOWN.iter().any(|kind| kind.id() == trouble.id));
     hints::warn(shown.map(|trouble| format!("{}; {}", trouble.what, trouble.remedy)));
     client.say(&status, "")
+}
+
+/// Returns the status once a peer is connected, every first attempt has failed, or the time is up.
+fn wait_for_first_peer(daemon: &Endpoint) -> Option<Status> {
+    let end = clock::now() + PEER_WAIT;
+    loop {
+        let status: Status =
+            serde_json::from_str(&daemon.probe("/v1/status", TIMEOUT).ok()?.body).ok()?;
+        let any = |states: [&str; 2]| {
+            status
+                .connections
+                .iter()
+                .any(|it| states.contains(&it.state.as_str()))
+        };
+        let is_decided = status.targets.is_empty()
+            || any(["pending", "established"])
+            || !any(["connecting", "waiting"]);
+        if is_decided || clock::now() >= end {
+            return Some(status);
+        }
+        std::thread::sleep(PEER_POLL);
+    }
 }
 
 fn in_words(status: &Status) -> String {
@@ -118,5 +152,10 @@ fn in_words(status: &Status) -> String {
         1 => ", 1 peer".to_owned(),
         count => format!(", {count} peers"),
     };
-    format!(" as {name}({nickname}): port {port}, {secrecy}{range}{peers}")
+    let state = if peers.is_empty() || status.peers.len() > 1 {
+        ""
+    } else {
+        " (not connected yet)"
+    };
+    format!(" as {name}({nickname}): port {port}, {secrecy}{range}{peers}{state}")
 }

@@ -1,0 +1,107 @@
+//! The health conditions of peers that cannot connect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use mesh::failure::Cause;
+use mesh::status::{MeshStatus, TargetState};
+use report::health::{Condition, Kind};
+use wire::quote::printable;
+
+/// Returns a condition for each configured peer that is not connected, and for each host that was rejected. Discovered
+/// addresses have none, because many are unreachable by design.
+pub(crate) fn conditions(mesh: &MeshStatus) -> Vec<Condition> {
+    let errors = mesh
+        .targets
+        .iter()
+        .filter_map(|target| match &target.state {
+            TargetState::Retrying(error) | TargetState::Failed { error, .. } => {
+                Some((target.address, error))
+            }
+            TargetState::Connecting | TargetState::Waiting { .. } => None,
+        });
+    let errors: BTreeMap<_, _> = errors.collect();
+    let inbound = mesh.connections.iter().filter(|link| !link.outbound);
+    let mut accounted: BTreeSet<IpAddr> = inbound.map(|link| link.remote_address.ip()).collect();
+    let mut found = Vec::new();
+    for (text, addresses) in &mesh.resolved {
+        // One working direction, at any of its addresses, is enough.
+        if addresses
+            .iter()
+            .any(|address| accounted.contains(&address.ip()) || !errors.contains_key(address))
+        {
+            continue;
+        }
+        let failures = addresses
+            .iter()
+            .filter_map(|address| Some((Cause::of(errors[address])?, address)));
+        let Some((cause, address)) = failures.min() else {
+            continue;
+        };
+        let peer = if text.contains(&address.ip().to_string()) {
+            format!("peer {address}")
+        } else {
+            format!("peer {} at {address}", printable(text))
+        };
+        found.push(condition(cause, &peer, errors[address]));
+        accounted.extend(
+            (!matches!(cause, Cause::Refused | Cause::Unreachable)).then_some(address.ip()),
+        );
+    }
+    for text in &mesh.unresolved {
+        found.push(Condition::new(
+            Kind::PeersUnresolved,
+            format!("cannot resolve peer {}", printable(text)),
+        ));
+    }
+    for (ip, cause) in mesh
+        .rejected
+        .iter()
+        .filter(|(ip, _)| !accounted.contains(ip))
+    {
+        found.push(condition(
+            *cause,
+            &format!("{ip}, which tried to connect,"),
+            "",
+        ));
+    }
+    found
+}
+
+/// Returns the most likely reason why other peers are missing.
+pub(crate) fn main_reason(mesh: &MeshStatus) -> Option<Condition> {
+    conditions(mesh)
+        .into_iter()
+        .min_by_key(|condition| condition.kind)
+}
+
+fn condition(cause: Cause, peer: &str, error: &str) -> Condition {
+    let (kind, evidence) = match cause {
+        Cause::WrongPassphrase => (
+            Kind::PassphraseWrong,
+            format!("{peer} has a different passphrase"),
+        ),
+        Cause::NoPassphraseThere => (
+            Kind::PassphraseOneSided,
+            format!("{peer} has no passphrase, but this host has one"),
+        ),
+        Cause::NoPassphraseHere => (
+            Kind::PassphraseOneSided,
+            format!("{peer} has a passphrase, but this host has none"),
+        ),
+        Cause::Refused => (
+            Kind::PeerNotListening,
+            format!("{peer} refused the TCP connection, so Weft is probably not running there"),
+        ),
+        Cause::Unreachable => {
+            let how = error
+                .split_once(": connect: ")
+                .map_or("no answer", |(_, how)| how);
+            (
+                Kind::TcpBlocked,
+                format!("cannot reach {peer} over TCP: {how}"),
+            )
+        }
+    };
+    Condition::new(kind, evidence)
+}

@@ -1,0 +1,94 @@
+//! The common causes of failed connections, and a bounded record of hosts that were rejected for their passphrase.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use wire::handshake::HandshakeError;
+
+/// The number of rejected hosts that are remembered. Anybody can cause a rejection.
+const REJECTED_MAX: usize = 16;
+/// How long they are remembered: longer than a peer waits between two attempts.
+const MEMORY: Duration = Duration::from_secs(600);
+/// How the errors for different passphrases end, on the side that notices and on the other.
+pub(crate) const WRONG_PASSPHRASE: &str = "wrong passphrase; both peers need the same one";
+pub(crate) const PROBABLY_WRONG_PASSPHRASE: &str =
+    "the two hosts probably have different passphrases";
+
+/// Why a connection failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// The passphrases differ.
+    WrongPassphrase,
+    /// Only this host has a passphrase.
+    NoPassphraseThere,
+    /// Only the other host has one.
+    NoPassphraseHere,
+    /// The TCP connection was refused.
+    Refused,
+    /// Nothing responded, or an ICMP error did.
+    Unreachable,
+}
+
+impl Cause {
+    /// Classifies the error that the status shows for a connection.
+    pub fn of(error: &str) -> Option<Self> {
+        if error.ends_with(WRONG_PASSPHRASE) || error.ends_with(PROBABLY_WRONG_PASSPHRASE) {
+            Some(Self::WrongPassphrase)
+        } else if error == HandshakeError::PlaintextOffered.to_string() {
+            Some(Self::NoPassphraseThere)
+        } else if error == HandshakeError::EncryptionOffered.to_string() {
+            Some(Self::NoPassphraseHere)
+        } else if error.ends_with(": connect: connection refused") {
+            Some(Self::Refused)
+        } else {
+            let is_dial = error.starts_with("dial tcp ") && error.contains(": connect: ");
+            (is_dial || error.starts_with("no answer from ")).then_some(Self::Unreachable)
+        }
+    }
+}
+
+/// The hosts whose inbound connections were recently rejected.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Rejections(BTreeMap<IpAddr, (Cause, Instant)>);
+
+impl Rejections {
+    /// Records a failed handshake, if its cause is a common one.
+    pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
+        self.0
+            .extend(Cause::of(error).map(|cause| (remote.ip(), (cause, now))));
+        if self.0.len() > REJECTED_MAX
+            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (_, at))| *at)
+        {
+            self.0.remove(&oldest);
+        }
+    }
+
+    /// Forgets a host that has connected.
+    pub(crate) fn forget(&mut self, remote: SocketAddr) {
+        self.0.remove(&remote.ip());
+    }
+
+    pub(crate) fn recent(&self, now: Instant) -> Vec<(IpAddr, Cause)> {
+        let recent = self.0.iter().filter(|(_, (_, at))| now < *at + MEMORY);
+        recent.map(|(ip, (cause, _))| (*ip, *cause)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_rejections_are_kept_and_they_expire() {
+        let (mut rejections, mut now) = (Rejections::default(), crate::testing::base());
+        for host in (0..100).rev() {
+            now += Duration::from_secs(1);
+            rejections.record(([10, 0, 0, host], 1).into(), WRONG_PASSPHRASE, now);
+            rejections.record(([10, 0, 1, host], 1).into(), "EOF", now);
+        }
+        let expected = (0..16).map(|host| ([10, 0, 0, host].into(), Cause::WrongPassphrase));
+        assert_eq!(rejections.recent(now), Vec::from_iter(expected));
+        assert_eq!(rejections.recent(now + MEMORY), []);
+    }
+}
