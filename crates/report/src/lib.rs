@@ -7,6 +7,7 @@
 pub mod health;
 pub mod ping;
 pub mod status;
+pub mod table;
 pub mod template;
 pub mod verification;
 

@@ -5,6 +5,7 @@
 
 mod allocation;
 mod names;
+pub mod tables;
 
 use std::fmt::Write;
 

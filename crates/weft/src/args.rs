@@ -476,7 +476,7 @@ pub(crate) struct NamesArgs {
 /// Words of `ping`.
 #[derive(Args)]
 pub(crate) struct PingArgs {
-    /// A peer's name, nickname or address, or a container's IPv4 address.
+    /// A peer's name, nickname, host name or address, or a container's name or IPv4 address.
     #[arg(value_name = "PEER|ADDRESS")]
     pub(crate) target: String,
 }
@@ -532,6 +532,9 @@ pub(crate) struct StatusArgs {
     /// Section to show [default: a summary].
     #[arg(value_enum)]
     pub(crate) section: Option<Section>,
+    /// Show connections, dns and ipam as tables with all columns, uncut, even if the output is piped.
+    #[arg(long)]
+    pub(crate) wide: bool,
 }
 
 /// Words of `report`.

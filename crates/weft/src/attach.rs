@@ -124,19 +124,19 @@ pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
 
 /// For people: a header, and columns.
 fn table(listed: &[Attachment]) -> String {
-    let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
     let row = |of: &Attachment| {
-        let name = of.name.as_deref().unwrap_or_default();
-        [&of.id, name, &of.mac, &of.addresses.join(" ")].map(or_dash)
+        vec![
+            of.id.clone(),
+            of.name.clone().unwrap_or_default(),
+            of.mac.clone(),
+            of.addresses.join(" "),
+        ]
     };
-    let header = ["ID", "NAME", "MAC", "ADDRESSES"].map(str::to_owned);
-    let rows: Vec<[String; 4]> = [header].into_iter().chain(listed.iter().map(row)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let [ids, names, macs] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
-    let line = |[id, name, mac, addresses]: &[String; 4]| {
-        format!("{id:ids$}  {name:names$}  {mac:macs$}  {addresses}\n")
-    };
-    rows.iter().map(line).collect()
+    report::table::table(
+        &["ID", "NAME", "MAC", "ADDRESSES"],
+        listed.iter().map(row),
+        usize::MAX,
+    )
 }
 
 /// `id mac address…`; an empty line for what is not attached.

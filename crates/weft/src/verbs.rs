@@ -1,9 +1,11 @@
 //! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
 
 use api::v1::Status;
+use report::status::tables;
 use serde_json::json;
 
 use crate::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
+use crate::argv0::CalledAs;
 use crate::client::{ADDRESSES, Client};
 use crate::error::UsageError;
 use crate::error::{Failure, Outcome};
@@ -128,8 +130,13 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
     if client.json {
         return status_json(client, args.section);
     }
-    let text = client
-        .get(path)
+    let wants_table = args.wide || is_terminal() && client.program == CalledAs::Weft;
+    let table = args
+        .section
+        .filter(|_| wants_table)
+        .and_then(|section| table(client, section, args.wide).transpose());
+    let text = table
+        .unwrap_or_else(|| client.get(path))
         .map_err(|failure| with_trouble(client, failure))?;
     if args.section == Some(Section::Dns) {
         names::say_who_asks_where(client);
@@ -138,6 +145,22 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
         None => print(&format!("\n{text}\n")),
         Some(_) => print(&text),
     }
+}
+
+/// Formats a section as a table. Returns `None` if it has none, or the daemon does not provide the data.
+fn table(client: &Client, section: Section, is_wide: bool) -> Result<Option<String>, Failure> {
+    let format: fn(&Status, bool) -> Option<String> = match section {
+        Section::Connections => |status, is_wide| Some(tables::connections(status, is_wide)),
+        Section::Dns => |status, is_wide| Some(tables::dns(status, status.dns.as_ref()?, is_wide)),
+        Section::Ipam => {
+            |status, is_wide| Some(tables::ipam(status, status.ipam.as_ref()?, is_wide))
+        }
+        Section::Targets | Section::Peers => return Ok(None),
+    };
+    let answer = client.exchange("GET", "/v1/status", None, None)?;
+    Ok(serde_json::from_str(&answer.body)
+        .ok()
+        .and_then(|status| format(&status, is_wide)))
 }
 
 /// A daemon does not live on that cannot write its state, so it cannot say so itself.

@@ -55,7 +55,7 @@ fn owners<'a>(ipam: &'a Ipam, us: &str) -> Vec<Owner<'a>> {
     owners.into_values().collect()
 }
 
-fn troubles(text: &mut String, ipam: &Ipam) {
+pub(super) fn troubles(text: &mut String, ipam: &Ipam) {
     if let Some(clone) = &ipam.clone {
         let _ = writeln!(text, "{clone}");
     }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use api::report::{Dns, DnsEntry, Report};
 
 /// Characters of a container's id that are shown.
-const ID_CHARS: usize = 12;
+pub(super) const ID_CHARS: usize = 12;
 
 /// One line for each entry that lives: name without the domain, address, container, peer.
 pub fn dns(report: &Report) -> String {
@@ -35,7 +35,7 @@ pub(super) fn live(dns: &Dns) -> impl Iterator<Item = &DnsEntry> {
 }
 
 /// A name without the domain at its end, however that is spelled.
-fn without<'a>(hostname: &'a str, domain: &str) -> &'a str {
+pub(super) fn without<'a>(hostname: &'a str, domain: &str) -> &'a str {
     let at = hostname.len().saturating_sub(domain.len());
     match hostname.split_at_checked(at) {
         Some((name, end)) if end.eq_ignore_ascii_case(domain) => name,

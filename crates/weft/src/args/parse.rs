@@ -158,7 +158,7 @@ pub(crate) fn parse(
             });
         }
         Err(error) => {
-            let mistake = line.mistake(&error, verb);
+            let mistake = line.mistake(&error, &declared, verb);
             return Err(Box::new(WrongUse {
                 verb: line.verb,
                 json,
@@ -182,7 +182,7 @@ pub(crate) fn parse(
             json,
         }),
         Err(error) => Err(Box::new(WrongUse {
-            mistake: line.mistake(&error, verb),
+            mistake: line.mistake(&error, &declared, verb),
             verb: line.verb,
             json,
         })),
@@ -346,7 +346,7 @@ impl Line {
         self.typed[at].split('=').next()
     }
 
-    fn mistake(&self, error: &clap::Error, verb: Option<&Command>) -> UsageError {
+    fn mistake(&self, error: &clap::Error, root: &Command, verb: Option<&Command>) -> UsageError {
         let invalid = text(error, ContextKind::InvalidArg).unwrap_or_default();
         // `--port <PORT>`, `--replace[=<REPLACE>]`, `[SECTION]`, `<PEER>...`
         let flag = invalid.split([' ', '=', '[']).next().unwrap_or_default();
@@ -356,7 +356,7 @@ impl Line {
         let Some(verb) = verb else {
             return UsageError::Verb {
                 word: self.verb.clone().unwrap_or_default(),
-                suggestion: text(error, ContextKind::SuggestedSubcommand),
+                suggestion: closest_verb(root, self.verb.as_deref().unwrap_or_default(), error),
             };
         };
         let is_this =
@@ -478,6 +478,21 @@ fn placeholder(invalid: &str) -> String {
         .filter(|letter| !matches!(letter, '<' | '>' | '[' | ']' | '.'))
         .collect();
     inner.to_lowercase()
+}
+
+/// Returns the visible verb with the smallest edit distance, among those that clap finds similar.
+fn closest_verb(root: &Command, word: &str, error: &clap::Error) -> Option<String> {
+    let similar = texts(error, ContextKind::SuggestedSubcommand);
+    let distance = |name: &&str| strsim::damerau_levenshtein(word, name);
+    let visible = root
+        .get_subcommands()
+        .filter(|verb| !verb.is_hide_set())
+        .map(Command::get_name);
+    let candidates =
+        visible.filter(|name| distance(name) == 1 || similar.iter().any(|it| it == name));
+    candidates
+        .min_by_key(|name| (!name.starts_with(word), distance(name)))
+        .map(str::to_owned)
 }
 
 fn text(error: &clap::Error, kind: ContextKind) -> Option<String> {

@@ -1,0 +1,184 @@
+//! `status connections`, `dns` and `ipam` as tables for people.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::v1::status::{Connection, Dns, Ipam, Status};
+
+use super::{allocation, attributes, names};
+use crate::ping::millis;
+use crate::table::table;
+
+/// The width that a table has at most without `--wide`.
+const WIDTH_MAX: usize = 100;
+
+/// Formats a table, of which only the first `narrow` columns are shown without `--wide`.
+fn render(
+    header: &[&str],
+    narrow: usize,
+    rows: impl Iterator<Item = Vec<String>>,
+    is_wide: bool,
+) -> String {
+    if is_wide {
+        table(header, rows, usize::MAX)
+    } else {
+        table(&header[..narrow], rows, WIDTH_MAX)
+    }
+}
+
+/// Returns one line for each peer, and for each address whose peer is unknown. `--wide` shows every attempt.
+pub fn connections(status: &Status, is_wide: bool) -> String {
+    let host = |it: &Connection| Some(it.address.as_ref()?.rsplit_once(':')?.0.to_owned());
+    let inbound = status
+        .connections
+        .iter()
+        .filter(|it| !it.outbound && it.tunnel.is_some());
+    let inbound: BTreeSet<_> = inbound.filter_map(host).collect();
+    let mut seen = BTreeSet::new();
+    let rows = status.connections.iter().filter(|it| match &it.name {
+        _ if is_wide => true,
+        Some(name) => seen.insert(name),
+        None => host(it).is_none_or(|host| !inbound.contains(&host)),
+    });
+    let header = [
+        "PEER",
+        "ADDRESS",
+        "STATE",
+        "RTT",
+        "PATH",
+        "DIRECTION",
+        "NAME",
+        "DETAILS",
+    ];
+    render(&header, 5, rows.map(connection_row), is_wide)
+}
+
+fn connection_row(connection: &Connection) -> Vec<String> {
+    let text = |field: &Option<String>| field.clone().unwrap_or_default();
+    let (name, error) = (text(&connection.name), text(&connection.error));
+    let path = match (&connection.relay, &connection.tunnel) {
+        (Some(relay), _) => format!("via {}", label(&relay.nickname, &relay.name)),
+        (None, Some(tunnel)) if connection.state == "established" => {
+            let secrecy = if tunnel.encrypted {
+                "encrypted"
+            } else {
+                "unencrypted"
+            };
+            let mtu = tunnel.mtu_bytes.map(|bytes| format!(", mtu {bytes}"));
+            format!("{}, {secrecy}{}", tunnel.kind, mtu.unwrap_or_default())
+        }
+        (None, Some(tunnel)) => text(&tunnel.reason),
+        // An error ends with its cause.
+        (None, None) => error
+            .rsplit(": ")
+            .next()
+            .unwrap_or_default()
+            .trim_start_matches("the two hosts probably have ")
+            .to_owned(),
+    };
+    let direction = connection
+        .address
+        .as_ref()
+        .map(|_| if connection.outbound { "out" } else { "in" });
+    let details = connection.deprecated.as_ref().map(|it| {
+        it.attrs
+            .as_ref()
+            .map_or_else(|| it.info.clone(), attributes)
+    });
+    vec![
+        label(&text(&connection.nickname), &name),
+        text(&connection.address),
+        connection.state.clone(),
+        text(
+            &connection
+                .tunnel
+                .as_ref()
+                .and_then(|tunnel| tunnel.rtt_us)
+                .map(millis),
+        ),
+        path,
+        direction.unwrap_or_default().to_owned(),
+        name,
+        details.unwrap_or(error),
+    ]
+}
+
+/// Returns one line for each DNS record.
+pub fn dns(status: &Status, dns: &Dns, is_wide: bool) -> String {
+    let nicknames: BTreeMap<_, _> = status
+        .peers
+        .iter()
+        .map(|peer| (&peer.name, peer.nickname.as_str()))
+        .collect();
+    let domain = format!(".{}", dns.domain);
+    let id_chars = if is_wide { usize::MAX } else { names::ID_CHARS };
+    let rows = dns.entries.iter().map(|entry| {
+        vec![
+            names::without(&entry.hostname, &domain).to_owned(),
+            entry.address.clone(),
+            entry.container.chars().take(id_chars).collect(),
+            label(
+                nicknames.get(&entry.peer_name).unwrap_or(&""),
+                &entry.peer_name,
+            ),
+            entry.peer_name.clone(),
+        ]
+    });
+    render(
+        &["NAME", "ADDRESS", "CONTAINER", "PEER", "PEER NAME"],
+        4,
+        rows,
+        is_wide,
+    )
+}
+
+/// Returns one line for each peer that owns addresses, this one first, and then the conflicts.
+pub fn ipam(status: &Status, ipam: &Ipam, is_wide: bool) -> String {
+    let mut owners = BTreeMap::<_, Vec<_>>::new();
+    for share in &ipam.ring {
+        owners
+            .entry((share.peer.name != status.name, &share.peer.name))
+            .or_default()
+            .push(share);
+    }
+    let total: f64 = ipam
+        .ring
+        .iter()
+        .map(|share| f64::from(share.address_count))
+        .sum();
+    let rows = owners.into_iter().map(|((is_other, name), shares)| {
+        let count: f64 = shares
+            .iter()
+            .map(|share| f64::from(share.address_count))
+            .sum();
+        let state = match (is_other, shares[0].reachable) {
+            (false, _) => format!("this host, {} in use", ipam.active_addresses),
+            (true, true) => "reachable".to_owned(),
+            (true, false) => "unreachable".to_owned(),
+        };
+        let ranges = shares
+            .iter()
+            .map(|share| format!("{}+{}", share.first, share.address_count));
+        vec![
+            shares[0].peer.nickname.clone(),
+            name.clone(),
+            count.to_string(),
+            format!("{:.1}%", count * 100.0 / total),
+            state,
+            Vec::from_iter(ranges).join(" "),
+        ]
+    });
+    let mut text = render(
+        &["PEER", "NAME", "ADDRESSES", "SHARE", "STATE", "RANGES"],
+        5,
+        rows,
+        is_wide,
+    );
+    if let Some(report) = &ipam.deprecated {
+        allocation::troubles(&mut text, report);
+    }
+    text
+}
+
+fn label(nickname: &str, name: &str) -> String {
+    if nickname.is_empty() { name } else { nickname }.to_owned()
+}
