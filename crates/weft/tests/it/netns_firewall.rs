@@ -1,0 +1,214 @@
+//! Other programs' firewalls: Weft opens them for its traffic, keeps their specific rules, and reports what stays blocked.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use lab::Lab;
+use lab::host::{Container, Host};
+use lab::polling::{holds_for, wait_until};
+use lab::troubles::{wait_over, wait_trouble};
+
+/// A host whose firewall sees bridged traffic. Its scripts have the namespaces `$A` and `$B` in the network, and `$D` on
+/// Docker's bridge.
+struct Site {
+    host: Rc<Host>,
+    containers: [Container; 3],
+}
+
+const PING: &str = "ip netns exec $A ping -c 1 -W 1 10.32.1.2";
+const PING6: &str = "ip netns exec $A ping -c 1 -W 1 fd00:32::2";
+const DIG: &str = "for how in notcp tcp; do ip netns exec $D dig +$how +time=1 +tries=1 @172.17.0.1 a.weave.local; done";
+const RULES: &str = "nft -s list ruleset; iptables-legacy-save | grep ^-A || :; ip6tables-legacy-save | grep ^-A || :";
+
+impl Site {
+    fn new(lab: &Lab) -> Option<Self> {
+        let host = lab.host("a");
+        let filters = host.shell("cd /proc/sys/net/bridge; echo 1 | tee bridge-nf-call-iptables bridge-nf-call-ip6tables");
+        lab::require::kernel("br_netfilter", filters.code == 0).then_some(())?;
+        let containers = ["a", "b", "d"].map(|name| lab.container(&host, name));
+        let site = Self { host, containers };
+        site.run(
+            "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
+            ip link add port0 up master docker0 type veth peer name eth0 netns $D
+            ip -n $D address add 172.17.0.2/16 dev eth0; ip -n $D link set eth0 up",
+        );
+        Some(site)
+    }
+
+    fn launch(&self) {
+        self.host.launch(&["--resolv-conf=/dev/null"]);
+        self.run(
+            "weft attach 10.32.1.1/24 --netns $A; ip -n $A address add fd00:32::1/64 dev ethwe nodad
+            weft attach 10.32.1.2/24 --netns $B; ip -n $B address add fd00:32::2/64 dev ethwe nodad",
+        );
+    }
+
+    fn shell(&self, script: &str) -> lab::host::Answer {
+        let [a, b, d] = self.containers.each_ref().map(|it| it.namespace.name());
+        self.host.shell(&format!("A={a} B={b} D={d}; {script}"))
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        self.shell(script).ok()
+    }
+
+    fn wait(&self, script: &str) {
+        wait_until(script, || self.shell(script).code == 0);
+    }
+}
+
+/// Closes a firewall before the launch, and adds a `specific` rule against `$A` afterwards.
+fn is_opened_behind_specific_rules(close: &str, specific: &str, undo: &str) {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    let before = site.run(&format!("{close}; {RULES}"));
+    site.launch();
+    for traffic in [PING, PING6, DIG] {
+        site.wait(traffic);
+    }
+    site.run(specific);
+    site.wait(&format!("! {PING}"));
+    site.run(&format!(
+        "weft expose 10.32.1.254/24; weft reload; {PING6}; ! {PING}"
+    ));
+    let updates = || site.host.log().matches("updated Weft's rules").count();
+    let settled = updates();
+    holds_for(Duration::from_secs(2), "the rules to stay", || {
+        updates() == settled
+    });
+    let log = site.host.log();
+    assert!(
+        !log.contains("Trouble") && !log.contains("cannot update"),
+        "{log}"
+    );
+    assert_eq!(
+        site.run(&format!("{undo}; weft reset >&2; {RULES}")),
+        before
+    );
+}
+
+fn iptables_is_opened(backend: &str) {
+    let close = format!(
+        "for it in iptables-{backend} ip6tables-{backend}; do
+            $it -P FORWARD DROP; $it -A INPUT -i lo -j ACCEPT; $it -A INPUT -i docker0 -p udp --dport 53 -j ACCEPT
+            $it -A INPUT -m comment --comment 'the rest' -j REJECT
+        done"
+    );
+    let rule = |verb| format!("iptables-{backend} -{verb} FORWARD -s 10.32.1.1 -j DROP");
+    is_opened_behind_specific_rules(&close, &rule('A'), &rule('D'));
+}
+
+#[test]
+fn iptables_nft_is_opened_behind_specific_rules() {
+    iptables_is_opened("nft");
+}
+
+#[test]
+fn iptables_legacy_is_opened_behind_specific_rules() {
+    let works = || {
+        lab::namespace::run(std::process::Command::new("unshare").args([
+            "-n",
+            "ip6tables-legacy",
+            "-S",
+        ]))
+        .status
+        .success()
+    };
+    if lab::require::root() && lab::require::kernel("ip6_tables", works()) {
+        iptables_is_opened("legacy");
+    }
+}
+
+#[test]
+fn nftables_is_opened_behind_specific_rules_also_in_a_table_that_iptables_cannot_read() {
+    let close = "nft 'table inet wall { chain mine { }
+            chain zone { ip saddr 192.0.2.1 drop; jump mine; counter reject; }
+            chain forward { type filter hook forward priority 10; jump zone; }; }
+        table ip filter { chain INPUT { type filter hook input priority 0; policy drop
+            iif lo accept; ip saddr . tcp dport { 192.0.2.1 . 22 } accept; }; }'";
+    is_opened_behind_specific_rules(
+        close,
+        "nft add rule inet wall mine ip saddr 10.32.1.1 drop",
+        "nft flush chain inet wall mine",
+    );
+}
+
+#[test]
+fn traffic_that_stays_blocked_is_reported_with_a_command_that_allows_it() {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    site.launch();
+    for (block, what, traffic) in [
+        (
+            "iptables -A FORWARD -s 10.32.0.0/12 -j DROP",
+            "IPv4 traffic",
+            PING,
+        ),
+        (
+            "nft 'table ip6 t { chain c { type filter hook forward priority 0; iifname weave drop; }; }'",
+            "IPv6 traffic",
+            PING6,
+        ),
+        (
+            "iptables -A INPUT -i docker0 -p tcp -j REJECT",
+            "DNS queries from containers on docker0",
+            DIG,
+        ),
+    ] {
+        site.run(&format!("{block}; ! (set -e; {traffic})"));
+        let status = wait_trouble(&site.host, "firewall-blocks");
+        assert!(
+            status.contains(what) && status.matches("Trouble").count() == 1,
+            "{status}"
+        );
+        site.run(status.split('`').nth(1).expect("a command"));
+        wait_over(&site.host, "firewall-blocks");
+        site.wait(traffic);
+    }
+}
+
+#[test]
+fn containers_do_not_see_probes() {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    site.launch();
+    let seen = site.run(
+        r#"for at in $A:ethwe $D:eth0; do
+            ip netns exec ${at%:*} timeout 5 tcpdump -lni ${at#*:} 'tcp or udp or icmp or host 172.17.0.0' 2>&1 &
+        done
+        for round in 1 2 3 4; do iptables -A INPUT -p udp --sport 6783; iptables -A FORWARD -p udp --sport 6783; sleep 1; done; wait"#,
+    );
+    assert_eq!(
+        seen.matches("\n0 packets received by filter").count(),
+        2,
+        "{seen}"
+    );
+    site.wait(
+        r"for chain in INPUT FORWARD; do iptables-save -c | grep ^.[1-9].*$chain.*6783; done",
+    );
+}
+
+#[test]
+fn a_new_bridge_is_guarded_before_the_daemon_sees_it_and_is_no_tampering() {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    site.launch();
+    let daemon = site.host.daemon_pid().expect("it runs");
+    let connect = "ip netns exec $D ncat -z -w 1 172.17.0.1 6783";
+    site.run(&format!(
+        "kill -STOP {daemon}; trap 'kill -CONT {daemon}' EXIT
+        ip link delete docker0; ip link add br-0123456789ab up type bridge; ip address add 172.17.0.1/16 dev br-0123456789ab
+        ip link set port0 master br-0123456789ab; ip netns exec $D ping -c 1 -w 20 172.17.0.1; ! {connect}"
+    ));
+    site.run(&format!(
+        "for n in 1 2 3 4; do ip link add lan$n type bridge; sleep 0.6; done; ! {connect}"
+    ));
+    site.run("ip link set br-0123456789ab down; ip link set br-0123456789ab name lan up");
+    site.wait(connect);
+    assert!(
+        !site.host.log().contains("was modified"),
+        "{}",
+        site.host.log()
+    );
+}
