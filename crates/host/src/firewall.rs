@@ -29,7 +29,7 @@ pub enum Action {
     Drop,
     /// Returns to the calling chain.
     Return,
-    /// Logs them.
+    /// Logs them, or rejects a few of those that the chain would drop anyway.
     Log,
     /// Passes them to the rule's targets, if any, and then to the next rule.
     #[default]
@@ -45,6 +45,18 @@ pub struct Rule {
     pub action: Action,
     /// The chains that it jumps to.
     pub targets: Vec<String>,
+}
+
+impl Rule {
+    /// Accounts for a rate limit, with which the rule matches only the first packets.
+    pub const fn limit(&mut self) {
+        match self.action {
+            Action::Drop | Action::Log if !self.is_specific => self.action = Action::Log,
+            Action::Drop | Action::Log | Action::Accept | Action::Return | Action::Continue => {
+                self.is_specific = true
+            }
+        }
+    }
 }
 
 /// A chain without Weft's rules.
@@ -88,12 +100,16 @@ impl Chains {
         })
     }
 
-    /// Returns whether a base chain, or a chain that it jumps to, drops any packets.
-    pub fn can_drop(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|chain| chain.drops)
-            || self
-                .rules_from(name)
-                .any(|rule| rule.action == Action::Drop)
+    /// Returns whether a rule in a chain, or in one that it jumps to, drops packets before its `ending` does.
+    pub fn can_drop(&self, name: &str, ending: Ending<'_>) -> bool {
+        self.reachable(name).into_iter().any(|name| {
+            let count = match ending {
+                Ending::ClosedAt(chain, position) if chain == name => position,
+                Ending::ClosedAt(..) | Ending::ClosedInSharedChain | Ending::Open => usize::MAX,
+            };
+            let rules = self.0.get(name).into_iter().flat_map(|chain| &chain.rules);
+            rules.take(count).any(|rule| rule.action == Action::Drop)
+        })
     }
 
     /// Returns `None` if packets can return to the calling chain.

@@ -11,7 +11,7 @@ mod remedy;
 mod table;
 mod traffic;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::iptables::IptablesError;
 use crate::nft::NftError;
@@ -37,8 +37,8 @@ pub(crate) struct Firewall {
     /// The traffic that the tables were last opened for.
     traffic: Traffic,
     tables: Vec<Table>,
-    /// The errors of the last attempt, so that each is logged once.
-    errors: BTreeSet<String>,
+    /// The tables that the last attempt failed for, so that each failure is logged once.
+    failed: BTreeSet<String>,
     prober: Prober,
     failures: Vec<Failure>,
 }
@@ -60,7 +60,13 @@ impl Firewall {
             self.open();
             failures = self.probe();
         }
-        self.failures = failures;
+        if failures.is_empty()
+            || !nftables::foreign_tables()
+                .iter()
+                .any(|name| name == nftables::FIREWALLD_RELOAD)
+        {
+            self.failures = failures;
+        }
     }
 
     /// Describes the traffic that did not pass, with the commands that allow it.
@@ -71,22 +77,29 @@ impl Firewall {
     }
 
     fn open(&mut self) {
-        let (mut tables, mut errors) = read();
+        let (mut tables, errors) = read();
+        let mut errors = BTreeMap::from_iter(
+            errors
+                .into_iter()
+                .map(|error| ("a table".to_owned(), error)),
+        );
         for table in &mut tables {
             match update(table, &self.traffic.openings()) {
                 Ok(false) => {}
                 Ok(true) => tracing::info!("updated Weft's rules in {table}"),
                 Err(error) => {
-                    table.is_locked = true;
-                    errors.push(error);
+                    table.has_refused = true;
+                    errors.insert(table.to_string(), error);
                 }
             }
         }
-        let errors: BTreeSet<String> = errors.iter().map(ToString::to_string).collect();
-        for error in errors.difference(&self.errors) {
-            tracing::warn!(error, "cannot update Weft's rules in the host's firewall");
+        for (table, error) in errors
+            .iter()
+            .filter(|(table, _)| !self.failed.contains(*table))
+        {
+            tracing::warn!(%error, "cannot update Weft's firewall rules in {table}");
         }
-        (self.tables, self.errors) = (tables, errors);
+        (self.tables, self.failed) = (tables, errors.into_keys().collect());
     }
 
     fn probe(&mut self) -> Vec<Failure> {

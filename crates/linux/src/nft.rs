@@ -47,16 +47,14 @@ pub struct Guarded {
 }
 
 impl Guarded {
-    /// Returns the match for packets from containers, if there can be any.
-    fn source(&self) -> Option<String> {
-        match &self.other_bridges {
-            Some(others) if others.is_empty() => Some("meta iifkind \"bridge\"".to_owned()),
-            Some(others) => Some(format!(
-                "meta iifkind \"bridge\" iifname != {}",
-                names(others)
-            )),
-            None => (!self.from.is_empty()).then(|| format!("iifname {}", names(&self.from))),
-        }
+    /// Returns the matches for packets from containers: from the known bridges, and from any that is not ruled out.
+    fn sources(&self) -> impl Iterator<Item = String> {
+        let known = (!self.from.is_empty()).then(|| format!("iifname {}", names(&self.from)));
+        let unknown = self.other_bridges.iter().map(|others| {
+            let except = (!others.is_empty()).then(|| format!(" iifname != {}", names(others)));
+            format!("meta iifkind \"bridge\"{}", except.unwrap_or_default())
+        });
+        known.into_iter().chain(unknown)
     }
 }
 
@@ -115,7 +113,7 @@ impl HostRules {
         // Nor here: what is dropped is not looked up in any connection.
         let Guarded { tcp, udp, .. } = &self.guarded;
         for (protocol, ports) in [("tcp", tcp), ("udp", udp)] {
-            if let Some(from) = self.guarded.source().filter(|_| !ports.is_empty()) {
+            for from in self.guarded.sources().filter(|_| !ports.is_empty()) {
                 let ports = set(ports);
                 rule(text, format_args!("{from} {protocol} dport {ports} drop"));
             }
@@ -147,7 +145,7 @@ impl HostRules {
             let pairs = peers.flat_map(|peer| ports(peer).map(|port| (peer.ip(), port)));
             let pairs: BTreeSet<String> =
                 pairs.map(|(ip, port)| format!("{ip} . {port}")).collect();
-            if let Some(from) = self.guarded.source().filter(|_| !pairs.is_empty()) {
+            for from in self.guarded.sources().filter(|_| !pairs.is_empty()) {
                 let pairs = set(&pairs);
                 let transport = "meta l4proto { tcp, udp }";
                 rule(

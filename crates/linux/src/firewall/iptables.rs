@@ -25,6 +25,8 @@ fn parse(program: Program, listing: &str) -> Table {
         };
         if flag == "-A" {
             let rule = rule_of(rest, &table.chains);
+            table.drops_broadcasts |=
+                rule.action == Action::Drop && line.contains("--pkt-type broadcast");
             let rules = &mut table.chains.0.entry(name.clone()).or_default().rules;
             match rest.join(" ").strip_suffix(TAIL) {
                 Some(matches) => table.own.push(OwnRule {
@@ -85,7 +87,9 @@ fn rule_of(words: &[String], chains: &Chains) -> Rule {
         Some(_) => rule.is_specific = true,
         None => {}
     }
-    rule.is_specific |= is_limited && rule.action != Action::Log;
+    if is_limited {
+        rule.limit();
+    }
     rule
 }
 

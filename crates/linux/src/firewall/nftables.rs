@@ -13,6 +13,9 @@ use crate::{ipsec, netlink, wireguard};
 /// How the comment of Weft's rules begins. The rule's matches follow, so that rules compare without being parsed.
 const MARK: &str = "weft: ";
 
+/// The table with which firewalld blocks new connections while it reloads.
+pub(super) const FIREWALLD_RELOAD: &str = "inet firewalld_policy_drop";
+
 /// Returns the tables that are not Weft's, as `FAMILY NAME`.
 pub(super) fn foreign_tables() -> Vec<String> {
     let mut tables = netlink::tables().unwrap_or_default();
@@ -53,8 +56,10 @@ pub(super) fn read(foreign: &[String], of_iptables: &[String]) -> Result<Vec<Tab
 }
 
 fn parse(name: String, listing: &Value, hook_of: impl Fn(&Value) -> Option<Hook>) -> Table {
-    // Whoever writes a table for bridges means to filter them.
-    let is_locked = name.starts_with("bridge ");
+    // Whoever writes a table for bridges means to filter them, and iptables-restore would change the mark in its tables.
+    let is_locked = name.starts_with("bridge ")
+        || name == FIREWALLD_RELOAD
+        || ["ip mangle", "ip6 mangle"].contains(&name.as_str());
     let mut table = Table {
         is_locked,
         ..Table::new(Backend::Nftables(name))
@@ -88,7 +93,12 @@ fn parse(name: String, listing: &Value, hook_of: impl Fn(&Value) -> Option<Hook>
             });
             table.own_handles.push(handle);
         } else {
-            rules.push(rule_of(&rule["expr"], &names));
+            let parsed = rule_of(&rule["expr"], &names);
+            table.drops_broadcasts |= parsed.action == Action::Drop
+                && ["\"pkttype\"", "\"broadcast\""]
+                    .iter()
+                    .all(|word| rule["expr"].to_string().contains(word));
+            rules.push(parsed);
             table.handles.entry(chain).or_default().push(handle);
         }
     }
@@ -110,8 +120,12 @@ fn rule_of(statements: &Value, chains: &[String]) -> Rule {
             "return" => rule.action = Action::Return,
             "log" => rule.action = Action::Log,
             "jump" | "goto" => rule.targets.push(text(&body["target"]).to_owned()),
-            "limit" => is_limited = true,
+            "limit" if body["inv"] != true => is_limited = true,
             "counter" => {}
+            "match"
+                if body["left"]["meta"]["key"] == "pkttype"
+                    && body["op"] == "=="
+                    && body["right"] == "host" => {}
             "match"
                 if body["left"]["ct"]["key"] == "state"
                     && body["op"] != "!="
@@ -138,7 +152,9 @@ fn rule_of(statements: &Value, chains: &[String]) -> Rule {
             _ => rule.is_specific = true,
         }
     }
-    rule.is_specific |= is_limited && rule.action != Action::Log;
+    if is_limited {
+        rule.limit();
+    }
     rule
 }
 
@@ -156,7 +172,9 @@ pub(super) fn matches(
         Version::V6 => ("ip6", "ipv6"),
     };
     Some(match flow {
-        Flow::Across if table.starts_with("bridge ") => format!("meta ibrname \"{bridge}\""),
+        Flow::Across if table.starts_with("bridge ") => {
+            r#"iifname { "vethw*", "weft-*" }"#.to_owned()
+        }
         Flow::Across => format!("iifname \"{bridge}\" oifname \"{bridge}\""),
         Flow::Inbound(subnet) => format!("oifname \"{bridge}\" {ip} daddr {subnet}"),
         Flow::Outbound if table.starts_with("inet ") => {

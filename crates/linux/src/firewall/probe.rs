@@ -28,16 +28,23 @@ const VIRTIO_BYTES: usize = 10;
 /// The kernel normally delivers a probe before the call that sends it returns.
 const TIMEOUT: Timespec = Timespec {
     tv_sec: 0,
-    tv_nsec: 20_000_000,
+    tv_nsec: 10_000_000,
 };
 /// The number of other packets after which a probe is inconclusive.
 const READS_MAX: usize = 1024;
 /// The number of blocked DNS paths after which the others are not probed.
 const DNS_FAILURES_MAX: usize = 3;
 
-/// A probe that did not arrive.
+/// The probes that were lost on one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) struct Failure {
+    pub(super) path: Path,
+    pub(super) lost: Vec<Transport>,
+}
+
+/// Where a probe goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Path {
     /// Across Weft's bridge.
     Across(Version),
     /// To the DNS server.
@@ -54,24 +61,31 @@ impl Prober {
     /// Returns the probes that were sent and lost. One that cannot be sent proves nothing.
     pub(super) fn run(&mut self, traffic: &Traffic) -> Vec<Failure> {
         let skipped = |error: &io::Error| tracing::debug!(%error, "cannot send a firewall probe");
-        let is_lost = |probe: &dyn Fn(Transport) -> io::Result<bool>| {
-            Transport::ALL
-                .into_iter()
-                .any(|transport| matches!(probe(transport).inspect_err(skipped), Ok(false)))
+        let failure = |path, probe: &dyn Fn(Transport) -> io::Result<bool>| {
+            let is_lost =
+                |transport: &Transport| matches!(probe(*transport).inspect_err(skipped), Ok(false));
+            let lost = Vec::from_iter(Transport::ALL.into_iter().filter(is_lost));
+            (!lost.is_empty()).then_some(Failure { path, lost })
         };
         let mut failures = Vec::new();
         if let Ok(port) = self.plug(&traffic.bridge).inspect_err(skipped) {
             for version in [Version::V4, Version::V6] {
-                if is_lost(&|transport| {
-                    crosses(port, transport, ends(version, traffic.subnet(version)))
-                }) {
-                    failures.push(Failure::Across(version));
-                }
+                let (first, last) = ends(version, traffic.subnet(version));
+                // On an exposed host, rules against broadcasts match the last address.
+                let probe = |transport| {
+                    Ok(crosses(port, transport, (first, last))?
+                        || crosses(port, transport, (first, first))?)
+                };
+                failures.extend(failure(Path::Across(version), &probe));
             }
         }
         let paths = traffic.dns.iter().filter(|path| path.server.is_ipv4());
-        let blocked = paths.filter(|path| is_lost(&|transport| reaches_server(path, transport)));
-        failures.extend(blocked.take(DNS_FAILURES_MAX).cloned().map(Failure::Dns));
+        let blocked = paths.filter_map(|path| {
+            failure(Path::Dns(path.clone()), &|transport| {
+                reaches_server(path, transport)
+            })
+        });
+        failures.extend(blocked.take(DNS_FAILURES_MAX));
         failures
     }
 

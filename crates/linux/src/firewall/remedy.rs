@@ -1,19 +1,26 @@
 //! Describes a lost probe, and finds the commands that let such traffic pass.
 
-use host::firewall::Ending;
+use host::firewall::{Ending, Hook};
 
-use super::probe::Failure;
+use super::probe::{Failure, Path};
 use super::table::{Backend, Table, is_plain};
-use super::traffic::{Flow, Opening, Traffic, Transport, Version};
+use super::traffic::{Flow, Opening, Traffic, Version};
 use super::{iptables, nftables};
 
 /// The number of chains for which commands are given.
 const SUSPECTS_MAX: usize = 4;
 
-/// Returns the evidence of a health condition, unless the failure affects nobody.
-pub(super) fn describe(failure: &Failure, traffic: &Traffic, tables: &[Table]) -> Option<String> {
-    let (what, openings) = match failure {
-        Failure::Across(version) => {
+/// The command that turns off firewalld's check that the host has a route to the source of IPv6 packets.
+const NO_RPFILTER: &str = "sed -i 's/^IPv6_rpfilter=.*/IPv6_rpfilter=no/' /etc/firewalld/firewalld.conf && firewall-cmd --reload";
+
+/// Returns the evidence of a health condition, unless containers are probably not affected.
+pub(super) fn describe(
+    Failure { path, lost }: &Failure,
+    traffic: &Traffic,
+    tables: &[Table],
+) -> Option<String> {
+    let (what, openings) = match path {
+        Path::Across(version) => {
             let (bridge, version) = (traffic.bridge.clone(), *version);
             let number = if version == Version::V4 { 4 } else { 6 };
             (
@@ -25,68 +32,95 @@ pub(super) fn describe(failure: &Failure, traffic: &Traffic, tables: &[Table]) -
                 }],
             )
         }
-        Failure::Dns(path) => (
+        Path::Dns(dns) => (
             format!(
                 "DNS queries from containers on {} to {}",
-                path.bridge, path.server
+                dns.bridge, dns.server
             ),
-            Transport::ALL
-                .map(|transport| path.opening(transport))
-                .into(),
+            lost.iter()
+                .map(|transport| dns.opening(*transport))
+                .collect(),
         ),
     };
-    let mut commands = Vec::new();
-    if *failure == Failure::Across(Version::V6) && tables.iter().any(is_firewalld) {
-        // By default, firewalld drops IPv6 packets from subnets that the host has no route to. Most networks have none.
-        traffic.subnet(Version::V6)?;
-        commands.push("sed -i 's/^IPv6_rpfilter=.*/IPv6_rpfilter=no/' /etc/firewalld/firewalld.conf && firewall-cmd --reload".to_owned());
-    } else {
-        for (table, chain) in suspects(tables, &openings[0]) {
-            commands.extend(
-                openings
-                    .iter()
-                    .filter_map(|opening| command(table, chain, opening, failure)),
-            );
+    let lost =
+        Vec::from_iter(lost.iter().map(|transport| transport.name().to_uppercase())).join(" and ");
+    let what = format!("the firewall blocks {what} ({lost})");
+    let [closed, others] = suspects(tables, openings.first()?);
+    if *path == Path::Across(Version::V6) {
+        // Reverse-path filters drop bridged IPv6 on many hosts whose containers do not use it.
+        let filters_early = |table: &Table| {
+            table
+                .chains
+                .at(Hook::Other)
+                .any(|(chain, _)| table.chains.can_drop(chain, Ending::Open))
+        };
+        if closed.is_empty() && others.is_empty() || tables.iter().any(filters_early) {
+            traffic.subnet(Version::V6)?;
         }
-        commands.dedup();
+        if tables.iter().any(is_firewalld) {
+            return Some(format!("{what}; to allow that, run `{NO_RPFILTER}`"));
+        }
+    } else if matches!(path, Path::Dns(_))
+        && closed.is_empty()
+        && tables.iter().any(|table| table.drops_broadcasts)
+    {
+        return None;
     }
-    Some(if commands.is_empty() {
-        format!(
-            "the firewall blocks {what}, outside its input and forward filter chains: see `nft list ruleset` and `iptables-save`"
-        )
-    } else {
-        format!(
-            "the firewall blocks {what}; to allow that, run `{}`",
-            commands.join(" && ")
-        )
-    })
+    let suspects = if closed.is_empty() { others } else { closed };
+    Some(advise(&what, &suspects, &openings, path))
 }
 
-/// Returns the base chains that Weft could not open, or else all that can drop such packets.
-fn suspects<'a>(tables: &'a [Table], opening: &Opening) -> Vec<(&'a Table, &'a str)> {
+/// Adds the commands that allow the traffic in the suspected chains.
+fn advise(what: &str, suspects: &[(&Table, &str)], openings: &[Opening], path: &Path) -> String {
+    let mut commands = Vec::new();
+    for (table, chain) in suspects.iter().take(SUSPECTS_MAX) {
+        commands.extend(
+            openings
+                .iter()
+                .filter_map(|opening| command(table, chain, opening, path)),
+        );
+    }
+    commands.dedup();
+    let commands = commands.join(" && ");
+    match suspects
+        .iter()
+        .find(|(table, _)| table.has_refused && !is_firewalld(table))
+    {
+        _ if commands.is_empty() => format!(
+            "{what}, outside its input and forward filter chains: see `nft list ruleset` and `iptables-save`"
+        ),
+        Some((table, _)) => format!(
+            "{what}, and Weft cannot change {table}; have the program that owns it do the equivalent of `{commands}`"
+        ),
+        None => format!("{what}; to allow that ahead of your other rules, run `{commands}`"),
+    }
+}
+
+/// Returns the base chains that Weft has not opened, and the others that can drop such packets.
+fn suspects<'a>(tables: &'a [Table], opening: &Opening) -> [Vec<(&'a Table, &'a str)>; 2] {
     let (mut closed, mut others) = (Vec::new(), Vec::new());
     for table in tables.iter().filter(|table| table.sees(opening.version)) {
         for (chain, ending) in table.chains.at(opening.flow.hook()) {
-            if ending == Ending::ClosedInSharedChain || ending != Ending::Open && table.is_locked {
+            if ending == Ending::ClosedInSharedChain
+                || ending != Ending::Open && (table.is_locked || table.has_refused)
+            {
                 closed.push((table, chain));
-            } else if table.chains.can_drop(chain) {
+            } else if table.chains.can_drop(chain, ending) {
                 others.push((table, chain));
             }
         }
     }
-    let mut suspects = if closed.is_empty() { others } else { closed };
-    suspects.truncate(SUSPECTS_MAX);
-    suspects
+    [closed, others]
 }
 
-fn command(table: &Table, chain: &str, opening: &Opening, failure: &Failure) -> Option<String> {
+fn command(table: &Table, chain: &str, opening: &Opening, path: &Path) -> Option<String> {
     if !is_plain(chain) || !is_plain(&opening.bridge) {
         return None;
     }
     if is_firewalld(table) {
-        let change = match failure {
-            Failure::Across(_) => format!("--zone=trusted --change-interface={}", opening.bridge),
-            Failure::Dns(path) => format!(
+        let change = match path {
+            Path::Across(_) => format!("--zone=trusted --change-interface={}", opening.bridge),
+            Path::Dns(path) => format!(
                 "--add-rich-rule='rule priority=-1 family=ipv4 source address={} destination address={} service name=dns accept'",
                 path.subnet,
                 path.server.ip()

@@ -36,8 +36,11 @@ pub(super) struct Table {
     /// In nftables, the handle of each of Weft's rules, and those of the others by chain.
     pub(super) own_handles: Vec<u64>,
     pub(super) handles: BTreeMap<String, Vec<u64>>,
-    /// Whether Weft cannot or must not change the table.
+    /// Whether Weft must not change the table, and whether it has failed to.
     pub(super) is_locked: bool,
+    pub(super) has_refused: bool,
+    /// Whether a rule drops broadcasts by their packet type, which a DNS probe shares.
+    pub(super) drops_broadcasts: bool,
 }
 
 impl Table {
@@ -49,6 +52,8 @@ impl Table {
             own_handles: Vec::new(),
             handles: BTreeMap::new(),
             is_locked: false,
+            has_refused: false,
+            drops_broadcasts: false,
         }
     }
 

@@ -138,6 +138,8 @@ impl Traffic {
             .containers
             .values()
             .flat_map(|inside| &inside.addresses);
+        let in_use = in_use
+            .filter(|cidr| !matches!(cidr.address(), IpAddr::V6(ip) if ip.is_unicast_link_local()));
         let subnets = [Version::V4, Version::V6]
             .into_iter()
             .filter_map(|version| {

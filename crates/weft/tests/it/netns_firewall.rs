@@ -212,3 +212,21 @@ fn a_new_bridge_is_guarded_before_the_daemon_sees_it_and_is_no_tampering() {
         site.host.log()
     );
 }
+
+#[test]
+fn common_hardening_rules_neither_block_dns_nor_cause_a_false_alarm() {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    site.run(
+        "nft 'table inet wall {
+            chain input { type filter hook input priority 0; policy drop; iif lo accept
+                pkttype broadcast drop; pkttype host limit rate 500/second reject; counter; }
+            chain early { type filter hook prerouting priority 0; meta nfproto ipv6 fib saddr . iif oif missing drop; }
+            chain forward { type filter hook forward priority 0; fib daddr type broadcast drop; }; }'
+        weft launch --resolv-conf=/dev/null; weft attach --netns $A; weft expose",
+    );
+    site.wait(DIG);
+    holds_for(Duration::from_secs(3), "a clean status", || {
+        !site.host.status("").contains("Trouble")
+    });
+}
