@@ -41,7 +41,7 @@ const PURE: [&str; 12] = [
 const ABOUT_TYPES_OF: [(&str, &str); 1] = [("report", "api")];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 19] = [
+const PURE_MAY_USE: [&str; 20] = [
     "blake2",
     "curve25519-dalek",
     "domain",
@@ -58,6 +58,7 @@ const PURE_MAY_USE: [&str; 19] = [
     "subtle",
     "thiserror",
     "tracing",
+    "unicode-width",
     "x25519-dalek",
     "zerocopy",
     "zeroize",
