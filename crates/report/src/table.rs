@@ -51,15 +51,24 @@ pub fn table(
     rows.iter().map(line).collect()
 }
 
-/// Cuts or pads a cell, and appends the gap.
+/// Cuts or pads a cell, and appends the gap. The middle is cut, because addresses differ at their ends.
 fn fit(cell: &str, width: usize) -> String {
-    let mut used = 0;
-    let has_room = |character: &char| {
-        used += character.width().unwrap_or(0);
-        used < width
+    let take = |characters: &mut dyn Iterator<Item = char>, room: usize| {
+        let mut used = 0;
+        Vec::from_iter(characters.take_while(|character| {
+            used += character.width().unwrap_or(0);
+            used <= room
+        }))
     };
     let cell = if cell.width() > width {
-        cell.chars().take_while(has_room).chain(['…']).collect()
+        let end = take(&mut cell.chars().rev(), width.saturating_sub(1) / 2)
+            .into_iter()
+            .rev();
+        take(&mut cell.chars(), width / 2)
+            .into_iter()
+            .chain(['…'])
+            .chain(end)
+            .collect()
     } else {
         cell.to_owned()
     };
@@ -79,7 +88,7 @@ mod tests {
             .map(|row| row.map(str::to_owned).into());
         assert_eq!(
             table(&["NAME", "N"], rows, 9),
-            "NAME    N\n東京…   1\na?b     -\n"
+            "NAME    N\n東…京   1\na?b     -\n"
         );
     }
 }

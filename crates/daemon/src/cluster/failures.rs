@@ -68,9 +68,18 @@ pub(crate) fn conditions(mesh: &MeshStatus) -> Vec<Condition> {
     found
 }
 
-/// Returns the most likely reason why other peers are missing.
+/// Returns the most likely reason why other peers are missing. Rejected strangers count only if no peer is configured.
 pub(crate) fn main_reason(mesh: &MeshStatus) -> Option<Condition> {
-    conditions(mesh)
+    let mut own = mesh.clone();
+    own.rejected.retain(|(ip, _)| {
+        mesh.resolved.is_empty()
+            || mesh
+                .resolved
+                .values()
+                .flatten()
+                .any(|address| address.ip() == *ip)
+    });
+    conditions(&own)
         .into_iter()
         .min_by_key(|condition| condition.kind)
 }

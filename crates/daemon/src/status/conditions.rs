@@ -1,5 +1,6 @@
 //! Finds the health conditions in the node's status, and logs when a kind appears or ends.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use names::Skew;
 use node::NodeStatus;
 use overlay::switch::Reason;
 use report::health::{Condition, Kind, line, listed};
+use wire::PeerName;
 use wire::quote::printable;
 
 use crate::base::clock::Calendar;
@@ -18,18 +20,17 @@ use crate::base::store;
 use crate::cluster::failures;
 
 /// Returns all conditions in display order: those of the node, and those found `outside` it.
-pub(crate) fn all(status: &NodeStatus, port: u16, mut outside: Vec<Condition>) -> Vec<Condition> {
-    outside.extend(of_node(status, port));
+pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Condition>) -> Vec<Condition> {
+    outside.extend(of_node(status));
     listed(outside)
 }
 
-fn of_node(status: &NodeStatus, port: u16) -> Vec<Condition> {
+fn of_node(status: &NodeStatus) -> Vec<Condition> {
     let clash = status.namesake.iter();
     let clash = clash.map(|namesake| Condition::new(Kind::NameClash, namesake));
     let skews = status.names.iter().flat_map(|names| names.skews());
     clash
         .chain(status.ipam.iter().flat_map(of_addresses))
-        .chain(of_tunnels(status, port))
         .chain(failures::conditions(&status.mesh))
         .chain(skews.map(of_clock))
         .collect()
@@ -48,7 +49,12 @@ fn of_addresses(status: &IpamStatus) -> Vec<Condition> {
     });
     let contested = contested.chain(clashes);
     let contested = contested.map(|what| Condition::new(Kind::AddressesContested, what));
-    let refused = refused_rings(status).map(|what| Condition::new(Kind::RangesDiffer, what));
+    let refused = refused_rings(status).map(|mut what| {
+        if what.starts_with("IP allocation was seeded by different peers") {
+            what.insert_str(0, "two networks that were started separately are connected, so addresses may collide: ");
+        }
+        Condition::new(Kind::RangesDiffer, what)
+    });
     contested
         .chain(owned_elsewhere(status))
         .chain(refused)
@@ -76,7 +82,7 @@ fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
 
 /// Returns each distinct reason why a ring was rejected, with the peers that sent it.
 pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String> {
-    let mut tellers = std::collections::BTreeMap::<&str, Vec<&Peer>>::new();
+    let mut tellers = BTreeMap::<&str, Vec<&Peer>>::new();
     for (peer, text) in &status.refused {
         tellers.entry(text).or_default().push(peer);
     }
@@ -101,7 +107,30 @@ pub(crate) fn range_in_words(range: wire::Range) -> String {
     }
 }
 
-fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = Condition> {
+/// The peers whose UDP traffic is blocked. Their connections are remade every minute, which must not end the condition.
+#[derive(Debug, Default)]
+pub(crate) struct BlockedPeers(Mutex<BTreeMap<PeerName, (Condition, Instant)>>);
+
+impl BlockedPeers {
+    /// How long a condition outlasts its evidence: the interval between checks, and the time to find the block again.
+    const MEMORY: Duration = Duration::from_secs(20);
+
+    /// Returns the current conditions. `port` is this host's.
+    pub(crate) fn update(&self, status: &NodeStatus, port: u16, now: Instant) -> Vec<Condition> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, (_, at)| now < *at + Self::MEMORY);
+        for connection in status.mesh.connections.iter().filter(|it| it.established) {
+            known.remove(&connection.remote);
+        }
+        known.extend(of_tunnels(status, port).map(|(peer, condition)| (peer, (condition, now))));
+        known
+            .values()
+            .map(|(condition, _)| condition.clone())
+            .collect()
+    }
+}
+
+fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerName, Condition)> {
     status.tunnels.iter().filter_map(move |tunnel| {
         let way = match tunnel.reason {
             Reason::BlockedOut => "to",
@@ -136,7 +165,7 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = Condit
         } else {
             format!("{what} on ports {first}-{last}")
         };
-        Some(Condition::new(Kind::UdpBlocked, what))
+        Some((name, Condition::new(Kind::UdpBlocked, what)))
     })
 }
 

@@ -166,6 +166,7 @@ pub(crate) struct Sources {
     pub(crate) dns: Option<Dns>,
     pub(crate) runtimes: Vec<Arc<dyn RuntimeSource>>,
     pub(crate) has_started: AtomicBool,
+    pub(crate) blocked_peers: conditions::BlockedPeers,
     pub(crate) ledger: Mutex<Ledger>,
 }
 
@@ -270,7 +271,11 @@ impl Sources {
         let failure = self.store.failure().borrow().clone();
         let failure = failure.map(|what| Condition::new(Kind::StateNotWritable, what));
         found.extend(conditions::of_state(&self.info.state_dir).or(failure));
-        conditions::all(node, self.info.port, found)
+        found.extend(
+            self.blocked_peers
+                .update(node, self.info.port, clock::now()),
+        );
+        conditions::all(node, found)
     }
 }
 

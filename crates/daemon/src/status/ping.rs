@@ -73,7 +73,10 @@ impl Means<'_> {
         let mut meant = topology.meant_by(word);
         if meant.is_empty() {
             let is_given = |text: &str| {
-                text == word || text.rsplit_once(':').is_some_and(|(host, _)| host == word)
+                text == word
+                    || text
+                        .rsplit_once(':')
+                        .is_some_and(|(host, _)| host.trim_matches(['[', ']']) == word)
             };
             if let Some((text, addresses)) = mesh.resolved.iter().find(|(text, _)| is_given(text)) {
                 meant.extend(

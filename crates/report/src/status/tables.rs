@@ -63,8 +63,7 @@ fn connection_row(connection: &Connection) -> Vec<String> {
             } else {
                 "unencrypted"
             };
-            let mtu = tunnel.mtu_bytes.map(|bytes| format!(", mtu {bytes}"));
-            format!("{}, {secrecy}{}", tunnel.kind, mtu.unwrap_or_default())
+            format!("{}, {secrecy}", tunnel.kind)
         }
         (None, Some(tunnel)) => text(&tunnel.reason),
         // An error ends with its cause.

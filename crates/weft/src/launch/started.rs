@@ -152,10 +152,11 @@ fn in_words(status: &Status) -> String {
         1 => ", 1 peer".to_owned(),
         count => format!(", {count} peers"),
     };
-    let state = if peers.is_empty() || status.peers.len() > 1 {
+    let has_failed = status.connections.iter().all(|it| it.error.is_some());
+    let state = if peers.is_empty() || !has_failed {
         ""
     } else {
-        " (not connected yet)"
+        " (not connected)"
     };
     format!(" as {name}({nickname}): port {port}, {secrecy}{range}{peers}{state}")
 }

@@ -69,3 +69,19 @@ fn only_the_user_of_a_rootless_engine_can_reach_the_wait_program() {
         "Permission denied",
     );
 }
+
+#[test]
+fn a_run_through_the_proxy_fails_with_the_reason_if_passphrases_differ() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    a.launch(&[]);
+    let shell = Shell::new(b, &[]);
+    shell.run(&format!(
+        "export WEAVE_PASSWORD=another-horse; launch {}",
+        a.address(0)
+    ));
+    shell.fails(
+        "timeout 60 docker $(weft config) run box echo",
+        "has a different passphrase",
+    );
+}

@@ -14,11 +14,7 @@ fn a_wrong_or_missing_passphrase_is_named_on_both_hosts_until_it_is_corrected() 
         (&wrong, "has a different passphrase"),
         (&without, "this host has none"),
     ] {
-        let launched = host.try_launch(&[&a.address(0)]);
-        assert!(
-            launched.code == 0 && launched.err.contains("1 peer (not connected yet)"),
-            "{launched:?}"
-        );
+        host.join(&[&a]);
         let refused = lab.container(host, "web").weft("attach", &[]).err;
         assert!(
             refused.contains(reason) && !refused.contains("--wait"),
@@ -45,6 +41,7 @@ fn a_peer_that_refuses_or_drops_tcp_is_named_until_either_direction_works() {
         said.contains(&format!("WARNING: peer {peer} refused")),
         "{said}"
     );
+    assert!(said.contains("1 peer (not connected)"), "{said}");
     wait_trouble(&a, "peer-not-listening");
     assert!(a.weft(&["ping", &b.address(0)]).err.contains("refused"));
     b.shell("iptables -A INPUT -p tcp --dport 6783 -j DROP")

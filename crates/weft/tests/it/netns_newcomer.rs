@@ -54,7 +54,9 @@ fn by(host: &Host, program: &str, words: &[&str]) -> Command {
 #[test]
 fn launch_says_in_one_line_what_it_started() {
     let Some(lab) = Lab::encrypted() else { return };
-    let said = lab.host("a").try_launch(&["192.168.77.9"]);
+    let [a, b] = lab.hosts(["a", "b"]);
+    b.launch(&[]);
+    let said = a.try_launch(&[&b.address(0)]);
     let line =
         "weft started as 00:00:00:00:00:01(a): port 6783, encrypted, range 10.32.0.0/12, 1 peer";
     let is_aside = |line: &&str| line.starts_with("WARNING") || line.starts_with("waiting");
@@ -401,6 +403,9 @@ dns-remove @ | 0 | /count | 1
 detach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
 hide 10.32.0.7/12 | 0 | /addresses | ["10.32.0.7/12"]
 report -f {{.Router.Port}} | 0 | /text | "6783"
+attach-bridge | 1 | /error
+bridge-type | 0 | /type
+docker-bridge-ip | 1 | /error
 env | 0 | /docker_host
 config | 0 | /docker_host
 passphrase | 0 | /passphrase

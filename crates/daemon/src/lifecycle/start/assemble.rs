@@ -35,6 +35,7 @@ use crate::lifecycle::handover::{
 };
 use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
+use crate::status::conditions::BlockedPeers;
 use crate::status::model::{DaemonInfo, Sources};
 
 /// The resources that a daemon acquires before it serves requests.
@@ -217,6 +218,7 @@ impl Core {
             dns: dns.clone(),
             runtimes: runtimes.for_status(),
             has_started: false.into(),
+            blocked_peers: BlockedPeers::default(),
             ledger: std::sync::Mutex::default(),
         });
         let api = Arc::new(Api {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use docker::container::Container;
 use host::DEFAULT_INTERFACE;
 use ipam::WaitPolicy;
+use report::health::Kind;
 use tokio::sync::watch;
 use wait::timeout;
 
@@ -156,19 +157,21 @@ impl Joins {
             let Some(mut progress) = self.join(container) else {
                 return Ok(());
             };
+            let mut hopeless = None;
             tokio::select! {
-                // This also returns if the job is cancelled.
-                _ = progress.wait_for(|now| now.tried.is_some()) => {}
-                // The wait program exits by itself, and the container's restart policy then applies.
-                words = is_left_without_interface(pid, limit, since) => {
-                    return Err(Refusal::failed(words));
-                }
-            }
+            words = self.shell.passphrase_mismatch(limit) => hopeless = Some(words),
+                            // This also returns if the job is cancelled.
+                            _ = progress.wait_for(|now| now.tried.is_some()) => {}
+                            // The wait program exits by itself, and the container's restart policy then applies.
+                            words = is_left_without_interface(pid, limit, since) => {
+                                return Err(Refusal::failed(words));
+                            }
+                        }
             let Progress { is_released, tried } = progress.borrow().clone();
             let words = match tried {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(words)) => Some(words),
-                None => None,
+                None => hopeless,
             };
             let now = self.shell.docker.inspect(&id).await;
             let now = now.ok().filter(|now| now.pid == pid);
@@ -228,6 +231,24 @@ impl Joins {
 }
 
 impl Shell {
+    /// Returns an error message if, after half of `limit`, there are no addresses because passphrases differ. A peer that is
+    /// merely absent may still come, so containers keep waiting for it.
+    async fn passphrase_mismatch(&self, limit: Option<Duration>) -> String {
+        if let Some(limit) = limit {
+            tokio::time::sleep(limit / 2).await;
+            if let Err(AddressError::PeersMissing(refusal, reason)) =
+                self.endpoints.ask(ipam::Prime(WaitPolicy::Short)).await
+                && matches!(
+                    reason.kind,
+                    Kind::PassphraseWrong | Kind::PassphraseOneSided
+                )
+            {
+                return format!("{refusal}: {reason}");
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Retries the attachment until it succeeds or the container exits.
     async fn join(
         self: Arc<Self>,
