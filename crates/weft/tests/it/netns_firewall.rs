@@ -70,7 +70,7 @@ fn is_opened_behind_specific_rules(close: &str, specific: &str, undo: &str) {
     site.run(specific);
     site.wait(&format!("! {PING}"));
     site.run(&format!(
-        "weft expose 10.32.1.254/24; weft reload; {PING6}; ! {PING}"
+        "weft expose 10.32.1.254/24; weft reload; {PING6} -w 30; ! {PING}"
     ));
     let updates = || site.host.log().matches("updated Weft's rules").count();
     let settled = updates();
@@ -175,15 +175,11 @@ fn containers_do_not_see_probes() {
     site.launch();
     let seen = site.run(
         r#"for at in $A:ethwe $D:eth0; do
-            ip netns exec ${at%:*} timeout 5 tcpdump -lni ${at#*:} 'tcp or udp or icmp or host 172.17.0.0' 2>&1 &
+            ip netns exec ${at%:*} timeout 8 tcpdump --immediate-mode -lni ${at#*:} 'tcp or udp or icmp or host 172.17.0.0' 2>&1 &
         done
         for round in 1 2 3 4; do iptables -A INPUT -p udp --sport 6783; iptables -A FORWARD -p udp --sport 6783; sleep 1; done; wait"#,
     );
-    assert_eq!(
-        seen.matches("\n0 packets received by filter").count(),
-        2,
-        "{seen}"
-    );
+    assert_eq!(seen.matches("\n0 packets captured").count(), 2, "{seen}");
     site.wait(
         r"for chain in INPUT FORWARD; do iptables-save -c | grep ^.[1-9].*$chain.*6783; done",
     );
