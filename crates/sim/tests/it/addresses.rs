@@ -132,6 +132,10 @@ fn the_same_seed_gives_the_same_history_of_addresses() {
 /// Seeds that long runs found, and what happens in each.
 const ONCE_FAILED: &[(u64, &str)] = &[
     (
+        208_180_004_552,
+        "a container asks for its own address again while the replacement of a lost disk is full",
+    ),
+    (
         1_724_120_005_188,
         "a network that is whole for a moment ends no absence",
     ),

@@ -450,6 +450,12 @@ impl World<'_> {
             let mut displaced = ipam.status().displaced.iter();
             displaced.any(|lost| lost.ident == ident && lost.cidr.address() == cidr.address())
         };
+        // An address that a container kept over a lost disk is promised again only once its row is written.
+        let is_its_own = !self.peers[n].unsaved.is_empty()
+            && self.peers[n]
+                .living
+                .get(&address)
+                .is_some_and(|user| user == ident);
         let is_new = is_managed && !is_held && !self.users.are_used_by(n, address) && !is_kept();
         if is_new {
             self.check_living(n, ident, address)?;
@@ -460,6 +466,7 @@ impl World<'_> {
             ));
         }
         if is_new
+            && !is_its_own
             && self.peers[n]
                 .blocked()
                 .iter()
