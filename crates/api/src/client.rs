@@ -3,11 +3,15 @@
 //! Used by the command line towards the daemon. Only what that needs: no TLS, no redirects, no
 //! keep-alive, bodies held in memory up to a limit.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, IoSlice, Read, Write};
+use std::mem::MaybeUninit;
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 /// How long to wait for a TCP connection (the original's limit).
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,12 +70,23 @@ impl Endpoint {
         accept: Option<&str>,
         body: Option<(&str, &str)>,
     ) -> Result<Response, RequestError> {
-        self.exchange(method, path, accept, body, None)
+        self.exchange(method, path, accept, body, None, None)
+    }
+
+    /// `POST`s JSON. On a Unix socket, `descriptor` is passed with the first byte of the request.
+    pub fn post_with_descriptor(
+        &self,
+        path: &str,
+        json: &str,
+        descriptor: Option<BorrowedFd<'_>>,
+    ) -> Result<Response, RequestError> {
+        let body = Some(("application/json", json));
+        self.exchange("POST", path, None, body, None, descriptor)
     }
 
     /// `GET`s a path from whoever listens there, giving up when nothing comes for `patience`.
     pub fn probe(&self, path: &str, patience: Duration) -> Result<Response, RequestError> {
-        self.exchange("GET", path, None, None, Some(patience))
+        self.exchange("GET", path, None, None, Some(patience), None)
     }
 
     fn exchange(
@@ -81,6 +96,7 @@ impl Endpoint {
         accept: Option<&str>,
         body: Option<(&str, &str)>,
         patience: Option<Duration>,
+        descriptor: Option<BorrowedFd<'_>>,
     ) -> Result<Response, RequestError> {
         let mut stream = self.connect(patience)?;
         let host = match self {
@@ -100,7 +116,11 @@ impl Endpoint {
             head.push_str("Content-Length: 0\r\n");
         }
         head.push_str("\r\n");
-        stream.write_all(head.as_bytes())?;
+        let sent = match (self, descriptor) {
+            (Self::Unix(_), Some(descriptor)) => send_with(&*stream, head.as_bytes(), descriptor)?,
+            (Self::Unix(_) | Self::Tcp(_), _) => 0,
+        };
+        stream.write_all(&head.as_bytes()[sent..])?;
         if let Some((_, bytes)) = body {
             stream.write_all(bytes.as_bytes())?;
         }
@@ -145,7 +165,21 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-trait Stream: Read + Write {}
+/// Sends bytes with a descriptor, and returns how many were sent.
+fn send_with(
+    stream: &dyn Stream,
+    bytes: &[u8],
+    descriptor: BorrowedFd<'_>,
+) -> std::io::Result<usize> {
+    let descriptors = [descriptor];
+    let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut room);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let bytes = [IoSlice::new(bytes)];
+    Ok(sendmsg(stream, &bytes, &mut control, SendFlags::NOSIGNAL)?)
+}
+
+trait Stream: Read + Write + AsFd {}
 impl Stream for UnixStream {}
 impl Stream for TcpStream {}
 

@@ -18,6 +18,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::Context;
 use linux::datagrams::ServerSocket;
@@ -34,6 +35,9 @@ use feed::Feed;
 
 /// The capacity of the queue of listener changes for the TCP task.
 const PLACES_MAX: usize = 8;
+/// How a container's attachment waits for the server to listen on a new address.
+const LISTEN_POLLS: u32 = 500;
+const LISTEN_POLL_PERIOD: Duration = Duration::from_millis(10);
 
 /// The UDP and TCP sockets of one listen address.
 #[derive(Debug)]
@@ -238,6 +242,27 @@ impl Dns {
     /// Returns the server's address in the Weft network, or `None` unless this host is exposed there.
     pub fn network_address(&self) -> Option<IpAddr> {
         self.shown().network
+    }
+
+    /// Returns the server's address for containers whose gateway is this host. If the host was exposed just now, it waits
+    /// until the server listens there.
+    pub async fn address_through_gateway(&self) -> Option<IpAddr> {
+        if let Some(fixed) = self.options.listen {
+            let is_everywhere = fixed.ip().is_unspecified();
+            if fixed.port() != listen_address::PORT || fixed.ip().is_loopback() {
+                return None;
+            } else if !is_everywhere {
+                return Some(fixed.ip()).filter(IpAddr::is_ipv4);
+            }
+        }
+        for _ in 0..LISTEN_POLLS {
+            let shown = self.shown();
+            if shown.network.is_some() || shown.trouble.is_some() {
+                break;
+            }
+            tokio::time::sleep(LISTEN_POLL_PERIOD).await;
+        }
+        self.network_address()
     }
 
     /// Returns the upstream resolvers in use.

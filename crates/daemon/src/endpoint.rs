@@ -14,16 +14,20 @@
 
 mod addresses;
 mod changes;
+mod expiry;
+mod gateway;
 mod gc;
 mod gc_handle;
 mod managed;
 mod names;
 mod pairs;
+mod record;
 mod refresh;
 mod refusal;
 mod request;
 mod reservations;
 mod restore;
+mod routing;
 mod runtime;
 mod sandbox;
 mod service;
@@ -36,8 +40,12 @@ pub(crate) use addresses::{AddressError, Wanted};
 pub(crate) use changes::Change;
 pub(crate) use names::hostname_of;
 pub(crate) use pairs::PairUser;
+pub(crate) use record::{Gateway, Record};
 pub(crate) use refresh::Refresh;
-pub(crate) use request::{Endpoint, EndpointResult, Interface, Request, Sandbox, Target};
+pub(crate) use request::{
+    CallersNetns, Endpoint, EndpointResult, Interface, Request, Sandbox, Target,
+};
+pub(crate) use routing::{parse_gateway, parse_route};
 pub(crate) use runtime::{Answer, Container, Inspected, OwnNames, Runtime, RuntimeError};
 pub(crate) use sandbox::TargetError;
 pub(crate) use service::{ADDRESSES_MAX, EndpointError, Endpoints};

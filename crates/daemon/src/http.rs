@@ -6,6 +6,7 @@
 mod attach;
 mod commands;
 mod control;
+mod descriptor;
 mod endpoints;
 mod error;
 mod ipam;

@@ -269,6 +269,7 @@ fn any_request(input: &mut Unstructured<'_>) -> Result<Request> {
         0..=3 => Request::Allocate(Allocate {
             ident,
             subnet,
+            order: ipam::Order::Lowest,
             is_container: input.arbitrary()?,
             wait,
         }),

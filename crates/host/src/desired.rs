@@ -35,6 +35,8 @@ pub struct Kept {
     pub label: Option<IfaliasTag>,
     /// The assigned addresses.
     pub addresses: Vec<Cidr>,
+    /// Whether its runtime asked for a port without hairpin mode.
+    pub is_without_hairpin: bool,
 }
 
 /// The desired state of the bridge.

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use wire::Cidr;
 
+use crate::IfaliasTag;
 use crate::change::{Change, Property, Repair, Resource};
 use crate::desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Desired};
 use crate::observed::{Link, LinkKind, Observed, Rules};
@@ -192,8 +193,13 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
             "had lost its label",
         );
     }
+    // A runtime may have asked for no hairpin mode. After a restart, only the port itself says so.
+    let is_without_hairpin = kept.map_or_else(
+        || is_plugged && port.label.as_ref().is_some_and(IfaliasTag::is_managed),
+        |kept| kept.is_without_hairpin,
+    );
     lacks.add(
-        port.hairpin != Some(true),
+        port.hairpin != Some(true) && !is_without_hairpin,
         Property::Hairpin,
         if is_plugged {
             "had hairpin mode off"

@@ -135,7 +135,15 @@ impl fmt::Display for EndpointId {
 }
 
 impl NamespaceId {
-    fn parse(text: &str) -> Option<Self> {
+    /// Returns the first 64 bits of the id of the boot in which the namespace was created.
+    pub const fn boot(self) -> u64 {
+        match self {
+            Self::Cookie { boot, .. } | Self::Inode { boot, .. } => boot,
+        }
+    }
+
+    /// Parses the text form.
+    pub fn parse(text: &str) -> Option<Self> {
         let (boot, rest) = text.split_once('-')?;
         let boot = (boot.len() == 16).then(|| hex(boot)).flatten()?;
         match rest.split_once('.') {

@@ -68,6 +68,7 @@ impl Host {
             containers: BTreeMap::from([(
                 3,
                 Kept {
+                    is_without_hairpin: false,
                     label: Some(IfaliasTag::new(
                         &EndpointId::Container("web".to_owned()),
                         "web",

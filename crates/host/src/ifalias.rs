@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::EndpointId;
+use crate::{EndpointId, ManagedId};
 
 /// The prefix that distinguishes a tag from other programs' aliases.
 const MARK: &str = "weft ";
@@ -57,6 +57,11 @@ impl IfaliasTag {
     /// Returns whether the tag belongs to the interface that is created with this name.
     pub fn is_on(&self, interface: &str) -> bool {
         EndpointId::parse(&self.ident).interface() == Some(interface)
+    }
+
+    /// Returns whether the owner was added by a runtime other than Docker.
+    pub fn is_managed(&self) -> bool {
+        ManagedId::parse(&self.ident).is_some()
     }
 
     /// Returns whether the owner is a Docker container, rather than an endpoint that ends with its interface.

@@ -37,6 +37,6 @@ pub use difference::differences;
 pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
 pub use ifalias::IfaliasTag;
 pub use liveness::{Liveness, LivenessEvent};
-pub use managed_id::{DOCKER, InvalidId, ManagedId};
+pub use managed_id::{CNI, DOCKER, InvalidId, ManagedId};
 pub use observed::{Inside, Link, LinkKind, Observed, Rules};
 pub use reconciler::{Notice, Reconciler, Trouble};

@@ -5,6 +5,9 @@ use std::fmt;
 /// The runtime name of Docker, whose endpoints have ids of an older form.
 pub const DOCKER: &str = "docker";
 
+/// The runtime name under which the CNI plugins add endpoints.
+pub const CNI: &str = "cni";
+
 /// The limits keep a whole id within the 255 bytes of an interface alias.
 const RUNTIME_BYTES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 100;
@@ -54,7 +57,7 @@ impl ManagedId {
     }
 
     /// Parses the text form.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (container, rest) = text.split_once('@')?;
         let (runtime, rest) = rest.split_once('/')?;
         let (network, interface) = rest.split_once('/')?;

@@ -49,7 +49,7 @@ use crate::address::{merge_ranges, overlaps_any};
 use crate::refusal::Peer;
 use crate::ring::Ring;
 use crate::rows::RestoreError;
-use crate::space::Space;
+use crate::space::{Resting, Space};
 use crate::{ContainerEvent, Init, IpamConfig, IpamOutput, Outcome, Request, Ticket};
 use askers::Askers;
 use displaced::Displaced;
@@ -79,6 +79,7 @@ pub struct Ipam {
     ring: Ring,
     /// Invariant: owns what the ring says is ours; in use is what `holdings` says is held of it.
     space: Space,
+    resting: Resting,
     holdings: Holdings,
     displaced: Displaced,
     election: Election,
@@ -136,14 +137,15 @@ struct Event {
 }
 
 impl Ipam {
-    /// An allocator over what was stored: all rows whose name begins with `ipam/`, or none. The
+    /// An allocator over what was stored: all rows with a prefix of [`crate::rows`], or none. The
     /// seed feeds every random choice.
     pub fn new(
         config: IpamConfig,
-        rows: Vec<(String, Vec<u8>)>,
+        mut rows: Vec<(String, Vec<u8>)>,
         seed: [u8; 32],
         now: Instant,
     ) -> Result<Self, RestoreError> {
+        let resting = Resting::restore(&mut rows);
         let (store, saved) = Store::open(rows, config.name, config.universe)?;
         let (saved, foreign) = match saved {
             Ok(saved) => (saved, None),
@@ -154,6 +156,7 @@ impl Ipam {
             rng: StdRng::from_seed(seed),
             ring: Ring::new(universe, config.name),
             space: Space::new(),
+            resting,
             holdings: Holdings::default(),
             displaced: Displaced::default(),
             election: Election::new(config.uid),
@@ -274,6 +277,7 @@ impl Ipam {
             rng: StdRng::from_seed(seed),
             ring: self.ring.clone(),
             space: self.space.clone(),
+            resting: self.resting.clone(),
             holdings: self.holdings.clone(),
             displaced: self.displaced.clone(),
             election: self.election.clone(),
@@ -508,7 +512,8 @@ impl Ipam {
         self.retry(now);
         self.report_free();
         self.collect_rows();
-        let changes = self.event.store.take_changes();
+        let mut changes = self.event.store.take_changes();
+        changes.extend(self.resting.take_changes());
         if !changes.is_empty() {
             self.event.outputs.push_back(IpamOutput::Persist(changes));
         }

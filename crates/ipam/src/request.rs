@@ -48,13 +48,27 @@ pub trait Ask {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prime(pub WaitPolicy);
 
-/// Give out the lowest free address.
+/// Which of the free addresses is allocated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// The lowest, as in Weave Net.
+    Lowest,
+    /// The one that has been free longest.
+    LongestFree {
+        /// An address that must not be chosen, such as that of a gateway that the allocator does not know.
+        except: Option<Ipv4Addr>,
+    },
+}
+
+/// Allocate any free address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allocate {
     /// For whom.
     pub ident: String,
     /// Where; `None` is the default subnet.
     pub subnet: Option<Subnet>,
+    /// Which one.
+    pub order: Order,
     /// Whether `ident` is a container whose death frees the address.
     pub is_container: bool,
     /// How long to wait.

@@ -1,12 +1,14 @@
 //! Durable rows: what survives a restart, as names and values the shell stores without reading.
 
-/// How the names of all begin.
+/// The prefix of the rows with the ring and the allocations.
 pub const PREFIX: &str = "ipam/";
+/// The prefix of the rows with the order of releases. It differs because release 0.1.0 refuses unknown rows under [`PREFIX`].
+pub const RESTING_PREFIX: &str = "resting/";
 
 /// One row to be written or removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowWrite {
-    /// Name of the row, `ipam/…`.
+    /// Name of the row.
     pub name: String,
     /// JSON to store; `None` removes the row.
     pub value: Option<Vec<u8>>,

@@ -5,10 +5,12 @@
 //! step costs the logarithm of the number of intervals, however large the subnet.
 
 mod intervals;
+mod resting;
 
 use std::fmt;
 
 use intervals::{Intervals, all_but};
+pub(crate) use resting::Resting;
 use wire::Range;
 
 /// The addresses of one peer.

@@ -39,6 +39,8 @@ pub struct Attached {
     pub interface: String,
     /// The name of its host end.
     pub port: String,
+    /// The MAC address of its host end.
+    pub port_mac: Option<MacAddr>,
     /// The MTU of the container interface.
     pub mtu_bytes: u32,
 }
@@ -181,7 +183,10 @@ impl Sandbox {
         given.note_route(config.multicast_route);
         let done = self.complete(&mut host, &bridge, &pair, config, created);
         match &done {
-            Ok(_) => given.add(&config.addresses),
+            Ok(_) => {
+                given.add(&config.addresses);
+                given.note_options(config);
+            }
             Err(_) if created => {
                 // Deleting one end deletes both. `configure` has already removed the rules inside.
                 if let Err(error) = host.delete_link(&pair.port) {
@@ -274,10 +279,20 @@ impl Sandbox {
         let links = crate::netlink::cached_links()?;
         refuse_moved(&links, config.label.as_ref())?;
         let is_taken = links.iter().any(|link| link.name == names.host);
-        let spare = config.spare_id.as_deref().filter(|_| is_taken);
-        let names = spare.map_or(Ok(names), VethNames::of)?;
-        let pair = self.create(host, &names, config, bridge)?;
-        Ok((pair, true))
+        let spare = config.spare_id.as_deref().map(VethNames::of).transpose()?;
+        let pair = match spare {
+            Some(spare) if is_taken => self.create(host, &spare, config, bridge),
+            Some(spare) => match self.create(host, &names, config, bridge) {
+                // Another container took the name just now.
+                Err(AttachError::Create {
+                    source: LinkError::Exists(_),
+                    ..
+                }) => self.create(host, &spare, config, bridge),
+                created => created,
+            },
+            None => self.create(host, &names, config, bridge),
+        };
+        Ok((pair?, true))
     }
 
     fn create(
@@ -291,7 +306,7 @@ impl Sandbox {
             name: &names.host,
             peer_name: &config.interface,
             peer_netns: Some(self.netns.as_fd()),
-            mtu_bytes: config.mtu_bytes.unwrap_or(bridge.mtu_bytes),
+            mtu_bytes: bridge.mtu_bytes,
             gso_max_bytes: bridge.gso_max_bytes,
         };
         host.create_veth(&veth)
@@ -524,6 +539,11 @@ impl Ends<'_> {
         }
         let mac = config.mac.or(self.link.mac);
         let mac = mac.ok_or_else(|| AttachError::Foreign(name.clone()))?;
+        let mut mtu_bytes = self.link.mtu_bytes;
+        if let Some(lower) = config.mtu_bytes.filter(|bytes| *bytes < mtu_bytes) {
+            self.inner.change(self.link, &[LinkProperty::Mtu(lower)])?;
+            mtu_bytes = lower;
+        }
         if created {
             sysctl::ignore_router_advertisements(name);
             sysctl::shorten_arp_cache(name);
@@ -537,7 +557,8 @@ impl Ends<'_> {
                 mac,
                 interface: name.clone(),
                 port: self.port.name.clone(),
-                mtu_bytes: self.link.mtu_bytes,
+                port_mac: self.port.mac,
+                mtu_bytes,
             });
         };
         if created {
@@ -578,6 +599,8 @@ impl Ends<'_> {
             ..self.link.clone()
         };
         arp::announce(&link, added_v4.map(|cidr| cidr.address()));
+        self.inner
+            .add_static_routes(self.link, &present, &config.routes)?;
         if config.multicast_route {
             self.inner.add_route(self.link, Cidr::MULTICAST_V4, None)?;
         }

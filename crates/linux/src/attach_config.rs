@@ -4,6 +4,8 @@ use host::IfaliasTag;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
+use crate::netlink::StaticRoute;
+
 /// The name prefix of host ends.
 pub const PORT_PREFIX: &str = "vethwepl";
 
@@ -22,12 +24,15 @@ pub struct AttachConfig {
     pub bridge: String,
     /// The MAC address of the interface; the kernel chooses one if absent.
     pub mac: Option<MacAddr>,
-    /// MTU in bytes; the bridge's if absent.
+    /// The MTU in the container, in bytes. It is the bridge's if absent or larger.
     pub mtu_bytes: Option<u32>,
     /// The addresses that the interface should have. Any others are kept.
     pub addresses: Vec<Cidr>,
     /// Whether to route multicast through this interface. The wait program treats the route as the readiness signal.
     pub multicast_route: bool,
+    /// Further routes. They are restored with the interface or its addresses, but not if they alone are removed,
+    /// because a chained CNI plugin may do that.
+    pub routes: Vec<StaticRoute>,
     /// Whether to enable hairpin mode, which lets frames leave by the bridge port that they arrived on.
     pub hairpin: bool,
 }

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 
-use host::NamespaceId;
+use host::{ManagedId, NamespaceId};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
-use crate::attach::is_ours;
+use crate::attach::{AttachError, is_ours};
 use crate::bridge::{BridgeError, bridge_state};
 use crate::namespace_id::{namespace_id, netns_cookie};
-use crate::netlink::{Link, LinkError, Netlink};
+use crate::netlink::{Link, LinkError, Netlink, Route};
 use crate::netns::{Netns, namespaces, run_in};
 
 /// A container interface that is attached to the bridge.
@@ -41,6 +41,39 @@ pub struct Attachment {
     pub is_up: bool,
 }
 
+impl Attachment {
+    /// Reads the container's end of a port. Returns `None` if that is not in this namespace.
+    pub fn read(port: Link, netns: Netns) -> Result<Option<Self>, LinkError> {
+        let Ok((netlink, cookie)) = run_in(&netns, || (Netlink::open(), netns_cookie())) else {
+            return Ok(None);
+        };
+        let mut netlink = netlink?;
+        let far = port.peer_index.map(|index| netlink.link_by_index(index));
+        let far = far.transpose()?.flatten();
+        let far = far.filter(|link| link.is_paired_with(&port));
+        let Some((mac, link)) = far.and_then(|link| Some((link.mac?, link))) else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            port,
+            id: namespace_id(&netns, cookie),
+            netns,
+            pid: None,
+            mac,
+            addresses: netlink.addresses(&link)?,
+            multicast_route: netlink.has_route(&link, Cidr::MULTICAST_V4)?,
+            mtu_bytes: link.mtu_bytes,
+            is_up: link.up,
+            interface: link.name,
+        }))
+    }
+
+    /// Lists the IPv4 routes in the container, of all interfaces and tables.
+    pub fn routes(&self) -> Result<Vec<Route>, AttachError> {
+        Ok(run_in(&self.netns, Netlink::open)??.routes_of_all_tables()?)
+    }
+}
+
 /// Returns all container interfaces that are attached to the bridge, sorted by port name.
 ///
 /// Searches the namespaces of processes (the lowest process id wins) and those under `/run/netns`. Any other namespace
@@ -62,33 +95,39 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     for (pid, netns) in namespaces() {
         let id = host.netns_id(netns.as_fd())?;
         for port in id.and_then(|id| leading.remove(&id)).unwrap_or_default() {
-            match inspect(&netns, &port) {
-                Ok(Some(inside)) => {
-                    // Several ports may lead to one namespace; each attachment gets a handle.
-                    let Some(netns) = netns.way().follow() else {
-                        continue;
-                    };
-                    found.push(Attachment {
-                        port,
-                        id: namespace_id(&netns, inside.cookie),
-                        netns,
-                        pid,
-                        interface: inside.interface,
-                        mac: inside.mac,
-                        addresses: inside.addresses,
-                        multicast_route: inside.multicast_route,
-                        mtu_bytes: inside.mtu_bytes,
-                        is_up: inside.is_up,
-                    });
-                }
+            // Several ports may lead to one namespace; each attachment gets a handle.
+            let Some(netns) = netns.way().follow() else {
+                continue;
+            };
+            let name = port.name.clone();
+            match Attachment::read(port, netns) {
+                Ok(Some(attachment)) => found.push(Attachment { pid, ..attachment }),
                 // The container exited during the scan.
                 Ok(None) => {}
-                Err(error) => tracing::debug!(port = port.name, %error, "container not readable"),
+                Err(error) => tracing::debug!(port = name, %error, "container not readable"),
             }
         }
     }
     found.sort_by(|a, b| a.port.name.cmp(&b.port.name));
     Ok(found)
+}
+
+/// Deletes the interface of an endpoint while no daemon runs, with its rules if the namespace can be found.
+pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
+    let (mut host, ident) = (Netlink::open()?, owner.to_string());
+    let is_meant = |port: &Link| port.label.as_ref().is_some_and(|tag| tag.ident() == ident);
+    let Some(port) = host.links()?.into_iter().find(is_meant) else {
+        return Ok(());
+    };
+    for (_, netns) in namespaces() {
+        if port.peer_netns_id.is_some() && host.netns_id(netns.as_fd())? == port.peer_netns_id {
+            // The rules name the interface by its index, so they do no harm if they stay.
+            let _ = run_in(&netns, || {
+                crate::sandbox_reconcile::unguard(owner.interface())
+            });
+        }
+    }
+    host.delete_link(&port).map(drop)
 }
 
 /// Deletes the interfaces of these owners whose namespace has no process and no name any more, which the kernel can take
@@ -116,41 +155,4 @@ pub fn remove_vacated(mut owners: BTreeSet<String>) -> Result<BTreeSet<String>, 
         }
     }
     Ok(owners)
-}
-
-/// The state of an interface, read from inside its namespace.
-struct Inside {
-    cookie: Option<u64>,
-    interface: String,
-    mac: MacAddr,
-    addresses: Vec<Cidr>,
-    multicast_route: bool,
-    mtu_bytes: u32,
-    is_up: bool,
-}
-
-fn inspect(netns: &Netns, port: &Link) -> Result<Option<Inside>, BridgeError> {
-    let read = || -> Result<Option<Inside>, LinkError> {
-        let mut netlink = Netlink::open()?;
-        let far = port.peer_index.map(|index| netlink.link_by_index(index));
-        let far = far.transpose()?.flatten();
-        let Some(link) = far.filter(|link| link.is_paired_with(port)) else {
-            return Ok(None);
-        };
-        let addresses = netlink.addresses(&link)?;
-        let multicast_route = netlink.has_route(&link, Cidr::MULTICAST_V4)?;
-        Ok(link.mac.map(|mac| Inside {
-            cookie: netns_cookie(),
-            mtu_bytes: link.mtu_bytes,
-            is_up: link.up,
-            interface: link.name,
-            mac,
-            addresses,
-            multicast_route,
-        }))
-    };
-    match run_in(netns, read) {
-        Ok(result) => Ok(result?),
-        Err(_) => Ok(None),
-    }
 }

@@ -49,7 +49,7 @@ pub(crate) fn is_first() -> bool {
 }
 
 /// The start of the machine: the first 64 bits of its boot id, 0 where there is none.
-fn boot_id() -> u64 {
+pub(crate) fn boot_id() -> u64 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let digits: String = text
         .chars()

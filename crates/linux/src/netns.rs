@@ -63,6 +63,13 @@ pub struct Identity {
     inode: u64,
 }
 
+impl Identity {
+    /// Returns the inode number, which `lsns` shows.
+    pub const fn inode(self) -> u64 {
+        self.inode
+    }
+}
+
 /// Why a namespace cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
@@ -84,6 +91,12 @@ pub enum NetnsError {
          connected to weave - perhaps the container was started with --net=host"
     )]
     Host,
+    /// The path leads this process to another namespace than the caller, or to none.
+    #[error(
+        "the daemon cannot see the network namespace {0}: share its directory /run/weft with the \
+         host, or run its container with --pid host and -v /run:/run:rslave"
+    )]
+    NotVisible(String),
     /// The handle cannot be opened or entered.
     #[error("network namespace {label}: {source}")]
     Unusable {
@@ -134,6 +147,17 @@ impl Netns {
     pub fn at(path: &Path) -> Result<Self, NetnsError> {
         let label = path.display().to_string();
         Self::of_file(judged::open(path, &label)?, label)
+    }
+
+    /// The namespace of a descriptor that another process has passed, which knows it as `label`.
+    pub fn of_descriptor(descriptor: BorrowedFd<'_>, label: &str) -> Result<Self, NetnsError> {
+        // No `ioctl` may be sent to any other kind of file.
+        if !judged::is_handle(descriptor) {
+            return Err(NetnsError::NotNetns(label.to_owned()));
+        }
+        let copy = descriptor.try_clone_to_owned();
+        let copy = copy.map_err(|error| NetnsError::unusable(label, error))?;
+        Self::of_file(copy.into(), label.to_owned())
     }
 
     /// The namespace a process is in.

@@ -95,6 +95,12 @@ impl Given {
         self.config.multicast_route |= has_route;
     }
 
+    /// Takes over the options of a repeated request.
+    pub(crate) fn note_options(&mut self, config: &AttachConfig) {
+        self.config.routes.clone_from(&config.routes);
+        self.config.hairpin = config.hairpin;
+    }
+
     pub(crate) fn addresses(&self) -> &[Cidr] {
         &self.config.addresses
     }
@@ -272,6 +278,11 @@ impl Containers {
         }
     }
 
+    /// Opens the namespace behind a host end, if the container is known and its namespace can be found.
+    pub fn netns_behind(&self, port: &Link) -> Option<Netns> {
+        follow(&mut self.at(port.index)?.lock().way)
+    }
+
     /// Returns the owner ids of all known containers.
     pub fn holders(&self) -> BTreeSet<String> {
         let known = self.lock();
@@ -289,6 +300,8 @@ impl Containers {
             let kept = Kept {
                 label: container.label.clone(),
                 addresses: given.config.addresses.clone(),
+                is_without_hairpin: !given.config.hairpin
+                    && container.label.as_ref().is_some_and(IfaliasTag::is_managed),
             };
             Some((index, kept))
         });
@@ -388,6 +401,9 @@ impl Containers {
             // The route disappeared with the addresses. It cannot exist while the interface is down.
             if given.config.multicast_route && link.up {
                 inner.add_route(&link, Cidr::MULTICAST_V4, None)?;
+            }
+            if !lost.is_empty() && link.up {
+                inner.add_static_routes(&link, given.addresses(), &given.config.routes)?;
             }
             if is_unguarded {
                 load_guard(&link, &given.config.addresses, &[])?;
@@ -538,6 +554,7 @@ mod tests {
             mtu_bytes: None,
             addresses: addresses.into(),
             multicast_route: false,
+            routes: Vec::new(),
             hairpin: false,
         };
         let containers = Containers::default();

@@ -1,4 +1,4 @@
-//! The few per-interface sysctls Weft sets, in the network namespace of the calling thread.
+//! The few sysctls Weft sets, in the network namespace of the calling thread.
 //!
 //! A sysctl that does not exist (IPv6 switched off, an old kernel) is not an error. One that cannot
 //! be written is: but where `/proc/sys` is read-only the interface works without, so it is a warning.
@@ -22,6 +22,16 @@ pub(crate) fn shorten_arp_cache(interface: &str) {
     set("ipv4/neigh", interface, "base_reachable_time_ms", 5000);
     set("ipv4/neigh", interface, "delay_first_probe_time", 2);
     set("ipv4/neigh", interface, "ucast_solicit", 1);
+}
+
+/// Lets the host route IPv4 packets. Returns whether that was off.
+pub fn enable_forwarding() -> io::Result<bool> {
+    const PATH: &str = "/proc/sys/net/ipv4/ip_forward";
+    let is_off = fs::read_to_string(PATH)?.trim() == "0";
+    if is_off {
+        fs::write(PATH, "1")?;
+    }
+    Ok(is_off)
 }
 
 fn set(area: &str, interface: &str, key: &str, value: u32) {

@@ -178,6 +178,7 @@ impl Cluster {
         let request = Request::Allocate(Allocate {
             ident: format!("container-{}", self.asked),
             subnet: None,
+            order: ipam::Order::Lowest,
             is_container: false,
             wait: WaitPolicy::Short,
         });

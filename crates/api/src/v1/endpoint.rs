@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The value of [`AddRequest::gateway`] that makes this host the gateway.
+pub const HOST_GATEWAY: &str = "host";
+
 /// Identifies one interface of a container in one network of a runtime.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Id {
     /// The name of the runtime, such as `cni`. `docker` is reserved.
@@ -17,7 +20,7 @@ pub struct Id {
 }
 
 /// The request of `POST /v1/endpoints/add`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddRequest {
     /// The endpoint.
@@ -25,6 +28,15 @@ pub struct AddRequest {
     /// The path of the network namespace. Without it, the endpoint has addresses and names but no interface.
     #[serde(default)]
     pub netns: Option<String>,
+    /// The inode of that namespace, so that a daemon in a container does not act on another one at the same path.
+    #[serde(default)]
+    pub netns_inode: Option<u64>,
+    /// Whether the caller creates the interface. `netns` then only says when the addresses can be released.
+    #[serde(default)]
+    pub addresses_only: bool,
+    /// The Kubernetes pod that the endpoint belongs to.
+    #[serde(default)]
+    pub pod: Option<Pod>,
     /// The name that `weft ps` shows; the container's id if absent.
     #[serde(default)]
     pub name: Option<String>,
@@ -37,12 +49,76 @@ pub struct AddRequest {
     /// Fully qualified DNS names for the addresses.
     #[serde(default)]
     pub aliases: Vec<String>,
+    /// Further DNS names, to which the network's domain is appended. They are ignored if DNS is off.
+    #[serde(default)]
+    pub names: Vec<String>,
+    /// The gateway of the routes that name none: an address, which is then never allocated, or [`HOST_GATEWAY`].
+    #[serde(default)]
+    pub gateway: Option<String>,
+    /// The routes through the interface.
+    #[serde(default)]
+    pub routes: Vec<Route>,
+    /// The MTU of the interface, if it is to be lower than the bridge's.
+    #[serde(default)]
+    pub mtu_bytes: Option<u32>,
+    /// Whether the bridge port has hairpin mode; true if absent.
+    #[serde(default)]
+    pub hairpin: Option<bool>,
+    /// The bridge that the caller expects. The request is refused if the daemon has another.
+    #[serde(default)]
+    pub bridge: Option<String>,
     /// Whether multicast is routed through the interface.
     #[serde(default)]
     pub multicast: bool,
     /// Whether to wait for each address without the limit of five seconds.
     #[serde(default)]
     pub wait: bool,
+}
+
+/// A Kubernetes pod.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pod {
+    /// Its Kubernetes namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its UID. Old runtimes do not pass it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<String>,
+}
+
+/// A route in a container. The kernel's default applies to each absent attribute.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// The destination, with its prefix length.
+    pub destination: String,
+    /// The next hop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<String>,
+    /// The metric. The route with the lowest one is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metric: Option<u32>,
+    /// The path MTU.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu_bytes: Option<u32>,
+    /// The MSS that TCP advertises.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advmss_bytes: Option<u32>,
+    /// The routing table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table: Option<u32>,
+    /// The scope, as in `rtnetlink(7)`. A route with the scope link (253) or host (254) gets no gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<u8>,
+}
+
+/// The DNS settings for a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dns {
+    /// The address at which it reaches this host's DNS server.
+    pub server: String,
+    /// The network's domain, without the final dot.
+    pub domain: String,
 }
 
 /// The request of `POST /v1/endpoints/delete` and `/v1/endpoints/check`.
@@ -54,7 +130,7 @@ pub struct IdRequest {
 }
 
 /// An endpoint.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// The owner of its addresses, as `GET /ip` lists it.
     pub owner: String,
@@ -62,6 +138,18 @@ pub struct Endpoint {
     pub interface: Option<Interface>,
     /// Its addresses with their prefix lengths.
     pub addresses: Vec<String>,
+    /// The gateway that it was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<String>,
+    /// The routes that it was given.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+    /// Its DNS settings, if this host is its gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<Dns>,
+    /// The Kubernetes pod that it belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<Pod>,
     /// What the operator should know although the request succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -74,6 +162,9 @@ pub struct Interface {
     pub name: String,
     /// The name of the host end.
     pub host_name: String,
+    /// The MAC address of the host end.
+    #[serde(default)]
+    pub host_mac: Option<String>,
     /// The MAC address in the container.
     pub mac: String,
     /// The MTU.
@@ -89,6 +180,15 @@ pub struct Checked {
     pub endpoint: Endpoint,
     /// What is not as it should be.
     pub problems: Vec<String>,
+    /// The destinations and gateways of all IPv4 routes in its namespace.
+    #[serde(default)]
+    pub routes: Vec<Route>,
+    /// The `gateway` with which it was added.
+    #[serde(default)]
+    pub requested_gateway: Option<String>,
+    /// The `routes` with which it was added.
+    #[serde(default)]
+    pub requested_routes: Vec<Route>,
 }
 
 /// The request of `POST /v1/endpoints/gc`, which deletes the other endpoints in one network of one runtime.

@@ -457,6 +457,12 @@ impl Store {
         written.map_err(|cause| self.not_written(cause))
     }
 
+    /// Has the next commit, of any caller, include a batch. The caller commits the batch itself later, which then usually
+    /// needs no write. Until one of the two, the batch has no effect.
+    pub fn stage(&self, batch: &Batch) {
+        self.with(|cache| cache.stage(&batch.records));
+    }
+
     /// Returns whether everything in a batch is already durable.
     pub fn has(&self, batch: &Batch) -> bool {
         self.with(|cache| cache.has(&batch.records))

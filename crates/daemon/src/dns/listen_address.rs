@@ -18,7 +18,7 @@ use crate::base::clock;
 use crate::base::task::Tasks;
 
 /// The DNS port.
-const PORT: u16 = 53;
+pub(super) const PORT: u16 = 53;
 /// The interval between checks of `resolv.conf`. Address changes arrive as netlink events.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The minimum interval between two reads of the bridge addresses.

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use host::Grant;
 use ipam::address::{Subnet, SubnetError};
 use ipam::refusal::NoRing;
-use ipam::{Allocate, Ask, Claim, Free, Holding, List, Lookup, Refusal, WaitPolicy};
+use ipam::{Allocate, Ask, Claim, Free, Holding, List, Lookup, Order, Refusal, WaitPolicy};
 use report::health::Condition;
 use wire::Ipv4Cidr;
 use wire::cidr::ParseCidrError;
@@ -177,7 +177,7 @@ impl Allocator {
     pub(super) async fn grant(
         &self,
         owner: &Owner,
-        wanted: Wanted,
+        (wanted, order): (Wanted, Order),
         wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Grant, AddressError> {
@@ -191,8 +191,10 @@ impl Allocator {
             ident: ident.clone(),
             subnet,
         };
-        let (before, cidr) =
-            tokio::join!(self.ask(lookup), self.obtain(owner, wanted, wait, unwanted));
+        let (before, cidr) = tokio::join!(
+            self.ask(lookup),
+            self.obtain(owner, (wanted, order), wait, unwanted)
+        );
         let cidr = cidr?;
         let had = |held: &Ipv4Cidr| held.address() == cidr.address();
         let had = before.unwrap_or_default().into_iter().find(had);
@@ -209,7 +211,7 @@ impl Allocator {
     async fn obtain(
         &self,
         owner: &Owner,
-        wanted: Wanted,
+        (wanted, order): (Wanted, Order),
         wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Ipv4Cidr, AddressError> {
@@ -237,6 +239,7 @@ impl Allocator {
                 let allocate = Allocate {
                     ident,
                     subnet,
+                    order,
                     is_container,
                     wait,
                 };

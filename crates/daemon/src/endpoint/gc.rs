@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use host::{Liveness, LivenessEvent};
+use host::{Liveness, LivenessEvent, ManagedId};
 use ipam::ContainerEvent;
 use linux::attachments::remove_vacated;
 use names::Remove;
@@ -15,9 +15,10 @@ use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
 
 use super::addresses::AddressError;
+use super::expiry;
 use super::gc_handle::Report;
 use super::runtime::Runtimes;
-use super::steps::Steps;
+use super::steps::{Steps, forget_connections};
 use super::worker::Workers;
 use crate::base::task::{self, Task, Tasks, wait_to_be_stopped};
 use crate::cluster::driver::Stopped;
@@ -49,7 +50,10 @@ impl GarbageCollector {
         if let Err(error) = self.prune(&liveness, runtimes).await {
             tracing::warn!(%error, "cannot release the addresses of stopped containers");
         }
-        tasks.keep("endpoint garbage collection", self.run(liveness))
+        tasks.keep(
+            "endpoint garbage collection",
+            self.run(liveness, tasks.clone()),
+        )
     }
 
     /// The owners of a runtime that does not answer keep their addresses.
@@ -68,6 +72,14 @@ impl GarbageCollector {
                 })
                 .await;
         }
+        let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
+        let released = holdings.into_iter().filter(|holding| {
+            let is_managed = ManagedId::parse(&holding.ident).is_some();
+            is_managed && holding.is_container && !living.contains(&holding.ident)
+        });
+        let released = released.flat_map(|holding| holding.cidrs);
+        let released = Vec::from_iter(released.map(|cidr| cidr.address()));
+        task::aside(move || forget_connections(&released)).await;
         Ok(self.steps.names.driver.ask(Running(living)).await?)
     }
 
@@ -78,7 +90,7 @@ impl GarbageCollector {
         Ok(owners.map(|holding| holding.ident).collect())
     }
 
-    async fn run(mut self, mut liveness: Liveness) -> Result<(), Infallible> {
+    async fn run(mut self, mut liveness: Liveness, tasks: Tasks) -> Result<(), Infallible> {
         // Scans of the host are rate-limited, but a user who removes a container may reuse its address at once.
         let (mut exited, mut check) = (BTreeSet::new(), None);
         loop {
@@ -118,7 +130,10 @@ impl GarbageCollector {
                 },
             }
             while let Some((id, event)) = liveness.poll_event() {
-                if self.pass_on(id, event).await.is_err() {
+                if ManagedId::parse(&id).is_some() {
+                    let workers = self.workers.clone();
+                    tasks.detach("expiry of an endpoint", expiry::end_if_gone(workers, id));
+                } else if self.pass_on(id, event).await.is_err() {
                     return wait_to_be_stopped().await;
                 }
             }

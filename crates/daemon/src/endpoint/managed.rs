@@ -1,17 +1,25 @@
 //! Operations on the endpoints that a runtime addresses by their [`ManagedId`], as CNI's DEL, CHECK and GC do.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use host::{EndpointId, Job, ManagedId};
+use api::v1::endpoint::Pod;
+use host::{CNI, EndpointId, Job, ManagedId};
 use ipam::WaitPolicy;
+use linux::attachments::Attachment;
+use linux::namespace_watch::Watched;
+use linux::netlink::Route;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Owner};
-use super::request::{Endpoint, EndpointResult, Request};
+use super::record::{Gateway, NamespaceRecord, Record};
+use super::request::{Endpoint, EndpointResult, Request, Sandbox};
+use super::routing::Routing;
 use super::service::Endpoints;
 use super::steps::{Place, Spec};
-use super::veth;
+use super::{sandbox, veth};
 use crate::base::task;
+use crate::host::HostError;
 
 /// The result of checking an endpoint.
 pub(crate) struct Checked {
@@ -21,6 +29,9 @@ pub(crate) struct Checked {
     pub(crate) allocated: Vec<Ipv4Cidr>,
     /// What is not as it should be.
     pub(crate) problems: Vec<String>,
+    /// All IPv4 routes in its namespace.
+    pub(crate) routes: Vec<Route>,
+    pub(crate) record: Record,
 }
 
 /// The result of a garbage collection.
@@ -31,12 +42,26 @@ pub(crate) struct Collected {
 }
 
 impl Endpoints {
-    /// Adds an endpoint that has addresses and names but no interface of Weft's. Only its runtime can end it.
+    /// Adds an endpoint that has addresses and names but no interface of Weft's. It ends with the sandbox, if there is one
+    /// that can be watched, and otherwise only when its runtime deletes it.
     pub(crate) async fn add_addresses(
         &self,
         id: &ManagedId,
-        request: Request,
+        sandbox: Option<Sandbox>,
+        mut request: Request,
     ) -> Result<EndpointResult, AddressError> {
+        if let Some(sandbox) = sandbox {
+            let watch = move || Ok::<_, HostError>(Watched::new(sandbox::open(&sandbox)?)?);
+            match task::aside(watch).await {
+                Ok(watched) => {
+                    let record = request.record.get_or_insert_default();
+                    record.namespace = Some(NamespaceRecord::new(watched));
+                }
+                Err(error) => {
+                    tracing::warn!(%id, %error, "only its runtime can release this endpoint's addresses");
+                }
+            }
+        }
         // Only the allocator would remember the endpoint.
         if !self.is_allocating().await? {
             return Err(AddressError::NotEnabled);
@@ -82,53 +107,97 @@ impl Endpoints {
             request: Request::new(Vec::new(), WaitPolicy::Short),
             place: Place::AnySandbox,
         };
-        self.workers.run(Job::Leave, spec).await
+        let deleted = self.workers.run(Job::Leave, spec).await?;
+        // Weave Net's plugin allocated under the container's id, and its containers outlive a migration.
+        if deleted.cidrs.is_empty()
+            && id.runtime() == CNI
+            && let Some(holding) = self.steps.allocator.holding(id.container()).await?
+            && !holding.is_container
+        {
+            self.forget(id.container(), None).await?;
+        }
+        Ok(deleted)
     }
 
-    /// Compares an endpoint in the kernel with what is allocated to it.
-    pub(crate) async fn check(&self, id: &ManagedId) -> Result<Checked, AddressError> {
-        let ident = id.to_string();
+    /// Returns the pod that an endpoint belongs to.
+    pub(crate) async fn pod_of(&self, id: &str) -> Option<Pod> {
+        ManagedId::parse(id)?;
+        self.steps.records.get(id).await?.pod
+    }
+
+    /// Returns the ids of the endpoints that runtimes added for a container and that have addresses.
+    pub(crate) async fn ids_of(&self, container: &str) -> Result<Vec<String>, AddressError> {
+        let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
+        let ids = holdings.into_iter().map(|holding| holding.ident);
+        let is_meant =
+            |id: &String| ManagedId::parse(id).is_some_and(|it| it.container() == container);
+        Ok(ids.filter(is_meant).collect())
+    }
+
+    /// Compares an endpoint in the kernel with what is allocated to it. Its interface must be in `sandbox`, if that is given.
+    pub(crate) async fn check(
+        &self,
+        id: &ManagedId,
+        sandbox: Option<Sandbox>,
+    ) -> Result<Checked, AddressError> {
+        let (ident, name) = (id.to_string(), id.interface());
         let holding = self.steps.allocator.holding(&ident).await?;
-        let endpoint = self
-            .list()
-            .await?
-            .into_iter()
-            .find(|it| it.tag.ident() == ident);
-        let mut problems = Vec::new();
-        let has_port = task::aside(veth::tags)
-            .await?
-            .iter()
-            .any(|tag| tag.ident() == ident);
-        match (&endpoint, &holding) {
-            (None, _) if has_port => problems.push("the interface cannot be inspected: it is not on the bridge, or its namespace has no process and is not in /run/netns".to_owned()),
-            (None, None) => problems.push("the endpoint does not exist".to_owned()),
+        let (veths, own) = (self.steps.veths.clone(), ident.clone());
+        let (port, attachment, routes) = task::aside(move || {
+            let Some(port) = veth::port_of(&own)? else {
+                return Ok::<_, HostError>((None, None, Vec::new()));
+            };
+            let netns = sandbox.as_ref().map(sandbox::open).transpose()?;
+            let attachment = veths.attachment_at(&port, netns)?;
+            let routes = attachment.as_ref().map(Attachment::routes).transpose()?;
+            Ok((Some(port), attachment, routes.unwrap_or_default()))
+        })
+        .await?;
+        let endpoint = attachment.map(Endpoint::from);
+        let allocated = holding.as_ref().map_or(&[][..], |holding| &holding.cidrs);
+        let mut problems = match (&endpoint, &holding) {
+            (Some(endpoint), _) => problems_of(endpoint, name, allocated),
+            (None, _) if port.is_some() => vec![format!(
+                "interface {name} is not in its namespace, or the daemon cannot see that namespace"
+            )],
+            (None, None) => vec!["the endpoint does not exist".to_owned()],
             (None, Some(holding)) if holding.is_container => {
-                problems.push(format!("interface {} is missing", id.interface()));
+                vec![format!("interface {name} is missing")]
             }
-            (None, Some(_)) => {}
-            (Some(endpoint), holding) => {
-                if !endpoint.is_up {
-                    problems.push(format!("interface {} is down", id.interface()));
-                }
-                if endpoint.interface.name != id.interface() {
-                    problems.push(format!("interface {} was renamed", id.interface()));
-                }
-                let allocated = holding.iter().flat_map(|holding| &holding.cidrs);
-                for cidr in
-                    allocated.filter(|cidr| !endpoint.addresses.contains(&Cidr::from(**cidr)))
-                {
-                    problems.push(format!(
-                        "interface {} lacks the address {cidr}",
-                        id.interface()
-                    ));
-                }
+            (None, Some(_)) => Vec::new(),
+        };
+        if let Some(port) = port.filter(|port| !port.up || port.master.is_none()) {
+            problems.push(format!(
+                "host interface {} is down or not on the bridge",
+                port.name
+            ));
+        }
+        let record = self.steps.records.get(&ident).await.unwrap_or_default();
+        if let Some(endpoint) = &endpoint
+            && record.gateway == Some(Gateway::Host)
+        {
+            let (_, exposed) = self.bridge().await?;
+            let is_local = |ip: &IpAddr| endpoint.addresses.iter().any(|own| own.contains(*ip));
+            let used = routes
+                .iter()
+                .filter(|route| route.gateway.iter().any(is_local));
+            if Routing::new(&record, &endpoint.addresses, &exposed)
+                .gateway
+                .is_none()
+                && used.count() > 0
+            {
+                problems.push(
+                    "the gateway is missing: this host has no address in the container's subnet"
+                        .to_owned(),
+                );
             }
         }
-        let allocated = holding.map(|holding| holding.cidrs).unwrap_or_default();
         Ok(Checked {
             endpoint,
-            allocated,
+            allocated: allocated.to_vec(),
             problems,
+            routes,
+            record,
         })
     }
 
@@ -157,4 +226,16 @@ impl Endpoints {
         }
         Ok(collected)
     }
+}
+
+/// Returns what is wrong with an interface that should have this name and these addresses.
+fn problems_of(endpoint: &Endpoint, name: &str, allocated: &[Ipv4Cidr]) -> Vec<String> {
+    let down = (!endpoint.is_up).then(|| format!("interface {name} is down"));
+    let renamed =
+        (endpoint.interface.name != name).then(|| format!("interface {name} was renamed"));
+    let lost = allocated
+        .iter()
+        .filter(|cidr| !endpoint.addresses.contains(&Cidr::from(**cidr)))
+        .map(|cidr| format!("interface {name} lacks the address {cidr}"));
+    down.into_iter().chain(renamed).chain(lost).collect()
 }

@@ -1,25 +1,42 @@
 //! The requests and results of the endpoint service.
 
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
 use host::{DEFAULT_INTERFACE, IfaliasTag};
-use ipam::WaitPolicy;
+use ipam::{Order, WaitPolicy};
 use linux::netns::Identity;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::Wanted;
+use super::record::{Gateway, Record};
+use super::routing::Routing;
 use super::runtime::{Container, OwnNames};
 
 /// A network namespace.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) enum Sandbox {
     /// The namespace of this process.
     Process(u32),
     /// A name as in `ip netns`, or a path.
     Netns(String),
+    /// One that a runtime names. A daemon in a container may not see it under the same path.
+    Callers(CallersNetns),
+}
+
+/// A namespace as the caller has it.
+#[derive(Debug, Clone)]
+pub(crate) struct CallersNetns {
+    pub(crate) path: String,
+    /// The inode that the path must lead to.
+    pub(crate) inode: Option<u64>,
+    /// The caller's descriptor of it, which makes the path a mere label.
+    pub(crate) descriptor: Option<Arc<OwnedFd>>,
 }
 
 /// One interface of a sandbox. Each interface is an endpoint with its own addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) sandbox: Sandbox,
     /// The container, with its runtime and network. A bare namespace has none.
@@ -55,6 +72,12 @@ pub(crate) struct Request {
     pub(crate) register_hostname: bool,
     /// Further DNS names, fully qualified. They are stored, and survive a restart.
     pub(crate) aliases: Vec<String>,
+    /// The MTU of the interface, if it is to be lower than the bridge's.
+    pub(crate) mtu_bytes: Option<u32>,
+    /// Whether the bridge port has hairpin mode.
+    pub(crate) hairpin: bool,
+    /// What is stored for an endpoint with a `ManagedId`.
+    pub(crate) record: Option<Record>,
 }
 
 impl Request {
@@ -67,7 +90,23 @@ impl Request {
             multicast_route: false,
             register_hostname: false,
             aliases: Vec::new(),
+            mtu_bytes: None,
+            hairpin: true,
+            record: None,
         }
+    }
+
+    /// Returns which free address is allocated. Runtimes replace containers quickly, and others may still send to the old
+    /// one, so their addresses rest.
+    pub(super) fn order(&self) -> Order {
+        let Some(record) = &self.record else {
+            return Order::Lowest;
+        };
+        let except = match record.gateway {
+            Some(Gateway::Address(address)) => Some(address),
+            Some(Gateway::Host) | None => None,
+        };
+        Order::LongestFree { except }
     }
 }
 
@@ -89,10 +128,13 @@ pub(crate) struct Interface {
     pub(crate) name: String,
     /// The name of the host end, which is a port of the bridge.
     pub(crate) host_name: String,
+    pub(crate) host_mac: Option<MacAddr>,
     pub(crate) mac: MacAddr,
     pub(crate) mtu_bytes: u32,
     /// The destinations that are routed through the interface, all without a gateway.
     pub(crate) routes: Vec<Cidr>,
+    /// The gateway and further routes that it has just been given.
+    pub(crate) routing: Routing,
 }
 
 /// An endpoint as the kernel has it.

@@ -38,6 +38,7 @@ impl Endpoints {
                 self.ask(Allocate {
                     ident,
                     subnet,
+                    order: ipam::Order::Lowest,
                     is_container: true,
                     wait: WaitPolicy::Short,
                 })

@@ -5,13 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use host::{Claims, DEFAULT_INTERFACE, EndpointId, IfaliasTag, InUse, believable};
 use ipam::{Holding, Keep};
+use linux::attach_config::PORT_PREFIX;
 use linux::attachments::Attachment;
+use linux::netlink::Netlink;
 use linux::netns::Netns;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Allocator};
+use super::record::Records;
+use super::routing::Routing;
 use super::runtime::Runtimes;
 use super::veth::{self, Veths};
 use crate::base::clock;
@@ -56,6 +60,7 @@ pub(super) struct Restorer {
     pub(super) host: HostHandle,
     pub(super) veths: Veths,
     pub(super) runtimes: Runtimes,
+    pub(super) records: Records,
 }
 
 impl Restorer {
@@ -70,7 +75,7 @@ impl Restorer {
             .map_err(HostError::from)?
             .unwrap_or_default();
         let veths = self.veths.clone();
-        let found = task::aside(move || veths.attachments()).await?;
+        let found = task::aside(move || veths.attachments().map(without_unfinished)).await?;
         let found = self.label(found, &old).await;
         if !old.is_empty() {
             store.put_eventually(OLD_TAGS, &BTreeMap::<String, OldTag>::new());
@@ -78,6 +83,11 @@ impl Restorer {
         let held = self.held().await?;
         let idents = found.iter().map(|(_, label)| label.ident().to_owned());
         let idents = idents.collect();
+        let mut records = BTreeMap::new();
+        for id in self.records.ids().await {
+            records.extend(self.records.get(&id).await.map(|record| (id, record)));
+        }
+        let exposed = self.host.call(|host| Ok(host.exposed())).await?;
         let veths = self.veths.clone();
         let (mut in_use, left_out) = task::aside(move || {
             let (mut in_use, mut left_out) = (Vec::new(), 0);
@@ -88,7 +98,9 @@ impl Restorer {
                 let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
                 let given = believed.iter().filter(|cidr| remembered.contains(cidr));
                 let addresses: Vec<Cidr> = given.copied().map(Cidr::from).collect();
-                veths.adopt(&attachment, &label, addresses);
+                let record = records.remove(label.ident()).unwrap_or_default();
+                let routing = Routing::new(&record, &addresses, &exposed);
+                veths.adopt(&attachment, &label, addresses, routing);
                 in_use.extend(in_use_by(&label, believed));
             }
             (in_use, left_out)
@@ -240,6 +252,20 @@ impl Restorer {
             }
         }
     }
+}
+
+/// Deletes the interfaces that a killed daemon created for a runtime but did not tag, and returns the others.
+fn without_unfinished(mut found: Vec<Attachment>) -> Vec<Attachment> {
+    found.retain(|attachment| {
+        let is_unfinished = attachment.port.label.is_none()
+            && attachment.port.name.starts_with(PORT_PREFIX)
+            && attachment.interface != DEFAULT_INTERFACE
+            && !attachment.is_up
+            && attachment.addresses.is_empty();
+        let delete = |mut netlink: Netlink| netlink.delete_link(&attachment.port);
+        !is_unfinished || Netlink::open().and_then(delete).is_err()
+    });
+    found
 }
 
 /// The delay before the containers are inspected again after a failure.

@@ -1,13 +1,14 @@
 //! Opens the network namespace of a target, and decides which endpoint the target means.
 
+use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag, InvalidId};
 use linux::attach::AttachError;
-use linux::netns::Netns;
+use linux::netns::{Netns, NetnsError};
 
-use super::request::{Sandbox, Target};
+use super::request::{CallersNetns, Sandbox, Target};
 use super::runtime::{OwnNames, RuntimeError};
 use super::veth::Veths;
 use crate::host::HostError;
@@ -42,6 +43,20 @@ pub(super) fn open(sandbox: &Sandbox) -> Result<Netns, HostError> {
     Ok(match sandbox {
         Sandbox::Process(pid) => Netns::of_process(*pid)?,
         Sandbox::Netns(text) => Netns::open(text)?,
+        Sandbox::Callers(CallersNetns {
+            path,
+            descriptor: Some(descriptor),
+            ..
+        }) => Netns::of_descriptor(descriptor.as_fd(), path)?,
+        Sandbox::Callers(CallersNetns {
+            path,
+            inode: Some(inode),
+            ..
+        }) => Netns::open(path)
+            .ok()
+            .filter(|netns| netns.identity().inode() == *inode)
+            .ok_or_else(|| NetnsError::NotVisible(path.clone()))?,
+        Sandbox::Callers(CallersNetns { path, .. }) => Netns::open(path)?,
     })
 }
 
@@ -85,12 +100,17 @@ impl OpenSandbox {
             Err(error) => return Err(HostError::from(error).into()),
         };
         let is_attached = existing.is_some();
+        // A daemon that was killed just after it created an interface leaves it like this.
+        let is_unclaimed = existing
+            .as_ref()
+            .is_some_and(|state| state.label.is_none() && state.addresses.is_empty());
         let existing = existing.and_then(|state| state.label);
         let is_default = interface == DEFAULT_INTERFACE;
         let id = match requested {
             Some(id @ EndpointId::Managed(_)) => {
                 // A runtime could never delete an endpoint that has another id than the one it asked for.
                 if is_attached
+                    && !is_unclaimed
                     && existing
                         .as_ref()
                         .is_none_or(|tag| tag.ident() != id.to_string())
@@ -110,7 +130,7 @@ impl OpenSandbox {
         };
         let (pid, given_as) = match sandbox {
             Sandbox::Process(pid) => (Some(pid), format!("pid:{pid}")),
-            Sandbox::Netns(text) => (None, text),
+            Sandbox::Netns(path) | Sandbox::Callers(CallersNetns { path, .. }) => (None, path),
         };
         let name = container.map_or(given_as, |container| container.name);
         Ok(Self {

@@ -12,6 +12,7 @@ use wire::Cidr;
 
 use super::addresses::{AddressError, Owner, Wanted};
 use super::changes::Change;
+use super::expiry;
 use super::gc::{GarbageCollector, RUNTIME_TIMEOUT};
 use super::gc_handle::GcHandle;
 use super::names::{Adding, Names};
@@ -27,6 +28,7 @@ use super::worker::Workers;
 use crate::base::store::Store;
 use crate::base::task::{self, Task, Tasks};
 use crate::cluster::driver::Handle;
+use crate::dns::Dns;
 use crate::host::{HostError, HostHandle};
 
 /// The most addresses that one request may name, and that get DNS names for one interface at a start.
@@ -68,13 +70,14 @@ impl Endpoints {
         driver: Handle,
         host: HostHandle,
         runtimes: Vec<Arc<dyn Runtime>>,
-        has_dns: bool,
+        dns: Option<Dns>,
         store: Arc<Store>,
         tasks: &Tasks,
     ) -> (Self, GarbageCollector) {
         let (gc, reports) = GcHandle::new();
         let plugged = host.plugged();
-        let steps = Steps::new(host, Names::new(driver, has_dns, store), gc.clone());
+        let names = Names::new(driver, dns.is_some(), Arc::clone(&store));
+        let steps = Steps::new(host, names, dns, store, gc.clone());
         let workers = Workers::new(steps.clone(), tasks.clone());
         let collector = GarbageCollector {
             steps: steps.clone(),
@@ -106,6 +109,7 @@ impl Endpoints {
             host: self.steps.host.clone(),
             veths: self.steps.veths.clone(),
             runtimes: self.runtimes.clone(),
+            records: self.steps.records.clone(),
         };
         let mut kept = Vec::new();
         let present = match restorer.adopt(store).await {
@@ -120,6 +124,8 @@ impl Endpoints {
         };
         kept.push(collector.start(&present, &self.runtimes, tasks).await);
         self.restore_names(store, keeps_extern_names).await;
+        let scanning = expiry::keep_scanning(self.steps.clone(), self.workers.clone());
+        kept.push(tasks.keep("expiry of endpoints", scanning));
         kept
     }
 

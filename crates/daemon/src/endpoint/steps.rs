@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use host::{Outcome, Step};
+use host::{ManagedId, Outcome, Step};
 use ipam::{Delete, Free};
 use names::Remove;
 use tokio::sync::{Notify, Semaphore};
@@ -17,11 +17,14 @@ use super::addresses::{AddressError, Allocator, Owner, Wanted, refuse_other_pref
 use super::changes::Changes;
 use super::gc_handle::GcHandle;
 use super::names::{Adding, Names};
+use super::record::Records;
 use super::refresh::Refresh;
 use super::request::{Interface, Request};
 use super::sandbox::OpenSandbox;
 use super::veth::Veths;
+use crate::base::store::Store;
 use crate::base::task;
+use crate::dns::Dns;
 use crate::host::{Host, HostError, HostHandle};
 
 /// How long a sandbox waits for an address before it gets a placeholder interface without one.
@@ -56,6 +59,8 @@ pub(super) enum Place {
     List(Option<Ipv4Addr>),
     /// No address changes: the owner's DNS names are brought up to date.
     Names(Refresh),
+    /// No address is added: the endpoint is deleted if its namespace has ended.
+    Expiry,
 }
 
 impl Place {
@@ -66,7 +71,8 @@ impl Place {
             | Self::Bridge { .. }
             | Self::Nowhere
             | Self::List(_)
-            | Self::Names(_) => None,
+            | Self::Names(_)
+            | Self::Expiry => None,
         }
     }
 }
@@ -115,12 +121,21 @@ pub(super) struct Steps {
     pub(super) veths: Veths,
     pub(super) names: Names,
     pub(super) changes: Changes,
+    pub(super) records: Records,
+    /// Absent with `--no-dns`.
+    pub(super) dns: Option<Dns>,
     gc: GcHandle,
     turns: Arc<Semaphore>,
 }
 
 impl Steps {
-    pub(super) fn new(host: HostHandle, names: Names, gc: GcHandle) -> Self {
+    pub(super) fn new(
+        host: HostHandle,
+        names: Names,
+        dns: Option<Dns>,
+        store: Arc<Store>,
+        gc: GcHandle,
+    ) -> Self {
         Self {
             allocator: Allocator::new(names.driver.clone()),
             veths: Veths {
@@ -130,6 +145,8 @@ impl Steps {
             host,
             names,
             changes: Changes::new(),
+            records: Records(store),
+            dns,
             gc,
             turns: Arc::new(Semaphore::new(PLUGGED_AT_ONCE)),
         }
@@ -171,7 +188,8 @@ impl Steps {
             | Place::Bridge { .. }
             | Place::Nowhere
             | Place::List(_)
-            | Place::Names(_) => (None, None),
+            | Place::Names(_)
+            | Place::Expiry => (None, None),
         };
         // Names come first, because a container that waits for its interface may look itself up at once.
         let warning = match (own, pid, request.register_hostname) {
@@ -197,6 +215,9 @@ impl Steps {
                 .warnings
                 .extend(self.names.add_alias(id, alias, &addresses).await);
         }
+        if let Some(record) = &request.record {
+            self.records.save(id, Some(record)).await;
+        }
         self.changes.add(id, &addresses);
         performed
     }
@@ -210,6 +231,10 @@ impl Steps {
                     .await;
                 Outcome::Plugged.into()
             }
+            Place::Expiry => match self.expire(&spec.owner.ident).await {
+                Ok(()) => Outcome::Plugged.into(),
+                Err(error) => Performed::failed(Outcome::NotPlugged(Vec::new()), error),
+            },
             Place::Reserved(sandbox) => match self.announce(sandbox).await {
                 Ok(()) => Outcome::Plugged.into(),
                 Err(error) => Performed::not_plugged(error, &[]),
@@ -230,32 +255,50 @@ impl Steps {
                     .await
                     .unwrap_or_else(|error| Performed::not_plugged(error, &[]))
             }
-            Place::Sandbox(sandbox) => {
-                let (veths, sandbox, request) = (
-                    self.veths.clone(),
-                    Arc::clone(sandbox),
-                    spec.request.clone(),
-                );
-                let attach = move || {
-                    let attached = veths.overlaps(&addresses).and_then(|warnings| {
-                        let interface = Some(veths.attach(&sandbox, &addresses, &request)?);
-                        Ok(Performed {
-                            interface,
-                            warnings,
-                            ..Outcome::Plugged.into()
-                        })
-                    });
-                    attached.unwrap_or_else(|error| {
-                        Performed::not_plugged(error, &veths.addresses(&sandbox))
-                    })
-                };
-                let performed = self.in_turn(attach).await;
-                if performed.error.is_none() {
-                    self.gc.attached(&spec.owner.ident).await;
-                }
-                performed
-            }
+            Place::Sandbox(sandbox) => self.plug_sandbox(spec, sandbox, addresses).await,
         }
+    }
+
+    async fn plug_sandbox(
+        &self,
+        spec: &Spec,
+        sandbox: &Arc<OpenSandbox>,
+        addresses: Vec<Cidr>,
+    ) -> Performed {
+        let (routing, warning) = match &spec.request.record {
+            Some(record) => match self.prepare_routing(record, &addresses).await {
+                Ok(prepared) => prepared,
+                Err(error) => {
+                    self.withdraw(spec).await;
+                    return Performed::failed(Outcome::NotPlugged(Vec::new()), error);
+                }
+            },
+            None => Default::default(),
+        };
+        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        let request = spec.request.clone();
+        let attach = move || {
+            let attached = veths.overlaps(&addresses).and_then(|mut warnings| {
+                let interface = veths.attach(&sandbox, &addresses, &request, routing)?;
+                let actual = interface.mtu_bytes;
+                let too_large = request.mtu_bytes.filter(|bytes| *bytes > actual);
+                warnings.extend(warning.into_iter().chain(too_large.map(|bytes| {
+                    format!("the MTU is {actual} instead of {bytes}: it cannot exceed that of the bridge")
+                })));
+                Ok(Performed {
+                    interface: Some(interface),
+                    warnings,
+                    ..Outcome::Plugged.into()
+                })
+            });
+            attached
+                .unwrap_or_else(|error| Performed::not_plugged(error, &veths.addresses(&sandbox)))
+        };
+        let performed = self.in_turn(attach).await;
+        if performed.error.is_none() {
+            self.gc.attached(&spec.owner.ident).await;
+        }
+        performed
     }
 
     /// Takes the requested addresses off their interface, and returns them to be released.
@@ -263,8 +306,8 @@ impl Steps {
         let id = &spec.owner.ident;
         let sandbox = match &spec.place {
             &Place::List(address) => return self.forget(id, address).await.map(|()| Vec::new()),
-            Place::Names(_) => return Ok(Vec::new()),
-            Place::AnySandbox => return self.delete_interface(id).await,
+            Place::Names(_) | Place::Expiry => return Ok(Vec::new()),
+            Place::AnySandbox => return self.delete_managed(id).await,
             Place::Sandbox(sandbox) | Place::Reserved(sandbox) => Some(Arc::clone(sandbox)),
             Place::Bridge { .. } | Place::Nowhere => None,
         };
@@ -295,8 +338,9 @@ impl Steps {
         Ok(unplugged?.into_iter().filter_map(Cidr::ipv4).collect())
     }
 
-    /// Deletes an endpoint's interface, and returns the addresses that it had or that are allocated to it.
-    async fn delete_interface(&self, id: &str) -> Result<Vec<Ipv4Cidr>, AddressError> {
+    /// Deletes the interface, names and record of an endpoint that a runtime added, and returns the addresses that it had or
+    /// that are allocated to it. The caller releases those.
+    pub(super) async fn delete_managed(&self, id: &str) -> Result<Vec<Ipv4Cidr>, AddressError> {
         let mut cidrs = self
             .allocator
             .holding(id)
@@ -319,6 +363,14 @@ impl Steps {
                 cidrs.push(cidr);
             }
         }
+        let addresses = Vec::from_iter(cidrs.iter().map(Ipv4Cidr::address));
+        self.in_turn(move || forget_connections(&addresses)).await;
+        // The record goes with the last address: without it, nothing would release the others after a crash.
+        if cidrs.len() == 1 {
+            self.records.stage(id, None).await;
+        } else if cidrs.is_empty() {
+            self.records.save(id, None).await;
+        }
         Ok(cidrs)
     }
 
@@ -337,7 +389,7 @@ impl Steps {
     }
 
     /// Removes the names of these addresses, and then releases them.
-    async fn release(&self, id: &str, cidrs: &[Ipv4Cidr]) {
+    pub(super) async fn release(&self, id: &str, cidrs: &[Ipv4Cidr]) {
         for cidr in cidrs {
             self.names.remove(id, cidr.address()).await;
         }
@@ -345,6 +397,9 @@ impl Steps {
             cidrs.iter().any(|cidr| cidr.address() == *known)
         });
         self.allocator.free(id, cidrs).await;
+        if ManagedId::parse(id).is_some() && matches!(self.allocator.holding(id).await, Ok(None)) {
+            self.records.save(id, None).await;
+        }
     }
 
     async fn ask(&self, spec: &Spec, nth: usize, unwanted: &Notify) -> Performed {
@@ -360,9 +415,14 @@ impl Steps {
                 () = ended => {}
             }
         };
+        let (id, record) = (&spec.owner.ident, spec.request.record.as_ref());
+        // A repeated request may fail, so it replaces the record only at its end.
+        if record.is_some() && nth == 0 && self.records.get(id).await.is_none() {
+            self.records.stage(id, record).await;
+        }
         let granted = self.allocator.grant(
             &spec.owner,
-            spec.request.addresses[nth],
+            (spec.request.addresses[nth], spec.request.order()),
             spec.request.wait,
             is_over,
         );
@@ -428,7 +488,8 @@ impl Steps {
             | Place::AnySandbox
             | Place::Nowhere
             | Place::List(_)
-            | Place::Names(_) => {
+            | Place::Names(_)
+            | Place::Expiry => {
                 return None;
             }
         };
@@ -450,5 +511,14 @@ impl Steps {
             work()
         })
         .await
+    }
+}
+
+/// Deletes the connection-tracking entries of addresses that are about to be released. Blocks.
+pub(super) fn forget_connections(addresses: &[Ipv4Addr]) {
+    for &address in addresses {
+        if let Err(error) = linux::netlink::conntrack::delete_entries_of(address) {
+            tracing::warn!(%address, %error, "cannot delete connection-tracking entries");
+        }
     }
 }

@@ -5,15 +5,17 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag};
+use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag, ManagedId};
 use linux::attach_config::{AttachConfig, PORT_PREFIX};
 use linux::attachments::{Attachment, find_attachments};
 use linux::netlink::{Link, LinkProperty, Netlink};
+use linux::netns::Netns;
 use linux::sandbox_reconcile::Containers;
 use rustix::fs::fstat;
 use wire::Cidr;
 
 use super::request::{Endpoint, Interface, Request};
+use super::routing::Routing;
 use super::sandbox::OpenSandbox;
 use crate::host::HostError;
 
@@ -37,11 +39,15 @@ impl Veths {
         sandbox: &OpenSandbox,
         addresses: &[Cidr],
         request: &Request,
+        routing: Routing,
     ) -> Result<Interface, HostError> {
         let config = AttachConfig {
             addresses: addresses.to_vec(),
             mac: request.mac,
+            mtu_bytes: request.mtu_bytes,
             multicast_route: request.multicast_route,
+            routes: routing.routes.clone(),
+            hairpin: request.hairpin,
             ..self.config(sandbox)
         };
         let attached = sandbox.lock().attach(&self.containers, &config)?;
@@ -50,6 +56,8 @@ impl Veths {
         Ok(Interface {
             name: attached.interface,
             host_name: attached.port,
+            host_mac: attached.port_mac,
+            routing,
             mac,
             mtu_bytes: attached.mtu_bytes,
             routes: routes(addresses, request.multicast_route),
@@ -71,7 +79,10 @@ impl Veths {
     fn config(&self, sandbox: &OpenSandbox) -> AttachConfig {
         let handle = fstat(sandbox.lock().netns()).expect("an open handle has a state");
         let interface = &sandbox.interface;
-        let (id, spare_id) = port_ids(handle.st_ino, sandbox.pid, interface);
+        let (id, spare_id) = match ManagedId::parse(sandbox.tag.ident()) {
+            Some(id) => managed_port_ids(handle.st_ino, &id),
+            None => port_ids(handle.st_ino, sandbox.pid, interface),
+        };
         AttachConfig {
             id,
             spare_id: Some(spare_id),
@@ -82,6 +93,7 @@ impl Veths {
             mtu_bytes: None,
             addresses: Vec::new(),
             multicast_route: false,
+            routes: Vec::new(),
             hairpin: true,
         }
     }
@@ -122,18 +134,15 @@ impl Veths {
     pub(super) fn delete(&self, id: &str) -> Result<Vec<Cidr>, HostError> {
         // This comes first, so that the reconciler does not create the interface again.
         self.containers.release(id, None);
-        let is_meant = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == id);
-        let mut netlink = Netlink::open()?;
-        let Some(port) = netlink.links()?.into_iter().find(is_meant) else {
+        let Some(port) = port_of(id)? else {
             return Ok(Vec::new());
         };
-        let mut all = self.attachments().unwrap_or_default().into_iter();
+        let own = EndpointId::parse(id);
+        let interface = own.interface().unwrap_or(DEFAULT_INTERFACE);
         let mut addresses = Vec::new();
         // A detach also removes the rules in the namespace, if that can still be entered.
-        if let Some(attachment) = all.find(|attachment| attachment.port.index == port.index) {
+        if let Ok(Some(attachment)) = self.attachment_at(&port, None) {
             addresses = attachment.addresses;
-            let own = EndpointId::parse(id);
-            let interface = own.interface().unwrap_or(DEFAULT_INTERFACE);
             let detached =
                 linux::attach::Sandbox::enter(attachment.netns).and_then(|mut sandbox| {
                     sandbox.detach(&self.containers, interface, None, &addresses)
@@ -142,10 +151,26 @@ impl Veths {
                 tracing::debug!(id, %error, "cannot detach inside the namespace");
             }
         }
-        if let Some(port) = netlink.link_by_index(port.index)? {
-            netlink.delete_link(&port)?;
-        }
+        Netlink::open()?.delete_link(&port)?;
         Ok(addresses)
+    }
+
+    /// Reads the container's end of a port, in this namespace or wherever the daemon last saw it.
+    pub(super) fn attachment_at(
+        &self,
+        port: &Link,
+        netns: Option<Netns>,
+    ) -> Result<Option<Attachment>, HostError> {
+        match netns.or_else(|| self.containers.netns_behind(port)) {
+            Some(netns) => Ok(Attachment::read(port.clone(), netns)?),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns whether an endpoint has an interface, or lost one that the reconciler will restore.
+    pub(super) fn has_interface(&self, id: &str) -> Result<bool, HostError> {
+        // The reconciler forgets the lost interface only after it has created the new one.
+        Ok(self.containers.holders().contains(id) || port_of(id)?.is_some())
     }
 
     /// Stops the reconciler from restoring one address of an owner, or all of them.
@@ -154,7 +179,13 @@ impl Veths {
     }
 
     /// Adopts an interface that predates this daemon: its state, with only these addresses, becomes the desired state.
-    pub(super) fn adopt(&self, attachment: &Attachment, label: &IfaliasTag, addresses: Vec<Cidr>) {
+    pub(super) fn adopt(
+        &self,
+        attachment: &Attachment,
+        label: &IfaliasTag,
+        addresses: Vec<Cidr>,
+        routing: Routing,
+    ) {
         let Attachment {
             port, netns, id, ..
         } = attachment;
@@ -167,12 +198,13 @@ impl Veths {
             label: Some(label.clone()),
             interface: own.interface().unwrap_or(DEFAULT_INTERFACE).to_owned(),
             bridge: self.bridge.clone(),
-            // An interface that is created again keeps the address that its runtime asked for.
-            mac: matches!(own, EndpointId::Managed(_)).then_some(attachment.mac),
-            mtu_bytes: None,
+            // An interface that is created again keeps what its runtime asked for.
+            mac: label.is_managed().then_some(attachment.mac),
+            mtu_bytes: label.is_managed().then_some(attachment.mtu_bytes),
             addresses,
             multicast_route: attachment.multicast_route,
-            hairpin: true,
+            routes: routing.routes,
+            hairpin: !label.is_managed() || port.hairpin != Some(false),
         };
         self.containers.adopt(port, netns, *id, &config);
     }
@@ -232,6 +264,19 @@ fn port_ids(inode: u64, pid: Option<u32>, interface: &str) -> (String, String) {
     (pid.map_or_else(|| own.clone(), |pid| pid.to_string()), own)
 }
 
+/// Like [`port_ids`], for an endpoint that a runtime added. A hexadecimal container id names it, as in Weave Net.
+fn managed_port_ids(inode: u64, id: &ManagedId) -> (String, String) {
+    let mut hasher = DefaultHasher::new();
+    (inode, id).hash(&mut hasher);
+    let hash = hasher.finish();
+    let [first, second] = [hash, hash >> 24].map(|bits| format!("i{:06x}", bits & 0x00ff_ffff));
+    let start = id.container().get(..7);
+    match start.filter(|start| start.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+        Some(start) => (start.to_owned(), first),
+        None => (first, second),
+    }
+}
+
 impl From<Attachment> for Endpoint {
     fn from(attachment: Attachment) -> Self {
         Self {
@@ -241,6 +286,8 @@ impl From<Attachment> for Endpoint {
             interface: Interface {
                 name: attachment.interface,
                 host_name: attachment.port.name,
+                host_mac: attachment.port.mac,
+                routing: Routing::default(),
                 mac: attachment.mac,
                 mtu_bytes: attachment.mtu_bytes,
                 routes: routes(&attachment.addresses, attachment.multicast_route),
@@ -275,6 +322,12 @@ pub(super) fn tag_of(attachment: &Attachment) -> IfaliasTag {
 pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(), HostError> {
     let mut netlink = Netlink::open()?;
     Ok(netlink.change(&attachment.port, &[LinkProperty::IfaliasTag(label)])?)
+}
+
+/// Returns the host end of an endpoint's interface.
+pub(super) fn port_of(id: &str) -> Result<Option<Link>, HostError> {
+    let is_meant = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == id);
+    Ok(linux::netlink::cached_links()?.into_iter().find(is_meant))
 }
 
 /// Lists the ifalias tags of this host's interfaces.

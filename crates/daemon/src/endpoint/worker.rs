@@ -28,7 +28,7 @@ type Answer = Result<EndpointResult, AddressError>;
 
 /// A message to a worker.
 enum Message {
-    Job(Job, Spec, oneshot::Sender<Answer>),
+    Job(Job, Arc<Spec>, oneshot::Sender<Answer>),
     /// The owner has ended.
     Death,
 }
@@ -62,7 +62,7 @@ impl Workers {
     pub(super) async fn run(&self, job: Job, spec: Spec) -> Answer {
         let (reply, answer) = oneshot::channel();
         let ident = spec.owner.ident.clone();
-        self.tell(&ident, Message::Job(job, spec, reply));
+        self.tell(&ident, Message::Job(job, Arc::new(spec), reply));
         answer.await.map_err(|_| HostError::Stopped)?
     }
 
@@ -153,7 +153,9 @@ impl PendingRequest {
             Place::Sandbox(sandbox) => {
                 let what = if is_leave { "detached" } else { "attached" };
                 let container = sandbox.tag.called();
-                tracing::info!(container, addresses, ident, "{what}");
+                let record = self.spec.request.record.as_ref();
+                let pod_uid = record.and_then(|record| record.pod.as_ref()?.uid.as_deref());
+                tracing::info!(container, addresses, ident, pod_uid, "{what}");
             }
             Place::AnySandbox if !cidrs.is_empty() => tracing::info!(addresses, ident, "detached"),
             Place::Bridge { .. } if is_leave => tracing::info!(addresses, "hidden"),
@@ -162,7 +164,8 @@ impl PendingRequest {
             | Place::AnySandbox
             | Place::Nowhere
             | Place::List(_)
-            | Place::Names(_) => {}
+            | Place::Names(_)
+            | Place::Expiry => {}
         }
     }
 }
@@ -199,7 +202,7 @@ impl Worker {
                 self.next += 1;
                 let pending = PendingRequest {
                     job,
-                    spec: Arc::new(spec),
+                    spec,
                     reply,
                     has_hung_up: false,
                     since: clock::now(),

@@ -1,5 +1,7 @@
 //! The routes under `/v1/endpoints`, for container runtimes that call the daemon.
 
+mod add_request;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -8,23 +10,23 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use host::ManagedId;
-use wire::ethernet::MacAddr;
+use linux::netlink::StaticRoute;
 
-use super::attach::{request, texts};
+use super::attach::texts;
+use super::descriptor::Passed;
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::endpoint::{
-    AddressError, Change, Container, Endpoint, EndpointResult, Interface, Request, Sandbox, Target,
+    AddressError, CallersNetns, Change, Container, Endpoint, EndpointResult, Gateway, Interface,
+    Sandbox, Target,
 };
-
-/// The most pairs of alias and address in one request. Each costs a write to the disk.
-const ALIASES_MAX: usize = 64;
 
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/v1/endpoints", get(list))
+        .route("/v1/endpoints/ready", get(ready))
         .route("/v1/endpoints/add", post(add))
         .route("/v1/endpoints/delete", post(delete))
         .route("/v1/endpoints/check", post(check))
@@ -32,72 +34,99 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/v1/endpoints/changes", get(changes))
 }
 
-async fn add(State(app): Shared, body: Body<AddRequest>) -> Answer<v1::Endpoint> {
+/// Succeeds if the daemon serves requests, whether or not it has addresses left.
+async fn ready(State(app): Shared) -> Answer<serde_json::Value> {
+    app.endpoints.is_allocating().await?;
+    Ok(Json(serde_json::json!({})))
+}
+
+async fn add(
+    State(app): Shared,
+    Extension(Passed(descriptor)): Extension<Passed>,
+    body: Body<AddRequest>,
+) -> Answer<v1::Endpoint> {
     let Json(body) = body?;
     let id = parse_id(&body.id)?;
-    if body.aliases.len() * body.addresses.len().max(1) > ALIASES_MAX {
-        return Err(Refusal::bad(format!(
-            "more than {ALIASES_MAX} aliases, counting each once per address"
-        )));
-    }
-    let request = Request {
-        mac: body.mac.as_deref().map(parse_mac).transpose()?,
-        multicast_route: body.multicast,
-        aliases: body.aliases,
-        ..request(&body.addresses, body.wait)?
-    };
-    let Some(netns) = body.netns else {
-        if request.mac.is_some() || request.multicast_route {
-            return Err(Refusal::bad(
-                "mac and multicast need an interface: give netns",
-            ));
+    let request = add_request::parse(&app, &body)?;
+    let sandbox = body.netns.map(|path| {
+        Sandbox::Callers(CallersNetns {
+            path,
+            inode: body.netns_inode,
+            descriptor,
+        })
+    });
+    let added = match sandbox {
+        Some(sandbox) if !body.addresses_only => {
+            let pod = body.pod.as_ref();
+            let name = body
+                .name
+                .or_else(|| pod.map(|pod| format!("{}/{}", pod.namespace, pod.name)));
+            let target = Target {
+                sandbox,
+                container: Some(Container {
+                    runtime: body.id.runtime,
+                    network: body.id.network,
+                    name: name.unwrap_or_else(|| id.container().to_owned()),
+                    id: body.id.container,
+                }),
+                interface: body.id.interface,
+                names: None,
+            };
+            app.endpoints.add(&target, request).await?
         }
-        return match app.endpoints.add_addresses(&id, request).await {
-            Err(AddressError::NotEnabled) => Err(Refusal::bad(
-                "an endpoint without an interface needs address allocation: give netns, or launch with --ipalloc-range",
-            )),
-            added => Ok(answer(&id, added?)),
-        };
+        sandbox => match app.endpoints.add_addresses(&id, sandbox, request).await {
+            Err(AddressError::NotEnabled) => {
+                return Err(Refusal::bad(
+                    "an endpoint without an interface needs address allocation: give netns, or launch with --ipalloc-range",
+                ));
+            }
+            added => added?,
+        },
     };
-    let v1::Id {
-        runtime,
-        network,
-        container,
-        interface,
-    } = body.id;
-    let name = body.name.unwrap_or_else(|| container.clone());
-    let target = Target {
-        sandbox: Sandbox::Netns(netns),
-        container: Some(Container {
-            runtime,
-            network,
-            id: container,
-            name,
-        }),
-        interface,
-        names: None,
-    };
-    Ok(answer(&id, app.endpoints.add(&target, request).await?))
+    Ok(Json(v1::Endpoint {
+        pod: body.pod,
+        ..answer(&app, &id, added)
+    }))
 }
 
 async fn delete(State(app): Shared, body: Body<IdRequest>) -> Answer<v1::Endpoint> {
     let id = parse_id(&body?.id)?;
-    Ok(answer(&id, app.endpoints.delete_by_id(&id).await?))
+    let deleted = app.endpoints.delete_by_id(&id).await?;
+    Ok(Json(answer(&app, &id, deleted)))
 }
 
-async fn check(State(app): Shared, body: Body<IdRequest>) -> Answer<Checked> {
+async fn check(
+    State(app): Shared,
+    Extension(Passed(descriptor)): Extension<Passed>,
+    body: Body<IdRequest>,
+) -> Answer<Checked> {
     let id = parse_id(&body?.id)?;
-    let checked = app.endpoints.check(&id).await?;
+    let sandbox = descriptor.map(|descriptor| {
+        Sandbox::Callers(CallersNetns {
+            path: format!("of {id}"),
+            inode: None,
+            descriptor: Some(descriptor),
+        })
+    });
+    let checked = app.endpoints.check(&id, sandbox).await?;
     let without_interface = || v1::Endpoint {
         owner: id.to_string(),
-        interface: None,
         addresses: texts(&checked.allocated),
-        warnings: Vec::new(),
+        ..v1::Endpoint::default()
     };
-    let endpoint = checked.endpoint.map_or_else(without_interface, describe);
+    let mut endpoint = checked.endpoint.map_or_else(without_interface, describe);
+    endpoint.pod = checked.record.pod;
+    let routes = checked.routes.into_iter();
+    let routes = routes.map(|it| route(&StaticRoute::new(it.destination, it.gateway)));
     Ok(Json(Checked {
         endpoint,
         problems: checked.problems,
+        routes: routes.collect(),
+        requested_gateway: checked.record.gateway.map(|gateway| match gateway {
+            Gateway::Host => v1::HOST_GATEWAY.to_owned(),
+            Gateway::Address(address) => address.to_string(),
+        }),
+        requested_routes: checked.record.routes,
     }))
 }
 
@@ -106,11 +135,14 @@ async fn list(State(app): Shared) -> Answer<Vec<v1::Endpoint>> {
     let others = app.endpoints.list_without_interface().await?.into_iter();
     let others = others.map(|(owner, addresses)| v1::Endpoint {
         owner,
-        interface: None,
         addresses: texts(&addresses),
-        warnings: Vec::new(),
+        ..v1::Endpoint::default()
     });
-    Ok(Json(attached.chain(others).collect()))
+    let mut all = Vec::from_iter(attached.chain(others));
+    for endpoint in &mut all {
+        endpoint.pod = app.endpoints.pod_of(&endpoint.owner).await;
+    }
+    Ok(Json(all))
 }
 
 async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Collected> {
@@ -165,21 +197,23 @@ fn parse_id(id: &v1::Id) -> Result<ManagedId, Refusal> {
     )?)
 }
 
-fn parse_mac(text: &str) -> Result<MacAddr, Refusal> {
-    let mac = text
-        .parse()
-        .ok()
-        .filter(|mac: &MacAddr| !mac.is_group() && mac.0 != [0; 6]);
-    mac.ok_or_else(|| Refusal::bad("invalid mac: use a unicast address such as 02:00:00:00:00:01"))
-}
-
-fn answer(id: &ManagedId, result: EndpointResult) -> Json<v1::Endpoint> {
-    Json(v1::Endpoint {
+fn answer(app: &Api, id: &ManagedId, result: EndpointResult) -> v1::Endpoint {
+    let routing = result.interface.as_ref().map(|it| it.routing.clone());
+    let routing = routing.unwrap_or_default();
+    let dns = routing.dns_server.zip(app.dns.as_ref());
+    v1::Endpoint {
         owner: id.to_string(),
         interface: result.interface.map(interface),
         addresses: texts(&result.cidrs),
+        gateway: routing.gateway.map(|gateway| gateway.to_string()),
+        routes: routing.routes.iter().map(route).collect(),
+        dns: dns.map(|(server, dns)| v1::Dns {
+            server: server.to_string(),
+            domain: dns.domain().as_str().trim_end_matches('.').to_owned(),
+        }),
+        pod: None,
         warnings: result.warnings,
-    })
+    }
 }
 
 fn describe(endpoint: Endpoint) -> v1::Endpoint {
@@ -187,7 +221,7 @@ fn describe(endpoint: Endpoint) -> v1::Endpoint {
         owner: endpoint.tag.ident().to_owned(),
         addresses: texts(&endpoint.addresses),
         interface: Some(interface(endpoint.interface)),
-        warnings: Vec::new(),
+        ..v1::Endpoint::default()
     }
 }
 
@@ -195,8 +229,21 @@ fn interface(interface: Interface) -> v1::Interface {
     v1::Interface {
         name: interface.name,
         host_name: interface.host_name,
+        host_mac: interface.host_mac.map(|mac| mac.to_string()),
         mac: interface.mac.to_string(),
         mtu_bytes: interface.mtu_bytes,
         routes: texts(&interface.routes),
+    }
+}
+
+fn route(route: &StaticRoute) -> v1::Route {
+    v1::Route {
+        destination: route.destination.to_string(),
+        gateway: route.gateway.map(|gateway| gateway.to_string()),
+        metric: route.metric,
+        mtu_bytes: route.mtu_bytes,
+        advmss_bytes: route.advmss_bytes,
+        table: route.table,
+        scope: route.scope,
     }
 }

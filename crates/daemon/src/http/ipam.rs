@@ -196,6 +196,7 @@ async fn allocate_for(
     let request = Allocate {
         ident,
         subnet,
+        order: ipam::Order::Lowest,
         is_container: options.check_alive,
         wait: options.wait,
     };
@@ -264,7 +265,18 @@ async fn look_up_for(
     ident: String,
     subnet: Option<Subnet>,
 ) -> Result<Response, Response> {
-    let cidrs = app.ask(Lookup { ident, subnet }).await?;
+    let mut cidrs = app
+        .ask(Lookup {
+            ident: ident.clone(),
+            subnet,
+        })
+        .await?;
+    // Weave Net's CNI plugin allocated under the container's id, and scripts look addresses up by it.
+    if cidrs.is_empty() {
+        for ident in app.endpoints.ids_of(&ident).await.unwrap_or_default() {
+            cidrs.extend(app.ask(Lookup { ident, subnet }).await?);
+        }
+    }
     let texts: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
     Ok(text(StatusCode::OK, texts.join(" ")))
 }

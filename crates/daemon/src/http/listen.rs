@@ -30,6 +30,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 use super::control::Caller;
+use super::descriptor::{self, Passed};
 use super::write_timeout::{Timeouts, WriteTimeout};
 use crate::base::admin_group::AdminGroup;
 use crate::base::task::{self, Task, Tasks, pass_panic_on};
@@ -148,19 +149,24 @@ pub(crate) fn serve(
                     let _ = set_tcp_user_timeout(stream, stall_max_ms);
                 });
                 let group = Arc::new(group);
-                let who = |stream: &TcpStream| {
-                    let connection = Connection::of(stream);
+                let who = |stream: TcpStream| {
+                    let connection = Connection::of(&stream);
                     let group = Arc::clone(&group);
-                    task::aside(move || match connection {
+                    let caller = task::aside(move || match connection {
                         Ok(connection) => Caller::of(&connection, (*group).as_ref()),
                         // The connection is already closed.
                         Err(_) => Caller::Visitor,
-                    })
+                    });
+                    async { Some((stream, caller.await, Passed::default())) }
                 };
                 run(listener, super::origin::guarded(router, loopback), who).await
             }
             Listener::Unix(listener, _file) => {
-                let who = |_: &UnixStream| std::future::ready(Caller::Controller);
+                let who = async |stream: UnixStream| {
+                    let received = tokio::time::timeout(HEADER_MAX, descriptor::receive(stream));
+                    let (stream, passed) = received.await.ok()?.ok()?;
+                    Some((stream, Caller::Controller, passed))
+                };
                 run(listener, router, who).await
             }
         }
@@ -180,24 +186,26 @@ async fn check_head(request: Request, next: Next) -> Response {
 }
 
 /// Accepts connections up to the limit. Further ones wait in the listen backlog.
-async fn run<L, F>(
+async fn run<L, F, S>(
     mut listener: L,
     router: Router,
-    who: impl Fn(&L::Io) -> F,
+    who: impl Fn(L::Io) -> F,
 ) -> Result<(), Infallible>
 where
     L: axum::serve::Listener,
-    F: Future<Output = Caller> + Send + 'static,
+    F: Future<Output = Option<(S, Caller, Passed)>> + Send + 'static,
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             (stream, _) = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let (caller, router) = (who(&stream), router.clone());
-                let timeouts = Timeouts { stall: STALL_MAX, whole: ANSWER_MAX };
-                let stream = WriteTimeout::new(stream, timeouts);
+                let (client, router) = (who(stream), router.clone());
                 connections.spawn(async move {
-                    answer(stream, caller.await, router).await;
+                    if let Some((stream, caller, passed)) = client.await {
+                        let timeouts = Timeouts { stall: STALL_MAX, whole: ANSWER_MAX };
+                        answer(WriteTimeout::new(stream, timeouts), caller, passed, router).await;
+                    }
                 });
             }
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
@@ -211,11 +219,13 @@ where
 async fn answer(
     stream: WriteTimeout<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
     caller: Caller,
+    passed: Passed,
     router: Router,
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(passed.clone());
         router.call(request)
     });
     let served = http1::Builder::new()
@@ -305,7 +315,15 @@ mod tests {
                 client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
             request.await.expect("there is room for it");
             let server = WriteTimeout::new(server, timeouts);
-            (client, answer(server, Caller::Controller, router.clone()))
+            (
+                client,
+                answer(
+                    server,
+                    Caller::Controller,
+                    Passed::default(),
+                    router.clone(),
+                ),
+            )
         };
         let (mut first, first_served) = ask(timeouts).await;
         let usual = Timeouts {

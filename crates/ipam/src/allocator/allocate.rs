@@ -1,5 +1,6 @@
 //! Any free address (docs/protocol/ipam.md 5), and whom to ask for space (2.3).
 
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use rand::seq::IteratorRandom;
@@ -12,7 +13,7 @@ use super::holdings::keeper;
 use super::ranges::Said;
 use super::waiting::Allocation;
 use crate::address::overlaps_any;
-use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal, Ticket};
+use crate::{ANONYMOUS, Answer, IpamOutput, Order, Outcome, Refusal, Ticket};
 
 impl Ipam {
     /// Gives out an address, or asks for space and returns nothing.
@@ -45,7 +46,7 @@ impl Ipam {
             return None;
         }
         let hosts = what.subnet.host_range().intersection(universe.range());
-        if let Some(address) = hosts.and_then(|hosts| self.space.allocate(hosts)) {
+        if let Some(address) = hosts.and_then(|hosts| self.take_free(hosts, what.order)) {
             let cidr = what.subnet.cidr(address);
             if !self.disputes.unknown.is_empty() {
                 debug!(%cidr, "using new space while the old is held");
@@ -59,6 +60,16 @@ impl Ipam {
         });
         self.request_space(what.subnet.range(), has_held, now);
         None
+    }
+
+    /// Takes a free address out of the space.
+    fn take_free(&mut self, hosts: Range, order: Order) -> Option<u32> {
+        let Order::LongestFree { except } = order else {
+            return self.space.allocate(hosts);
+        };
+        let except = except.map(Ipv4Addr::to_bits);
+        let address = self.resting.longest_free(&self.space, hosts, except)?;
+        self.space.claim(address).then_some(address)
     }
 
     /// What somebody holds in the subnet already. Whoever asks lives.

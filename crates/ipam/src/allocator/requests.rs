@@ -41,6 +41,7 @@ impl Ipam {
                 let what = Allocation {
                     ident: wanted.ident,
                     subnet: wanted.subnet.unwrap_or(self.config.default_subnet),
+                    order: wanted.order,
                     is_container: wanted.is_container,
                 };
                 let waiting = Waiting::new(ticket, wanted.wait, what, now);
@@ -204,6 +205,7 @@ impl Ipam {
         if self.config.universe.contains(address) {
             let was_used = self.space.free(address);
             assert!(was_used, "what is held is in use");
+            self.resting.note_release(address);
             // No peer asks for space that it believes to be full, and the next periodic gossip may be 30 s away.
             if self.ring.is_reported_full(address)
                 && self.event.effects.last() != Some(&IpamOutput::Broadcast)

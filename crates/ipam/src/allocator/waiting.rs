@@ -5,7 +5,7 @@ use std::time::Instant;
 use wire::{Ipv4Cidr, PeerName};
 
 use crate::address::Subnet;
-use crate::{PATIENCE, Ticket, WaitPolicy};
+use crate::{Order, PATIENCE, Ticket, WaitPolicy};
 
 /// Most requests that wait at a time, of all kinds together.
 pub const WAITING_MAX: usize = 16 * 1024;
@@ -44,6 +44,7 @@ pub(super) struct Prime;
 pub(super) struct Allocation {
     pub(super) ident: String,
     pub(super) subnet: Subnet,
+    pub(super) order: Order,
     pub(super) is_container: bool,
 }
 

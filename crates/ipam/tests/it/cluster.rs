@@ -509,6 +509,7 @@ pub fn allocate(ident: &str) -> Request {
     Request::Allocate(Allocate {
         ident: ident.to_owned(),
         subnet: None,
+        order: ipam::Order::Lowest,
         is_container: false,
         wait: WaitPolicy::Forever,
     })
@@ -519,6 +520,7 @@ pub fn allocate_container(ident: &str) -> Request {
     Request::Allocate(Allocate {
         ident: ident.to_owned(),
         subnet: None,
+        order: ipam::Order::Lowest,
         is_container: true,
         wait: WaitPolicy::Forever,
     })
@@ -529,6 +531,7 @@ pub fn allocate_soon(ident: &str, subnet: Option<&str>) -> Request {
     Request::Allocate(Allocate {
         ident: ident.to_owned(),
         subnet: subnet.map(|subnet| subnet.parse().unwrap()),
+        order: ipam::Order::Lowest,
         is_container: false,
         wait: WaitPolicy::Short,
     })

@@ -114,6 +114,7 @@ fn ask_for_lowest(c: &mut Cluster, n: u8, ident: String) {
     let wanted = Allocate {
         ident,
         subnet: Some("10.32.0.0/28".parse().expect("a subnet")),
+        order: ipam::Order::Lowest,
         is_container: false,
         wait: WaitPolicy::Forever,
     };

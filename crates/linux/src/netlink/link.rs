@@ -268,6 +268,21 @@ impl Netlink {
         Ok(id.filter(|&id| id >= 0))
     }
 
+    /// Like [`netns_id`](Self::netns_id), but assigns a number if there is none. It lasts as long as that namespace.
+    pub(crate) fn assign_netns_id(&mut self, netns: BorrowedFd<'_>) -> Result<i32, LinkError> {
+        const ANY: i32 = -1;
+        let fd = u32::try_from(netns.as_raw_fd()).expect("open descriptors are not negative");
+        let mut message = NsidMessage::default();
+        message.attributes = vec![NsidAttribute::Fd(fd), NsidAttribute::Id(ANY)];
+        let what = "assign namespace number";
+        match self.act(RouteNetlinkMessage::NewNsId(message), 0, what, "") {
+            Err(error) if error.errno() != Some(libc::EEXIST) => Err(error),
+            Ok(()) | Err(_) => self
+                .netns_id(netns)?
+                .ok_or_else(|| LinkError::Malformed(what.to_owned())),
+        }
+    }
+
     /// Whether a namespace lives that this one numbers so.
     pub fn has_netns(&mut self, id: i32) -> Result<bool, LinkError> {
         let mut message = NsidMessage::default();

@@ -15,7 +15,7 @@ use super::{Link, LinkError, Netlink};
 /// Behind all usual routes; by it ours are known.
 const FENCE_METRIC: u32 = u32::from_be_bytes(*b"weft");
 
-/// A unicast route of the main table.
+/// A unicast route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// Where it leads; prefix length 0 is the default route.
@@ -233,7 +233,7 @@ fn family(addr: IpAddr) -> AddressFamily {
     }
 }
 
-fn message_for(link: &Link, destination: Cidr, gateway: Option<IpAddr>) -> RouteMessage {
+pub(super) fn message_for(link: &Link, destination: Cidr, gateway: Option<IpAddr>) -> RouteMessage {
     let mut message = message_to(destination, RouteType::Unicast);
     if gateway.is_none() {
         message.header.scope = RouteScope::Link;
@@ -271,11 +271,16 @@ fn message_to(destination: Cidr, kind: RouteType) -> RouteMessage {
 }
 
 fn route_of(message: &RouteNetlinkMessage, kind: RouteType) -> Option<Route> {
+    let is_in_main = matches!(message, RouteNetlinkMessage::NewRoute(route)
+        if route.header.table == RouteHeader::RT_TABLE_MAIN);
+    route_in_any_table(message, kind).filter(|_| is_in_main)
+}
+
+pub(super) fn route_in_any_table(message: &RouteNetlinkMessage, kind: RouteType) -> Option<Route> {
     let RouteNetlinkMessage::NewRoute(message) = message else {
         return None;
     };
-    let in_main = message.header.table == RouteHeader::RT_TABLE_MAIN;
-    if !in_main || message.header.kind != kind {
+    if message.header.kind != kind {
         return None;
     }
     let any: IpAddr = if message.header.address_family == AddressFamily::Inet {

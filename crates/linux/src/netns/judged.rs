@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -47,12 +47,17 @@ pub(super) fn open(path: &Path, label: &str) -> Result<File, NetnsError> {
 fn open_known(path: &Path) -> Option<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let hold = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
+    is_handle(hold.as_fd()).then(|| open_held(&hold).ok())?
+}
+
+/// Returns whether a descriptor is that of a namespace, without asking its file system.
+pub(super) fn is_handle(descriptor: BorrowedFd<'_>) -> bool {
     let how = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-    let found = statx(&hold, "", how, StatxFlags::empty()).ok()?;
+    let found = statx(descriptor, "", how, StatxFlags::empty());
     // All handles of namespaces are on one device.
-    let device = rustix::fs::stat("/proc/self/ns/net").ok()?.st_dev;
-    let is_handle = (found.stx_dev_major, found.stx_dev_minor) == (major(device), minor(device));
-    is_handle.then(|| open_held(&hold).ok()).flatten()
+    let own = rustix::fs::stat("/proc/self/ns/net");
+    matches!((found, own), (Ok(found), Ok(own))
+        if (found.stx_dev_major, found.stx_dev_minor) == (major(own.st_dev), minor(own.st_dev)))
 }
 
 /// `None`: the path leads to something else.

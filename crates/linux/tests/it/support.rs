@@ -153,6 +153,7 @@ pub fn attachment(id: &str, addresses: &[&str]) -> AttachConfig {
         mtu_bytes: None,
         addresses: addresses.iter().map(|a| cidr(a)).collect(),
         multicast_route: true,
+        routes: Vec::new(),
         hairpin: false,
     }
 }

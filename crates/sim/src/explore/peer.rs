@@ -163,6 +163,7 @@ impl Peer {
             Wish::Allocate { .. } => Request::Allocate(Allocate {
                 ident: ident(wish),
                 subnet: None,
+                order: ipam::Order::Lowest,
                 is_container: true,
                 wait,
             }),
@@ -199,6 +200,7 @@ impl Peer {
         let request = Request::Allocate(Allocate {
             ident: format!("probe{}", self.number),
             subnet: None,
+            order: ipam::Order::Lowest,
             is_container: false,
             wait: WaitPolicy::Forever,
         });

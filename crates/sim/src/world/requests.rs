@@ -60,6 +60,7 @@ impl World {
             Ask::Allocate { who, wait, .. } => Request::Allocate(Allocate {
                 ident: name(who),
                 subnet: None,
+                order: ipam::Order::Lowest,
                 is_container: false,
                 wait: *wait,
             }),
@@ -221,6 +222,7 @@ impl World {
                     let request = Request::Allocate(Allocate {
                         ident: format!("last-{site}"),
                         subnet: None,
+                        order: ipam::Order::Lowest,
                         is_container: false,
                         wait: WaitPolicy::Short,
                     });

@@ -90,7 +90,10 @@ fn an_endpoint_has_its_address_interface_and_names_until_it_is_deleted() {
             a.launch(&[]);
         }
         let checked = post(&a, "check", &id("pod@cni/weave/eth0"));
-        assert_eq!(checked, json!({"endpoint": added, "problems": []}));
+        assert_eq!(
+            (&checked["endpoint"], &checked["problems"]),
+            (&added, &json!([]))
+        );
         assert!(a.status("dns").contains(address(&added)));
     }
     pod.namespace.ip(&["link", "set", "eth0", "down"]);

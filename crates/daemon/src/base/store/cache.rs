@@ -20,6 +20,8 @@ pub(super) struct Cache {
     pub(super) records: Records,
     /// The names of the records with changes that are not durable.
     unsaved: BTreeSet<String>,
+    /// Changes that the next write includes.
+    staged: Changes,
     disk: Disk,
     /// The number of committed transactions.
     pub(super) commits: u64,
@@ -56,6 +58,7 @@ impl Cache {
         Self {
             records,
             unsaved: BTreeSet::new(),
+            staged: Changes::new(),
             disk,
             commits: 0,
         }
@@ -97,9 +100,13 @@ impl Cache {
 
     /// Makes changes durable. On an error the records in memory stay as they were.
     pub(super) fn write(&mut self, path: &Path, changes: &Changes) -> Result<(), String> {
+        self.staged.retain(|name, _| !changes.contains_key(name));
         if self.has(changes) {
             return Ok(());
         }
+        let mut all = std::mem::take(&mut self.staged);
+        all.extend(changes.clone());
+        let changes = &all;
         self.recover(path);
         let database = match &self.disk {
             Disk::Open(database) => database,
@@ -113,6 +120,11 @@ impl Cache {
         self.commits += 1;
         self.apply(changes);
         Ok(())
+    }
+
+    /// Adds changes to the next write.
+    pub(super) fn stage(&mut self, changes: &Changes) {
+        self.staged.extend(changes.clone());
     }
 
     /// Applies changes that could not be written, so that [`Self::recover`] writes them.

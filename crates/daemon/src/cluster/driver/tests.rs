@@ -109,6 +109,7 @@ fn pending() -> Addresses<Allocate> {
     Addresses(Allocate {
         ident: "c1".to_owned(),
         subnet: None,
+        order: ipam::Order::Lowest,
         is_container: true,
         wait: WaitPolicy::Forever,
     })

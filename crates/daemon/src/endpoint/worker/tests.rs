@@ -21,8 +21,9 @@ use crate::host::HostHandle;
 fn workers(has_quorum: bool) -> Workers {
     let scratch = Scratch::new(&format!("workers-{:?}", std::thread::current().id()));
     let store = Store::open(scratch.path()).expect("an empty directory");
-    let names = Names::new(fake::alone(has_quorum), true, store.into());
-    let steps = Steps::new(HostHandle::ended(), names, GcHandle::new().0);
+    let store = Arc::new(store);
+    let names = Names::new(fake::alone(has_quorum), true, Arc::clone(&store));
+    let steps = Steps::new(HostHandle::ended(), names, None, store, GcHandle::new().0);
     Workers::new(steps, Tasks::default())
 }
 

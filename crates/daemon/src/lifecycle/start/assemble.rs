@@ -199,7 +199,7 @@ impl Core {
             driver.clone(),
             host.clone(),
             runtimes.for_endpoints(),
-            dns.is_some(),
+            dns.clone(),
             Arc::clone(&store),
             tasks,
         );

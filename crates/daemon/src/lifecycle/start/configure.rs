@@ -98,7 +98,8 @@ fn restore_ipam(
         init: options.init.clone(),
         reclaim_after: options.reclaim_after,
     };
-    let rows = store.rows(ipam::rows::PREFIX)?;
+    let mut rows = store.rows(ipam::rows::PREFIX)?;
+    rows.extend(store.rows(ipam::rows::RESTING_PREFIX)?);
     let mut ipam = Ipam::new(config, rows, random::bytes()?, clock::now())
         .map_err(|error| anyhow::anyhow!(Condition::new(Kind::AddressDataDamaged, error)))?;
     // After a handover some rows may be in memory only.

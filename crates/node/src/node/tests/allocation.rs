@@ -44,6 +44,7 @@ fn allocate(ident: &str, wait: WaitPolicy) -> Command {
     Command::Ipam(Request::Allocate(Allocate {
         ident: ident.to_owned(),
         subnet: None,
+        order: ipam::Order::Lowest,
         is_container: false,
         wait,
     }))

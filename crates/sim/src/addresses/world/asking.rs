@@ -45,6 +45,7 @@ impl World<'_> {
         let request = Request::Allocate(Allocate {
             ident: ident.to_owned(),
             subnet: None,
+            order: ipam::Order::Lowest,
             is_container: false,
             wait: WaitPolicy::Forever,
         });
@@ -83,6 +84,7 @@ impl World<'_> {
                 let request = Request::Allocate(Allocate {
                     ident: ident(n, who),
                     subnet,
+                    order: ipam::Order::Lowest,
                     is_container: matches!(who, Who::Container(_)),
                     wait,
                 });
@@ -380,6 +382,7 @@ impl World<'_> {
                 Request::Allocate(Allocate {
                     ident,
                     subnet,
+                    order: ipam::Order::Lowest,
                     is_container,
                     ..
                 }),

@@ -1,0 +1,80 @@
+//! Ends the endpoints of runtimes that never report the end of a container, such as those that use CNI.
+//!
+//! A scan only names suspects. The endpoint's worker looks at the kernel again and decides, so an outdated scan cannot end
+//! an endpoint that its runtime has added again.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use host::{Job, ManagedId};
+use ipam::WaitPolicy;
+
+use super::addresses::{AddressError, Owner};
+use super::request::Request;
+use super::steps::{Place, Spec, Steps};
+use super::worker::Workers;
+use crate::base::task;
+
+/// The interval between scans. The end of an interface is noticed at once, that of a namespace without one only by a scan.
+const SCAN_PERIOD: Duration = Duration::from_secs(15);
+
+/// Scans now and then periodically.
+pub(super) async fn keep_scanning(steps: Steps, workers: Workers) -> Result<(), Infallible> {
+    loop {
+        let holdings = steps.allocator.holdings().await.unwrap_or_default();
+        let owners = holdings.into_iter().flatten().map(|holding| holding.ident);
+        let mut suspects = BTreeSet::from_iter(owners.chain(steps.records.ids().await));
+        let plugged = steps.host.plugged().borrow().clone();
+        suspects.retain(|id| ManagedId::parse(id).is_some() && !plugged.contains(id));
+        for id in suspects {
+            end_if_gone(workers.clone(), id).await;
+        }
+        tokio::time::sleep(SCAN_PERIOD).await;
+    }
+}
+
+/// Has the worker of an endpoint delete it if its namespace has ended.
+pub(super) async fn end_if_gone(workers: Workers, id: String) {
+    let spec = Spec {
+        owner: Owner::new(&id, false),
+        request: Request::new(Vec::new(), WaitPolicy::Short),
+        place: Place::Expiry,
+    };
+    // Unlike a `Leave`, this cancels no request. After an error the next scan tries again.
+    if let Err(error) = workers.run(Job::Join { count: 0 }, spec).await {
+        tracing::debug!(id, %error, "cannot check whether the endpoint has ended");
+    }
+}
+
+impl Steps {
+    /// Deletes an endpoint if its namespace has ended. Only its worker may call this.
+    pub(super) async fn expire(&self, id: &str) -> Result<(), AddressError> {
+        if !self.is_gone(id).await? {
+            return Ok(());
+        }
+        let cidrs = self.delete_managed(id).await?;
+        self.release(id, &cidrs).await;
+        for cidr in cidrs {
+            tracing::info!(ident = id, address = %cidr, "released, because the namespace has ended");
+        }
+        Ok(())
+    }
+
+    async fn is_gone(&self, id: &str) -> Result<bool, AddressError> {
+        let (veths, own) = (self.veths.clone(), id.to_owned());
+        if task::aside(move || veths.has_interface(&own)).await? {
+            return Ok(false);
+        }
+        let holding = self.allocator.holding(id).await?;
+        if holding.is_none_or(|holding| holding.is_container) {
+            return Ok(true);
+        }
+        let record = self.records.get(id).await;
+        let Some(watched) = record.and_then(|record| record.namespace?.watched()) else {
+            return Ok(false);
+        };
+        let has_ended = task::aside(move || watched.has_ended()).await;
+        Ok(has_ended.map_err(crate::host::HostError::from)?)
+    }
+}

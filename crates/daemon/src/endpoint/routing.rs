@@ -1,0 +1,134 @@
+//! The gateway, routes and DNS server of an endpoint that a runtime added.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use api::v1::endpoint::Route;
+use linux::netlink::StaticRoute;
+use wire::{Cidr, Ipv4Cidr};
+
+use super::record::{Gateway, Record};
+
+/// The lowest scope whose destinations are on the link (`RT_SCOPE_LINK`).
+const SCOPE_LINK: u8 = 253;
+
+/// What an endpoint was given.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Routing {
+    pub(crate) gateway: Option<Ipv4Addr>,
+    pub(crate) routes: Vec<StaticRoute>,
+    /// The address at which the endpoint reaches this host's DNS server.
+    pub(crate) dns_server: Option<IpAddr>,
+}
+
+impl Routing {
+    /// Applies a record to an endpoint with these addresses, on a host with those `exposed`. Without its gateway, a route
+    /// that needs one is left out.
+    pub(super) fn new(record: &Record, addresses: &[Cidr], exposed: &[Cidr]) -> Self {
+        let gateway = record.gateway.and_then(|gateway| match gateway {
+            Gateway::Address(address) => Some(address),
+            Gateway::Host => {
+                let own = addresses.first()?;
+                let is_shared =
+                    |it: &&Cidr| own.contains(it.address()) && it.contains(own.address());
+                Some(exposed.iter().find(is_shared)?.ipv4()?.address())
+            }
+        });
+        let complete = |mut route: StaticRoute| {
+            let is_on_link = route.scope.is_some_and(|scope| scope >= SCOPE_LINK);
+            if route.gateway.is_none() && record.gateway.is_some() && !is_on_link {
+                route.gateway = Some(gateway?.into());
+            }
+            Some(route)
+        };
+        let routes = record.routes.iter().filter_map(|it| parse_route(it).ok());
+        Self {
+            gateway,
+            routes: routes.filter_map(complete).collect(),
+            dns_server: None,
+        }
+    }
+
+    /// Names the DNS server, and adds a route to it if the endpoint has none.
+    pub(super) fn add_dns_server(&mut self, server: IpAddr, addresses: &[Cidr]) {
+        self.dns_server = Some(server);
+        let destinations = self.routes.iter().map(|route| &route.destination);
+        if !destinations.chain(addresses).any(|it| it.contains(server)) {
+            let gateway = self.gateway.map(IpAddr::V4);
+            let host = Cidr::new(server, 32);
+            self.routes
+                .extend(host.map(|host| StaticRoute::new(host, gateway)));
+        }
+    }
+}
+
+/// Parses a route of the API.
+pub(crate) fn parse_route(route: &Route) -> Result<StaticRoute, String> {
+    let destination: Ipv4Cidr = route.destination.parse().map_err(|_| {
+        let text = &route.destination;
+        format!("invalid route {text:?}: use an IPv4 subnet, such as 10.0.0.0/8")
+    })?;
+    let gateway = route.gateway.as_deref().map(parse_gateway).transpose()?;
+    Ok(StaticRoute {
+        destination: Cidr::from(destination).network(),
+        gateway: gateway.map(IpAddr::V4),
+        metric: route.metric,
+        mtu_bytes: route.mtu_bytes,
+        advmss_bytes: route.advmss_bytes,
+        table: route.table,
+        scope: route.scope,
+    })
+}
+
+/// Parses the address of a gateway.
+pub(crate) fn parse_gateway(text: &str) -> Result<Ipv4Addr, String> {
+    text.parse()
+        .map_err(|_| format!("invalid gateway {text:?}: use an IPv4 address"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn routes(gateway: Option<Gateway>, exposed: &[&str]) -> Vec<String> {
+        let route = |destination: &str, gateway: Option<&str>, scope| Route {
+            destination: destination.to_owned(),
+            gateway: gateway.map(str::to_owned),
+            scope,
+            ..Route::default()
+        };
+        let routes = vec![
+            route("0.0.0.0/0", None, None),
+            route("10.1.0.0/16", Some("10.32.1.9"), None),
+            route("10.2.0.0/16", None, Some(SCOPE_LINK)),
+        ];
+        let record = Record {
+            gateway,
+            routes,
+            ..Record::default()
+        };
+        let exposed = Vec::from_iter(exposed.iter().map(|text| text.parse().unwrap()));
+        let routing = Routing::new(&record, &["10.32.1.5/24".parse().unwrap()], &exposed);
+        let via = |route: &StaticRoute| {
+            route
+                .gateway
+                .map_or_else(|| "link".to_owned(), |it| it.to_string())
+        };
+        routing.routes.iter().map(via).collect()
+    }
+
+    #[test]
+    fn a_route_without_a_gateway_uses_that_of_the_endpoint() {
+        let exposed = ["10.32.0.1/12", "10.32.1.1/24"];
+        let (host, other) = (Gateway::Host, Gateway::Address([10, 32, 1, 7].into()));
+        assert_eq!(
+            routes(Some(host), &exposed),
+            ["10.32.1.1", "10.32.1.9", "link"]
+        );
+        assert_eq!(
+            routes(Some(other), &exposed),
+            ["10.32.1.7", "10.32.1.9", "link"]
+        );
+        assert_eq!(routes(None, &exposed), ["link", "10.32.1.9", "link"]);
+        assert_eq!(routes(Some(host), &exposed[..1]), ["10.32.1.9", "link"]);
+    }
+}

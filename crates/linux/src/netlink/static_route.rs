@@ -1,0 +1,101 @@
+//! Routes that a container runtime asks for, with the attributes that CNI can express.
+
+use std::net::IpAddr;
+
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope, RouteType,
+};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use wire::Cidr;
+
+use super::route::{message_for, route_in_any_table};
+use super::{Link, LinkError, Netlink, Route};
+
+/// A route through a container's interface. The kernel's default applies to each absent attribute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StaticRoute {
+    /// Where it leads; prefix length 0 is the default route.
+    pub destination: Cidr,
+    /// The next hop; absent if the destination is on the link.
+    pub gateway: Option<IpAddr>,
+    /// The metric. The route with the lowest one is used.
+    pub metric: Option<u32>,
+    /// The path MTU.
+    pub mtu_bytes: Option<u32>,
+    /// The MSS that TCP advertises.
+    pub advmss_bytes: Option<u32>,
+    /// The routing table.
+    pub table: Option<u32>,
+    /// The scope, as in `rtnetlink(7)`.
+    pub scope: Option<u8>,
+}
+
+impl StaticRoute {
+    /// Returns a route without further attributes.
+    pub const fn new(destination: Cidr, gateway: Option<IpAddr>) -> Self {
+        Self {
+            destination,
+            gateway,
+            metric: None,
+            mtu_bytes: None,
+            advmss_bytes: None,
+            table: None,
+            scope: None,
+        }
+    }
+}
+
+impl Netlink {
+    /// Adds routes through a link that has these addresses. Routes that exist are left alone, and the routes of other
+    /// interfaces to the same destinations keep their precedence.
+    pub(crate) fn add_static_routes(
+        &mut self,
+        link: &Link,
+        addresses: &[Cidr],
+        routes: &[StaticRoute],
+    ) -> Result<(), LinkError> {
+        for route in routes {
+            // The kernel accepts only a gateway that it knows to be on the link.
+            let is_off_link = |ip: &IpAddr| !addresses.iter().any(|cidr| cidr.contains(*ip));
+            let host = route.gateway.filter(is_off_link);
+            if let Some(host) = host.and_then(|ip| Cidr::new(ip, 32)) {
+                self.append(link, &StaticRoute::new(host, None))?;
+            }
+            self.append(link, route)?;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, link: &Link, route: &StaticRoute) -> Result<(), LinkError> {
+        let mut message = message_for(link, route.destination, route.gateway);
+        if let Some(scope) = route.scope {
+            message.header.scope = RouteScope::from(scope);
+        }
+        if let Some(table) = route.table {
+            message.header.table = RouteHeader::RT_TABLE_UNSPEC;
+            message.attributes.push(RouteAttribute::Table(table));
+        }
+        let metric = route.metric.map(RouteAttribute::Priority);
+        let mtu = route.mtu_bytes.map(RouteMetric::Mtu).into_iter();
+        let metrics = Vec::from_iter(mtu.chain(route.advmss_bytes.map(RouteMetric::Advmss)));
+        let metrics = (!metrics.is_empty()).then_some(RouteAttribute::Metrics(metrics));
+        message.attributes.extend(metric.into_iter().chain(metrics));
+        let name = format!("route {} on {}", route.destination, link.name);
+        let message = RouteNetlinkMessage::NewRoute(message);
+        match self.act(message, NLM_F_CREATE | NLM_F_APPEND, "add", &name) {
+            Err(LinkError::Exists(_)) => Ok(()),
+            added => added,
+        }
+    }
+
+    /// Lists the unicast IPv4 routes of all tables.
+    pub(crate) fn routes_of_all_tables(&mut self) -> Result<Vec<Route>, LinkError> {
+        let mut query = RouteMessage::default();
+        query.header.address_family = AddressFamily::Inet;
+        let query = RouteNetlinkMessage::GetRoute(query);
+        self.dump(&query, "list routes", |reply| {
+            route_in_any_table(&reply, RouteType::Unicast)
+        })
+    }
+}
