@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cni;
 pub mod database;
 pub mod datapath;
 mod frames;
@@ -19,6 +20,7 @@ pub mod ipam;
 pub mod link;
 pub mod message;
 pub mod names;
+pub mod netavark;
 pub mod node;
 pub mod offload;
 pub mod questions;
@@ -35,7 +37,8 @@ pub mod tunnel;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 21] = [
+pub const TARGETS: [Target; 23] = [
+    ("cni", cni::run),
     ("database", database::run),
     ("datapath", datapath::run),
     ("framing", framing::run),
@@ -48,6 +51,7 @@ pub const TARGETS: [Target; 21] = [
     ("link", link::run),
     ("message", message::run),
     ("names", names::run),
+    ("netavark", netavark::run),
     ("node", node::run),
     ("offload", offload::run),
     ("questions", questions::run),

@@ -9,6 +9,9 @@ pub(crate) mod daemon;
 mod ignored;
 pub(crate) mod parse;
 
+use std::path::PathBuf;
+
+use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
 
 pub(crate) use daemon::{DaemonArgs, LaunchArgs};
@@ -95,6 +98,9 @@ Examples:
   docker $(weft config) run ...
   weft config check                  /etc/weft/weft.toml
   weft config check new.toml";
+const SETUP_CNI: &str = "\
+The plugins are a copy of this program, so run the command again after an upgrade. An existing
+10-weave.conflist is kept. The daemon need not be running.";
 const TAKEOVER_EXAMPLES: &str = "\
 Examples:
   weft takeover                      print the plan, with the undo of each step
@@ -227,6 +233,9 @@ pub(crate) enum Verb {
     /// Print the `docker` flag that selects Weft's Docker proxy, or check a settings file.
     #[command(after_help = CONFIG_EXAMPLES)]
     Config(ConfigArgs),
+    /// Install the CNI plugins and their network configuration, for containerd and other runtimes.
+    #[command(visible_alias = "setup", after_help = SETUP_CNI)]
+    SetupCni(SetupCniArgs),
     /// Run a userspace WireGuard interface, to be configured with `wg`, `ip` or `wg-quick`.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),
@@ -270,6 +279,25 @@ pub(crate) struct WgArgs {
     /// Name of the interface to create.
     #[arg(value_name = "IFNAME")]
     pub(crate) interface: String,
+}
+
+/// Arguments of `setup-cni`.
+#[derive(Args)]
+pub(crate) struct SetupCniArgs {
+    /// Directory in which the runtime looks for plugins.
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "WEAVE_CNI_PLUGIN_DIR",
+        default_value = "/opt/cni/bin"
+    )]
+    pub(crate) bin_dir: PathBuf,
+    /// Directory in which the runtime looks for network configurations.
+    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
+    pub(crate) conf_dir: PathBuf,
+    /// Whether a container can reach itself through a published port or a Service [default: true].
+    #[arg(long, value_name = "BOOL", env = "HAIRPIN_MODE", value_parser = BoolishValueParser::new())]
+    pub(crate) hairpin_mode: Option<bool>,
 }
 
 /// Words of `config`.

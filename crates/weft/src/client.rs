@@ -4,8 +4,9 @@ use std::io::ErrorKind::{
     BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, PermissionDenied, UnexpectedEof,
 };
 use std::net::TcpStream;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -182,12 +183,33 @@ impl Client {
         let (method, path) = (method.to_owned(), path.to_owned());
         let accept = accept.map(str::to_owned);
         let body = body.map(|(kind, text)| (kind.to_owned(), text.to_owned()));
-        let request = move || {
+        self.send_and_wait(&shown, move |daemon| {
             let body = body
                 .as_ref()
                 .map(|(kind, text)| (kind.as_str(), text.as_str()));
-            send_across_handovers(|daemon| daemon.request(&method, &path, accept.as_deref(), body))
-        };
+            daemon.request(&method, &path, accept.as_deref(), body)
+        })
+    }
+
+    /// `POST`s JSON with a descriptor, and returns the answer, whatever it is.
+    pub(crate) fn post_with_descriptor(
+        &self,
+        path: &'static str,
+        json: String,
+        descriptor: Option<Arc<OwnedFd>>,
+    ) -> Result<Response, Failure> {
+        self.send_and_wait(&format!("POST {path}"), move |daemon| {
+            daemon.post_with_descriptor(path, &json, descriptor.as_deref().map(AsFd::as_fd))
+        })
+    }
+
+    /// Sends a request, which error messages call `shown`, and waits for the answer.
+    fn send_and_wait(
+        &self,
+        shown: &str,
+        request: impl Fn(Endpoint) -> Result<Response, RequestError> + Send + 'static,
+    ) -> Result<Response, Failure> {
+        let request = move || send_across_handovers(request);
         self.say_who_is_asked();
         let mut told = String::new();
         let tell = self.waits_for.map(|what| {
@@ -207,7 +229,7 @@ impl Client {
             Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
             Err(silence) => Err(Failure::exit(
                 self.codes.unreachable,
-                diagnose::hanging(self.program, &shown, silence),
+                diagnose::hanging(self.program, shown, silence),
             )),
         }
     }

@@ -34,6 +34,7 @@ mod names;
 mod output;
 mod passphrase;
 mod ping;
+mod plugin;
 mod privilege;
 mod proxy;
 #[cfg(test)]
@@ -65,7 +66,11 @@ use error::UsageError;
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     linux::proc::load_no_resolvers();
-    let mut words = std::env::args_os();
+    let words = Vec::from_iter(std::env::args_os());
+    if let Some(status) = plugin::run(&words) {
+        return status;
+    }
+    let mut words = words.into_iter();
     let name = words.next().and_then(|word| word.into_string().ok());
     let program = CalledAs::called(name.as_deref());
     let verb = argv0::verb(name.as_deref()).map(OsString::from);
@@ -139,6 +144,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
             Some(ConfigAction::Check) => settings::check(&client, args.file),
             Some(ConfigAction::Schema) => settings::schema(&client),
         },
+        Verb::SetupCni(args) => plugin::install::setup_cni(&client, &args),
         Verb::Prime => verbs::prime(&client),
         Verb::Rmpeer(args) => verbs::rmpeer(&client, &args),
         Verb::Wg(args) => wireguard::wg(&client, &args),

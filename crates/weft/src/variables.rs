@@ -18,6 +18,9 @@ pub(crate) const HTTP_ADDR: &str = "WEAVE_HTTP_ADDR";
 /// The daemon's own name for "off": here, unlike elsewhere, an empty value is one.
 pub(crate) const STATUS_ADDR: &str = "WEAVE_STATUS_ADDR";
 
+/// The real user of a rootless Podman.
+pub(crate) const ROOTLESS_UID: &str = "_CONTAINERS_ROOTLESS_UID";
+
 /// The variable of `--password`.
 pub(crate) const PASSWORD: &str = "WEAVE_PASSWORD";
 /// Counts in its place if that is absent or empty.
@@ -92,14 +95,10 @@ pub(crate) const PROXY_HOST: Variable = Variable {
 };
 
 /// Weave Net's variables that Weft does not follow, with the reason. `CHECKPOINT_DISABLE` always holds.
-const WITHOUT_EFFECT: [(&str, &str); 9] = [
+const WITHOUT_EFFECT: [(&str, &str); 8] = [
     (
         "WEAVE_VERSION WEAVE_DOCKER_ARGS WEAVEEXEC_DOCKER_ARGS DOCKERHUB_USER EXEC_IMAGE",
         "Weft runs on the host and uses no images",
-    ),
-    (
-        "WEAVE_CNI_PLUGIN_DIR HAIRPIN_MODE",
-        "the CNI plugin is not supported",
     ),
     (
         "WEAVE_NO_BRIDGED_FASTDP",
@@ -136,7 +135,21 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 16] = [
+const FOLLOWED: [(&str, &str); 21] = [
+    (
+        "CNI_COMMAND",
+        "set by a CNI runtime for the plugins, with CNI_CONTAINERID, CNI_IFNAME, CNI_NETNS and CNI_ARGS",
+    ),
+    (
+        "CNI_PATH",
+        "set by a CNI runtime: directories in which the plugins look for another IPAM plugin",
+    ),
+    ("HAIRPIN_MODE", "same as setup-cni --hairpin-mode"),
+    ("WEAVE_CNI_PLUGIN_DIR", "same as setup-cni --bin-dir"),
+    (
+        ROOTLESS_UID,
+        "set by rootless Podman, which the network plugin then refuses",
+    ),
     (
         "DOCKER_CERT_PATH",
         "directory of the Docker proxy's TLS certificates [default: ~/.docker]",

@@ -105,7 +105,6 @@ impl clap::Args for AbsentFlags {
 /// Returns the error for a verb of Weave Net that Weft does not have.
 pub(crate) fn verb(program: CalledAs, name: &str) -> Option<String> {
     let missing = match name {
-        "setup" | "setup-cni" => "the CNI plugin is not supported",
         "start" if program == CalledAs::Weft => "no such command; use 'weft launch'",
         "restart" if program == CalledAs::Weft => {
             "no such command; use 'weft reload', 'systemctl restart weft', or 'weft stop' and 'weft launch'"

@@ -258,9 +258,7 @@ fn refuse_unsupported(router: &Router) -> anyhow::Result<()> {
 }
 
 fn kubernetes(sign: &str) -> anyhow::Error {
-    anyhow!(
-        "Kubernetes runs Weave Net on this host ({sign}): Weft has no CNI plugin yet, so no pod could be started"
-    )
+    anyhow!("Kubernetes runs Weave Net on this host ({sign}): Weft cannot replace its DaemonSet")
 }
 
 /// Its command line is ours.
@@ -420,7 +418,7 @@ fn left(router: Option<&Router>, switch: Option<&Switch>, has_password: bool) ->
              interface by hand are lost."
                 .to_owned(),
         ),
-        (!cni.is_empty(), format!("The CNI files stay in place, but Weft has no CNI plugin: {}.", cni.join(", "))),
+        (!cni.is_empty(), format!("Weave Net's CNI files stay in place ({}): run 'weft setup-cni' to replace the plugins.", cni.join(", "))),
         (!systemd::has_service(), "Weft will not start at boot, because weft.service is not installed (docs/operations.md).".to_owned()),
     ];
     all.into_iter()

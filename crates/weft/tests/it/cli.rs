@@ -270,10 +270,7 @@ fn a_daemon_that_is_away_is_exit_status_7() {
 }
 
 #[test]
-fn what_is_missing_says_not_supported() {
-    let (code, out, err) = weft(&["setup"]);
-    assert_eq!((code, out.as_str()), (1, ""));
-    assert!(err.contains("not supported"), "{err}");
+fn a_command_that_weave_net_removed_says_so() {
     let (code, _, err) = weft(&["launch-router"]);
     assert_eq!((code, err.lines().count()), (1, 2));
 }

@@ -48,8 +48,9 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 16] = [
+const GUIDES: [&str; 18] = [
     "addresses.md",
+    "cni.md",
     "compose.md",
     "concepts.md",
     "dns.md",
@@ -59,6 +60,7 @@ const GUIDES: [&str; 16] = [
     "limits-and-comparison.md",
     "migrating-from-weave.md",
     "operations.md",
+    "podman.md",
     "reference/cli.md",
     "reference/http-api.md",
     "reference/metrics.md",

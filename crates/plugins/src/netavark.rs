@@ -1,0 +1,334 @@
+//! The plugin interface of netavark, Podman's network stack, in its version 1.0.0.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use api::v1::endpoint::{AddRequest, Endpoint, HOST_GATEWAY, Id, Route};
+use host::ManagedId;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use wire::Cidr;
+
+use crate::addresses::{Addresses, is_on_link, parse_subnet};
+use crate::input::{INPUT_BYTES_MAX, or_default, quoted};
+
+/// The runtime name of the endpoints.
+const PODMAN: &str = "podman";
+/// The metric of the default route. Podman's own networks have 100, and so take precedence, which their published ports need.
+const DEFAULT_METRIC: u32 = 200;
+/// How many characters of a container's id Podman adds to its aliases.
+const SHORT_ID_CHARS: usize = 12;
+
+/// A network as Podman stores it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Network {
+    name: String,
+    network_interface: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    subnets: Vec<Subnet>,
+    #[serde(deserialize_with = "or_default")]
+    routes: Vec<NetworkRoute>,
+    ipv6_enabled: bool,
+    internal: bool,
+    #[serde(deserialize_with = "or_default")]
+    ipam_options: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_default")]
+    options: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Subnet {
+    subnet: String,
+    gateway: Option<String>,
+    lease_range: Option<Value>,
+}
+
+#[derive(Debug, Deserialize)]
+struct NetworkRoute {
+    destination: String,
+    gateway: Option<String>,
+    metric: Option<u32>,
+}
+
+/// The options of `podman network create -o`.
+#[derive(Debug)]
+struct Options {
+    mtu_bytes: Option<u32>,
+    metric: u32,
+    has_default_route: bool,
+    has_dns: bool,
+}
+
+/// The input of `setup` and `teardown`.
+#[derive(Debug, Deserialize)]
+struct Input {
+    container_id: String,
+    #[serde(default)]
+    container_name: String,
+    #[serde(default, deserialize_with = "or_default")]
+    port_mappings: Vec<Value>,
+    network: Network,
+    network_options: ContainerOptions,
+}
+
+#[derive(Debug, Deserialize)]
+struct ContainerOptions {
+    interface_name: String,
+    #[serde(default, deserialize_with = "or_default")]
+    aliases: Vec<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    static_ips: Vec<String>,
+    static_mac: Option<String>,
+}
+
+/// The parameters of `setup`.
+#[derive(Debug)]
+pub struct Setup {
+    /// The addresses that are asked for.
+    pub addresses: Addresses,
+    input: Input,
+    options: Options,
+}
+
+/// Returns the result of `info`.
+pub fn info(version: &str) -> Value {
+    json!({"version": version, "api_version": "1.0.0"})
+}
+
+/// Returns the error object to print.
+pub fn error_object(message: &str) -> Value {
+    json!({ "error": message })
+}
+
+/// Checks a new network, and returns it as Podman is to store it.
+pub fn create(input: &[u8]) -> Result<Value, String> {
+    let mut stored: Map<String, Value> = decode(input)?;
+    let network: Network = decode(input)?;
+    ManagedId::check_network(PODMAN, &network.name).map_err(|error| error.to_string())?;
+    network.checked_subnets()?;
+    network.checked_routes()?;
+    Options::parse(&network)?;
+    let is_given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
+    let is_foreign = |(name, value): (&String, &String)| {
+        name != "driver" || !["", "none", "default"].contains(&value.as_str())
+    };
+    let refusals = [
+        (
+            network.ipv6_enabled,
+            "--ipv6 is not supported: containers get IPv4 addresses only",
+        ),
+        (
+            network.subnets.iter().any(|it| is_given(&it.gateway)),
+            "--gateway is not supported: each host is the gateway of its own containers; choose its address with 'weft expose'",
+        ),
+        (
+            network.subnets.iter().any(|it| it.lease_range.is_some()),
+            "--ip-range is not supported: use --subnet",
+        ),
+        (
+            network.ipam_options.iter().any(is_foreign),
+            "--ipam-driver is not supported: Weft allocates the addresses, so that they are unique on all hosts",
+        ),
+    ];
+    if let Some((_, refusal)) = refusals.into_iter().find(|(applies, _)| *applies) {
+        return Err(refusal.to_owned());
+    }
+    // Otherwise Podman would allocate addresses itself, and run its own DNS server.
+    stored.insert("ipam_options".to_owned(), json!({"driver": "none"}));
+    stored.insert("dns_enabled".to_owned(), false.into());
+    Ok(stored.into())
+}
+
+/// Returns the endpoint that `teardown` deletes, or `None` if `setup` cannot have created one.
+pub fn teardown(input: &[u8]) -> Result<Option<Id>, String> {
+    Ok(decode::<Input>(input)?.id().ok())
+}
+
+impl Setup {
+    /// Parses the standard input.
+    pub fn parse(input: &[u8]) -> Result<Self, String> {
+        let input: Input = decode(input)?;
+        let mut addresses = Addresses {
+            subnets: input.network.checked_subnets()?,
+            fixed: Vec::new(),
+        };
+        for text in &input.network_options.static_ips {
+            addresses.add_fixed(text)?;
+        }
+        let options = Options::parse(&input.network)?;
+        Ok(Self {
+            addresses,
+            input,
+            options,
+        })
+    }
+
+    /// Returns the request to the daemon for the namespace at a path.
+    pub fn request(&self, netns: &str, default_subnet: Option<Cidr>) -> Result<AddRequest, String> {
+        let Self {
+            addresses,
+            input,
+            options,
+        } = self;
+        let mut routes = input.network.checked_routes()?;
+        routes.extend(options.has_default_route.then(|| Route {
+            destination: "0.0.0.0/0".to_owned(),
+            metric: Some(options.metric),
+            ..Route::default()
+        }));
+        let is_short_id =
+            |name: &str| name.len() == SHORT_ID_CHARS && input.container_id.starts_with(name);
+        let mut names = Vec::from_iter(
+            [&input.container_name]
+                .into_iter()
+                .chain(&input.network_options.aliases)
+                .cloned(),
+        );
+        names.retain(|name| options.has_dns && !name.is_empty() && !is_short_id(name));
+        names.sort();
+        names.dedup();
+        let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+        Ok(AddRequest {
+            id: input.id()?,
+            netns: Some(netns.to_owned()),
+            name: Some(input.container_name.clone()).filter(|name| !name.is_empty()),
+            addresses: addresses.requested(default_subnet)?,
+            mac: given(&input.network_options.static_mac),
+            names,
+            gateway: (options.has_dns || options.has_default_route)
+                .then(|| HOST_GATEWAY.to_owned()),
+            routes,
+            mtu_bytes: options.mtu_bytes,
+            bridge: given(&input.network.network_interface),
+            multicast: true,
+            ..AddRequest::default()
+        })
+    }
+
+    /// Returns what the user should know. Every network of a container gets its ports, so they are no reason to fail.
+    pub fn warning(&self) -> Option<String> {
+        let network = &self.input.network.name;
+        (!self.input.port_mappings.is_empty()).then(|| {
+            format!("the network {network} does not publish ports: they work only if the container also has a network such as podman")
+        })
+    }
+
+    /// Returns the status block for the daemon's response.
+    pub fn result(&self, added: &Endpoint) -> Value {
+        let dns = added.dns.as_ref().filter(|_| self.options.has_dns);
+        let subnet = |address: &String| {
+            let gateway = added.gateway.as_ref().filter(|it| is_on_link(it, address));
+            json!({"ipnet": address, "gateway": gateway})
+        };
+        let interfaces = added.interface.iter().map(|interface| {
+            let subnets = Vec::from_iter(added.addresses.iter().map(subnet));
+            (
+                interface.name.clone(),
+                json!({"mac_address": interface.mac, "subnets": subnets}),
+            )
+        });
+        json!({
+            "dns_search_domains": Vec::from_iter(dns.map(|dns| &dns.domain)),
+            "dns_server_ips": Vec::from_iter(dns.map(|dns| &dns.server)),
+            "interfaces": Map::from_iter(interfaces),
+        })
+    }
+}
+
+impl Input {
+    fn id(&self) -> Result<Id, String> {
+        let id = Id {
+            runtime: PODMAN.to_owned(),
+            network: self.network.name.clone(),
+            container: self.container_id.clone(),
+            interface: self.network_options.interface_name.clone(),
+        };
+        ManagedId::new(PODMAN, &id.network, &id.container, &id.interface)
+            .map_err(|error| error.to_string())?;
+        Ok(id)
+    }
+}
+
+impl Network {
+    fn checked_subnets(&self) -> Result<Vec<Cidr>, String> {
+        self.subnets
+            .iter()
+            .map(|it| ipv4_subnet("--subnet", &it.subnet))
+            .collect()
+    }
+
+    fn checked_routes(&self) -> Result<Vec<Route>, String> {
+        let checked = |route: &NetworkRoute| {
+            let gateway = route
+                .gateway
+                .clone()
+                .filter(|it| it.parse::<std::net::Ipv4Addr>().is_ok());
+            Ok(Route {
+                destination: ipv4_subnet("--route", &route.destination)?.to_string(),
+                gateway: Some(gateway.ok_or("invalid --route: give it an IPv4 gateway")?),
+                metric: route.metric,
+                ..Route::default()
+            })
+        };
+        self.routes.iter().map(checked).collect()
+    }
+}
+
+impl Options {
+    fn parse(network: &Network) -> Result<Self, String> {
+        let mut options = Self {
+            mtu_bytes: None,
+            metric: DEFAULT_METRIC,
+            has_default_route: !network.internal,
+            has_dns: true,
+        };
+        for (name, value) in &network.options {
+            let invalid =
+                |form: &str| format!("invalid option {name}={}: use {form}", quoted(value));
+            let number = || value.parse::<u32>().map_err(|_| invalid("a number"));
+            let switch = || match value.to_ascii_lowercase().as_str() {
+                "1" | "true" => Ok(true),
+                "0" | "false" => Ok(false),
+                _ => Err(invalid("true or false")),
+            };
+            match name.as_str() {
+                "mtu" => options.mtu_bytes = Some(number()?).filter(|bytes| *bytes > 0),
+                "metric" => options.metric = number()?,
+                "no_default_route" => options.has_default_route &= !switch()?,
+                "dns" => options.has_dns = switch()?,
+                _ => {
+                    return Err(format!(
+                        "unknown option {}: use mtu, metric, no_default_route or dns",
+                        quoted(name)
+                    ));
+                }
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn ipv4_subnet(flag: &str, text: &str) -> Result<Cidr, String> {
+    parse_subnet(text).ok_or_else(|| {
+        format!(
+            "invalid {flag} {}: use an IPv4 subnet, such as 10.32.1.0/24",
+            quoted(text)
+        )
+    })
+}
+
+fn decode<T: DeserializeOwned>(input: &[u8]) -> Result<T, String> {
+    if input.len() > INPUT_BYTES_MAX {
+        return Err(format!("the input is larger than {INPUT_BYTES_MAX} bytes"));
+    }
+    serde_json::from_slice(input).map_err(|error| {
+        format!(
+            "cannot decode the input: {}",
+            String::from_iter(error.to_string().chars().take(300))
+        )
+    })
+}

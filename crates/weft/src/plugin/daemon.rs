@@ -1,0 +1,159 @@
+//! The plugins' requests to the daemon's endpoint service.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::client::Response;
+use api::v1::endpoint::{AddRequest, Checked, Collected, Endpoint, GcRequest, Id, IdRequest};
+use linux::netns::Netns;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use wire::Cidr;
+
+use crate::argv0::{self, CalledAs};
+use crate::client::{self, Client};
+use crate::error::Failure;
+
+/// How a request waits for a daemon that has crashed, and that its supervisor is starting again.
+const RESTART_POLLS: usize = 30;
+const RESTART_POLL_PERIOD: Duration = Duration::from_millis(100);
+
+/// The daemon may hold back its response for as long as it lives.
+const CLIENT: Client = Client::new(CalledAs::Weft, argv0::ORIGINAL, false).waiting("the daemon");
+
+/// Why a request failed, with a message that names the cause and the fix.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("{0}")]
+    NotRunning(String),
+    /// The daemon hangs, or refuses for a reason that may clear up, such as a lack of addresses.
+    #[error("{0}")]
+    Temporary(String),
+    /// The request is at fault.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Adds an endpoint, and prints the daemon's warnings. `netns` is the namespace that the request names.
+pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoint, Error> {
+    let request = AddRequest {
+        netns: netns.and_then(|_| request.netns.clone()),
+        netns_inode: netns.map(|netns| netns.identity().inode()),
+        ..request.clone()
+    };
+    let added: Endpoint = post("/v1/endpoints/add", &request, netns)?;
+    for warning in &added.warnings {
+        eprintln!("weft: {warning}");
+    }
+    Ok(added)
+}
+
+/// Deletes an endpoint.
+pub(super) fn delete(id: &Id) -> Result<(), Error> {
+    let request = IdRequest { id: id.clone() };
+    post::<Endpoint>("/v1/endpoints/delete", &request, None).map(drop)
+}
+
+/// Deletes an endpoint that has an interface. Without a daemon it deletes only that, and the next daemon releases the rest.
+pub(super) fn delete_with_interface(id: &Id) -> Result<(), Error> {
+    let deleted = delete(id);
+    if !matches!(deleted, Err(Error::NotRunning(_))) {
+        return deleted;
+    }
+    let owner = host::ManagedId::new(&id.runtime, &id.network, &id.container, &id.interface);
+    let owner = owner.map_err(|error| Error::Refused(error.to_string()))?;
+    linux::attachments::delete_offline(&owner).map_err(|error| Error::Other(error.to_string()))?;
+    eprintln!(
+        "weft: the daemon is not running; it will release the container's addresses when it starts"
+    );
+    Ok(())
+}
+
+/// Returns the state of an endpoint, whose interface must be in `netns` if that is given.
+pub(super) fn check(id: &Id, netns: Option<&Netns>) -> Result<Checked, Error> {
+    post("/v1/endpoints/check", &IdRequest { id: id.clone() }, netns)
+}
+
+pub(super) fn collect_garbage(request: &GcRequest) -> Result<Collected, Error> {
+    post("/v1/endpoints/gc", request, None)
+}
+
+/// Succeeds if the daemon serves requests.
+pub(super) fn ready() -> Result<(), Error> {
+    body_of(send(|| {
+        CLIENT.exchange("GET", "/v1/endpoints/ready", None, None)
+    })?)
+    .map(drop)
+}
+
+/// Returns the default subnet, or `None` if the daemon allocates no addresses.
+pub(super) fn default_subnet() -> Result<Option<Cidr>, Error> {
+    let response = send(|| CLIENT.exchange("GET", "/ipinfo/defaultsubnet", None, None))?;
+    if response.status == 404 {
+        return Ok(None);
+    }
+    Ok(body_of(response)?.trim().parse().ok())
+}
+
+fn post<A: DeserializeOwned>(
+    path: &'static str,
+    request: &impl Serialize,
+    netns: Option<&Netns>,
+) -> Result<A, Error> {
+    let descriptor = netns.map(|netns| netns.as_fd().try_clone_to_owned().map(Arc::<OwnedFd>::new));
+    let descriptor = descriptor
+        .transpose()
+        .map_err(|error| Error::Other(error.to_string()))?;
+    let json = api::json::compact(request);
+    let body = body_of(send(|| {
+        CLIENT.post_with_descriptor(path, json.clone(), descriptor.clone())
+    })?)?;
+    serde_json::from_str(&body)
+        .map_err(|error| Error::Other(format!("invalid response from the daemon: {error}")))
+}
+
+fn send(request: impl Fn() -> Result<Response, Failure>) -> Result<Response, Error> {
+    let mut polls = 0..RESTART_POLLS;
+    loop {
+        return match request() {
+            Ok(response) => Ok(response),
+            Err(Failure::Absent { .. }) if client::has_socket() && polls.next().is_some() => {
+                std::thread::sleep(RESTART_POLL_PERIOD);
+                continue;
+            }
+            Err(Failure::Absent { message, .. }) => Err(Error::NotRunning(one_line(&message))),
+            Err(failure) => Err(Error::Temporary(one_line(&failure.to_string()))),
+        };
+    }
+}
+
+fn body_of(Response { status, body, .. }: Response) -> Result<String, Error> {
+    let message = || match serde_json::from_str::<api::v1::Failure>(&body) {
+        // The hint for a request that has to wait names a flag of the command line.
+        Ok(api::v1::Failure {
+            error,
+            hint: Some(hint),
+            ..
+        }) if status != 503 => one_line(&format!("{error}\n{hint}")),
+        Ok(failure) => one_line(&failure.error),
+        Err(_) => one_line(&body),
+    };
+    Err(match status {
+        200 => return Ok(body),
+        400 => Error::Refused(message()),
+        404 | 422 => Error::Other(format!(
+            "the daemon is Weave Net, or a Weft that is older than this plugin: run 'weft takeover' or 'weft upgrade' ({})",
+            message()
+        )),
+        503 => Error::Temporary(message()),
+        _ => Error::Other(message()),
+    })
+}
+
+/// Joins the lines of a message, because runtimes put it into events and log lines.
+fn one_line(text: &str) -> String {
+    Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty())).join("; ")
+}
