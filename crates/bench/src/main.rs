@@ -5,6 +5,7 @@
 #![expect(clippy::print_stdout, reason = "a command line tool talks to its user")]
 
 mod attach;
+mod cni;
 mod container_start;
 mod crash;
 mod dns;
@@ -57,6 +58,8 @@ enum Command {
     ContainerStart(Invocation<container_start::Options>),
     /// Time to attach one container and many at once, beside `ip` commands
     Attach(Invocation<attach::Options>),
+    /// Time of CNI's ADD plus DEL, beside the reference plugins `bridge` and `host-local`
+    Cni(Invocation<cni::Options>),
     /// Rate and latency of address allocation
     Ipam(Invocation<ipam::Options>),
     /// Rate, CPU cost and latency of DNS queries, beside dnsmasq
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
         Command::Profile(invocation) => invocation.run(),
         Command::ContainerStart(invocation) => invocation.run(),
         Command::Attach(invocation) => invocation.run(),
+        Command::Cni(invocation) => invocation.run(),
         Command::Ipam(invocation) => invocation.run(),
         Command::Dns(invocation) => invocation.run(),
         Command::IdleCost(invocation) => invocation.run(),

@@ -7,16 +7,10 @@ use std::process::{Child, Command};
 use crate::host::Host;
 use crate::netns;
 use crate::polling::{LONG, try_for};
-use crate::program::{command, find, libraries, output, signal, text};
+use crate::program::{command, output, signal, text};
 
 /// The image that [`Dockerd::start_on`] imports.
 pub const BUSYBOX_IMAGE: &str = "demo/busybox";
-
-/// What containers can run.
-const PROGRAMS: [&str; 18] = [
-    "cat", "date", "echo", "env", "grep", "head", "hostname", "id", "ip", "nslookup", "ping", "sh",
-    "sleep", "touch", "tr", "wc", "md5sum", "kill",
-];
 
 /// What it says in all its runs, in its directory.
 const LOG: &str = "engine.log";
@@ -97,17 +91,7 @@ impl Dockerd {
     /// Makes an image of busybox and nothing else, and returns the archive it was made of.
     pub fn import_busybox(&self, name: &str) -> Result<PathBuf, String> {
         let root = self.directory.join("root");
-        let bin = root.join("bin");
-        let busybox = find("busybox").ok_or("busybox is not installed")?;
-        let link = |name: &&str| std::os::unix::fs::symlink("busybox", bin.join(name));
-        fs::create_dir_all(&bin)
-            .and_then(|()| fs::copy(&busybox, bin.join("busybox")))
-            .and_then(|_| PROGRAMS.iter().try_for_each(link))
-            .map_err(|error| format!("{}: {error}", bin.display()))?;
-        // The busybox that most machines have for their boot is not a static one.
-        for library in libraries(&busybox) {
-            output(command("cp").arg("--parents").args([&library, &root]))?;
-        }
+        crate::image::fill_with_busybox(&root)?;
         let archive = self.directory.join("image.tar");
         output(
             command("tar")

@@ -157,6 +157,11 @@ impl Host {
         *self.program.borrow_mut() = path.display().to_string();
     }
 
+    /// The file of its `weft`.
+    pub fn program(&self) -> PathBuf {
+        PathBuf::from(&*self.program.borrow())
+    }
+
     /// The command line, to be run on this host.
     pub fn command(&self) -> Command {
         let mut command = self.namespace.command(&*self.program.borrow());

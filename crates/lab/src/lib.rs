@@ -21,14 +21,18 @@
 //! need only the standard library, because `xtask` uses them and a fresh clone waits for it to build.
 //! The feature `harness` adds `Lab` and the helpers that fail a test when something goes wrong.
 
+pub mod bundle;
 pub mod cargo;
 pub mod chance;
+pub mod cni;
 pub mod control;
 pub mod dockerd;
 pub mod generator;
 pub mod host;
+pub mod image;
 pub mod namespace;
 pub mod netns;
+pub mod node;
 mod payload;
 pub mod polling;
 pub mod program;

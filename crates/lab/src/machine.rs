@@ -11,7 +11,7 @@ use crate::polling::{LONG, try_for, wait_for, wait_until};
 use crate::program::{command, output, signal};
 use crate::{Lab, require, say};
 
-const SCRIPT: &str = include_str!("machine.sh");
+const SCRIPT: &str = concat!(include_str!("cgroups.sh"), include_str!("machine.sh"));
 
 /// One that runs or is off.
 pub struct Machine {

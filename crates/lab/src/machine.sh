@@ -3,30 +3,6 @@ step=$1 name=$2 here=$3
 shift 3
 root=$here/root
 
-hierarchies() { grep ' - cgroup2\? ' /proc/self/mountinfo | cut -d ' ' -f 5; }
-
-groups() { # one in each hierarchy, below that of the test: its limits hold for the machine
-	for hierarchy in $(hierarchies); do
-		case $(stat -f -c %T "$hierarchy") in
-		cgroup2fs) own=$(sed -n 's/^0:://p' /proc/$PPID/cgroup) ;;
-		*) own=$(sed -n "s/^[0-9]*:\(name=\)\?${hierarchy##*/}://p" /proc/$PPID/cgroup) ;;
-		esac
-		echo "$hierarchy$own/$name"
-	done
-}
-
-join() { # a part of those
-	for group in $(groups); do
-		for level in "$group" "$group/$1"; do
-			mkdir -p "$level"
-			for limit in cpuset.cpus cpuset.mems; do
-				[ ! -e "$level/cgroup.clone_children" ] || [ ! -e "$level/$limit" ] || echo "$(cat "$level/../$limit")" >"$level/$limit"
-			done
-		done
-		echo $$ >"$level/cgroup.procs"
-	done
-}
-
 assemble() {
 	mkdir -p "$root" "$here/upper" "$here/work" "$here/home" "$here/docker"
 	mount -t overlay -o "lowerdir=/,upperdir=$here/upper,workdir=$here/work" overlay "$root"
@@ -66,11 +42,7 @@ init)
 	assemble
 	mount -t sysfs -o ro sysfs "$root/sys"
 	for part in fs kernel vm; do mount --bind -o ro "$root/proc/sys/$part" "$root/proc/sys/$part"; done
-	[ "$(hierarchies)" = /sys/fs/cgroup ] || mount -t tmpfs -o mode=755 tmpfs "$root/sys/fs/cgroup"
-	grep '^[^ ]* /sys/fs/cgroup[^ ]* cgroup2\? ' /proc/mounts | while read -r _ place kind options _; do
-		mkdir -p "$root$place"
-		mount -t "$kind" -o "$options" "$kind" "$root$place"
-	done
+	mount_groups
 	ip link set lo up
 	cd "$root"
 	pivot_root . mnt
@@ -82,5 +54,5 @@ enter)
 	join machine/session
 	exec nsenter --target "$1" --all env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin sh -ec "$2"
 	;;
-remove) for group in $(groups); do [ ! -d "$group" ] || find "$group" -depth -type d -exec rmdir {} +; done ;;
+remove) remove_groups ;;
 esac

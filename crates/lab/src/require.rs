@@ -1,6 +1,6 @@
 //! What a test requires of the machine, and the only reasons for which it may be skipped.
 //!
-//! A test is skipped when it does not run as root ([`root`]), when an outside program was not given ([`given`]), or
+//! A test is skipped when it does not run as root ([`root`]), when an outside program was not given ([`given`], `Bundle::require`), or
 //! when the kernel lacks a named feature ([`kernel`]). Anything else that is missing fails the test ([`program`]).
 //!
 //! A skipped test prints one line and returns. Test runners take that for a pass, so `cargo xtask test` looks for the
@@ -101,7 +101,7 @@ pub fn is_allowed(reason: &str) -> bool {
     reason == NOT_ROOT || names_one(NOT_GIVEN) || names_one(KERNEL_LACKS)
 }
 
-fn skip(reason: &str) {
+pub(crate) fn skip(reason: &str) {
     say(&format!("\n{SKIPPED}{reason}\n"));
 }
 

@@ -66,6 +66,7 @@ pub const FOR_TEST: &[Program] = &[
     program("ping", "iputils-ping"),
     program("ethtool", "ethtool"),
     program("ncat", "ncat"),
+    program("conntrack", "conntrack"),
     program("busybox", "busybox-static"),
     program("nsenter", "util-linux"),
     program("curl", "curl"),

@@ -3,7 +3,6 @@
 //! `.config/nextest.toml` says which tests run together. Nextest knows no documentation examples, no second run with
 //! another Docker Engine and no test that skips itself, so this command adds those.
 
-mod engine;
 mod report;
 mod tools;
 
@@ -11,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
+use lab::bundle::NEWER_ENGINE;
 use lab::cargo::{cargo, workspace_root};
 use lab::polling::Stopwatch;
 use lab::program::{output, search_path, text};
@@ -133,7 +133,7 @@ impl Selection {
                     run_profile(profile, command, report);
                 }
                 Ok(None) => {
-                    let reason = require::not_given(engine::WANTED);
+                    let reason = require::not_given(&NEWER_ENGINE.wanted());
                     for name in &listed {
                         report.add(profile, name, Verdict::Skipped(reason.clone()));
                     }
@@ -176,7 +176,11 @@ fn path_with_newer_engine() -> Outcome<Option<String>> {
     if !setup::is_root() {
         return Ok(Some(search_path()));
     }
-    Ok(engine::newer()?.map(|directories| format!("{directories}:{}", search_path())))
+    Ok(NEWER_ENGINE.ensure()?.map(|root| {
+        let parts = ["usr/sbin", "usr/bin", "usr/libexec/docker/cli-plugins"];
+        let parts = parts.map(|part| root.join(part).display().to_string());
+        format!("{}:{}", parts.join(":"), search_path())
+    }))
 }
 
 fn run_profile(profile: &str, mut nextest: Command, report: &mut Report) {

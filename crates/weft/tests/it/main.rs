@@ -1,7 +1,7 @@
 //! The built binary, as its users call it.
 //!
 //! The prefix of a module says what it needs and how `.config/nextest.toml` schedules it: `cli` needs nothing, `netns`
-//! needs network namespaces, `docker` needs a Docker Engine on each host, and `interop` needs Weave Net.
+//! needs network namespaces, `docker` needs a Docker Engine on each host, `runtime` other container runtimes, and `interop` needs Weave Net.
 
 mod cli;
 mod cli_generated;
@@ -37,6 +37,7 @@ mod netns_addresses;
 mod netns_attach;
 mod netns_attack;
 mod netns_bridges;
+mod netns_cni;
 mod netns_control;
 mod netns_crash;
 mod netns_dns;
@@ -79,3 +80,4 @@ mod netns_underlay;
 mod netns_verify_encryption;
 mod netns_wait;
 mod netns_wireguard;
+mod runtime_containers;

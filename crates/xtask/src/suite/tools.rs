@@ -9,7 +9,7 @@ use std::process::Command;
 
 use lab::cargo::{cargo, find_tool, tools, without_package_variables};
 use lab::program::{command, output};
-use lab::{Outcome, netns, setup};
+use lab::{Outcome, bundle, netns, setup};
 
 /// The version that is installed if the machine has none that `.config/nextest.toml` accepts.
 const NEXTEST: &str = "cargo-nextest@0.9.143";
@@ -33,6 +33,17 @@ pub(super) fn prepare() -> Outcome<PathBuf> {
             if let Err(error) = ensure_unpacked(programs, packages) {
                 println!("MISSING {}: {}", programs.join(" "), error.trim());
             }
+        }
+        for bundle in [bundle::CONTAINERD, bundle::PODMAN] {
+            let why = match bundle.ensure() {
+                Ok(Some(_)) => continue,
+                Ok(None) => "this system lacks its source of packages".to_owned(),
+                Err(error) => error,
+            };
+            println!(
+                "MISSING {}: {why}; tests that need it are skipped",
+                bundle.wanted()
+            );
         }
         mount_namespace_directory();
     } else {

@@ -1,0 +1,194 @@
+//! Programs that are newer than the distribution's, unpacked below `target`. Nothing is installed on the system.
+#![expect(clippy::print_stdout, reason = "the user waits for the download")]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::cargo::workspace_root;
+use crate::program::{command, find, output, search_path};
+use crate::{Outcome, require};
+
+/// The release of Debian that the packages are taken from.
+const SUITE: &str = "forky";
+const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+/// The file that says that a directory of conda-forge is complete. It cannot be renamed at the end, as the others are.
+const COMPLETE: &str = "complete";
+
+/// A set of packages in one directory.
+pub struct Bundle {
+    title: &'static str,
+    /// The name of its directory in `target`.
+    directory: &'static str,
+    source: Source,
+}
+
+enum Source {
+    /// The system's `runc` has to do for these, because a newer one needs a newer C library.
+    Debian(&'static [&'static str]),
+    CondaForge(&'static [&'static str]),
+}
+
+/// Docker Engine with Compose and Buildx.
+pub const NEWER_ENGINE: Bundle = Bundle {
+    title: "a newer Docker Engine",
+    directory: "engine",
+    source: Source::Debian(&[
+        "docker.io",
+        "docker-cli",
+        "containerd",
+        "docker-compose",
+        "docker-buildx",
+    ]),
+};
+
+/// containerd in `usr/bin`, and the CNI reference plugins in [`CNI_PLUGINS`].
+pub const CONTAINERD: Bundle = Bundle {
+    title: "containerd 2 with the CNI reference plugins",
+    directory: "containerd",
+    source: Source::Debian(&["containerd", "containernetworking-plugins"]),
+};
+/// The directory of the reference plugins in [`CONTAINERD`].
+pub const CNI_PLUGINS: &str = "usr/lib/cni";
+
+/// Podman in `bin`, and netavark in `lib/podman`.
+pub const PODMAN: Bundle = Bundle {
+    title: "Podman 5 with netavark",
+    directory: "podman",
+    source: Source::CondaForge(&["podman=5", "netavark"]),
+};
+
+impl Bundle {
+    /// Fetches it if it is missing, and returns its directory; `None` on a system without its source of packages.
+    pub fn ensure(&self) -> Outcome<Option<PathBuf>> {
+        if self.find().is_none() {
+            let fetched = match self.source {
+                Source::Debian(names) => {
+                    debian_source().map(|source| self.fetch_debian(names, &source))
+                }
+                Source::CondaForge(names) => {
+                    find("micromamba").map(|program| self.fetch_conda(names, &program))
+                }
+            };
+            fetched
+                .transpose()
+                .map_err(|error| error.trim().replace('\n', " | "))?;
+        }
+        Ok(self.find())
+    }
+
+    /// Returns its directory. If it is missing, the test is skipped.
+    #[must_use]
+    pub fn require(&self) -> Option<PathBuf> {
+        self.find().or_else(|| {
+            require::skip(&require::not_given(&self.wanted()));
+            None
+        })
+    }
+
+    /// Says what is missing without it.
+    pub fn wanted(&self) -> String {
+        format!("{}, unpacked in target/{}", self.title, self.directory)
+    }
+
+    fn root(&self) -> PathBuf {
+        workspace_root().join("target").join(self.directory)
+    }
+
+    fn find(&self) -> Option<PathBuf> {
+        Some(self.root()).filter(|root| match self.source {
+            Source::Debian(_) => root.is_dir(),
+            Source::CondaForge(_) => root.join(COMPLETE).exists(),
+        })
+    }
+
+    fn fetch_debian(&self, names: &[&str], source: &str) -> Outcome<()> {
+        let root = self.root();
+        println!("fetching {} into {}", self.title, root.display());
+        let part = root.with_extension("part");
+        let _ = fs::remove_dir_all(&part);
+        unpack(names, source, &part)?;
+        fs::rename(part.join("root"), &root).map_err(|error| error.to_string())?;
+        let _ = fs::remove_dir_all(part);
+        Ok(())
+    }
+
+    fn fetch_conda(&self, names: &[&str], micromamba: &Path) -> Outcome<()> {
+        let root = self.root();
+        println!("fetching {} into {}", self.title, root.display());
+        let _ = fs::remove_dir_all(&root);
+        let mut create = command(micromamba);
+        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
+        create
+            .arg("--root-prefix")
+            .arg(root.with_file_name("mamba"));
+        output(create.arg("--prefix").arg(&root).args(names))?;
+        fs::write(root.join(COMPLETE), "").map_err(|error| error.to_string())
+    }
+}
+
+/// The address from which this system gets Debian's packages.
+fn debian_source() -> Option<String> {
+    let apt = |words: &[&str]| output(Command::new("apt-get").args(words));
+    let find = || {
+        let listed = apt(&[
+            "indextargets",
+            "--format",
+            "$(LABEL) $(REPO_URI)",
+            "Label: Debian",
+        ])
+        .ok()?;
+        let address = listed.lines().find_map(|line| line.strip_prefix("Debian "));
+        address.map(str::to_owned)
+    };
+    find().or_else(|| {
+        // The labels are in the lists, which may be missing. One source that fails does not spoil the others.
+        let _ = apt(&["-qq", "update"]);
+        find()
+    })
+}
+
+/// Downloads the packages and unpacks them into `root` of a directory.
+fn unpack(names: &[&str], address: &str, directory: &Path) -> Outcome<()> {
+    let make = |part: &str| {
+        let path = directory.join(part);
+        fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        Ok::<_, String>(path)
+    };
+    let [state, cache, packages, root] = ["state", "cache", "packages", "root"].map(make);
+    let (state, cache, packages, root) = (state?, cache?, packages?, root?);
+    let sources = directory.join("sources.list");
+    let line = format!("deb [signed-by={KEYRING}] {address} {SUITE} main\n");
+    fs::write(&sources, line).map_err(|error| error.to_string())?;
+    let apt = |words: &[&str]| {
+        let mut command = Command::new("apt-get");
+        for (name, path) in [
+            ("Dir::State", &state),
+            ("Dir::Cache", &cache),
+            ("Dir::Etc::sourcelist", &sources),
+        ] {
+            command.arg("-o").arg(format!("{name}={}", path.display()));
+        }
+        command
+            .args(["-o", "Dir::Etc::sourceparts=-"])
+            .args(["-o", "Dir::State::status=/var/lib/dpkg/status"])
+            .args(["-o", "APT::Sandbox::User=root"])
+            .args(["-o", "Acquire::Languages=none", "-qq"])
+            .args(words)
+            .current_dir(&packages);
+        output(&mut command)
+    };
+    apt(&["update"])?;
+    apt(&[&["download"][..], names].concat())?;
+    for entry in fs::read_dir(&packages).map_err(|error| error.to_string())? {
+        let package = entry.map_err(|error| error.to_string())?.path();
+        output(
+            Command::new("dpkg-deb")
+                .arg("-x")
+                .arg(package)
+                .arg(&root)
+                .env("PATH", search_path()),
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! Container images that need no registry.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::Outcome;
+use crate::program::{command, find, libraries, output};
+
+/// The name of the image of [`busybox`].
+pub const BUSYBOX: &str = "localhost/busybox:latest";
+
+/// What containers can run.
+const PROGRAMS: [&str; 21] = [
+    "cat", "date", "echo", "env", "grep", "head", "hostname", "id", "ip", "nslookup", "ping", "sh",
+    "sleep", "touch", "tr", "wc", "md5sum", "kill", "httpd", "wget", "mkdir",
+];
+
+/// Packs `$ROOT` as the only layer of an image, in the current directory.
+const PACK: &str = r#"
+tar -C "$ROOT" -cf layer.tar .
+case $(uname -m) in x86_64) architecture=amd64 ;; aarch64) architecture=arm64 ;; *) architecture=$(uname -m) ;; esac
+printf '{"os":"linux","architecture":"%s","config":{%s,"Env":["PATH=/usr/sbin:/usr/bin:/bin"]},
+    "rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' "$architecture" "$START" "$(sha256sum layer.tar | head -c 64)" >config.json
+printf '[{"Config":"config.json","RepoTags":["%s"],"Layers":["layer.tar"]}]' "$NAME" >manifest.json
+tar --remove-files -cf "$ARCHIVE" manifest.json config.json layer.tar
+"#;
+
+/// Fills a directory with busybox and nothing else.
+pub fn fill_with_busybox(root: &Path) -> Outcome<()> {
+    let bin = root.join("bin");
+    let busybox = find("busybox").ok_or("busybox is not installed")?;
+    let link = |name: &&str| std::os::unix::fs::symlink("busybox", bin.join(name));
+    fs::create_dir_all(&bin)
+        .and_then(|()| fs::copy(&busybox, bin.join("busybox")))
+        .and_then(|_| PROGRAMS.iter().try_for_each(link))
+        .map_err(|error| format!("{}: {error}", bin.display()))?;
+    // The busybox that most machines have for their boot is not a static one.
+    add_libraries(&busybox, root)
+}
+
+/// Copies the libraries of a program below a directory.
+pub fn add_libraries(program: &Path, root: &Path) -> Outcome<()> {
+    for library in libraries(program) {
+        output(command("cp").arg("--parents").arg(library).arg(root))?;
+    }
+    Ok(())
+}
+
+/// Packs a directory as an archive beside it, which containerd and Podman can import. `start` is the image's `Cmd` or
+/// `Entrypoint`, as a member of a JSON object.
+pub fn pack(name: &str, root: &Path, start: &str) -> Outcome<PathBuf> {
+    let archive = root.with_extension("tar");
+    let mut pack = command("sh");
+    pack.args(["-ec", PACK])
+        .current_dir(root.with_file_name(""));
+    pack.env("ROOT", root).env("ARCHIVE", &archive);
+    output(pack.env("NAME", name).env("START", start)).map(|_| archive)
+}
+
+/// Builds the archive of [`BUSYBOX`] in a directory. Its containers sleep unless they are given a command.
+pub fn busybox(directory: &Path) -> Outcome<PathBuf> {
+    let root = directory.join("busybox");
+    fill_with_busybox(&root)?;
+    pack(BUSYBOX, &root, r#""Cmd":["sleep","1000000"]"#)
+}

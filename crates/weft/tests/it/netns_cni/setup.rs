@@ -1,0 +1,93 @@
+//! `weft setup-cni`.
+
+use std::fs;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
+use lab::Lab;
+use rustix::fs::inotify::{self, ReadFlags as Flags};
+
+/// Returns the events so far, each with whether it is about the configuration.
+fn events(watch: &OwnedFd) -> Vec<(Flags, bool)> {
+    let mut room = [std::mem::MaybeUninit::uninit(); 4096];
+    let (mut reader, mut events) = (inotify::Reader::new(watch, &mut room), Vec::new());
+    while let Ok(event) = reader.next() {
+        events.push((
+            event.events(),
+            event.file_name() == Some(c"10-weave.conflist"),
+        ));
+    }
+    events
+}
+
+#[test]
+fn setup_replaces_weave_nets_files_by_renaming_and_keeps_the_configuration() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let (bin, conf) = (host.path("bin"), host.path("net.d"));
+    let setup = |verb: &str| {
+        host.shell(&format!(
+            "umask 077; HAIRPIN_MODE=false weft {verb} --bin-dir {bin:?} --conf-dir {conf:?}"
+        ))
+    };
+    host.shell(&format!(
+        r#"mkdir {bin:?} {conf:?}; cd {bin:?}; echo old >weave-net; ln -s weave-plugin-2.8.1 weave-ipam
+        cd {conf:?}; echo '{{"type": "weave-net"}}' >10-weave.conf; echo '{{"type": "bridge"}}' >05-other.conf"#
+    ))
+    .ok();
+    let watch = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
+    inotify::add_watch(
+        &watch,
+        &conf,
+        inotify::WatchFlags::MOVE | inotify::WatchFlags::CREATE,
+    )
+    .unwrap();
+
+    let answer = setup("setup-cni");
+    assert!(
+        answer.err.contains("no plugin portmap") && answer.err.contains("05-other.conf"),
+        "{answer:?}"
+    );
+    assert!(answer.ok().contains("wrote"));
+    assert_eq!(
+        events(&watch),
+        [
+            (Flags::CREATE, false),
+            (Flags::MOVED_FROM, false),
+            (Flags::MOVED_TO, true)
+        ]
+    );
+    let list = conf.join("10-weave.conflist");
+    assert!(
+        fs::read_to_string(&list)
+            .unwrap()
+            .contains(r#""hairpinMode": false"#)
+    );
+    assert_eq!(
+        [&bin, &conf].map(|it| fs::read_dir(it).unwrap().count()),
+        [3, 2]
+    );
+    for name in ["weave-net", "weave-ipam", "weft-cni"] {
+        assert_eq!(
+            fs::metadata(bin.join(name)).unwrap().permissions().mode() & 0o777,
+            0o755
+        );
+        assert!(
+            host.shell(&format!("CNI_COMMAND=VERSION {:?}", bin.join(name)))
+                .ok()
+                .contains("1.1.0")
+        );
+    }
+
+    let inode = || fs::metadata(bin.join("weave-net")).unwrap().ino();
+    let (before, edited) = (
+        inode(),
+        r#"{"plugins": [{"type": "weave-net", "mtu": 1300}]}"#,
+    );
+    fs::write(&list, edited).unwrap();
+    assert!(setup("setup").ok().contains("kept"));
+    assert_eq!(
+        (inode(), &*fs::read_to_string(&list).unwrap()),
+        (before, edited)
+    );
+}

@@ -1,0 +1,263 @@
+//! Real containerd and Podman on Weft's network.
+
+use std::time::Duration;
+
+use lab::bundle::{CONTAINERD, PODMAN};
+use lab::chance::Chance;
+use lab::docker::Engine;
+use lab::guide::Guide;
+use lab::host::Host;
+use lab::image::{self, BUSYBOX};
+use lab::node::Node;
+use lab::polling::{wait_for, wait_until};
+use lab::traffic::wait_ping;
+use lab::{Lab, names};
+
+use crate::netns_endpoints::owners;
+
+/// Boots a node that has the image and, if it is called for them, containerd and Podman. `None` skips the test.
+fn node(host: &Host, has_containerd: bool, has_podman: bool) -> Option<Node> {
+    let containerd = if has_containerd {
+        Some(CONTAINERD.require()?)
+    } else {
+        None
+    };
+    let podman = if has_podman {
+        Some(PODMAN.require()?)
+    } else {
+        None
+    };
+    let node = Node::boot(host).expect("it boots");
+    let archive = image::busybox(host.directory()).expect("an image is made");
+    if let Some(bundle) = containerd {
+        node.install_containerd(&bundle).expect("containerd starts");
+        node.run(&format!("ctr images import --local {archive:?}"));
+    }
+    if let Some(bundle) = podman {
+        node.install_podman(&bundle).expect("Podman is installed");
+        node.run(&format!("podman load -i {archive:?}"));
+    }
+    Some(node)
+}
+
+fn podman_guide() -> Guide {
+    Guide::new(include_str!("../../../../docs/podman.md"))
+}
+
+/// Runs the guide to CNI, which leaves the task `web`.
+fn follow_cni_guide(node: &Node) {
+    let mut guide = Guide::new(include_str!("../../../../docs/cni.md"));
+    node.run(&guide.take("Install"));
+    assert!(
+        node.run("cat /etc/cni/net.d/10-weave.conflist")
+            .contains("portmap")
+    );
+    // A detached task would keep the pipes of this command open.
+    let run = guide
+        .take("Run containers")
+        .replace(" -d ", " -d --null-io ");
+    assert!(
+        node.run(&format!("IMAGE={BUSYBOX}\n{run}"))
+            .contains("1 packets received")
+    );
+}
+
+fn containers(host: &Host) -> Vec<String> {
+    let mut all = owners(host);
+    all.retain(|owner| owner != "weave:expose");
+    all
+}
+
+fn lookup(host: &Host, name: &str) -> String {
+    host.weft(&["dns-lookup", name]).out.trim().to_owned()
+}
+
+/// Tries what the guide only lists. The container `db` must be running.
+fn try_options(node: &Node) {
+    node.run("podman network create -d weft --internal --subnet 10.32.7.0/24 -o mtu=1300 inside");
+    let inside = node.run("podman run --rm --network inside busybox sh -c 'ip route; ip link; nslookup db.weave.local'");
+    assert!(
+        !inside.contains("default") && inside.contains("mtu 1300") && inside.contains("10.32.9.9"),
+        "{inside}"
+    );
+    let refused = node
+        .answer("podman network create -d weft --subnet 10.32.6.0/24 --gateway 10.32.6.1 other");
+    assert!(
+        refused.code != 0 && refused.err.contains("--gateway is not supported"),
+        "{refused:?}"
+    );
+    let rootless =
+        node.answer(r#"echo '{"name": "a"}' | _CONTAINERS_ROOTLESS_UID=1000 weft create"#);
+    assert!(
+        rootless.code != 0 && rootless.out.contains("rootless Podman cannot"),
+        "{rootless:?}"
+    );
+    assert!(node.run("weft info").contains(r#""api_version": "1.0.0""#));
+}
+
+#[test]
+fn the_guide_to_podman_works_and_leaves_nothing() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, outside] = lab.hosts(["a", "outside"]);
+    let Some(node) = node(&a, false, true) else {
+        return;
+    };
+    node.launch(&a, &[]).unwrap();
+    let mut guide = podman_guide();
+    node.run(&guide.take("Create the network"));
+    assert!(
+        node.run(&guide.take("Run containers"))
+            .contains("1 packets received")
+    );
+    node.run(&guide.take("Run containers"));
+    let fixed = node.run("podman exec db ip address show eth0");
+    assert!(
+        fixed.contains("10.32.9.9/12") && fixed.contains("02:00:00:00:09:09"),
+        "{fixed}"
+    );
+    let inspected =
+        node.run("podman inspect -f '{{.NetworkSettings.Networks.weave.IPAddress}}' web");
+    assert_eq!(inspected.trim(), lookup(&a, "www"));
+    let taken = node.answer("podman run --rm --network weave --ip 10.32.9.9 busybox id");
+    assert!(
+        taken.code != 0 && taken.err.contains("10.32.9.9"),
+        "{taken:?}"
+    );
+
+    let several = guide.take("Several networks");
+    let (connect, disconnect) = several.trim_end().rsplit_once('\n').unwrap();
+    node.run(connect);
+    assert!(
+        node.run("podman exec web ip address show eth1")
+            .contains("10.32.8.")
+    );
+    assert_eq!(lookup(&a, "web").lines().count(), 2);
+    node.run(disconnect);
+    assert_eq!(lookup(&a, "web"), inspected.trim());
+
+    let published = node.answer(&guide.take("Published ports"));
+    assert!(
+        published.err.contains("does not publish ports"),
+        "{published:?}"
+    );
+    wait_for("the published port answers", || {
+        let url = format!("http://{}:8080/etc/hostname", a.address(0));
+        outside.namespace.try_run("curl", &["-fsm2", &url])
+    });
+    node.run("podman exec front nslookup db.weave.local; podman restart db");
+    assert_eq!(lookup(&a, "db"), "10.32.9.9");
+
+    try_options(&node);
+
+    node.run("podman rm -f web front; weft stop; podman rm -f db");
+    node.launch(&a, &[]).unwrap();
+    assert_eq!(
+        [containers(&a), a.namespace.interfaces("vethwepl")].concat(),
+        [""; 0]
+    );
+    assert_eq!(a.status("dns").trim(), "");
+}
+
+/// The daemon runs outside the node, so it sees neither the processes nor the namespaces of the runtimes.
+#[test]
+fn a_daemon_in_a_container_serves_runtimes_that_are_killed() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a] = lab.hosts(["a"]);
+    let Some(node) = node(&a, true, true) else {
+        return;
+    };
+    a.launch(&[]);
+    node.run("weft setup-cni");
+    node.run(
+        &podman_guide()
+            .only(|it| it == "Create the network")
+            .take("Create the network"),
+    );
+    node.run(&format!(
+        "ctr run -d --null-io --cni {BUSYBOX} web; podman run -d --name db --network weave busybox"
+    ));
+    let living = containers(&a);
+    let mut chance = Chance::new(Chance::fresh_seed());
+    for round in 0..12 {
+        let delay = chance.time(Duration::from_millis(600)).as_secs_f64();
+        let run = format!("ctr run --null-io --rm --cni {BUSYBOX} c{round} sleep 0.2");
+        node.answer(&format!("timeout -s KILL {delay:.3} {run}"));
+        if round % 4 == 0 {
+            node.run("pkill -9 -x containerd");
+            node.start_containerd().unwrap();
+            a.weft(&["reload"]).ok();
+        }
+    }
+    // These processes end without a word to any plugin.
+    node.run("for pid in $(ctr tasks ls | awk '/^c[0-9]/ && $2 > 0 { print $2 }'); do kill -9 $pid || :; done");
+    wait_until("only the living remain", || {
+        node.answer("pkill -9 -f 'runc.* init'");
+        containers(&a) == living
+    });
+    assert_eq!(
+        (
+            a.namespace.interfaces("vethwepl").len(),
+            a.status("dns").lines().count()
+        ),
+        (2, 2)
+    );
+    node.run(&format!(
+        "ctr tasks exec --exec-id ping web ping -c 1 {}",
+        lookup(&a, "db")
+    ));
+}
+
+#[test]
+fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b, c] = lab.hosts(["a", "b", "c"]);
+    let Some((on_a, on_b)) = node(&a, true, false).zip(node(&b, false, true)) else {
+        return;
+    };
+    let engine = Engine::start(&c, 3);
+    on_a.launch(&a, &[&b.address(0), &c.address(0)]).unwrap();
+    on_b.launch(&b, &[&a.address(0), &c.address(0)]).unwrap();
+    c.join(&[&a, &b]);
+    [&a, &b, &c]
+        .iter()
+        .for_each(|host| host.wait_established(2));
+
+    follow_cni_guide(&on_a);
+    on_b.run(
+        &podman_guide()
+            .only(|it| it == "Create the network")
+            .take("Create the network"),
+    );
+    on_b.run("podman run -d --name pod --cap-add NET_RAW --network weave busybox");
+    engine.idle_through("dock", &[]);
+    let bare = lab.attached(&c, "bare", &[]);
+    names::name(&bare, "bare.weave.local");
+    let resolver = format!(
+        "nameserver {}\nsearch weave.local\n",
+        c.weft(&["expose"]).ok().trim()
+    );
+    for name in ["default-web", "pod", "dock", "bare"] {
+        on_a.wait(&format!(
+            "ctr tasks exec --exec-id $$ web ping -c 1 -W 1 {name}"
+        ))
+        .unwrap();
+        on_b.wait(&format!("podman exec pod ping -c 1 -W 1 {name}"))
+            .unwrap();
+        engine.wait_ping("dock", name);
+        let resolve = || {
+            names::getent(&lab, &bare.namespace, &resolver, name)
+                .pop()
+                .ok_or_else(String::new)
+        };
+        wait_ping(&bare.namespace, &wait_for(name, resolve));
+    }
+    // The pings of the bare namespace were marked for the tripwire. This marks the third pair of hosts too.
+    let marker = String::from_utf8_lossy(lab::capture::MARKER);
+    on_b.run(&format!(
+        "podman exec pod sh -c 'echo {marker} >/marked; httpd -h /'"
+    ));
+    assert!(
+        on_a.run("ctr tasks exec --exec-id get web wget -qO- http://pod/marked")
+            .contains(&*marker)
+    );
+}
