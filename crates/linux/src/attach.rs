@@ -101,8 +101,8 @@ pub enum AttachError {
     Taken(String),
     /// The interface was moved to another namespace, with its address.
     #[error(
-        "the interface of this namespace was moved into another one (its host end is {0}): \
-         detach it there first"
+        "the container's interface is in another namespace (its host end is {0}): \
+         detach or delete it there first"
     )]
     Moved(String),
     /// There is no such interface in the container.
@@ -402,16 +402,23 @@ impl Sandbox {
         present.retain(|cidr| !removed.contains(cidr));
         let deleted = !present.iter().any(|p| p.address().is_ipv4());
         if deleted {
-            // Remove the rules first. After a crash between the two steps the interface can still be found, whereas
-            // nothing would search for the rules of a deleted interface.
-            run_in(&self.netns, || {
+            let unguard = || {
                 sandbox_reconcile::unguard(&link.name);
                 if link.name != interface {
                     // The interface had this name when it was created.
                     sandbox_reconcile::unguard(interface);
                 }
+            };
+            // Each step waits for an RCU grace period, so they run together. If a crash leaves the rules behind, they
+            // match only the index of the deleted interface.
+            std::thread::scope(|scope| {
+                let rules = scope.spawn(|| run_in(&self.netns, unguard));
+                self.inner.delete_link(&link)?;
+                let removed = rules.join();
+                Ok::<_, AttachError>(
+                    removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+                )
             })?;
-            self.inner.delete_link(&link)?;
         } else if !removed.is_empty() {
             run_in(&self.netns, || {
                 let given = given.as_ref().map_or(&[][..], |given| given.addresses());
