@@ -34,7 +34,7 @@ use crate::cluster::driver::NamesReader;
 use feed::Feed;
 
 /// The capacity of the queue of listener changes for the TCP task.
-const PLACES_MAX: usize = 8;
+const PLACES_MAX: usize = listen_address::EXPOSED_MAX + 8;
 /// How a container's attachment waits for the server to listen on a new address.
 const LISTEN_POLLS: u32 = 500;
 const LISTEN_POLL_PERIOD: Duration = Duration::from_millis(10);
@@ -98,8 +98,8 @@ struct Shown {
     address: Option<SocketAddr>,
     /// The address that containers use if the server listens on all addresses.
     inside: Option<IpAddr>,
-    /// The server's address in the Weft network.
-    network: Option<IpAddr>,
+    /// The server's addresses in the Weft network, beginning with the preferred one.
+    network: Vec<IpAddr>,
     /// The upstream resolvers and their health.
     upstream: Vec<(SocketAddr, Condition)>,
     /// Why the server cannot listen.
@@ -241,12 +241,12 @@ impl Dns {
 
     /// Returns the server's address in the Weft network, or `None` unless this host is exposed there.
     pub fn network_address(&self) -> Option<IpAddr> {
-        self.shown().network
+        self.shown().network.first().copied()
     }
 
     /// Returns the server's address for containers whose gateway is this host. If the host was exposed just now, it waits
     /// until the server listens there.
-    pub async fn address_through_gateway(&self) -> Option<IpAddr> {
+    pub async fn address_through_gateway(&self, gateway: IpAddr) -> Option<IpAddr> {
         if let Some(fixed) = self.options.listen {
             let is_everywhere = fixed.ip().is_unspecified();
             if fixed.port() != listen_address::PORT || fixed.ip().is_loopback() {
@@ -257,7 +257,9 @@ impl Dns {
         }
         for _ in 0..LISTEN_POLLS {
             let shown = self.shown();
-            if shown.network.is_some() || shown.trouble.is_some() {
+            if shown.network.contains(&gateway) {
+                return Some(gateway);
+            } else if shown.trouble.is_some() || shown.network.len() > listen_address::EXPOSED_MAX {
                 break;
             }
             tokio::time::sleep(LISTEN_POLL_PERIOD).await;

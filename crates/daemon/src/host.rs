@@ -34,6 +34,8 @@ pub use watch::watch;
 
 /// The store key of the exposed addresses.
 const EXPOSED: &str = "exposed";
+/// The store key of those that only serve as gateways.
+const GATEWAYS: &str = "gateways";
 /// The capacity of the host thread's job queue.
 const JOBS_MAX: usize = 64;
 /// The maximum number of reconcile passes during set-up. Each pass may enable further changes in the next.
@@ -235,6 +237,9 @@ impl Host {
         for cidr in exposed.keys() {
             tracing::info!(address = %cidr, bridge = ?bridge.name, "re-exposing address");
         }
+        let mut kernel = Kernel::new(ports, services, containers.clone());
+        let gateways: Vec<IpAddr> = store.get(GATEWAYS)?.unwrap_or_default();
+        kernel.gateways.extend(gateways);
         let mut host = Self {
             store,
             desired: Desired {
@@ -243,7 +248,7 @@ impl Host {
                 exposed,
                 containers: BTreeMap::new(),
             },
-            kernel: Kernel::new(ports, services, containers.clone()),
+            kernel,
             reconciler: Reconciler::new(clock::now()),
             firewall: (None, true),
             is_told: false,
@@ -453,6 +458,24 @@ impl Host {
 
     /// Gives the host an address in a subnet of the network.
     pub fn expose(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
+        if self.kernel.gateways.remove(&cidr.address()) {
+            self.store.put_eventually(GATEWAYS, &self.kernel.gateways);
+        }
+        self.add_exposed(cidr, masquerade)
+    }
+
+    /// Gives the host an address through which containers reach other networks. It admits no connection from those.
+    pub fn expose_as_gateway(&mut self, cidr: Cidr) -> Result<(), HostError> {
+        let exposed = &self.desired.exposed;
+        self.kernel
+            .gateways
+            .retain(|it| exposed.keys().any(|cidr| cidr.address() == *it));
+        self.kernel.gateways.insert(cidr.address());
+        self.store.put(GATEWAYS, &self.kernel.gateways)?;
+        self.add_exposed(cidr, true)
+    }
+
+    fn add_exposed(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
         // The address may be there already, with another prefix length.
         let mut known = self.desired.exposed.keys();
         let known = known.find(|known| known.address() == cidr.address());

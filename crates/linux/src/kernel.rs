@@ -44,6 +44,8 @@ pub struct Surroundings {
 /// The host's side of the kernel, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct Kernel {
+    /// The exposed addresses that only serve as gateways, and admit no connection from other networks.
+    pub gateways: BTreeSet<IpAddr>,
     ports: Ports,
     surroundings: Surroundings,
     /// Whether the firewall is that of the daemon before us, and better than ours until we know those.
@@ -95,6 +97,7 @@ impl Kernel {
             bridged: BTreeSet::new(),
         };
         Self {
+            gateways: BTreeSet::new(),
             ports,
             surroundings: Surroundings::default(),
             is_inherited: crate::inherited::is_borrowed(),
@@ -198,7 +201,7 @@ impl Kernel {
             control_port: self.ports.control,
             docker_bridge: self.ports.docker_bridge.clone(),
             guarded: self.guarded(&mut netlink, bridge, &links),
-            exposed: exposed(desired),
+            exposed: exposed(desired, &self.gateways),
             bridged: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
@@ -348,10 +351,14 @@ fn is_engine_name(name: &str) -> bool {
     id.len() == 12 && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn exposed(desired: &Desired) -> Vec<Exposed> {
+fn exposed(desired: &Desired, gateways: &BTreeSet<IpAddr>) -> Vec<Exposed> {
     let exposed = desired.exposed.iter();
     exposed
-        .map(|(&cidr, &masquerade)| Exposed { cidr, masquerade })
+        .map(|(&cidr, &masquerade)| Exposed {
+            cidr,
+            masquerade,
+            is_gateway_only: gateways.contains(&cidr.address()),
+        })
         .collect()
 }
 

@@ -65,6 +65,8 @@ pub struct Exposed {
     pub cidr: Cidr,
     /// Whether traffic between the subnet and elsewhere takes the host's address.
     pub masquerade: bool,
+    /// Whether other networks reach the subnet only through published ports.
+    pub is_gateway_only: bool,
 }
 
 /// Why firewall text could not be loaded.
@@ -134,6 +136,7 @@ impl HostRules {
                 format_args!("iifname \"{from}\" oifname \"{to}\" drop"),
             );
         }
+        self.render_gateways(text);
         let peers = &self.guarded.peers;
         for (family, is_of) in [
             ("ip", SocketAddr::is_ipv4 as fn(&SocketAddr) -> bool),
@@ -155,6 +158,25 @@ impl HostRules {
             }
         }
         close_chain(text);
+    }
+
+    fn render_gateways(&self, text: &mut String) {
+        let subnets = |is_gateway_only: bool| {
+            let exposed = self.exposed.iter().filter(|it| it.cidr.address().is_ipv4());
+            let exposed = exposed.filter(|it| it.is_gateway_only == is_gateway_only);
+            BTreeSet::from_iter(exposed.map(|it| it.cidr.network()))
+        };
+        let open = String::from_iter(subnets(false).iter().map(|it| format!("ip daddr != {it} ")));
+        let bridge = &self.bridge;
+        for subnet in subnets(true) {
+            rule(
+                text,
+                format_args!(
+                    "iifname != \"{bridge}\" oifname \"{bridge}\" ip daddr {subnet} {open}\
+                     ct state new ct status & dnat == 0 drop"
+                ),
+            );
+        }
     }
 
     /// Docker masquerades traffic from its subnet that leaves by any other bridge. Only the first translation of a
@@ -396,6 +418,7 @@ mod tests {
         Exposed {
             cidr: cidr.parse().unwrap(),
             masquerade,
+            is_gateway_only: false,
         }
     }
 

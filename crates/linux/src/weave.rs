@@ -9,6 +9,7 @@ use std::os::unix::net::UnixDatagram;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
+use crate::attach_config::PORT_PREFIX;
 use crate::attachments::find_attachments;
 use crate::bridge::BridgeError;
 use crate::firewall::{self, FirewallError};
@@ -191,6 +192,15 @@ impl Switch {
         links.retain(|link| link.master.is_none() && self.ports.contains(&link.name));
         Ok(links)
     }
+}
+
+/// Returns the name that Weave Net's CNI plugin gives to the host end of a container's interface.
+pub fn port_of_container(id: &str) -> String {
+    PORT_PREFIX
+        .chars()
+        .chain(id.chars())
+        .take(libc::IFNAMSIZ - 1)
+        .collect()
 }
 
 /// Returns whether the kernel supports Open vSwitch.

@@ -28,6 +28,12 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Size limit of `resolv.conf`.
 const LIST_BYTES_MAX: usize = 64 << 10;
 
+/// The server listens on at most this many addresses of Weft's bridge.
+pub(super) const EXPOSED_MAX: usize = 64;
+
+/// The preferred addresses of Docker's bridge and of Weft's.
+type Preferred = [Option<Ipv4Addr>; 2];
+
 /// An address on which the server listens.
 struct Open {
     address: SocketAddr,
@@ -109,20 +115,25 @@ impl AddressWatcher {
     }
 
     fn look_for_place(&mut self) {
-        let bridges = match self.bridge_addresses() {
-            Ok(bridges) => bridges,
+        let (bridges, exposed) = match self.bridge_addresses() {
+            Ok(found) => found,
             Err(error) if !self.open.is_empty() => {
                 // A failed read is no reason to change the listen address.
                 tracing::debug!(%error, "addresses not read");
                 return;
             }
-            Err(_) => [None, None],
+            Err(_) => ([None, None], Vec::new()),
         };
         let [docker, own] = bridges.map(|address| address.map(IpAddr::V4));
         let inside = docker.or(own).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let wanted = match self.options.listen {
             Some(address) => vec![address],
-            None => places(bridges),
+            None => {
+                let mut wanted = places(bridges);
+                let further = exposed.iter().filter(|it| !bridges.contains(&Some(**it)));
+                wanted.extend(further.map(|address| SocketAddr::from((*address, PORT))));
+                wanted
+            }
         };
         let mut troubles = Vec::new();
         for wanted in &wanted {
@@ -154,7 +165,8 @@ impl AddressWatcher {
                 at.port() == PORT && (at.ip() == *address || at.ip().is_unspecified())
             })
         };
-        let network = own.filter(reaches);
+        let exposed = exposed.into_iter().map(IpAddr::V4);
+        let network = Vec::from_iter(own.into_iter().chain(exposed).filter(reaches));
         let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
         if let Some(trouble) = trouble.as_ref().filter(|_| trouble != self.trouble) {
             tracing::error!("{trouble}");
@@ -198,10 +210,11 @@ impl AddressWatcher {
         }
     }
 
-    /// Returns one address for each bridge that has any, preferring one on which the server already listens.
-    fn bridge_addresses(&self) -> Result<[Option<Ipv4Addr>; 2], LinkError> {
+    /// Returns one address for each bridge that has any, preferring one on which the server already listens, and the
+    /// addresses of Weft's bridge.
+    fn bridge_addresses(&self) -> Result<(Preferred, Vec<Ipv4Addr>), LinkError> {
         let mut netlink = Netlink::open()?;
-        let mut found = [None, None];
+        let (mut found, mut exposed) = ([None, None], Vec::new());
         for (name, found) in self.bridges.iter().zip(&mut found) {
             if name.is_empty() {
                 continue;
@@ -222,8 +235,12 @@ impl AddressWatcher {
             };
             let kept = addresses.iter().find(is_open);
             *found = kept.or_else(|| addresses.first()).copied();
+            if *name == self.bridges[1] {
+                exposed = addresses;
+            }
         }
-        Ok(found)
+        exposed.truncate(EXPOSED_MAX);
+        Ok((found, exposed))
     }
 
     /// Reads `resolv.conf` if it has changed. While it is unreadable, the previous resolvers stay in use.

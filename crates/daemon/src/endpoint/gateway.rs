@@ -1,14 +1,20 @@
 //! Makes this host the gateway and DNS server of an endpoint.
 
+use std::future::pending;
+
 use host::EndpointId;
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
-use wire::Cidr;
+use tokio::sync::Mutex;
+use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Owner, Wanted};
 use super::record::{Gateway, Record};
 use super::routing::Routing;
 use super::steps::Steps;
+
+/// The owner that holds an address for a moment, to find a free one for the host.
+const FINDER: &str = "weave:gateway";
 
 impl Steps {
     /// Returns the routing of an endpoint, and a warning if it is incomplete. If this host is to be the gateway, it is
@@ -50,7 +56,8 @@ impl Steps {
             }
         }
         if let Some(dns) = &self.dns
-            && let Some(server) = dns.address_through_gateway().await
+            && let Some(gateway) = routing.gateway
+            && let Some(server) = dns.address_through_gateway(gateway.into()).await
         {
             routing.add_dns_server(server, addresses);
         }
@@ -63,14 +70,8 @@ impl Steps {
             return Ok(None);
         };
         let owner = Owner::new(&EndpointId::Bridge, false);
-        let wanted = (Wanted::In(Some(subnet)), Order::Lowest);
-        let never = std::future::pending();
-        // Concurrent requests have the same owner, so they get the same address.
-        let granted = self
-            .allocator
-            .grant(&owner, wanted, WaitPolicy::Short, never);
-        let cidr = match granted.await {
-            Ok(grant) => grant.cidr,
+        let cidr = match self.allocate_gateway(&owner, subnet).await {
+            Ok(cidr) => cidr,
             Err(AddressError::NotEnabled | AddressError::Refused(Refusal::OutOfRange { .. })) => {
                 return Ok(None);
             }
@@ -78,7 +79,7 @@ impl Steps {
         };
         let expose = move |host: &mut crate::host::Host| {
             if !host.exposed().contains(&cidr.into()) {
-                host.expose(cidr.into(), true)?;
+                host.expose_as_gateway(cidr.into())?;
                 tracing::info!(addresses = %cidr, "exposed, as the gateway of containers");
             }
             Ok(())
@@ -86,5 +87,39 @@ impl Steps {
         self.host.call(expose).await?;
         self.changes.add(&owner.ident, &[cidr.address()]);
         Ok(Some(cidr.into()))
+    }
+
+    /// Returns an address of the host from which the whole subnet is on the link.
+    async fn allocate_gateway(
+        &self,
+        host: &Owner,
+        subnet: Subnet,
+    ) -> Result<Ipv4Cidr, AddressError> {
+        /// Keeps concurrent requests from allocating one address each.
+        static ALONE: Mutex<()> = Mutex::const_new(());
+        let grant = async |owner, wanted| {
+            let granted =
+                self.allocator
+                    .grant(owner, (wanted, Order::Lowest), WaitPolicy::Short, pending());
+            granted.await.map(|grant| grant.cidr)
+        };
+        let whole = subnet.cidr(subnet.base());
+        let covers = |it: &Ipv4Cidr| {
+            it.prefix_len() <= whole.prefix_len() && Cidr::from(whole).contains(it.address().into())
+        };
+        let first = grant(host, Wanted::In(Some(subnet))).await?;
+        if covers(&first) {
+            return Ok(first);
+        }
+        // The allocator answers with the address that the host has in a smaller subnet, so another owner has to ask.
+        let _alone = ALONE.lock().await;
+        let held = self.allocator.holding(&host.ident).await?;
+        if let Some(cidr) = held.into_iter().flat_map(|it| it.cidrs).find(covers) {
+            return Ok(cidr);
+        }
+        let finder = Owner::new(&FINDER, true);
+        let free = grant(&finder, Wanted::In(Some(subnet))).await?;
+        self.release(FINDER, &[free]).await;
+        grant(host, Wanted::Exactly(free)).await
     }
 }

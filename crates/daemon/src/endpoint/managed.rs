@@ -113,6 +113,7 @@ impl Endpoints {
             && id.runtime() == CNI
             && let Some(holding) = self.steps.allocator.holding(id.container()).await?
             && !holding.is_container
+            && (id.interface() == "eth0" || !has_weave_port(id.container()).await)
         {
             self.forget(id.container(), None).await?;
         }
@@ -238,4 +239,11 @@ fn problems_of(endpoint: &Endpoint, name: &str, allocated: &[Ipv4Cidr]) -> Vec<S
         .filter(|cidr| !endpoint.addresses.contains(&Cidr::from(**cidr)))
         .map(|cidr| format!("interface {name} lacks the address {cidr}"));
     down.into_iter().chain(renamed).chain(lost).collect()
+}
+
+/// Returns whether a container still has an interface of Weave Net's plugin, which a DEL of another network must not disturb.
+async fn has_weave_port(container: &str) -> bool {
+    let name = linux::weave::port_of_container(container);
+    let find = move || linux::netlink::Netlink::open()?.link(&name);
+    !matches!(task::aside(find).await, Ok(None))
 }

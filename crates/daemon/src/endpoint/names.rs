@@ -172,7 +172,9 @@ impl Names {
                 Ok(Ok(())) => {}
                 // Nobody asked for a host name in another domain to be registered.
                 Ok(Err(Refusal::OutsideDomain { .. })) if !is_given => break,
-                Ok(Err(refusal)) => return Some(format!("{refusal}, so it was not registered")),
+                Ok(Err(refusal)) => {
+                    return Some(format!("{refusal}, so the name was not registered"));
+                }
                 Err(error) => return Some(error.to_string()),
             }
         }

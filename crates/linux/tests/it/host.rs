@@ -19,6 +19,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
     let exposed = exposed.iter().map(|&(a, masquerade)| Exposed {
         cidr: cidr(a),
         masquerade,
+        is_gateway_only: false,
     });
     HostRules {
         bridge: "weave".to_owned(),

@@ -108,6 +108,11 @@ impl Add {
                 destination: "0.0.0.0/0".to_owned(),
                 ..Route::default()
             });
+        } else if routes
+            .iter()
+            .any(|it| it.destination == "0.0.0.0/0" && it.gateway.is_none() && it.scope.is_none())
+        {
+            gateway.get_or_insert_with(|| HOST_GATEWAY.to_owned());
         }
         Ok(AddRequest {
             id: self.id.clone(),

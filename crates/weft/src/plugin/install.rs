@@ -50,6 +50,11 @@ pub(crate) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
     } else {
         "kept"
     };
+    if args.hairpin_mode.is_some() && !installed.configuration_written {
+        eprintln!(
+            "WARNING: --hairpin-mode does not change an existing configuration: set hairpinMode in {CONFLIST}"
+        );
+    }
     let (directory, configuration) = (args.bin_dir.display(), installed.configuration.display());
     let text = format!(
         "installed {WEFT_CNI}, {WEAVE_NET} and {WEAVE_IPAM} in {directory}\n{verb} {configuration}\n"

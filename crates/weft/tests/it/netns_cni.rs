@@ -2,6 +2,7 @@
 
 mod chaos;
 mod delegation;
+mod gateway;
 mod setup;
 
 use std::process::Command;

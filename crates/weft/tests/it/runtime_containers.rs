@@ -133,6 +133,7 @@ fn the_guide_to_podman_works_and_leaves_nothing() {
     );
     assert_eq!(lookup(&a, "web").lines().count(), 2);
     node.run(disconnect);
+    node.run("podman exec web nslookup db.weave.local");
     assert_eq!(lookup(&a, "web"), inspected.trim());
 
     let published = node.answer(&guide.take("Published ports"));

@@ -1,0 +1,58 @@
+//! The host as the gateway and DNS server of its containers.
+
+use super::*;
+
+#[test]
+fn each_subnet_gets_its_own_gateway_and_dns_server_in_any_order() {
+    let Some(site) = Site::new(&[]) else { return };
+    let small = json!({"ipam": {"subnet": "10.32.8.0/24"}});
+    let routed = json!({"ipam": {"routes": [{"dst": "0.0.0.0/0"}]}});
+    let mut gateways = Vec::new();
+    for (name, keys) in [("small", small), ("whole", json!({})), ("routed", routed)] {
+        let sandbox = site.sandbox(name);
+        let added = site.call("ADD", &sandbox, &config(&keys));
+        let gateway = added["ips"][0]["gateway"].as_str().unwrap().to_owned();
+        assert_eq!(added["dns"]["nameservers"], json!([gateway]));
+        wait_ping(&sandbox.namespace, &site.host.address(0));
+        let found = sandbox.namespace.run(
+            "dig",
+            &[
+                "+short",
+                "+tcp",
+                &format!("@{gateway}"),
+                &format!("{name}.weave.local"),
+            ],
+        );
+        assert_eq!(found.trim(), address(&added));
+        gateways.push(gateway);
+    }
+    assert!(
+        gateways[0] != gateways[1] && gateways[1] == gateways[2],
+        "{gateways:?}"
+    );
+    assert!(!owners(&site.host).contains(&"weave:gateway".to_owned()));
+}
+
+#[test]
+fn other_machines_reach_containers_only_after_an_explicit_expose() {
+    let Some(site) = Site::new(&[]) else { return };
+    let outside = site.lab.host("outside");
+    site.lab.network("192.168.78", &[&site.host, &outside]);
+    outside
+        .namespace
+        .ip(&["route", "add", "10.32.0.0/12", "via", "192.168.78.1"]);
+    let sandbox = site.sandbox("web");
+    let added = site.call("ADD", &sandbox, &config(&json!({})));
+    let ping = || {
+        outside
+            .namespace
+            .try_run("ping", &["-c", "1", "-W", "1", address(&added)])
+    };
+    for _ in 0..2 {
+        wait_ping(&sandbox.namespace, "192.168.78.2");
+        assert!(ping().is_err());
+        site.host.weft(&["reload"]).ok();
+    }
+    site.host.weft(&["expose"]).ok();
+    wait_ping(&outside.namespace, address(&added));
+}
