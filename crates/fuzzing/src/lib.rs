@@ -17,6 +17,7 @@ pub mod handshakes;
 pub mod headers;
 pub mod introduction;
 pub mod ipam;
+pub mod kubernetes;
 pub mod link;
 pub mod message;
 pub mod names;
@@ -37,7 +38,7 @@ pub mod tunnel;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 23] = [
+pub const TARGETS: [Target; 24] = [
     ("cni", cni::run),
     ("database", database::run),
     ("datapath", datapath::run),
@@ -48,6 +49,7 @@ pub const TARGETS: [Target; 23] = [
     ("headers", headers::run),
     ("introduction", introduction::run),
     ("ipam", ipam::run),
+    ("kubernetes", kubernetes::run),
     ("link", link::run),
     ("message", message::run),
     ("names", names::run),

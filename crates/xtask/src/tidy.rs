@@ -22,7 +22,7 @@ use finding::{Finding, crate_of};
 use source::{CrateFile, Source, contains_word};
 
 /// Crates that do no I/O, read no clock and draw no randomness. Those that do not exist yet are skipped.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
     "wire",
     "nacl",
     "mesh",
@@ -35,6 +35,7 @@ const PURE: [&str; 13] = [
     "report",
     "docker",
     "plugins",
+    "kube",
     "wireguard",
 ];
 
@@ -42,11 +43,12 @@ const PURE: [&str; 13] = [
 const ABOUT_TYPES_OF: [(&str, &str); 2] = [("report", "api"), ("plugins", "api")];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 20] = [
+const PURE_MAY_USE: [&str; 22] = [
     "blake2",
     "curve25519-dalek",
     "domain",
     "dryoc",
+    "form_urlencoded",
     "hmac",
     "httparse",
     "ipnet",
@@ -54,6 +56,7 @@ const PURE_MAY_USE: [&str; 20] = [
     "regex-lite",
     "ring",
     "serde",
+    "serde-saphyr",
     "serde_json",
     "sha2",
     "subtle",

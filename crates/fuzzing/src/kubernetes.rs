@@ -1,0 +1,62 @@
+//! What the Kubernetes API server sends, and what `weft kube manifest` reads.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kube::manifest::{self, Live, Options};
+use kube::reclaim::{Step, View, decide};
+use kube::registry::{Member, Registry};
+use kube::watch::Watch;
+use wire::PeerName;
+
+/// The input is a list of Nodes, a watch, the ConfigMap and a DaemonSet, separated by zero bytes. No reachable peer is removed.
+pub fn run(bytes: &[u8]) {
+    let mut parts = bytes.split(|byte| *byte == 0);
+    let [list, events, config_map, daemon_set] = [(); 4].map(|()| parts.next().unwrap_or_default());
+    let mut watch = Watch::default();
+    for response in [list, events] {
+        let ended = watch.handle_data(response).map(drop);
+        watch.handle_end(ended, Duration::ZERO, 0);
+        assert!(
+            watch
+                .request(0)
+                .path
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic())
+        );
+    }
+    if let (Some(nodes), Ok(registry)) = (watch.nodes(), Registry::parse(Ok(config_map.to_vec()))) {
+        let own = Member {
+            peer: PeerName::from_u64(1),
+            node: "a".to_owned(),
+        };
+        let reachable = BTreeSet::from([own.peer, PeerName::from_u64(2)]);
+        match decide(
+            &registry,
+            View {
+                own: &own,
+                nodes,
+                reachable: &reachable,
+                has_ring: true,
+            },
+            None,
+        ) {
+            Step::Write(changed) => assert!(changed.has(own.peer) && changed.put().body.is_some()),
+            Step::Remove(peer, _) => assert!(!reachable.contains(&peer)),
+            Step::Wait | Step::Idle => {}
+        }
+    }
+    if let Ok(live) = Live::parse(&String::from_utf8_lossy(daemon_set)) {
+        let options = Options::default();
+        let _ = manifest::daemon_arguments(&live);
+        for set in [
+            manifest::replacement(&live, &options),
+            manifest::undo(&live, &options),
+        ]
+        .into_iter()
+        .flatten()
+        {
+            let _ = manifest::to_yaml(&[set]);
+        }
+    }
+}

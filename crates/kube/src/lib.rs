@@ -1,0 +1,22 @@
+//! Kubernetes without I/O (docs/internals/kubernetes.md).
+//!
+//! [`watch`] follows the Nodes, [`reclaim`] decides which peers to remove and records that in the [`registry`], and
+//! [`manifest`] renders the objects that run Weft. The daemon sends the [`request`]s.
+
+#![forbid(unsafe_code)]
+
+pub mod manifest;
+pub mod node;
+pub mod policy;
+pub mod reclaim;
+pub mod registry;
+pub mod request;
+pub mod settings;
+pub mod watch;
+
+/// The namespace of Weft's objects.
+pub const NAMESPACE: &str = "kube-system";
+/// The name of Weft's objects. It is Weave Net's, so that one program can replace the other.
+pub const NAME: &str = "weave-net";
+/// The route of the daemon that succeeds once its node can run pods.
+pub const READY_ROUTE: &str = "/v1/kubernetes/ready";

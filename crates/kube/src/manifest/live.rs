@@ -1,0 +1,87 @@
+//! Reads the objects that `kubectl get` prints.
+
+use serde_json::Value;
+
+use super::objects::items_of;
+use crate::{NAME, NAMESPACE};
+
+/// The size limit of the input, in bytes.
+pub const INPUT_BYTES_MAX: usize = 16 << 20;
+
+/// Why no manifest can be made, with the fix.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(pub(super) String);
+
+/// The live DaemonSet, and what else the input says about its cluster.
+#[derive(Debug, Clone)]
+pub struct Live {
+    pub(super) daemon_set: Value,
+    /// The NetworkPolicies, as `namespace/name`.
+    pub(super) policies: Vec<String>,
+}
+
+impl Live {
+    /// Parses JSON or YAML: objects, or lists of them.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let documents: Vec<Value> = match serde_json::from_str(text) {
+            Ok(document) => vec![document],
+            Err(_) => serde_saphyr::from_multiple(text).map_err(|error| {
+                // The parser's own message quotes the input, which may have a passphrase.
+                let line = error.location().map(|at| format!(" at line {}", at.line()));
+                Error(format!(
+                    "the input is too complex or not valid YAML{}: give the output of 'kubectl get -o json'",
+                    line.unwrap_or_default()
+                ))
+            })?,
+        };
+        let objects = || {
+            documents
+                .iter()
+                .flat_map(|it| items_of(&it["items"]).chain([it]))
+        };
+        let is_meant = |it: &&Value| {
+            let metadata = &it["metadata"];
+            it["kind"] == "DaemonSet"
+                && metadata["name"] == NAME
+                && metadata["namespace"] == NAMESPACE
+        };
+        let daemon_set = objects().find(is_meant).ok_or_else(|| {
+            Error(format!(
+                "the input has no DaemonSet {NAMESPACE}/{NAME}: give the output of 'kubectl get daemonsets,networkpolicies -A -o json'"
+            ))
+        })?;
+        let name = |it: &Value| {
+            let part = |key: &str| {
+                it["metadata"][key]
+                    .as_str()
+                    .unwrap_or_default()
+                    .escape_debug()
+                    .to_string()
+            };
+            format!("{}/{}", part("namespace"), part("name"))
+        };
+        check_shape(daemon_set)?;
+        Ok(Self {
+            daemon_set: daemon_set.clone(),
+            policies: objects()
+                .filter(|it| it["kind"] == "NetworkPolicy")
+                .map(name)
+                .collect(),
+        })
+    }
+}
+
+/// Checks that the parts which a replacement changes are objects.
+fn check_shape(set: &Value) -> Result<(), Error> {
+    let pod = &set["spec"]["template"]["spec"];
+    let is_container = |it: &Value| {
+        it.is_object() && (it["securityContext"].is_object() || it["securityContext"].is_null())
+    };
+    if pod.is_object() && items_of(&pod["containers"]).all(is_container) {
+        return Ok(());
+    }
+    Err(Error(format!(
+        "the DaemonSet {NAME} in the input has no valid pod template"
+    )))
+}

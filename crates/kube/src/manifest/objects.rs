@@ -1,0 +1,218 @@
+//! The objects of a new installation, and the parts of the pod that a replacement needs too.
+
+use serde_json::{Value, json};
+
+use crate::settings::{HOST_ROOT, IPALLOC_RANGE};
+use crate::{NAME, NAMESPACE};
+
+/// The name of the main container, as in Weave Net.
+pub(super) const CONTAINER: &str = "weave";
+const RBAC: &str = "rbac.authorization.k8s.io";
+const SECRET_DIRECTORY: &str = "/etc/weft-secret";
+const CNI_BIN_DIR: &str = "/opt/cni/bin";
+const CNI_CONF_DIR: &str = "/etc/cni/net.d";
+
+/// The key of the passphrase in its Secret.
+const SECRET_KEY: &str = "passphrase";
+
+/// The operator's choices. In a replacement, what is `None` stays as it is.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    /// The container image.
+    pub image: String,
+    /// The name of the Secret with the passphrase.
+    pub secret: Option<String>,
+    /// The pods' address range.
+    pub range: Option<String>,
+    /// The address of the API server.
+    pub api_server: Option<String>,
+    /// The node's directory of CNI plugins.
+    pub cni_bin_dir: Option<String>,
+    /// The node's directory of CNI configurations.
+    pub cni_conf_dir: Option<String>,
+}
+
+/// Returns the service account, its permissions and the DaemonSet.
+pub fn fresh(options: &Options) -> Vec<Value> {
+    let account = object("v1", "ServiceAccount");
+    let of_cluster = json!([
+        {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "watch"]},
+        {"apiGroups": [""], "resources": ["nodes/status"], "verbs": ["patch"]},
+    ]);
+    // RBAC cannot restrict `create` to a name.
+    let of_namespace = json!([
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [NAME], "verbs": ["get", "update"]},
+        {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
+    ]);
+    let mut objects = vec![account];
+    objects.extend(role("ClusterRole", of_cluster));
+    objects.extend(role("Role", of_namespace));
+    objects.push(daemon_set(options));
+    objects
+}
+
+fn object(version: &str, kind: &str) -> Value {
+    let mut object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": NAME, "labels": {"name": NAME}}});
+    if !kind.starts_with("Cluster") {
+        object["metadata"]["namespace"] = NAMESPACE.into();
+    }
+    object
+}
+
+/// Returns a role and its binding to the service account.
+fn role(kind: &str, rules: Value) -> [Value; 2] {
+    let version = format!("{RBAC}/v1");
+    let (mut role, mut binding) = (
+        object(&version, kind),
+        object(&version, &format!("{kind}Binding")),
+    );
+    role["rules"] = rules;
+    binding["roleRef"] = json!({"apiGroup": RBAC, "kind": kind, "name": NAME});
+    binding["subjects"] = json!([{"kind": "ServiceAccount", "name": NAME, "namespace": NAMESPACE}]);
+    [role, binding]
+}
+
+fn daemon_set(options: &Options) -> Value {
+    let mut pod = json!({
+        "serviceAccountName": NAME,
+        "priorityClassName": "system-node-critical",
+        "hostNetwork": true,
+        "nodeSelector": {"kubernetes.io/os": "linux"},
+        "tolerations": [{"operator": "Exists"}],
+    });
+    let mut container =
+        json!({"name": CONTAINER, "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}}});
+    run_weft(&mut pod, &mut container, options);
+    pod["containers"] = json!([container]);
+    let mut set = object("apps/v1", "DaemonSet");
+    set["spec"] = json!({
+        "selector": {"matchLabels": {"name": NAME}},
+        "minReadySeconds": 5,
+        "updateStrategy": rolling_update(true),
+        "template": {"metadata": {"labels": {"name": NAME}}, "spec": pod},
+    });
+    set
+}
+
+/// With `overlaps`, a node's new pod starts beside the old one, so the node does not wait for an image.
+pub(super) fn rolling_update(overlaps: bool) -> Value {
+    let (surge, unavailable) = (u8::from(overlaps), u8::from(!overlaps));
+    json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
+}
+
+/// Makes a container of a pod run `weft kube`. Other settings of both stay.
+pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options) {
+    container["image"] = options.image.as_str().into();
+    container["imagePullPolicy"] = "IfNotPresent".into();
+    container["command"] = json!(["weft", "kube", "--"]);
+    container["securityContext"]["privileged"] = true.into();
+    if !names(&container["env"]).any(|name| name == "HOSTNAME") {
+        let source = json!({"fieldRef": {"fieldPath": "spec.nodeName"}});
+        put(
+            &mut container["env"],
+            json!({"name": "HOSTNAME", "valueFrom": source}),
+        );
+    }
+    for (name, value) in [
+        (IPALLOC_RANGE, &options.range),
+        ("WEFT_KUBE_API", &options.api_server),
+    ] {
+        if let Some(value) = value {
+            put(&mut container["env"], json!({"name": name, "value": value}));
+        }
+    }
+    // During an update two pods share the node's ports, so an HTTP probe would get the other pod's answer.
+    container["readinessProbe"] = json!({"exec": {"command": ["weft", "kube", "ready"]}, "periodSeconds": 5, "timeoutSeconds": 5});
+    mount_node(pod, container, options);
+    if let Some(secret) = &options.secret {
+        let items = json!([{"key": SECRET_KEY, "path": SECRET_KEY}]);
+        let source = json!({"secretName": secret, "defaultMode": 0o400, "items": items});
+        put(
+            &mut pod["volumes"],
+            json!({"name": "weft-secret", "secret": source}),
+        );
+        let mount = json!({"name": "weft-secret", "mountPath": SECRET_DIRECTORY, "readOnly": true});
+        put(&mut container["volumeMounts"], mount);
+        let flag = Value::from(format!("--password-file={SECRET_DIRECTORY}/{SECRET_KEY}"));
+        let given = items_of(&container["args"])
+            .filter(|it| **it != flag)
+            .cloned();
+        container["args"] = given.chain([flag.clone()]).collect();
+    }
+}
+
+/// Mounts the node's files that Weft needs.
+pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Options) {
+    let root = items_of(&container["env"]).find(|it| it["name"] == "HOST_ROOT");
+    let root = root
+        .and_then(|it| it["value"].as_str())
+        .unwrap_or(HOST_ROOT)
+        .to_owned();
+    let (directory, file) = ("DirectoryOrCreate", "FileOrCreate");
+    for (name, path, kind, prefix, chosen) in [
+        ("weft-state", "/var/lib/weft", directory, "", &None),
+        ("weft-run", "/run/weft", directory, "", &None),
+        ("weft-netns", "/run/netns", directory, "", &None),
+        (
+            "weft-cni-bin",
+            CNI_BIN_DIR,
+            directory,
+            &root,
+            &options.cni_bin_dir,
+        ),
+        (
+            "weft-cni-conf",
+            CNI_CONF_DIR,
+            directory,
+            &root,
+            &options.cni_conf_dir,
+        ),
+        ("weft-machine-id", "/etc/machine-id", file, &root, &None),
+        ("weft-modules", "/lib/modules", "", "", &None),
+        ("xtables-lock", "/run/xtables.lock", file, "", &None),
+    ] {
+        if chosen.is_some() || !names(&pod["volumes"]).any(|it| it == name) {
+            let mut source = json!({"path": chosen.as_deref().unwrap_or(path)});
+            if !kind.is_empty() {
+                source["type"] = kind.into();
+            }
+            put(
+                &mut pod["volumes"],
+                json!({"name": name, "hostPath": source}),
+            );
+        }
+        let mut mount = json!({"name": name, "mountPath": format!("{prefix}{path}")});
+        match name {
+            // The runtime mounts each pod's network namespace there.
+            "weft-netns" => mount["mountPropagation"] = "HostToContainer".into(),
+            "weft-machine-id" | "weft-modules" => mount["readOnly"] = true.into(),
+            _ => {}
+        }
+        retain(&mut container["volumeMounts"], |it| {
+            it["mountPath"] != mount["mountPath"] || it["name"] == name
+        });
+        put(&mut container["volumeMounts"], mount);
+    }
+}
+
+pub(super) fn items_of(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+pub(super) fn names(list: &Value) -> impl Iterator<Item = &str> {
+    items_of(list).filter_map(|item| item["name"].as_str())
+}
+
+pub(super) fn retain(list: &mut Value, keeps: impl Fn(&Value) -> bool) {
+    *list = items_of(list).filter(|item| keeps(item)).cloned().collect();
+}
+
+/// Replaces the item of the same name in a list, or appends it.
+pub(super) fn put(list: &mut Value, item: Value) {
+    let mut items = Vec::from_iter(items_of(list).cloned());
+    match items.iter_mut().find(|it| it["name"] == item["name"]) {
+        Some(old) => *old = item,
+        None => items.push(item),
+    }
+    *list = items.into();
+}

@@ -1,0 +1,188 @@
+//! Turns a live DaemonSet into the one that replaces it. What Weft does not need to change stays as the operator set it.
+//!
+//! Weave Net's service account and permissions stay in the cluster. They include all that Weft needs.
+
+use serde_json::{Value, json};
+
+use super::live::{Error, Live};
+use super::objects::{
+    CONTAINER, Options, items_of, mount_node, names, put, retain, rolling_update, run_weft,
+};
+use crate::{NAME, NAMESPACE, settings};
+
+/// Weave Net's containers besides the main one, and the one that [`undo`] adds.
+const DROPPED: [&str; 3] = ["weave-npc", "weave-init", UNDO];
+const UNDO: &str = "weft-undo";
+/// How many policies an error names.
+const POLICIES_SHOWN: usize = 3;
+
+/// Returns the DaemonSet that replaces Weave Net's, or an older one of Weft.
+pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
+    let (mut set, mut container) = (cleaned(live), main_container(live)?.clone());
+    let is_weft = is_weft(&container);
+    if !is_weft {
+        refuse_policies(live)?;
+        if options.range.is_some() || options.secret.is_some() {
+            return Err(Error(
+                "a migration keeps the address range and the passphrase, because both programs share one network: \
+                 remove --ipalloc-range and --secret".to_owned(),
+            ));
+        }
+    } else if options.secret.is_some()
+        && names(&container["env"]).any(|it| it.ends_with("_PASSWORD"))
+    {
+        retain(&mut container["env"], |it| {
+            it["name"] != "WEAVE_PASSWORD" && it["name"] != "WEFT_PASSWORD"
+        });
+    }
+    // A new pod cannot start beside Weave Net's, and after a migration some nodes may still have that.
+    let status = &live.daemon_set["status"];
+    let overlaps = is_weft
+        && (status["updatedNumberScheduled"] == status["desiredNumberScheduled"] || overlaps(&set));
+    let has_ports = items_of(&container["ports"]).next().is_some();
+    set_strategy(&mut set, overlaps && !has_ports);
+    let pod = &mut set["spec"]["template"]["spec"];
+    run_weft(pod, &mut container, options);
+    retain(&mut container["env"], |it| it["name"] != "INIT_CONTAINER");
+    put(&mut pod["containers"], container);
+    for list in ["containers", "initContainers"] {
+        if let Some(containers) = pod.get_mut(list) {
+            retain(containers, |it| {
+                !DROPPED.iter().any(|name| it["name"] == *name)
+            });
+        }
+    }
+    drop_unused_volumes(pod);
+    Ok(set)
+}
+
+/// Returns Weave Net's saved DaemonSet with a first container that gives each node's state back to it.
+pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
+    let (mut set, main) = (cleaned(saved), main_container(saved)?);
+    if is_weft(main) {
+        return Err(Error("this DaemonSet runs Weft: give the one of Weave Net that was saved before the migration".to_owned()));
+    }
+    set_strategy(&mut set, false);
+    let is_needed = |it: &&Value| {
+        ["DB_PREFIX", "HOST_ROOT", "WEAVE_NO_FASTDP"]
+            .iter()
+            .any(|name| it["name"] == *name)
+    };
+    let mut container = json!({
+        "name": UNDO,
+        "image": options.image,
+        "imagePullPolicy": "IfNotPresent",
+        "command": ["weft", "kube", "restore-weave"],
+        "securityContext": {"privileged": true},
+        "env": Vec::from_iter(items_of(&main["env"]).filter(is_needed)),
+        "volumeMounts": main["volumeMounts"],
+    });
+    let pod = &mut set["spec"]["template"]["spec"];
+    mount_node(pod, &mut container, options);
+    let others = items_of(&pod["initContainers"])
+        .filter(|it| it["name"] != UNDO)
+        .cloned();
+    pod["initContainers"] = [container].into_iter().chain(others).collect();
+    Ok(set)
+}
+
+/// Returns the arguments that the daemon would get, as far as the DaemonSet itself has them.
+pub fn daemon_arguments(live: &Live) -> Result<Vec<String>, Error> {
+    let container = main_container(live)?;
+    // Kubernetes replaces `$(NAME)` by the value of a variable.
+    let literal = |it: &Value| {
+        it.as_str()
+            .filter(|it| !it.is_empty() && !it.contains("$("))
+            .map(str::to_owned)
+    };
+    let variable = |name: &str| {
+        literal(
+            &items_of(&container["env"])
+                .filter(|it| it["name"] == name)
+                .last()?["value"],
+        )
+    };
+    let given = Option::<Vec<String>>::from_iter(items_of(&container["args"]).map(literal));
+    Ok(settings::daemon_arguments(
+        &variable,
+        &given.unwrap_or_default(),
+    ))
+}
+
+fn main_container(live: &Live) -> Result<&Value, Error> {
+    let mut containers = items_of(&live.daemon_set["spec"]["template"]["spec"]["containers"]);
+    let container = containers.find(|it| it["name"] == CONTAINER);
+    let container = container.ok_or_else(|| {
+        Error(format!(
+            "the DaemonSet {NAME} has no container named {CONTAINER}"
+        ))
+    })?;
+    let is_launcher = |word: &Value| {
+        word.as_str()
+            .is_some_and(|it| it.ends_with("/launch.sh") && !it.contains(' '))
+    };
+    if is_weft(container) || items_of(&container["command"]).all(is_launcher) {
+        return Ok(container);
+    }
+    Err(Error(format!(
+        "the container {CONTAINER} has a command of its own, which would be lost: move its settings to variables or to 'args'"
+    )))
+}
+
+fn is_weft(container: &Value) -> bool {
+    container["command"][0] == "weft"
+}
+
+fn refuse_policies(Live { policies, .. }: &Live) -> Result<(), Error> {
+    if policies.is_empty() {
+        return Ok(());
+    }
+    let shown = policies[..policies.len().min(POLICIES_SHOWN)].join(", ");
+    Err(Error(format!(
+        "Weft does not enforce NetworkPolicies, and the cluster has {} (such as {shown}): keep Weave Net, or delete them",
+        policies.len()
+    )))
+}
+
+/// Returns the DaemonSet without what the API server and `kubectl apply` have added.
+fn cleaned(live: &Live) -> Value {
+    let mut set = json!({
+        "apiVersion": "apps/v1",
+        "kind": "DaemonSet",
+        "metadata": {"name": NAME, "namespace": NAMESPACE},
+        "spec": live.daemon_set["spec"],
+    });
+    let is_generated = |key: &str| {
+        key.ends_with("/last-applied-configuration") || key.starts_with("deprecated.daemonset.")
+    };
+    for field in ["labels", "annotations"] {
+        let mut entries = live.daemon_set["metadata"][field]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
+        entries.retain(|key, _| !is_generated(key));
+        if !entries.is_empty() {
+            set["metadata"][field] = entries.into();
+        }
+    }
+    set
+}
+
+fn overlaps(set: &Value) -> bool {
+    set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] == 0
+}
+
+/// An operator who replaces the pods by hand keeps doing so.
+fn set_strategy(set: &mut Value, with_overlap: bool) {
+    if set["spec"]["updateStrategy"]["type"] != "OnDelete" && overlaps(set) != with_overlap {
+        set["spec"]["updateStrategy"] = rolling_update(with_overlap);
+    }
+}
+
+fn drop_unused_volumes(pod: &mut Value) {
+    let containers = items_of(&pod["containers"]).chain(items_of(&pod["initContainers"]));
+    let used =
+        containers.flat_map(|it| names(&it["volumeMounts"]).chain(names(&it["volumeDevices"])));
+    let used = Vec::from_iter(used.map(Value::from));
+    retain(&mut pod["volumes"], |volume| used.contains(&volume["name"]));
+}

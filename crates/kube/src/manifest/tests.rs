@@ -1,0 +1,173 @@
+//! Tests of the manifest. `crates/weft/tests/it/kubernetes.rs` gives it to a real API server.
+
+use serde_json::json;
+
+use super::objects::names;
+use super::*;
+
+/// A DaemonSet of Weave Net with an operator's changes.
+fn weave() -> Value {
+    json!({
+        "kind": "DaemonSet",
+        "metadata": {"name": "weave-net", "namespace": "kube-system", "resourceVersion": "9"},
+        "spec": {"template": {"spec": {
+            "tolerations": [{"key": "own"}],
+            "initContainers": [{"name": "weave-init", "volumeMounts": [{"name": "cni-conf"}]}],
+            "containers": [
+                {
+                    "name": "weave",
+                    "command": ["/weave/launch.sh"],
+                    "args": ["--no-discovery"],
+                    "env": [
+                        {"name": "IPALLOC_RANGE", "value": "10.40.0.0/16"},
+                        {"name": "WEAVE_PASSWORD", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}},
+                    ],
+                    "volumeMounts": [
+                        {"name": "weavedb", "mountPath": "/weavedb"},
+                        {"name": "cni-machine-id", "mountPath": "/host/etc/machine-id"},
+                    ],
+                },
+                {"name": "weave-npc"},
+                {"name": "exporter"},
+            ],
+            "volumes": [{"name": "weavedb"}, {"name": "cni-conf"}, {"name": "cni-machine-id"}],
+        }}},
+    })
+}
+
+fn options() -> Options {
+    Options {
+        image: "weft:1".to_owned(),
+        ..Options::default()
+    }
+}
+
+fn live(objects: &[Value]) -> Live {
+    Live::parse(&to_yaml(objects).unwrap()).unwrap()
+}
+
+#[test]
+fn a_replacement_keeps_the_operators_settings_and_drops_weave_nets_containers() {
+    let set = replacement(&live(&[weave()]), &options()).unwrap();
+    let (pod, before) = (
+        &set["spec"]["template"]["spec"],
+        &weave()["spec"]["template"]["spec"],
+    );
+    assert_eq!(
+        Vec::from_iter(names(&pod["containers"]).chain(names(&pod["initContainers"]))),
+        ["weave", "exporter"]
+    );
+    for kept in [
+        "/tolerations",
+        "/containers/0/args",
+        "/containers/0/env/0",
+        "/containers/0/env/1",
+    ] {
+        assert_eq!(pod.pointer(kept), before.pointer(kept), "{kept}");
+    }
+    assert_eq!(
+        Vec::from_iter(names(&pod["volumes"]).filter(|it| !it.starts_with("weft-"))),
+        ["weavedb", "xtables-lock"]
+    );
+    assert!(set["metadata"]["resourceVersion"].is_null());
+}
+
+#[test]
+fn pods_overlap_only_once_weave_net_is_gone_from_every_node() {
+    let mut set = replacement(&live(&[weave()]), &options()).unwrap();
+    let surge = |set: &Value| set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] == 1;
+    assert!(!surge(&set));
+    for (updated, expected) in [(2, false), (3, true)] {
+        set["status"] = json!({"desiredNumberScheduled": 3, "updatedNumberScheduled": updated});
+        let next = replacement(&live(&[set.clone()]), &options()).unwrap();
+        assert_eq!(
+            (surge(&next), &next["spec"]["template"]),
+            (expected, &set["spec"]["template"])
+        );
+    }
+}
+
+#[test]
+fn an_upgrade_keeps_the_secret_and_the_directories() {
+    let chosen = Options {
+        secret: Some("s".to_owned()),
+        cni_bin_dir: Some("/bin/cni".to_owned()),
+        ..options()
+    };
+    let first = fresh(&chosen);
+    for options in [options(), chosen] {
+        assert_eq!(
+            replacement(&live(&first), &options).unwrap()["spec"],
+            first[5]["spec"]
+        );
+    }
+}
+
+#[test]
+fn a_migration_that_would_lose_something_is_refused() {
+    let policy =
+        json!({"kind": "NetworkPolicy", "metadata": {"namespace": "shop", "name": "deny"}});
+    let mut scripted = weave();
+    scripted["spec"]["template"]["spec"]["containers"][0]["command"] =
+        json!(["sh", "-c", "MTU=9 /launch.sh"]);
+    for (input, range, expected) in [
+        (
+            json!({"kind": "List", "items": [weave(), policy]}),
+            None,
+            "has 1 (such as shop/deny)",
+        ),
+        (scripted, None, "a command of its own"),
+        (
+            weave(),
+            Some("10.0.0.0/8".to_owned()),
+            "keeps the address range",
+        ),
+    ] {
+        let error = replacement(&live(&[input]), &Options { range, ..options() }).unwrap_err();
+        assert!(error.0.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn the_way_back_adds_one_container_before_weave_nets() {
+    let set = undo(&live(&[weave()]), &options()).unwrap();
+    let pod = &set["spec"]["template"]["spec"];
+    assert_eq!(
+        Vec::from_iter(names(&pod["initContainers"])),
+        ["weft-undo", "weave-init"]
+    );
+    assert_eq!(
+        pod["containers"],
+        weave()["spec"]["template"]["spec"]["containers"]
+    );
+    assert!(undo(&live(&fresh(&options())), &options()).is_err());
+}
+
+#[test]
+fn text_that_kubernetes_would_read_as_another_type_is_quoted() {
+    for text in [
+        "0", "yes", "off", "n", "1e3", "0x10", "010", "1_000", "null", "~", "a: b", "# c", "",
+    ] {
+        let yaml = to_yaml(&[json!({"value": text})]).unwrap();
+        assert!(
+            yaml.starts_with("value: \"") || yaml.starts_with("value: '"),
+            "{yaml}"
+        );
+    }
+}
+
+#[test]
+fn bad_input_is_an_error_that_does_not_quote_it() {
+    let mut bomb =
+        "a0: &a0 [secret, secret, secret, secret, secret, secret, secret, secret]\n".to_owned();
+    for level in 1..20 {
+        bomb += &format!(
+            "a{level}: &a{level} [{}]\n",
+            format!("*a{}, ", level - 1).repeat(8)
+        );
+    }
+    let odd = r#"{"kind":"DaemonSet","metadata":{"name":"weave-net","namespace":"kube-system"},"spec":"secret"}"#;
+    for text in ["", "secret", "a: [secret", &"[".repeat(100_000), &bomb, odd] {
+        assert!(!Live::parse(text).unwrap_err().0.contains("secret"));
+    }
+}

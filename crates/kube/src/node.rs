@@ -1,0 +1,186 @@
+//! What Weft reads of a Node, and the condition that it sets there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::request::Request;
+
+const CONDITION: &str = "NetworkUnavailable";
+/// The length limit of a Node's name.
+const NAME_BYTES_MAX: usize = 253;
+
+/// All Nodes, by name.
+pub type Nodes = BTreeMap<String, Node>;
+
+/// A Node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Node {
+    /// The address of its peer; `None` if it has none, or runs another operating system.
+    pub address: Option<IpAddr>,
+    /// Whether its condition says that the network is up.
+    pub is_network_up: bool,
+}
+
+/// A Node as the API server sends it.
+#[derive(Debug, Deserialize)]
+pub struct Object {
+    pub(crate) metadata: Metadata,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Metadata {
+    pub(crate) name: String,
+    pub(crate) resource_version: String,
+    labels: Labels,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Labels {
+    #[serde(rename = "kubernetes.io/os")]
+    os: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Status {
+    addresses: Option<Vec<Entry>>,
+    conditions: Option<Vec<Entry>>,
+}
+
+/// An address or a condition.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Entry {
+    r#type: String,
+    address: String,
+    status: String,
+}
+
+impl Object {
+    pub(crate) fn node(&self) -> Node {
+        let is_linux = self
+            .metadata
+            .labels
+            .os
+            .as_deref()
+            .is_none_or(|os| os == "linux");
+        let mut conditions = self.status.conditions.iter().flatten();
+        Node {
+            address: self.address().filter(|_| is_linux),
+            is_network_up: conditions.any(|it| it.r#type == CONDITION && it.status == "False"),
+        }
+    }
+
+    /// Prefers IPv4, as Weave Net knows nothing else, and then internal addresses.
+    fn address(&self) -> Option<IpAddr> {
+        let usable = self.status.addresses.iter().flatten().filter_map(|entry| {
+            let rank = ["InternalIP", "ExternalIP"]
+                .iter()
+                .position(|it| *it == entry.r#type)?;
+            let address = entry.address.parse::<IpAddr>().ok()?.to_canonical();
+            let is_remote =
+                !(address.is_loopback() || address.is_unspecified() || address.is_multicast());
+            is_remote.then_some((address, rank))
+        });
+        let best = usable.min_by_key(|(address, rank)| (address.is_ipv6(), *rank));
+        best.map(|(address, _)| address)
+    }
+}
+
+/// Returns whether a Node can have this name. No other text may become part of a request's path.
+pub fn is_name(text: &str) -> bool {
+    let is_allowed =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-".contains(&byte);
+    text.len() <= NAME_BYTES_MAX
+        && text.starts_with(char::is_alphanumeric)
+        && text.bytes().all(is_allowed)
+}
+
+/// Returns the addresses that the node `own` connects to.
+pub fn peers(nodes: &Nodes, own: &str) -> BTreeSet<IpAddr> {
+    let mut all: BTreeSet<IpAddr> = nodes.values().filter_map(|node| node.address).collect();
+    if let Some(own) = nodes.get(own).and_then(|node| node.address) {
+        all.remove(&own);
+    }
+    all
+}
+
+/// Returns the request that reads one Node from etcd, past every cache.
+pub fn get(name: &str) -> Request {
+    Request::new("GET", format!("/api/v1/nodes/{name}"))
+}
+
+/// Returns the request that marks a Node's network as up. `now` is in the format of RFC 3339.
+pub fn set_network_up(name: &str, now: &str) -> Request {
+    let patch = json!({"status": {"conditions": [{
+        "type": CONDITION,
+        "status": "False",
+        "reason": "WeaveIsUp",
+        "message": "Weft pod has set this",
+        "lastHeartbeatTime": now,
+        "lastTransitionTime": now,
+    }]}});
+    Request {
+        body: Some(("application/strategic-merge-patch+json", patch.to_string())),
+        ..Request::new("PATCH", format!("/api/v1/nodes/{name}/status"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_best_usable_address_is_chosen() {
+        for (os, addresses, expected) in [
+            (
+                "linux",
+                "ExternalIP=192.0.2.9 InternalIP=fd00::1 InternalIP=10.0.0.2 InternalIP=10.0.0.1",
+                Some("10.0.0.2"),
+            ),
+            (
+                "linux",
+                "InternalIP=fd00::1 ExternalIP=192.0.2.9",
+                Some("192.0.2.9"),
+            ),
+            (
+                "linux",
+                "Hostname=10.0.0.1 InternalIP=fd00::1",
+                Some("fd00::1"),
+            ),
+            (
+                "linux",
+                "InternalIP=127.0.0.1 InternalIP=::ffff:0.0.0.0 InternalIP=example.org:80",
+                None,
+            ),
+            ("windows", "InternalIP=10.0.0.1", None),
+        ] {
+            let entries = addresses
+                .split(' ')
+                .filter_map(|entry| entry.split_once('='));
+            let entries = Vec::from_iter(
+                entries.map(|(kind, address)| json!({"type": kind, "address": address})),
+            );
+            let object = json!({"metadata": {"labels": {"kubernetes.io/os": os}}, "status": {"addresses": entries}});
+            let node = Object::deserialize(object).unwrap().node();
+            assert_eq!(
+                node.address,
+                expected.map(|it| it.parse().unwrap()),
+                "{addresses}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_leave_its_path_segment() {
+        assert!(is_name("ip-10-0-0-1.example"));
+        for name in ["", "..", "a/b", "a?watch=1", "Ä", "A", &"a".repeat(254)] {
+            assert!(!is_name(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Decides which peers to remove, so that the addresses of deleted Nodes can be used again.
+//!
+//! A removal has four steps: lock the peer in the [`Registry`], read its Node again, take over its ranges, and unlist it.
+//! A peer that starts reads its own Node and then the registry. So either the remover finds the Node and does nothing, or
+//! the peer finds the lock and discards its ring. A lock is therefore kept until its peer is unlisted or seen to run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use wire::PeerName;
+
+use crate::node::Nodes;
+use crate::registry::{Member, Registry};
+
+/// How much longer each node waits than the one before it in the order of names, and the limit of that wait.
+const STAGGER: Duration = Duration::from_millis(500);
+const STAGGER_MAX: Duration = Duration::from_secs(60);
+
+/// What a peer knows besides the registry. All of it may be outdated.
+#[derive(Debug, Clone, Copy)]
+pub struct View<'a> {
+    /// This peer and its Node.
+    pub own: &'a Member,
+    /// The Nodes.
+    pub nodes: &'a Nodes,
+    /// The peers that the mesh reaches, with this one.
+    pub reachable: &'a BTreeSet<PeerName>,
+    /// Whether this peer has a ring. Without one, a removal would take over nothing.
+    pub has_ring: bool,
+}
+
+/// What to do next. After a write or a removal, read the registry again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Store this registry.
+    Write(Registry),
+    /// Read these Nodes past the cache. If none exists and the peer is unreachable, take over its ranges, and pass its name
+    /// to the next call of [`decide`].
+    Remove(PeerName, Vec<String>),
+    /// There is work that cannot be done yet, or that another peer is doing. Look again soon.
+    Wait,
+    /// There is nothing to do.
+    Idle,
+}
+
+/// Returns how long a node waits before it reacts to a deletion. The first one usually does all the work.
+pub fn delay(nodes: &Nodes, own: &str) -> Duration {
+    let rank = nodes.keys().take_while(|name| name.as_str() < own).count();
+    STAGGER.saturating_mul(rank as u32).min(STAGGER_MAX)
+}
+
+/// Returns the next step. `removed` is the peer whose ranges were just taken over.
+pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) -> Step {
+    let own = view.own.peer;
+    if let Some(peer) = removed.filter(|peer| registry.has(*peer)) {
+        return write(registry, |registry| {
+            registry.remove(peer);
+            registry.set_lock(peer, None);
+        });
+    }
+    if !view.nodes.contains_key(&view.own.node) {
+        return Step::Idle;
+    }
+    let listed = Listed::new(registry, view);
+    if !listed
+        .nodes
+        .get(&own)
+        .is_some_and(|nodes| nodes.contains(&view.own.node))
+    {
+        return write(registry, |registry| {
+            // The removal of a peer that is not listed is over.
+            if !registry.has(own) {
+                registry.set_lock(own, None);
+            }
+            registry.add(view.own);
+        });
+    }
+    let mut otherwise = Step::Idle;
+    for peer in listed.nodes.keys() {
+        match step_for(*peer, registry, &listed) {
+            step @ (Step::Write(_) | Step::Remove(..)) => return step,
+            Step::Wait => otherwise = Step::Wait,
+            Step::Idle => {}
+        }
+    }
+    otherwise
+}
+
+fn step_for(peer: PeerName, registry: &Registry, listed: &Listed<'_>) -> Step {
+    let View { own, reachable, .. } = listed.view;
+    let lock = registry.lock_on(peer);
+    let is_ours = lock == Some(own.peer);
+    let is_free = lock.is_none_or(|holder| listed.is_abandoned_by(holder));
+    if reachable.contains(&peer) {
+        return match lock {
+            Some(_) if is_ours || is_free => write(registry, |it| it.set_lock(peer, None)),
+            None if !listed.is_gone(peer) => Step::Idle,
+            Some(_) | None => Step::Wait,
+        };
+    }
+    if !listed.is_gone(peer) {
+        return if is_ours { Step::Wait } else { Step::Idle };
+    }
+    if !listed.may_remove {
+        Step::Wait
+    } else if is_ours {
+        let nodes = listed.nodes[&peer]
+            .iter()
+            .filter(|node| !listed.running.contains_key(*node));
+        Step::Remove(peer, nodes.cloned().collect())
+    } else if is_free {
+        write(registry, |it| it.set_lock(peer, Some(own.peer)))
+    } else {
+        Step::Wait
+    }
+}
+
+fn write(registry: &Registry, change: impl FnOnce(&mut Registry)) -> Step {
+    let mut changed = registry.clone();
+    change(&mut changed);
+    Step::Write(changed)
+}
+
+/// The listed peers.
+struct Listed<'a> {
+    view: View<'a>,
+    /// The Nodes under which each is listed.
+    nodes: BTreeMap<PeerName, BTreeSet<String>>,
+    /// A reachable peer of each Node that has one.
+    running: BTreeMap<String, PeerName>,
+    /// Whether this peer has a ring and reaches the peers of most Nodes. The ring of one that is cut off may be outdated.
+    may_remove: bool,
+}
+
+impl<'a> Listed<'a> {
+    fn new(registry: &Registry, view: View<'a>) -> Self {
+        let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
+        let (mut existing, mut running) = (BTreeSet::new(), BTreeMap::new());
+        for Member { peer, node } in registry.members() {
+            if view.nodes.contains_key(&node) {
+                existing.insert(node.clone());
+                running.extend(view.reachable.contains(&peer).then(|| (node.clone(), peer)));
+            }
+            nodes.entry(peer).or_default().insert(node);
+        }
+        let may_remove = view.has_ring && 2 * running.len() > existing.len();
+        Self {
+            view,
+            nodes,
+            running,
+            may_remove,
+        }
+    }
+
+    /// Returns whether a peer's Node is deleted, or runs another peer because it was re-imaged.
+    fn is_gone(&self, peer: PeerName) -> bool {
+        let is_reimaged = |node| self.running.get(node).is_some_and(|other| *other != peer);
+        let mut names = self.nodes.get(&peer).into_iter().flatten();
+        names.all(|node| is_reimaged(node) || !self.view.nodes.contains_key(node))
+    }
+
+    /// Returns whether the holder of a lock will not finish its work.
+    fn is_abandoned_by(&self, holder: PeerName) -> bool {
+        self.is_gone(holder) && !self.view.reachable.contains(&holder)
+    }
+}
+
+#[cfg(test)]
+mod simulation;

@@ -1,0 +1,213 @@
+//! The ConfigMap `kube-system/weave-net`, in Weave Net's format: which peer runs on which Node, and who is removing whom.
+//!
+//! Every write carries the resource version that was read, so the API server refuses it if another came between.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use wire::PeerName;
+
+use crate::node::is_name;
+use crate::request::{Failure, Request, optional};
+use crate::{NAME, NAMESPACE};
+
+const PREFIX: &str = "kube-peers.weave.works/";
+const PEERS: &str = "kube-peers.weave.works/peers";
+
+/// The ConfigMap as it was read, with the changes made since.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Registry {
+    object: ConfigMap,
+    list: List,
+}
+
+/// Fields that Weft does not know are written back unchanged.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct ConfigMap {
+    metadata: Metadata,
+    #[serde(flatten)]
+    rest: Map<String, Value>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Metadata {
+    #[serde(default)]
+    annotations: std::collections::BTreeMap<String, String>,
+    #[serde(flatten)]
+    rest: Map<String, Value>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct List {
+    peers: Option<Vec<Entry>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Entry {
+    peer_name: String,
+    node_name: String,
+}
+
+/// A peer and its Node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// The peer's name.
+    pub peer: PeerName,
+    /// The Node's name.
+    pub node: String,
+}
+
+/// Returns the request that reads the registry.
+pub fn get() -> Request {
+    Request::new(
+        "GET",
+        format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{NAME}"),
+    )
+}
+
+impl Registry {
+    /// Parses the response to [`get`]. A missing ConfigMap is an empty registry, and a damaged list is an error.
+    pub fn parse(response: Result<Vec<u8>, Failure>) -> Result<Self, Failure> {
+        let object: ConfigMap = optional(response)?.unwrap_or_default();
+        let list = object.metadata.annotations.get(PEERS);
+        let list = list.map(|text| serde_json::from_str(text)).transpose().map_err(|error| {
+            Failure::Invalid(format!(
+                "the annotation {PEERS} of the ConfigMap {NAMESPACE}/{NAME} is damaged at column {}: correct it, or delete the ConfigMap",
+                error.column()
+            ))
+        })?;
+        Ok(Self {
+            list: list.unwrap_or_default(),
+            object,
+        })
+    }
+
+    /// Returns the request that stores the registry. It fails with 409 if the ConfigMap has changed.
+    pub fn put(&self) -> Request {
+        let mut object = json!(self.object);
+        object["metadata"]["annotations"][PEERS] = json!(self.list).to_string().into();
+        let mut request = Request {
+            method: "PUT",
+            ..get()
+        };
+        if self.uid().is_none() {
+            (object["apiVersion"], object["kind"]) = ("v1".into(), "ConfigMap".into());
+            object["metadata"]["name"] = NAME.into();
+            request = Request::new("POST", format!("/api/v1/namespaces/{NAMESPACE}/configmaps"));
+        }
+        request.body = Some(("application/json", object.to_string()));
+        request
+    }
+
+    /// Returns the UID, which tells this ConfigMap from an earlier one that was deleted. `None` if there is none yet.
+    pub fn uid(&self) -> Option<&str> {
+        self.object.metadata.rest.get("uid")?.as_str()
+    }
+
+    /// Returns the valid entries.
+    pub fn members(&self) -> impl Iterator<Item = Member> {
+        self.list.peers.iter().flatten().filter_map(|entry| {
+            let peer = entry
+                .peer_name
+                .parse()
+                .ok()
+                .filter(|_| is_name(&entry.node_name))?;
+            Some(Member {
+                peer,
+                node: entry.node_name.clone(),
+            })
+        })
+    }
+
+    /// Returns whether a peer is listed.
+    pub fn has(&self, peer: PeerName) -> bool {
+        self.members().any(|member| member.peer == peer)
+    }
+
+    /// Returns who has begun to remove a peer. A value that is no peer name counts as a peer that is not listed.
+    pub(crate) fn lock_on(&self, peer: PeerName) -> Option<PeerName> {
+        let holder = self.object.metadata.annotations.get(&lock_key(peer))?;
+        Some(holder.parse().unwrap_or(PeerName::UNKNOWN))
+    }
+
+    pub(crate) fn set_lock(&mut self, peer: PeerName, holder: Option<PeerName>) {
+        let annotations = &mut self.object.metadata.annotations;
+        match holder {
+            Some(holder) => annotations.insert(lock_key(peer), holder.to_string()),
+            None => annotations.remove(&lock_key(peer)),
+        };
+    }
+
+    pub(crate) fn add(&mut self, member: &Member) {
+        self.remove(member.peer);
+        self.list.peers.get_or_insert_default().push(Entry {
+            peer_name: member.peer.to_string(),
+            node_name: member.node.clone(),
+        });
+    }
+
+    pub(crate) fn remove(&mut self, peer: PeerName) {
+        let entries = self.list.peers.get_or_insert_default();
+        entries.retain(|entry| entry.peer_name.parse().ok() != Some(peer));
+    }
+
+    /// Returns whether a peer may have been removed while it did not run, so that its stored ring must not be used.
+    ///
+    /// `listed_in` is the UID of the ConfigMap that last listed the peer, or empty if Weave Net did the listing. A ConfigMap
+    /// that was deleted and created again lists nobody, which must not make every peer discard its ring.
+    pub fn has_removed(&self, peer: PeerName, listed_in: Option<&str>) -> bool {
+        let is_same = |uid: &str| self.uid().is_some_and(|own| uid.is_empty() || uid == own);
+        self.lock_on(peer).is_some() || listed_in.is_some_and(is_same) && !self.has(peer)
+    }
+}
+
+fn lock_key(peer: PeerName) -> String {
+    format!("{PREFIX}{}", peer.to_string().replace(':', "_"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: PeerName = PeerName::from_u64(0xa);
+    const B: PeerName = PeerName::from_u64(0xb);
+
+    fn with_list(list: &str) -> Result<Registry, Failure> {
+        let metadata = json!({"uid": "u", "resourceVersion": "5", "annotations": {PEERS: list, "other": "kept"}});
+        Registry::parse(Ok(json!({"metadata": metadata, "data": {"a": "b"}})
+            .to_string()
+            .into_bytes()))
+    }
+
+    #[test]
+    fn a_write_has_weave_nets_format_and_keeps_the_rest() {
+        let mut registry = with_list(r#"{"Peers":[{"PeerName":"?","NodeName":"../x"}]}"#).unwrap();
+        registry.add(&Member {
+            peer: A,
+            node: "n1".to_owned(),
+        });
+        registry.set_lock(B, Some(A));
+        assert_eq!(registry.members().count(), 1);
+        let written: Value = serde_json::from_str(&registry.put().body.unwrap().1).unwrap();
+        let annotations = json!({
+            PEERS: r#"{"Peers":[{"PeerName":"?","NodeName":"../x"},{"PeerName":"00:00:00:00:00:0a","NodeName":"n1"}]}"#,
+            "kube-peers.weave.works/00_00_00_00_00_0b": "00:00:00:00:00:0a",
+            "other": "kept",
+        });
+        let metadata = json!({"uid": "u", "resourceVersion": "5", "annotations": annotations});
+        assert_eq!(written, json!({"metadata": metadata, "data": {"a": "b"}}));
+    }
+
+    #[test]
+    fn a_damaged_list_is_an_error_and_a_new_configmap_removes_nobody() {
+        assert!(with_list("{").is_err());
+        let registry = with_list(r#"{"Peers":null}"#).unwrap();
+        let removed =
+            [None, Some("earlier"), Some("u"), Some("")].map(|uid| registry.has_removed(A, uid));
+        assert_eq!(removed, [false, false, true, true]);
+        let missing = Registry::parse(Err(Failure::of_status(Some(404), None, b""))).unwrap();
+        assert!(!missing.has_removed(A, Some("")));
+        assert_eq!(missing.put().method, "POST");
+    }
+}

@@ -1,0 +1,75 @@
+//! Translates the variables of Weave Net's DaemonSet into the daemon's flags (docs/kubernetes.md).
+
+/// The variable with further flags, separated by white space.
+pub const EXTRA_ARGS: &str = "EXTRA_ARGS";
+/// The variable with fixed peers, which replace those of the Nodes.
+pub const KUBE_PEERS: &str = "KUBE_PEERS";
+/// The variable with the pods' address range.
+pub const IPALLOC_RANGE: &str = "IPALLOC_RANGE";
+/// Where the pod sees the node's files, unless `HOST_ROOT` says otherwise.
+pub const HOST_ROOT: &str = "/host";
+
+/// The flags that differ from the defaults of `weft daemon`.
+const DEFAULTS: [&str; 4] = [
+    "--docker-api=",
+    "--no-dns",
+    "--metrics-addr=0.0.0.0:6782",
+    "--status-addr=",
+];
+/// The variables that stand for one flag. The daemon reads those that `weft launch` knows by itself.
+const FLAGS: [(&str, &str); 7] = [
+    (IPALLOC_RANGE, "ipalloc-range"),
+    ("IPALLOC_INIT", "ipalloc-init"),
+    ("CONN_LIMIT", "conn-limit"),
+    ("HOST_ROOT", "host-root"),
+    ("HOSTNAME", "nickname"),
+    ("WEAVE_METRICS_ADDR", "metrics-addr"),
+    ("WEAVE_STATUS_ADDR", "status-addr"),
+];
+
+/// Returns the arguments of `weft daemon`, of which the last counts. `variable` returns the values that are not empty.
+pub fn daemon_arguments(
+    variable: &dyn Fn(&str) -> Option<String>,
+    given: &[String],
+) -> Vec<String> {
+    let words = |name| {
+        Vec::from_iter(
+            variable(name)
+                .unwrap_or_default()
+                .split_whitespace()
+                .map(str::to_owned),
+        )
+    };
+    let peers = words(KUBE_PEERS);
+    let mut arguments = Vec::from(DEFAULTS.map(str::to_owned));
+    arguments.push(format!("--host-root={HOST_ROOT}"));
+    if variable("NO_MASQ_LOCAL").as_deref() != Some("0") {
+        arguments.push("--no-masq-local".to_owned());
+    }
+    arguments.extend(words(EXTRA_ARGS));
+    let flags = FLAGS
+        .iter()
+        .filter_map(|(name, flag)| Some(format!("--{flag}={}", variable(name)?)));
+    arguments.extend(flags.chain(given.iter().cloned()).chain(peers));
+    arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_override_extra_args_which_override_the_defaults() {
+        let set = [
+            (EXTRA_ARGS, " --conn-limit=5\n--metrics-addr= "),
+            ("CONN_LIMIT", "7"),
+            ("NO_MASQ_LOCAL", "0"),
+            (KUBE_PEERS, "10.0.0.1 10.0.0.2"),
+        ];
+        let variable = |name: &str| Some(set.iter().find(|it| it.0 == name)?.1.to_owned());
+        assert_eq!(
+            daemon_arguments(&variable, &["--mtu=1300".to_owned()])[DEFAULTS.len()..].join(" "),
+            "--host-root=/host --conn-limit=5 --metrics-addr= --conn-limit=7 --mtu=1300 10.0.0.1 10.0.0.2"
+        );
+    }
+}

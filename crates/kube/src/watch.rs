@@ -1,0 +1,369 @@
+//! Lists and then watches the Nodes, as Kubernetes' "API Concepts" describes.
+//!
+//! The shell sends [`Watch::request`], passes the response to [`Watch::handle_data`] as it arrives, and reports its end to
+//! [`Watch::handle_end`], which returns the pause before the next request.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::node::{Nodes, Object, is_name};
+use crate::request::{BODY_BYTES_MAX, Backoff, Failure, Request, parse, part_of};
+
+/// Four times the size of the largest supported Kubernetes cluster.
+const NODES_MAX: usize = 20_000;
+const PAGE_ITEMS: &str = "200";
+/// The server ends a watch after one to two of these periods. One that it does not end in time has stalled.
+const WATCH_PERIOD: Duration = Duration::from_secs(90);
+const WATCH_GRACE: Duration = Duration::from_secs(15);
+/// A watch that lasted this long has worked, and ends the backoff.
+const STABLE: Duration = Duration::from_secs(10);
+/// The length limit of a resource version or continue token.
+const TOKEN_BYTES_MAX: usize = 4096;
+
+/// The Nodes, and how far they have been read.
+#[derive(Debug, Default)]
+pub struct Watch {
+    nodes: Option<Nodes>,
+    phase: Phase,
+    /// The part of a page or an event that has arrived.
+    buffer: Vec<u8>,
+    backoff: Backoff,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Listing {
+        found: Nodes,
+        pages: usize,
+        token: String,
+    },
+    Watching {
+        version: String,
+    },
+}
+
+impl Default for Phase {
+    fn default() -> Self {
+        Self::Listing {
+            found: Nodes::new(),
+            pages: 0,
+            token: String::new(),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Page {
+    metadata: PageMetadata,
+    items: Option<Vec<Object>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PageMetadata {
+    resource_version: String,
+    #[serde(default)]
+    r#continue: String,
+}
+
+#[derive(Deserialize)]
+struct Event<'a> {
+    r#type: String,
+    #[serde(borrow)]
+    object: &'a RawValue,
+}
+
+impl Watch {
+    /// Returns the Nodes, once a list has been complete. During a new list they are those of before.
+    pub const fn nodes(&self) -> Option<&Nodes> {
+        self.nodes.as_ref()
+    }
+
+    /// Returns the next request.
+    pub fn request(&self, random: u64) -> Request {
+        let get = |query: String| Request::new("GET", format!("/api/v1/nodes?{query}"));
+        match &self.phase {
+            Phase::Listing { token, .. } => {
+                let token = (!token.is_empty()).then_some(("continue", token.as_str()));
+                get(encode_form(
+                    [("limit", PAGE_ITEMS)].into_iter().chain(token),
+                ))
+            }
+            Phase::Watching { version } => {
+                let period = WATCH_PERIOD + part_of(WATCH_PERIOD, random);
+                Request {
+                    timeout: period + WATCH_GRACE,
+                    ..get(encode_form([
+                        ("watch", "1"),
+                        ("allowWatchBookmarks", "true"),
+                        ("resourceVersion", version),
+                        ("timeoutSeconds", &period.as_secs().to_string()),
+                    ]))
+                }
+            }
+        }
+    }
+
+    /// Takes a part of a successful response, and returns whether the Nodes changed. After an error, end the request.
+    pub fn handle_data(&mut self, data: &[u8]) -> Result<bool, Failure> {
+        let mut has_changed = false;
+        for part in data.split_inclusive(|byte| *byte == b'\n') {
+            if self.buffer.len() + part.len() > BODY_BYTES_MAX {
+                return Err(Failure::Invalid("it is too large".to_owned()));
+            }
+            self.buffer.extend(part);
+            if part.ends_with(b"\n") && matches!(self.phase, Phase::Watching { .. }) {
+                let line = std::mem::take(&mut self.buffer);
+                has_changed |= !line.trim_ascii().is_empty() && self.handle_event(&line)?;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// Takes the end of a request that lasted this long. Returns the pause before the next, and the failure to report.
+    pub fn handle_end(
+        &mut self,
+        ended: Result<(), Failure>,
+        lasted: Duration,
+        random: u64,
+    ) -> (Duration, Option<Failure>) {
+        let body = std::mem::take(&mut self.buffer);
+        let is_watching = matches!(self.phase, Phase::Watching { .. });
+        let ended = ended.and_then(|()| {
+            if is_watching {
+                Ok(())
+            } else {
+                self.handle_page(&body)
+            }
+        });
+        let is_stable = is_watching && lasted >= STABLE;
+        if is_stable && !matches!(ended, Err(Failure::Invalid(_) | Failure::Status { .. })) {
+            self.backoff.reset();
+        }
+        let Err(failure) = ended else {
+            let is_hasty = is_watching && !is_stable;
+            let pause = is_hasty.then(|| self.backoff.next(None, random));
+            return (pause.unwrap_or_default(), None);
+        };
+        // 410: the version is too old. 504: it is too new, after etcd was restored. An invalid event would come again.
+        if matches!(failure, Failure::Invalid(_)) || matches!(failure.code(), Some(400 | 410 | 504))
+        {
+            self.phase = Phase::default();
+        }
+        let pause = self.backoff.next(Some(&failure), random);
+        (pause, Some(failure).filter(|it| it.code() != Some(410)))
+    }
+
+    fn handle_page(&mut self, body: &[u8]) -> Result<(), Failure> {
+        let Page { metadata, items } = parse(body)?;
+        let Phase::Listing {
+            found,
+            pages,
+            token,
+        } = &mut self.phase
+        else {
+            return Ok(());
+        };
+        for object in items.iter().flatten() {
+            insert(found, object)?;
+        }
+        *pages += 1;
+        if metadata.r#continue.is_empty() {
+            let version = checked(metadata.resource_version)?;
+            self.nodes = Some(std::mem::take(found));
+            self.phase = Phase::Watching { version };
+        } else if *pages > found.len() {
+            return Err(Failure::Invalid("the list does not end".to_owned()));
+        } else {
+            *token = checked(metadata.r#continue)?;
+        }
+        Ok(())
+    }
+
+    fn handle_event(&mut self, line: &[u8]) -> Result<bool, Failure> {
+        let event: Event<'_> = parse(line)?;
+        let body = event.object.get().as_bytes();
+        if event.r#type == "ERROR" {
+            return Err(Failure::of_status(None, None, body));
+        }
+        let (object, nodes) = (parse::<Object>(body)?, self.nodes.get_or_insert_default());
+        let version = checked(object.metadata.resource_version.clone())?;
+        let has_changed = match event.r#type.as_str() {
+            "ADDED" | "MODIFIED" => insert(nodes, &object)?,
+            "DELETED" => nodes.remove(&object.metadata.name).is_some(),
+            _ => false,
+        };
+        self.phase = Phase::Watching { version };
+        Ok(has_changed)
+    }
+}
+
+fn encode_form<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs)
+        .finish()
+}
+
+fn insert(nodes: &mut Nodes, object: &Object) -> Result<bool, Failure> {
+    let (name, node) = (&object.metadata.name, object.node());
+    if !is_name(name) {
+        return Ok(false);
+    }
+    if nodes.len() >= NODES_MAX && !nodes.contains_key(name) {
+        return Err(Failure::Invalid(format!(
+            "there are more than {NODES_MAX} nodes"
+        )));
+    }
+    Ok(nodes.insert(name.clone(), node.clone()) != Some(node))
+}
+
+fn checked(token: String) -> Result<String, Failure> {
+    let is_valid = (1..=TOKEN_BYTES_MAX).contains(&token.len());
+    is_valid
+        .then_some(token)
+        .ok_or_else(|| Failure::Invalid("its resource version is missing or too long".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn node(name: &str, version: &str) -> Value {
+        json!({"metadata": {"name": name, "resourceVersion": version}})
+    }
+
+    fn page(watch: &mut Watch, names: &[&str], token: &str) -> (Duration, Option<Failure>) {
+        let items = Vec::from_iter(names.iter().map(|name| node(name, "1")));
+        let page = json!({"metadata": {"resourceVersion": "7", "continue": token}, "items": items});
+        assert_eq!(
+            watch.handle_data(format!("{page:#}\n").as_bytes()),
+            Ok(false)
+        );
+        watch.handle_end(Ok(()), Duration::ZERO, 0)
+    }
+
+    fn event(kind: &str, object: &Value) -> Vec<u8> {
+        format!("{}\n", json!({"type": kind, "object": object})).into_bytes()
+    }
+
+    fn names(watch: &Watch) -> Option<String> {
+        Some(watch.nodes()?.keys().cloned().collect())
+    }
+
+    fn watching() -> Watch {
+        let mut watch = Watch::default();
+        page(&mut watch, &["a", "b"], "");
+        watch
+    }
+
+    #[test]
+    fn a_list_counts_only_when_its_last_page_has_arrived() {
+        let mut watch = Watch::default();
+        assert_eq!(page(&mut watch, &["a"], "x&y"), (Duration::ZERO, None));
+        assert_eq!(
+            watch.request(0).path,
+            "/api/v1/nodes?limit=200&continue=x%26y"
+        );
+        assert_eq!(names(&watch), None);
+        page(&mut watch, &["b"], "");
+        assert_eq!(names(&watch).unwrap(), "ab");
+        let request = watch.request(0);
+        assert_eq!(
+            request.path,
+            "/api/v1/nodes?watch=1&allowWatchBookmarks=true&resourceVersion=7&timeoutSeconds=90"
+        );
+        assert_eq!(request.timeout.as_secs(), 105);
+    }
+
+    #[test]
+    fn a_watch_resumes_after_the_last_whole_event_or_bookmark() {
+        let mut watch = watching();
+        let events = [
+            ("ADDED", "c", "8"),
+            ("MODIFIED", "c", "9"),
+            ("DELETED", "a", "10"),
+            ("BOOKMARK", "", "50"),
+            ("DELETED", "b", "51"),
+        ];
+        let mut stream = events
+            .map(|(kind, name, version)| event(kind, &node(name, version)))
+            .concat();
+        stream.pop();
+        let changes = stream
+            .chunks(7)
+            .filter(|part| watch.handle_data(part).unwrap());
+        assert_eq!(changes.count(), 2);
+        watch.handle_end(Err(Failure::Transport("reset".to_owned())), STABLE, 0);
+        assert_eq!(names(&watch).unwrap(), "bc");
+        assert!(watch.request(0).path.contains("resourceVersion=50&"));
+    }
+
+    #[test]
+    fn an_expired_version_causes_a_new_list_and_no_report() {
+        let mut watch = watching();
+        let failure = watch
+            .handle_data(&event("ERROR", &json!({"code": 410})))
+            .unwrap_err();
+        assert_eq!(watch.handle_end(Err(failure), Duration::ZERO, 0).1, None);
+        assert_eq!(watch.request(0).path, "/api/v1/nodes?limit=200");
+        page(&mut watch, &["c"], "more");
+        assert_eq!(names(&watch).unwrap(), "ab");
+        watch.handle_end(
+            Err(Failure::of_status(Some(410), None, b"")),
+            Duration::ZERO,
+            0,
+        );
+        page(&mut watch, &["d"], "");
+        assert_eq!(names(&watch).unwrap(), "d");
+    }
+
+    #[test]
+    fn retry_after_is_obeyed() {
+        for (header, body, seconds) in [
+            (Some("9"), "", 9),
+            (None, r#"{"details":{"retryAfterSeconds":4}}"#, 4),
+            (Some("99999"), "", 300),
+        ] {
+            let failure = Failure::of_status(Some(429), header, body.as_bytes());
+            let (pause, _) = watching().handle_end(Err(failure), Duration::ZERO, 0);
+            assert_eq!(pause.as_secs(), seconds);
+        }
+    }
+
+    #[test]
+    fn no_server_gets_more_than_a_few_requests_a_minute() {
+        let failures =
+            [401, 403, 410, 429, 500].map(|code| Err(Failure::of_status(Some(code), None, b"")));
+        for end in failures
+            .into_iter()
+            .chain([Ok(()), Err(Failure::Transport(String::new()))])
+        {
+            let (mut watch, mut time, mut requests) = (Watch::default(), Duration::ZERO, 0);
+            while time < Duration::from_secs(600) {
+                requests += 1;
+                assert!(requests < 100, "{end:?}");
+                time += if watch.request(0).path.contains("watch=1") {
+                    watch.handle_end(end.clone(), Duration::ZERO, 0).0
+                } else {
+                    page(&mut watch, &["a"], "").0
+                };
+            }
+        }
+    }
+
+    #[test]
+    fn endless_input_is_refused() {
+        assert!(
+            watching()
+                .handle_data(&vec![b' '; BODY_BYTES_MAX + 1])
+                .is_err()
+        );
+        let mut watch = Watch::default();
+        assert_eq!(page(&mut watch, &["a"], "more").1, None);
+        assert!(page(&mut watch, &["a"], "more").1.is_some());
+    }
+}
