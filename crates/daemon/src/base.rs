@@ -13,3 +13,4 @@ pub mod restart;
 pub(crate) mod scratch;
 pub mod store;
 pub mod task;
+pub(crate) mod tls;

@@ -33,7 +33,7 @@ use watch::Heard;
 pub use watch::watch;
 
 /// The store key of the exposed addresses.
-const EXPOSED: &str = "exposed";
+pub(crate) const EXPOSED: &str = "exposed";
 /// The store key of those that only serve as gateways.
 const GATEWAYS: &str = "gateways";
 /// The capacity of the host thread's job queue.

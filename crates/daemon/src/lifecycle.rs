@@ -2,6 +2,7 @@
 
 pub(crate) mod directories;
 pub mod handover;
+pub mod kubernetes;
 pub mod peer_name;
 pub mod reset;
 pub mod start;

@@ -1,9 +1,10 @@
-//! Container runtimes: the front ends of the endpoint service. Only Docker needs code in the daemon.
+//! Container runtimes: the front ends of the endpoint service. Only Docker and Kubernetes need code in the daemon.
 //!
 //! This file is the only one that lists them.
 
 mod context;
 pub mod docker;
+pub mod kubernetes;
 
 use std::sync::Arc;
 
@@ -16,10 +17,12 @@ use crate::host::BridgeSource;
 use crate::status::model::RuntimeSource;
 pub(crate) use context::Context;
 use docker::DockerRuntime;
+use kubernetes::Kubernetes;
 
 /// The runtimes that the settings ask for.
 pub(crate) struct Runtimes {
     docker: Option<DockerRuntime>,
+    pub(crate) kubernetes: Option<Arc<Kubernetes>>,
 }
 
 impl Runtimes {
@@ -27,6 +30,7 @@ impl Runtimes {
     pub(crate) fn new(config: &Config, tasks: &Tasks) -> anyhow::Result<Self> {
         Ok(Self {
             docker: DockerRuntime::new(config, tasks)?,
+            kubernetes: Kubernetes::new(config)?,
         })
     }
 
@@ -56,19 +60,33 @@ impl Runtimes {
 
     /// Returns their parts of the status.
     pub(crate) fn for_status(&self) -> Vec<Arc<dyn RuntimeSource>> {
-        self.docker.iter().map(DockerRuntime::for_status).collect()
+        let kubernetes = self
+            .kubernetes
+            .clone()
+            .map(|it| it as Arc<dyn RuntimeSource>);
+        self.docker
+            .iter()
+            .map(DockerRuntime::for_status)
+            .chain(kubernetes)
+            .collect()
     }
 
     /// Returns their routes in the control API.
     pub(crate) fn routes(&self) -> Router {
-        DockerRuntime::routes(self.docker.as_ref())
+        DockerRuntime::routes(self.docker.as_ref()).merge(
+            self.kubernetes
+                .as_ref()
+                .map(Kubernetes::routes)
+                .unwrap_or_default(),
+        )
     }
 
     /// Starts serving, for as long as the returned tasks live.
     pub(crate) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
-        match self.docker {
-            Some(docker) => docker.start(context).await,
-            None => Ok(Vec::new()),
+        let mut tasks = Vec::from_iter(self.kubernetes.iter().flat_map(|it| it.start(context)));
+        if let Some(docker) = self.docker {
+            tasks.extend(docker.start(context).await?);
         }
+        Ok(tasks)
     }
 }

@@ -101,6 +101,8 @@ pub enum Property {
     GsoMax(u32),
     /// Multicast snooping off: multicast floods to all ports, regardless of membership reports.
     NoSnooping,
+    /// `nf_call_iptables` on: bridged packets pass netfilter, which translates the replies of Kubernetes Services back.
+    CallsIptables,
     /// No autoconfigured IPv6 address, now or later.
     NoOwnAddress,
     /// Administratively up.

@@ -50,4 +50,6 @@ pub struct Bridge {
     pub mtu_bytes: u32,
     /// Largest segmentation-offload packet of the bridge and of the data plane's ports, in bytes.
     pub gso_max_bytes: u32,
+    /// Whether bridged packets must pass netfilter, whatever `bridge-nf-call-iptables` says.
+    pub calls_iptables: bool,
 }

@@ -136,6 +136,11 @@ fn bridge_repair(desired: &Desired, observed: &Observed, bridge: &Link) -> Optio
         Property::NoSnooping,
         "filtered multicast",
     );
+    lacks.add(
+        want.calls_iptables && bridge.calls_iptables == Some(false),
+        Property::CallsIptables,
+        "bypassed netfilter",
+    );
     // Containers could use that address to reach a host that is not exposed.
     lacks.add(
         observed.is_self_addressed,

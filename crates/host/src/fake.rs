@@ -62,6 +62,7 @@ impl Host {
                 mac: MacAddr([2, 0, 0, 0, 0, 1]),
                 mtu_bytes: 1376,
                 gso_max_bytes: 59_500,
+                calls_iptables: true,
             },
             ports: vec!["vethwe-bridge".to_owned()],
             exposed: BTreeMap::from([(exposed, true)]),
@@ -267,6 +268,7 @@ fn set(link: &mut Link, property: &Property) {
         Property::Mac(mac) => link.mac = Some(mac),
         Property::Mtu(bytes) => link.mtu_bytes = bytes,
         Property::GsoMax(bytes) => link.gso_max_bytes = Some(bytes),
+        Property::CallsIptables => link.calls_iptables = Some(true),
         Property::NoSnooping => link.multicast_snooping = Some(false),
         Property::Up => link.up = true,
         // That is no matter of the link.
@@ -291,5 +293,6 @@ fn link(index: u32, name: &str, kind: LinkKind) -> Link {
         peer_netns_id: None,
         gso_max_bytes: Some(65_536),
         multicast_snooping: None,
+        calls_iptables: None,
     }
 }

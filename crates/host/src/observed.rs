@@ -87,6 +87,8 @@ pub struct Link {
     pub gso_max_bytes: Option<u32>,
     /// Multicast snooping, for bridges.
     pub multicast_snooping: Option<bool>,
+    /// `nf_call_iptables`, for bridges.
+    pub calls_iptables: Option<bool>,
 }
 
 impl Link {

@@ -81,6 +81,11 @@ impl Shares {
         self.ring.segments().count()
     }
 
+    /// Returns the peers that the mesh reaches, with this one.
+    pub fn reachable(&self) -> &BTreeSet<PeerName> {
+        &self.known
+    }
+
     /// What those own that cannot be reached.
     pub fn unreachable(&self) -> Unreachable {
         let owned = self.owned().into_iter();

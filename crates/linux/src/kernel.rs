@@ -26,6 +26,8 @@ pub struct Ports {
     pub tcp: BTreeSet<u16>,
     /// UDP ports likewise.
     pub udp: BTreeSet<u16>,
+    /// Whether connections to published ports keep their client's address.
+    pub keeps_clients: bool,
 }
 
 /// What the firewall has to know of others, and changes with them.
@@ -95,6 +97,7 @@ impl Kernel {
             guarded: Guarded::default(),
             exposed: Vec::new(),
             bridged: BTreeSet::new(),
+            keeps_clients: ports.keeps_clients,
         };
         Self {
             gateways: BTreeSet::new(),
@@ -202,6 +205,7 @@ impl Kernel {
             docker_bridge: self.ports.docker_bridge.clone(),
             guarded: self.guarded(&mut netlink, bridge, &links),
             exposed: exposed(desired, &self.gateways),
+            keeps_clients: self.ports.keeps_clients,
             bridged: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
@@ -298,6 +302,7 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
         mac,
         mtu_bytes,
         gso_max_bytes,
+        calls_iptables,
     } = &desired.bridge;
     bridge::ensure_bridge(&BridgeConfig {
         name: name.clone(),
@@ -306,6 +311,9 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
     })?;
     let mut netlink = Netlink::open()?;
     let bridge = need_bridge(&mut netlink, name)?;
+    if *calls_iptables {
+        netlink.set_calls_iptables(&bridge)?;
+    }
     Ok(netlink.change(&bridge, &[LinkProperty::GsoMax(*gso_max_bytes)])?)
 }
 
@@ -320,7 +328,10 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
             Property::GsoMax(bytes) => LinkProperty::GsoMax(bytes),
             Property::Up => LinkProperty::Up(true),
             Property::IfaliasTag(ref label) => LinkProperty::IfaliasTag(label),
-            Property::Hairpin | Property::NoSnooping | Property::NoOwnAddress => return None,
+            Property::Hairpin
+            | Property::NoSnooping
+            | Property::CallsIptables
+            | Property::NoOwnAddress => return None,
         })
     });
     let changes: Vec<LinkProperty<'_>> = at_once.collect();
@@ -332,6 +343,9 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
     }
     if properties.contains(&Property::NoOwnAddress) {
         bridge::unaddress(&mut netlink, link)?;
+    }
+    if properties.contains(&Property::CallsIptables) {
+        netlink.set_calls_iptables(link)?;
     }
     if properties.contains(&Property::NoSnooping) {
         netlink.set_multicast_snooping(link, false)?;

@@ -29,6 +29,8 @@ pub struct HostRules {
     pub exposed: Vec<Exposed>,
     /// The IPv4 subnets of the bridges that `attach-bridge` has connected.
     pub bridged: BTreeSet<Cidr>,
+    /// Whether connections from other machines that were translated to a container's address keep their source address.
+    pub keeps_clients: bool,
 }
 
 /// Ports that are for peers and for this host itself.
@@ -215,6 +217,12 @@ impl HostRules {
             "postrouting",
             "type nat hook postrouting priority 100; policy accept;",
         );
+        // Random source ports keep parallel connections of several pods from colliding in conntrack.
+        let masquerade = if self.keeps_clients {
+            "masquerade fully-random"
+        } else {
+            "masquerade"
+        };
         for subnet in subnets.into_keys() {
             let (family, multicast) = match subnet.address() {
                 IpAddr::V4(_) => ("ip", "224.0.0.0/4"),
@@ -224,13 +232,21 @@ impl HostRules {
                 text,
                 format_args!("{family} saddr {subnet} {family} daddr {multicast} return"),
             );
+            if self.keeps_clients {
+                // kube-proxy itself masquerades what it sends to a pod on another node.
+                let is_published = "ct status & dnat != 0 fib saddr type != local";
+                rule(
+                    text,
+                    format_args!("{family} daddr {subnet} {is_published} return"),
+                );
+            }
             rule(
                 text,
-                format_args!("{family} daddr {subnet} {family} saddr != {subnet} masquerade"),
+                format_args!("{family} daddr {subnet} {family} saddr != {subnet} {masquerade}"),
             );
             rule(
                 text,
-                format_args!("{family} saddr {subnet} {family} daddr != {subnet} masquerade"),
+                format_args!("{family} saddr {subnet} {family} daddr != {subnet} {masquerade}"),
             );
         }
         close_chain(text);
@@ -430,6 +446,7 @@ mod tests {
             guarded,
             exposed,
             bridged: BTreeSet::new(),
+            keeps_clients: false,
         }
     }
 

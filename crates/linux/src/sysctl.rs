@@ -34,6 +34,12 @@ pub fn enable_forwarding() -> io::Result<bool> {
     Ok(is_off)
 }
 
+/// Loads the module `br_netfilter` if it is missing, and returns whether bridges can now pass packets to netfilter.
+pub fn load_bridge_netfilter() -> bool {
+    let is_loaded = || std::path::Path::new("/proc/sys/net/bridge").exists();
+    is_loaded() || crate::program::output("modprobe", &["br_netfilter"], "").is_ok() && is_loaded()
+}
+
 fn set(area: &str, interface: &str, key: &str, value: u32) {
     let path = PathBuf::from("/proc/sys/net")
         .join(area)

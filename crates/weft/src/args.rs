@@ -7,6 +7,7 @@
 pub(crate) mod absent;
 pub(crate) mod daemon;
 mod ignored;
+pub(crate) mod kube;
 pub(crate) mod parse;
 
 use std::path::PathBuf;
@@ -101,6 +102,11 @@ Examples:
 const SETUP_CNI: &str = "\
 The plugins are a copy of this program, so run the command again after an upgrade. An existing
 10-weave.conflist is kept. The daemon need not be running.";
+const KUBE_EXAMPLES: &str = "\
+Examples:
+  weft kube manifest --image IMAGE | kubectl apply -f -
+  kubectl get daemonsets,networkpolicies -A -o json |
+    weft kube manifest --replace --image IMAGE | kubectl replace -f -";
 const TAKEOVER_EXAMPLES: &str = "\
 Examples:
   weft takeover                      print the plan, with the undo of each step
@@ -236,6 +242,9 @@ pub(crate) enum Verb {
     /// Install the CNI plugins and their network configuration, for containerd and other runtimes.
     #[command(visible_alias = "setup", after_help = SETUP_CNI)]
     SetupCni(SetupCniArgs),
+    /// Print the manifest for Kubernetes, or run as the pod of its DaemonSet.
+    #[command(after_help = KUBE_EXAMPLES)]
+    Kube(Box<kube::KubeArgs>),
     /// Run a userspace WireGuard interface, to be configured with `wg`, `ip` or `wg-quick`.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),

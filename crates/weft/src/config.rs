@@ -109,6 +109,7 @@ impl<'a> Options<'a> {
             dns: names::options(&args.names, &args.host.host_root)?,
             proxy: self.proxy()?,
             plugin: self.plugin()?,
+            kubernetes: None,
             shown_options: self.given.shown(),
             flags: self.given.redacted(),
         })
@@ -209,6 +210,7 @@ impl<'a> Options<'a> {
             mtu_bytes: mtu(flags)?,
             fastdp: fastdp()? && !flags.no_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
             kernel_wireguard: kernel_wireguard()?,
+            keeps_clients: flags.no_masq_local,
             arp_answers: !flags.no_arp_answers,
             queues: queues()?,
             docker_address: unless_empty(&flags.docker_api),

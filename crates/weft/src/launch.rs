@@ -124,6 +124,10 @@ pub(crate) fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Ou
 
 fn warn(args: &DaemonArgs) {
     hints::warn(variables::without_effect());
+    warn_of_flags(args);
+}
+
+pub(crate) fn warn_of_flags(args: &DaemonArgs) {
     for warning in args.absent.warnings() {
         eprintln!("{warning}");
     }
@@ -320,7 +324,10 @@ fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
 }
 
 /// The passphrase, taken out of the process list.
-fn take_password(program: CalledAs, options: &Options<'_>) -> Result<Option<Password>, Failure> {
+pub(crate) fn take_password(
+    program: CalledAs,
+    options: &Options<'_>,
+) -> Result<Option<Password>, Failure> {
     let password = options.password()?;
     if password.is_some() {
         linux::proc::hide_memory().context("keeping the passphrase out of core dumps")?;
@@ -376,7 +383,7 @@ pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outco
     run_daemon(&options, config)
 }
 
-fn run_daemon(options: &Options<'_>, config: daemon::base::config::Config) -> Outcome {
+pub(crate) fn run_daemon(options: &Options<'_>, config: daemon::base::config::Config) -> Outcome {
     daemon::base::log::init(&options.log_filter()).map_err(anyhow::Error::from)?;
     match daemon::lifecycle::start::run(config) {
         Ok(()) => Ok(()),

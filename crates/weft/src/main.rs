@@ -28,6 +28,7 @@ mod handover;
 mod help;
 mod help_footer;
 mod hints;
+mod kubernetes;
 mod launch;
 mod log;
 mod names;
@@ -145,6 +146,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
             Some(ConfigAction::Schema) => settings::schema(&client),
         },
         Verb::SetupCni(args) => plugin::install::setup_cni(&client, &args),
+        Verb::Kube(args) => kubernetes::kube(&client, &args),
         Verb::Prime => verbs::prime(&client),
         Verb::Rmpeer(args) => verbs::rmpeer(&client, &args),
         Verb::Wg(args) => wireguard::wg(&client, &args),

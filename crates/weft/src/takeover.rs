@@ -8,7 +8,7 @@
 //! undoes them all; the journal has the plan for that.
 
 mod engine;
-mod plan;
+pub(crate) mod plan;
 mod router;
 mod steps;
 mod survey;

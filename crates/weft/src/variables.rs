@@ -135,7 +135,19 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 21] = [
+const FOLLOWED: [(&str, &str); 24] = [
+    (
+        "WEAVE_EXPOSE_IP",
+        "kube: the node's addresses in the pod network, as for expose [default: any]",
+    ),
+    (
+        "WEAVE_METRICS_ADDR",
+        "kube: same as launch --metrics-addr [default: 0.0.0.0:6782]",
+    ),
+    (
+        "WEFT_KUBE_STANDBY",
+        "internal: set for a pod that has given way to a newer one",
+    ),
     (
         "CNI_COMMAND",
         "set by a CNI runtime for the plugins, with CNI_CONTAINERID, CNI_IFNAME, CNI_NETNS and CNI_ARGS",

@@ -45,6 +45,8 @@ pub struct Config {
     pub proxy: Option<ProxyOptions>,
     /// The libnetwork network and IPAM drivers, unless they are off.
     pub plugin: Option<PluginOptions>,
+    /// Present if the daemon runs as `weft kube`.
+    pub kubernetes: Option<KubernetesOptions>,
     /// The flags that were given or read from the settings file, without secrets.
     pub flags: BTreeMap<String, String>,
     /// The flags, formatted for the log.
@@ -60,6 +62,25 @@ impl Config {
         }
         settings
     }
+}
+
+/// Options of a daemon in a Kubernetes DaemonSet.
+#[derive(Debug, Clone)]
+pub struct KubernetesOptions {
+    /// The name of this node.
+    pub node: String,
+    /// The host name or address of the API server, and its port.
+    pub server: (String, u16),
+    /// The directory with the service account's `token` and `ca.crt`.
+    pub account_dir: PathBuf,
+    /// Whether the peers are the Nodes, as opposed to a fixed list.
+    pub follows_nodes: bool,
+    /// The host's addresses, in the forms of `weft expose`; any address if empty.
+    pub expose: Vec<String>,
+    /// Whether this process has given way to another pod, and starts again only if that pod's daemon ends.
+    pub is_standby: bool,
+    /// Whether the start went ahead without learning from the API server if this peer was removed.
+    pub is_unchecked: bool,
 }
 
 /// Options of the mesh.
@@ -239,6 +260,8 @@ pub struct HostOptions {
     pub fastdp: bool,
     /// Whether the fast datapath answers ARP requests and neighbour solicitations for known addresses locally.
     pub arp_answers: bool,
+    /// Whether connections to published ports keep their client's address.
+    pub keeps_clients: bool,
     /// Whether kernel WireGuard is used if it is available.
     pub kernel_wireguard: bool,
     /// The number of queues of the data plane's port. Each has its own threads.

@@ -17,7 +17,7 @@ use crate::base::admin_group::AdminGroup;
 
 /// The routes that any client may `GET`. None changes anything, opens a file that the caller names, or renders the
 /// caller's input.
-const OPEN: [&str; 18] = [
+const OPEN: [&str; 19] = [
     "/status",
     "/status/targets",
     "/status/connections",
@@ -36,6 +36,7 @@ const OPEN: [&str; 18] = [
     "/dns-address",
     "/dns-address-port",
     "/v1/status",
+    kube::READY_ROUTE,
 ];
 /// The report route. With a query, it renders a template.
 const REPORT: &str = "/report";

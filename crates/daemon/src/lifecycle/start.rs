@@ -64,9 +64,14 @@ fn take_all_descriptors() {
     }
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
-    let signals = Signals::watch()?;
+async fn serve(mut config: Config) -> anyhow::Result<()> {
+    let mut signals = Signals::watch()?;
     let tasks = Tasks::default();
+    tokio::select! {
+        biased;
+        prepared = super::kubernetes::prepare(&mut config) => prepared?,
+        stopped = signals.until_stopped(&tasks) => return Ok(stopped?),
+    }
     let settings = RestartOnlySettings::of(&config);
     let resources = if handover::is_successor() {
         let (channel, mut first) = resume::receive_first()?;

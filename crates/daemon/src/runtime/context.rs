@@ -3,13 +3,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use wire::PeerName;
+
 use crate::base::store::Store;
 use crate::base::task::Tasks;
+use crate::cluster::driver::Handle;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 
 /// The services that are passed to a runtime when it starts.
 pub(crate) struct Context {
+    pub(crate) name: PeerName,
+    pub(crate) driver: Handle,
     pub(crate) endpoints: Endpoints,
     /// Absent with `--no-dns`.
     pub(crate) dns: Option<Dns>,

@@ -146,13 +146,39 @@ impl Netlink {
 
     /// Turns IGMP and MLD snooping of a bridge on or off.
     pub fn set_multicast_snooping(&mut self, bridge: &Link, on: bool) -> Result<(), LinkError> {
+        self.set_bridge(
+            bridge,
+            InfoBridge::MulticastSnooping(on),
+            "set multicast snooping of",
+        )
+    }
+
+    /// Makes the IPv4 packets that a bridge forwards pass netfilter.
+    pub fn set_calls_iptables(&mut self, bridge: &Link) -> Result<(), LinkError> {
+        self.set_bridge(
+            bridge,
+            InfoBridge::NfCallIpTables(true),
+            "set nf_call_iptables of",
+        )
+    }
+
+    fn set_bridge(
+        &mut self,
+        bridge: &Link,
+        option: InfoBridge,
+        action: &'static str,
+    ) -> Result<(), LinkError> {
         let mut message = named(bridge.index);
         message.attributes = vec![LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Bridge),
-            LinkInfo::Data(InfoData::Bridge(vec![InfoBridge::MulticastSnooping(on)])),
+            LinkInfo::Data(InfoData::Bridge(vec![option])),
         ])];
-        let message = RouteNetlinkMessage::NewLink(message);
-        self.act(message, 0, "set multicast snooping of", &bridge.name)
+        self.act(
+            RouteNetlinkMessage::NewLink(message),
+            0,
+            action,
+            &bridge.name,
+        )
     }
 
     /// Makes a veth pair, both ends down.
@@ -363,6 +389,7 @@ pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
         peer_netns_id: None,
         gso_max_bytes: None,
         multicast_snooping: None,
+        calls_iptables: None,
     };
     for attribute in message.attributes {
         // The list of attributes grows with the kernel; these are the ones Weft reads.
@@ -398,6 +425,8 @@ fn read_part(link: &mut Link, part: &LinkInfo) {
             for part in parts {
                 if let InfoBridge::MulticastSnooping(on) = part {
                     link.multicast_snooping = Some(*on);
+                } else if let InfoBridge::NfCallIpTables(on) = part {
+                    link.calls_iptables = Some(*on);
                 }
             }
         }

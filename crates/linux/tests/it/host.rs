@@ -28,6 +28,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         guarded: Guarded::default(),
         exposed: exposed.collect(),
         bridged: [].into(),
+        keeps_clients: false,
     }
 }
 

@@ -94,6 +94,12 @@ catalogue! {
     /// The Docker network `weave` cannot be created, or gets no addresses.
     DockerNetworkUnusable, "docker-network-unusable", Warning,
         "fix the cause; Weft creates the network again after 'docker network rm weave'";
+    /// Requests to the Kubernetes API server fail.
+    KubernetesApi, "kubernetes-api", Warning,
+        "check the API server and kube-proxy, or set WEFT_KUBE_API to the server's own address";
+    /// The node is not ready for Kubernetes pods.
+    KubernetesNotReady, "kubernetes-not-ready", Critical,
+        "fix the cause; until then Weft's pod on this node is not ready";
     /// Two hosts have different passphrases.
     PassphraseWrong, "passphrase-wrong", Warning,
         "launch all hosts with the same passphrase";

@@ -28,7 +28,6 @@ const FLAGS: &[Flag] = &[
     Flag("db-prefix", Some("PATH"), Absence::Unnoticed),
     Flag("expect-npc", None, POLICY),
     Flag("no-bridged-fastdp", None, Absence::Unnoticed),
-    Flag("no-masq-local", None, Absence::Unnoticed),
     Flag("peer-discovery-url", Some("URL"), Absence::Gone),
     Flag("pkt-debug", None, Absence::Unnoticed),
     Flag("proc-path", Some("PATH"), Absence::Unnoticed),

@@ -190,6 +190,9 @@ pub(crate) struct HostFlags {
     /// Forward every ARP request and neighbour solicitation, instead of answering it locally in the fast datapath.
     #[arg(long)]
     pub(crate) no_arp_answers: bool,
+    /// Keep the client's address on connections that this host forwards to a container by DNAT, such as those to a Kubernetes NodePort.
+    #[arg(long)]
+    pub(crate) no_masq_local: bool,
     /// Mount point of the host's root file system, if the daemon runs in a container.
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) host_root: String,

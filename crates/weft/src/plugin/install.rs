@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::error::Outcome;
 
 /// The name of the configuration, as in Weave Net.
-const CONFLIST: &str = "10-weave.conflist";
+pub(crate) const CONFLIST: &str = "10-weave.conflist";
 /// The configuration of Weave Net before version 2.5. Runtimes would prefer it, because it sorts first.
 const OLD_CONF: &str = "10-weave.conf";
 /// The extensions of the files that runtimes read.
@@ -78,12 +78,7 @@ pub(crate) fn install(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow:
             )
         }));
     } else {
-        let portmap = delegate::run(
-            &bin_dir.join("portmap"),
-            "VERSION",
-            br#"{"cniVersion":"1.0.0"}"#,
-        )
-        .ok();
+        let portmap = portmap_versions(&bin_dir.join("portmap"));
         warnings.extend(portmap.is_none().then(|| {
             format!(
                 "containers cannot publish ports, because {} has no plugin portmap: install the CNI reference plugins there, \
@@ -113,6 +108,17 @@ pub(crate) fn install(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow:
         configuration_written: existing.is_none(),
         warnings,
     })
+}
+
+/// Returns what the plugin `portmap` reports for VERSION, if it is installed.
+fn portmap_versions(path: &Path) -> Option<Vec<u8>> {
+    /// Every release of it supports these. A container may be unable to run it, or to follow a link to it.
+    const ASSUMED: &[u8] = br#"{"supportedVersions": ["0.3.0", "0.3.1"]}"#;
+    fs::symlink_metadata(path).ok()?;
+    Some(
+        delegate::run(path, "VERSION", br#"{"cniVersion":"1.0.0"}"#)
+            .unwrap_or_else(|_| ASSUMED.to_vec()),
+    )
 }
 
 /// Copies this program, because it may be in a container that the runtime cannot see, and links the other names to it.

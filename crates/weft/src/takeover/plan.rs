@@ -181,7 +181,7 @@ impl From<Switch> for Layout {
 }
 
 /// The original's database, if Weft can go on from it, and the range of its ring.
-pub(super) fn read_database(
+pub(crate) fn read_database(
     path: &Path,
     allocates: bool,
 ) -> anyhow::Result<(Database, Option<ipam::address::Subnet>)> {
@@ -204,7 +204,7 @@ pub(super) fn read_database(
 }
 
 /// Has a file be the old one or the new one, whole, at any moment and after any crash.
-pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
+pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let (fresh, directory) = (path.with_added_extension("new"), path.with_file_name(""));
     remove(&fresh)?;
     let write = || {
@@ -223,7 +223,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()
 }
 
 /// Not an error if it is gone.
-pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("removing {}", path.display())),

@@ -258,7 +258,9 @@ fn refuse_unsupported(router: &Router) -> anyhow::Result<()> {
 }
 
 fn kubernetes(sign: &str) -> anyhow::Error {
-    anyhow!("Kubernetes runs Weave Net on this host ({sign}): Weft cannot replace its DaemonSet")
+    anyhow!(
+        "Kubernetes runs Weave Net on this host ({sign}): replace its DaemonSet with 'weft kube manifest --replace'"
+    )
 }
 
 /// Its command line is ours.

@@ -48,7 +48,7 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 18] = [
+const GUIDES: [&str; 19] = [
     "addresses.md",
     "cni.md",
     "compose.md",
@@ -57,6 +57,7 @@ const GUIDES: [&str; 18] = [
     "docker.md",
     "getting-started.md",
     "install.md",
+    "kubernetes.md",
     "limits-and-comparison.md",
     "migrating-from-weave.md",
     "operations.md",

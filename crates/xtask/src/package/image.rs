@@ -11,7 +11,13 @@ use super::tree::{Origin, Tree, VERSION, about};
 use lab::Outcome;
 
 /// What the daemon calls, of this machine's packages.
-const PROGRAMS: [&str; 4] = ["nft", "iptables", "iptables-nft", "iptables-legacy"];
+const PROGRAMS: [&str; 5] = [
+    "nft",
+    "iptables",
+    "iptables-nft",
+    "iptables-legacy",
+    "modprobe",
+];
 /// Texts that the notices of Debian's packages refer to.
 const LICENCES: &str = "/usr/share/common-licenses";
 

@@ -140,7 +140,12 @@ fn runs_a_locking_verb(pid: u32) -> bool {
         .next()
         .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
     program.is_some_and(|name| name.starts_with(b"weft") || name == b"weave")
-        && words.any(|word| matches!(word, b"daemon" | b"supervise" | b"launch" | b"takeover"))
+        && words.any(|word| {
+            matches!(
+                word,
+                b"daemon" | b"supervise" | b"launch" | b"takeover" | b"kube"
+            )
+        })
 }
 
 /// Returns whether a process has a descriptor with an exclusive lock on this file.

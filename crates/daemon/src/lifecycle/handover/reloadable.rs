@@ -32,6 +32,8 @@ pub(super) fn restart_only(config: &Config) -> Vec<(String, String)> {
         dns,
         proxy,
         plugin,
+        // Such a daemon runs in the foreground, and never hands over.
+        kubernetes: _,
         flags,
         shown_options,
     } = config;
@@ -137,6 +139,7 @@ fn of_host(host: &HostOptions) -> Fixed {
         docker_bridge,
         mtu_bytes,
         fastdp,
+        keeps_clients,
         arp_answers,
         kernel_wireguard,
         queues,
@@ -148,6 +151,7 @@ fn of_host(host: &HostOptions) -> Fixed {
     } = host;
     reloadable!(
         docker_bridge,
+        keeps_clients,
         arp_answers,
         kernel_wireguard,
         queues,

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use linux::inherited;
 use plane::Plane;
 use tokio::sync::{mpsc, watch};
-use wire::LinkId;
+use wire::{LinkId, PeerName};
 
 use super::configure::add_services;
 use super::guards::{FastdpGuard, LeftoverGuard, StoreGuard};
@@ -33,6 +33,8 @@ use crate::http::Api;
 use crate::lifecycle::handover::{
     self, Client, HandoverListener, HandoverState, RestartOnlySettings,
 };
+use crate::lifecycle::kubernetes::end_for_restart;
+use crate::runtime::kubernetes::Kubernetes;
 use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
 use crate::status::conditions::BlockedPeers;
@@ -98,16 +100,8 @@ pub(super) async fn run(
     let _store = StoreGuard(Arc::clone(&store));
     let plane = Arc::clone(&taken.plane.plane);
     let _fastdp = FastdpGuard(Arc::clone(&plane));
-    let Taken {
-        node,
-        plane: host_plane,
-        host,
-        mtu_bytes,
-        offer,
-        resumed,
-        peers,
-    } = taken;
-    let host = HostHandle::start(host, tasks)?;
+    let (node, resumed) = (taken.node, taken.resumed);
+    let host = HostHandle::start(taken.host, tasks)?;
     let links = open_links(config, resumed.links, tasks)?;
     let link_events = links.0.events();
     let (dns, names) = dns::start(
@@ -118,12 +112,17 @@ pub(super) async fn run(
         tasks,
     )?;
     let name = node.name();
-    let (driver, handle) =
-        Driver::new(node, links, Box::new(host_plane), names, Arc::clone(&store));
+    let (driver, handle) = Driver::new(
+        node,
+        links,
+        Box::new(taken.plane),
+        names,
+        Arc::clone(&store),
+    );
     let _driver = tasks.apart().keep("driver", driver.run());
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners.mesh, link_events, peers_now, tasks);
-    let _resolver = peers::connect(peers, &config.mesh, &handle, &store, tasks).await?;
+    let _resolver = peers::connect(taken.peers, &config.mesh, &handle, &store, tasks).await?;
     host::follow(
         host.clone(),
         handle.clone(),
@@ -132,19 +131,24 @@ pub(super) async fn run(
         tasks,
     );
     let core = Core {
+        name,
         driver: handle,
         host: host.clone(),
         plane: Arc::clone(&plane),
         store: Arc::clone(&store),
         dns,
-        mtu_bytes,
+        mtu_bytes: taken.mtu_bytes,
+    };
+    let stop = Stop {
+        signals,
+        kubernetes: runtimes.kubernetes.clone(),
     };
     let (api, _front_ends) = core.serve(config, listeners.http, runtimes, tasks).await?;
     host::watch(host, Arc::clone(&plane), tasks)?;
     let state = HandoverState {
         settings,
         name,
-        offer,
+        offer: taken.offer,
         password: config.mesh.password.clone(),
         lock: &lock,
         store: &store,
@@ -152,7 +156,7 @@ pub(super) async fn run(
         driver: api.driver.clone(),
         commands: &api.commands,
     };
-    run_until_stopped(config, &api.status, &state, resumed.client, signals, tasks).await
+    run_until_stopped(config, &api.status, &state, resumed.client, stop, tasks).await
 }
 
 /// Creates the table of links, with those that a handover has passed on.
@@ -170,6 +174,7 @@ fn open_links(
 
 /// The running parts on which the front ends are built.
 struct Core {
+    name: PeerName,
     driver: Handle,
     host: HostHandle,
     plane: Arc<Plane>,
@@ -188,6 +193,7 @@ impl Core {
         tasks: &Tasks,
     ) -> anyhow::Result<(Arc<Api>, Vec<Task>)> {
         let Self {
+            name,
             driver,
             host,
             plane,
@@ -236,6 +242,8 @@ impl Core {
         let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
         let state_dir = config.host.state_dir.clone();
         let context = runtime::Context {
+            name,
+            driver: api.driver.clone(),
             endpoints,
             dns,
             store,
@@ -264,13 +272,37 @@ fn record_start(config: &Config, store: &Store, tasks: &Tasks) -> anyhow::Result
     Ok(())
 }
 
+/// What can end a daemon, besides a handover.
+struct Stop {
+    signals: Signals,
+    kubernetes: Option<Arc<Kubernetes>>,
+}
+
+impl Stop {
+    /// Returns when the daemon is to stop for good. In Kubernetes another one follows, unless the node was deleted.
+    async fn wait(mut self, state: &HandoverState<'_>, tasks: &Tasks) -> anyhow::Result<()> {
+        let stopped = self.signals.until_stopped(tasks);
+        let Some(kubernetes) = self.kubernetes else {
+            return Ok(stopped.await?);
+        };
+        let stands_by = tokio::select! {
+            stopped = stopped => stopped.map(|()| false)?,
+            () = kubernetes.asked_to_give_way() => true,
+        };
+        if !stands_by && kubernetes.is_node_deleted() {
+            return Ok(());
+        }
+        end_for_restart(state, stands_by).await
+    }
+}
+
 /// Reports that the daemon is ready, also to the `client` of a handover, and waits for a signal or the next handover.
 async fn run_until_stopped(
     config: &Config,
     status: &Arc<Collector>,
     state: &HandoverState<'_>,
     client: Option<Client>,
-    signals: Signals,
+    stop: Stop,
     tasks: &Tasks,
 ) -> anyhow::Result<()> {
     let run_dir = &config.host.run_dir;
@@ -282,7 +314,7 @@ async fn run_until_stopped(
     notify("READY=1");
     client.into_iter().for_each(|client| client.answer(Ok(())));
     tokio::select! {
-        stopped = signals.until_stopped(tasks) => stopped?,
+        stopped = stop.wait(state, tasks) => stopped?,
         error = listener.serve(state) => return Err(error),
     }
     notify("STOPPING=1");

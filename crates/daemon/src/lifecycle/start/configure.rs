@@ -66,6 +66,7 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             mac: MacAddr(name.to_bytes()),
             mtu_bytes: host.mtu_bytes,
             gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
+            calls_iptables: config.kubernetes.is_some(),
         },
         ports: guarded_ports(mesh, host, http),
         services: linux::firewall::Services {

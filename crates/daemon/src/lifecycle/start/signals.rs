@@ -27,7 +27,7 @@ impl Signals {
     }
 
     /// Waits for a signal to stop. Returns an error if an essential task ends first.
-    pub(super) async fn until_stopped(mut self, tasks: &Tasks) -> Result<(), End> {
+    pub(super) async fn until_stopped(&mut self, tasks: &Tasks) -> Result<(), End> {
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => break tracing::info!("stopping on SIGTERM"),

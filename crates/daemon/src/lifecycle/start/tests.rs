@@ -43,6 +43,7 @@ fn host(directory: &Path) -> HostOptions {
         fastdp: true,
         kernel_wireguard: false,
         arp_answers: true,
+        keeps_clients: false,
         queues: 1,
         docker_address: None,
         host_root: "/".into(),

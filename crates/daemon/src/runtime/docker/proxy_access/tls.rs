@@ -1,29 +1,16 @@
 //! TLS termination for the proxy's TCP ports, with the same files as Docker's own flags (docs/protocol/docker.md A2).
 
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
 use crate::base::config::TlsOptions;
-
-/// Size limit of a key or a file of certificates. A bundle of all public authorities has about 220 KiB.
-const FILE_BYTES_MAX: usize = 4 << 20;
-
-/// Returns the `ring` provider, because Weft already depends on that library.
-#[expect(
-    deprecated,
-    reason = "it lacks post-quantum key exchange, which would take a second library, in C"
-)]
-fn provider() -> CryptoProvider {
-    ring::default_provider()
-}
+use crate::base::tls::{certificates, provider, read};
 
 /// Builds the TLS acceptor. The files are read once, so later changes to them do not affect it.
 pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
@@ -52,21 +39,4 @@ pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
     let mut config = pair().context("Couldn't load X509 key pair")?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
-}
-
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let failed = |error| anyhow!("{}: {error}", path.display());
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let found = found.map_err(failed)?;
-    if found.is_empty() {
-        return Err(anyhow!(
-            "{}: the file contains no certificate",
-            path.display()
-        ));
-    }
-    Ok(found)
-}
-
-fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    linux::file::read(path, FILE_BYTES_MAX).with_context(|| path.display().to_string())
 }

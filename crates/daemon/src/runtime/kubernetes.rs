@@ -1,0 +1,192 @@
+//! Kubernetes: follows the Nodes, makes this node ready for pods, and reclaims the addresses of deleted Nodes
+//! (docs/internals/kubernetes.md). Pods themselves arrive through the CNI plugin.
+
+mod client;
+mod nodes;
+mod reclaim;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{get, post};
+use ipam::WaitPolicy;
+use kube::node::Nodes;
+use kube::request::Failure;
+use report::health::{Condition, Kind};
+use tokio::sync::{Notify, watch};
+
+use super::Context;
+use crate::base::config::{Config, KubernetesOptions};
+use crate::base::task::{self, Task};
+use crate::endpoint::{Endpoints, Request, Wanted};
+use crate::http::text;
+use crate::status::model::{RuntimeSource, RuntimeStatus};
+pub(crate) use client::{Client, random};
+pub(crate) use nodes::{list, targets};
+pub(crate) use reclaim::LISTED_IN;
+
+/// The route by which a new pod on the same node asks this daemon to end.
+pub(crate) const GIVE_WAY_ROUTE: &str = "/v1/kubernetes/give-way";
+/// The file in the pod's own file system that says that its daemon has been ready. It contains [`STANDBY`] while that has
+/// given way.
+pub const READY_FILE: &str = "/run/weft-pod-ready";
+/// See [`READY_FILE`].
+pub const STANDBY: &str = "standby";
+/// The interval between attempts to make the node ready.
+const PREPARE_PAUSE: Duration = Duration::from_millis(500);
+
+/// The daemon's part in a Kubernetes cluster.
+pub(crate) struct Kubernetes {
+    options: KubernetesOptions,
+    client: Client,
+    mesh_port: u16,
+    expose: Vec<Wanted>,
+    /// The Nodes, once they have been listed.
+    nodes: watch::Sender<Option<Arc<Nodes>>>,
+    is_ready: watch::Sender<bool>,
+    /// Why the node is not ready.
+    obstacle: Mutex<Option<String>>,
+    /// The last failure of each activity that has not succeeded since.
+    failures: Mutex<BTreeMap<&'static str, String>>,
+    asked_to_give_way: Notify,
+}
+
+impl Kubernetes {
+    /// Checks the settings. Returns `None` unless the daemon runs as `weft kube`.
+    pub(crate) fn new(config: &Config) -> anyhow::Result<Option<Arc<Self>>> {
+        let Some(options) = config.kubernetes.clone() else {
+            return Ok(None);
+        };
+        let expose = options.expose.iter().map(|text| Wanted::parse(text));
+        let mut expose: Vec<Wanted> = expose
+            .collect::<Result<_, _>>()
+            .context("invalid WEAVE_EXPOSE_IP")?;
+        if expose.is_empty() {
+            expose.push(Wanted::In(None));
+        }
+        Ok(Some(Arc::new(Self {
+            client: Client::new(&options),
+            options,
+            mesh_port: config.mesh.port,
+            expose,
+            nodes: watch::Sender::default(),
+            is_ready: watch::Sender::default(),
+            obstacle: Mutex::default(),
+            failures: Mutex::default(),
+            asked_to_give_way: Notify::new(),
+        })))
+    }
+
+    pub(super) fn routes(self: &Arc<Self>) -> Router {
+        Router::new()
+            .route(kube::READY_ROUTE, get(ready))
+            .route(GIVE_WAY_ROUTE, post(give_way))
+            .with_state(Arc::clone(self))
+    }
+
+    pub(super) fn start(self: &Arc<Self>, context: &Context) -> [Task; 5] {
+        let (own, tasks) = (|| Arc::clone(self), &context.tasks);
+        [
+            tasks.spawn(
+                "preparing the node",
+                own().prepare_node(context.endpoints.clone()),
+            ),
+            tasks.spawn("watching Nodes", own().watch_nodes()),
+            tasks.spawn(
+                "connecting to Nodes",
+                own().follow_nodes(context.driver.clone()),
+            ),
+            tasks.spawn("node condition", own().keep_condition()),
+            tasks.keep(
+                "reclaiming addresses",
+                reclaim::Reclaimer::new(own(), context).run(),
+            ),
+        ]
+    }
+
+    /// Waits until a new pod on this node asks for the daemon's place.
+    pub(crate) async fn asked_to_give_way(&self) {
+        self.asked_to_give_way.notified().await;
+    }
+
+    /// Returns whether this node is known to be deleted, so that no daemon will follow this one.
+    pub(crate) fn is_node_deleted(&self) -> bool {
+        let nodes = self.nodes.borrow();
+        nodes
+            .as_ref()
+            .is_some_and(|nodes| !nodes.contains_key(&self.options.node))
+    }
+
+    async fn prepare_node(self: Arc<Self>, endpoints: Endpoints) {
+        while let Err(error) = self.try_to_prepare(&endpoints).await {
+            *locked(&self.obstacle) = Some(format!("{error:#}"));
+            tokio::time::sleep(PREPARE_PAUSE).await;
+        }
+        *locked(&self.obstacle) = None;
+        self.is_ready.send_replace(true);
+        tracing::info!(node = self.options.node, "the node is ready for pods");
+    }
+
+    async fn try_to_prepare(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
+        linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
+        let is_loaded = task::aside(linux::sysctl::load_bridge_netfilter).await;
+        anyhow::ensure!(
+            is_loaded,
+            "Services need the kernel module br_netfilter, which cannot be loaded"
+        );
+        let request = Request::new(self.expose.clone(), WaitPolicy::Short);
+        let exposed = endpoints.expose(request, true).await;
+        exposed.context("the node has no address in the pod network")?;
+        std::fs::write(READY_FILE, "").with_context(|| format!("cannot write {READY_FILE}"))
+    }
+
+    /// Records how an activity's last request went.
+    fn report(&self, activity: &'static str, failure: Option<&Failure>) {
+        let mut failures = locked(&self.failures);
+        match failure {
+            Some(failure) => failures.insert(activity, failure.to_string()),
+            None => failures.remove(activity),
+        };
+    }
+}
+
+impl RuntimeSource for Kubernetes {
+    fn describe(&self, _: &mut RuntimeStatus) {}
+
+    fn conditions(&self) -> Vec<Condition> {
+        let failures = locked(&self.failures);
+        let failed = failures.iter().map(|(activity, why)| {
+            Condition::new(Kind::KubernetesApi, format!("cannot {activity}: {why}"))
+        });
+        let obstacle = locked(&self.obstacle).clone();
+        failed
+            .chain(obstacle.map(|why| Condition::new(Kind::KubernetesNotReady, why)))
+            .collect()
+    }
+}
+
+async fn ready(State(kubernetes): State<Arc<Kubernetes>>) -> Response {
+    if *kubernetes.is_ready.borrow() {
+        return text(StatusCode::OK, "ready\n".to_owned());
+    }
+    let why = locked(&kubernetes.obstacle).clone();
+    text(
+        StatusCode::SERVICE_UNAVAILABLE,
+        format!("{}\n", why.as_deref().unwrap_or("starting")),
+    )
+}
+
+async fn give_way(State(kubernetes): State<Arc<Kubernetes>>) -> StatusCode {
+    kubernetes.asked_to_give_way.notify_one();
+    StatusCode::ACCEPTED
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

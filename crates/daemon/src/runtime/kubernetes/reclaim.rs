@@ -1,0 +1,183 @@
+//! Carries out the steps of [`kube::reclaim`]: lists this peer in the registry, and removes the peers of deleted Nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use ipam::{Refusal, TakeOver};
+use kube::node::{self, Nodes, Object};
+use kube::reclaim::{self, Step, View};
+use kube::registry::{self, Member, Registry};
+use kube::request::{Backoff, Failure, optional, part_of};
+use tokio::time::sleep;
+use wire::PeerName;
+
+use super::{Kubernetes, random};
+use crate::base::clock;
+use crate::base::store::Store;
+use crate::cluster::driver::{Handle, Stopped};
+use crate::endpoint::{AddressError, Endpoints};
+use crate::runtime::Context;
+
+/// Name of the record with the UID of the ConfigMap that lists this peer; empty if Weave Net listed it.
+pub(crate) const LISTED_IN: &str = "kubernetes_listed_in";
+const ACTIVITY: &str = "update the ConfigMap kube-system/weave-net";
+/// The shortest interval between two steps, and that between two looks at the mesh and the Nodes while waiting.
+const STEP_PAUSE: Duration = Duration::from_millis(50);
+const LOOK_PERIOD: Duration = Duration::from_millis(500);
+/// The registry is read again after one to two of these periods: while there is work, and while there is none.
+const PERIOD_WAITING: Duration = Duration::from_secs(15);
+const PERIOD_IDLE: Duration = Duration::from_secs(300);
+
+pub(super) struct Reclaimer {
+    kubernetes: Arc<Kubernetes>,
+    own: Member,
+    driver: Handle,
+    endpoints: Endpoints,
+    store: Arc<Store>,
+    /// The peer whose ranges were taken over, until the registry says so.
+    removed: Option<PeerName>,
+    is_unchecked: bool,
+    backoff: Backoff,
+}
+
+impl Reclaimer {
+    pub(super) fn new(kubernetes: Arc<Kubernetes>, context: &Context) -> Self {
+        Self {
+            own: Member {
+                peer: context.name,
+                node: kubernetes.options.node.clone(),
+            },
+            is_unchecked: kubernetes.options.is_unchecked,
+            kubernetes,
+            driver: context.driver.clone(),
+            endpoints: context.endpoints.clone(),
+            store: Arc::clone(&context.store),
+            removed: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    /// Returns only to end the daemon.
+    pub(super) async fn run(mut self) -> anyhow::Result<()> {
+        self.kubernetes
+            .nodes
+            .subscribe()
+            .wait_for(Option::is_some)
+            .await
+            .map(drop)?;
+        loop {
+            let pause = match self
+                .step()
+                .await
+                .map_err(anyhow::Error::downcast::<Failure>)
+            {
+                Ok(()) => STEP_PAUSE,
+                Err(Ok(failure)) => {
+                    // A conflict means that another peer was faster.
+                    self.kubernetes
+                        .report(ACTIVITY, Some(&failure).filter(|it| it.code() != Some(409)));
+                    self.backoff.next(Some(&failure), random())
+                }
+                Err(Err(fatal)) => return Err(fatal),
+            };
+            sleep(pause).await;
+        }
+    }
+
+    async fn step(&mut self) -> anyhow::Result<()> {
+        let (client, nodes) = (&self.kubernetes.client, self.nodes());
+        let registry = Registry::parse(client.call(&registry::get()).await)?;
+        let listed_in: Option<String> = self.store.get(LISTED_IN)?;
+        ensure!(
+            !(self.is_unchecked && registry.has_removed(self.own.peer, listed_in.as_deref())),
+            "this peer was removed while it did not run, so it must start again without its stored address ranges"
+        );
+        self.is_unchecked = false;
+        if registry.has(self.own.peer) && registry.uid() != listed_in.as_deref() {
+            self.store
+                .put_eventually(LISTED_IN, &registry.uid().unwrap_or_default());
+        }
+        self.removed = self.removed.filter(|peer| registry.has(*peer));
+        match self.decide(&registry).await? {
+            Step::Write(changed) => {
+                client.call(&changed.put()).await?;
+                self.removed = None;
+            }
+            Step::Remove(peer, nodes) => self.remove(peer, &nodes).await?,
+            Step::Wait => self.wait(&registry, nodes, PERIOD_WAITING).await?,
+            Step::Idle => self.wait(&registry, nodes, PERIOD_IDLE).await?,
+        }
+        Ok(())
+    }
+
+    fn nodes(&self) -> Arc<Nodes> {
+        self.kubernetes.nodes.borrow().clone().unwrap_or_default()
+    }
+
+    async fn decide(&self, registry: &Registry) -> Result<Step, Stopped> {
+        let (counts, nodes) = (self.driver.counts().await?, self.nodes());
+        let Some(ipam) = &counts.ipam else {
+            return Ok(Step::Idle);
+        };
+        let view = View {
+            own: &self.own,
+            nodes: &nodes,
+            reachable: ipam.shares.reachable(),
+            has_ring: ipam.shares.entries() > 0,
+        };
+        Ok(reclaim::decide(registry, view, self.removed))
+    }
+
+    async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
+        for name in nodes {
+            if optional::<Object>(self.kubernetes.client.call(&node::get(name)).await)?.is_some() {
+                sleep(self.backoff.next(None, random())).await;
+                return Ok(());
+            }
+        }
+        let request = TakeOver {
+            peer: peer.to_string(),
+            is_forced: false,
+        };
+        let addresses = match self.endpoints.ask(request).await {
+            Ok(addresses) => addresses,
+            Err(AddressError::Refused(Refusal::UnknownPeer { .. })) => 0,
+            Err(error) => {
+                tracing::warn!(%peer, %error, "cannot remove the peer of a deleted Node, will retry");
+                sleep(self.backoff.next(None, random())).await;
+                return Ok(());
+            }
+        };
+        tracing::info!(%peer, addresses, "peer removed, because its Node was deleted or replaced");
+        self.removed = Some(peer);
+        Ok(())
+    }
+
+    /// Waits, without asking the API server, until the registry is worth reading again.
+    async fn wait(
+        &mut self,
+        registry: &Registry,
+        mut known: Arc<Nodes>,
+        period: Duration,
+    ) -> Result<(), Stopped> {
+        self.kubernetes.report(ACTIVITY, None);
+        self.backoff.reset();
+        let deadline = clock::now() + period + part_of(period, random());
+        while clock::now() < deadline {
+            sleep(LOOK_PERIOD).await;
+            let nodes = self.nodes();
+            let has_changed = !Arc::ptr_eq(&nodes, &known);
+            let is_any_deleted = has_changed && known.keys().any(|name| !nodes.contains_key(name));
+            let may_have_work = has_changed || period == PERIOD_WAITING;
+            if is_any_deleted
+                || may_have_work && !matches!(self.decide(registry).await?, Step::Wait | Step::Idle)
+            {
+                sleep(reclaim::delay(&nodes, &self.own.node)).await;
+                break;
+            }
+            known = nodes;
+        }
+        Ok(())
+    }
+}

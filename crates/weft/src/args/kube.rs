@@ -1,0 +1,56 @@
+//! Arguments of `kube` (docs/kubernetes.md).
+
+use clap::{Args, ValueEnum};
+
+/// The image that `cargo xtask package` builds.
+pub(crate) const DEFAULT_IMAGE: &str = concat!("weft:", env!("CARGO_PKG_VERSION"));
+
+#[derive(Args)]
+pub(crate) struct KubeArgs {
+    /// What to do [default: run the daemon of this node].
+    #[arg(value_enum)]
+    pub(crate) action: Option<KubeAction>,
+    /// Flags of the daemon.
+    #[arg(last = true, value_name = "FLAG", hide = true)]
+    pub(crate) daemon: Vec<String>,
+    /// Address of the API server, HOST:PORT or https://HOST:PORT [default: the Service `kubernetes`].
+    #[arg(long, value_name = "ADDRESS", env = "WEFT_KUBE_API")]
+    pub(crate) api_server: Option<String>,
+    #[command(flatten, next_help_heading = "Manifest")]
+    pub(crate) manifest: ManifestFlags,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum KubeAction {
+    /// Print the objects that run Weft, as YAML.
+    Manifest,
+    /// Succeed if this pod is ready; its readiness probe runs this.
+    Ready,
+    /// Give this node's state back to Weave Net; the manifest of --undo runs this.
+    RestoreWeave,
+}
+
+#[derive(Args, Default, PartialEq, Eq)]
+pub(crate) struct ManifestFlags {
+    /// Container image of Weft [default: weft with this version as its tag].
+    #[arg(long)]
+    pub(crate) image: Option<String>,
+    /// Encrypt traffic with the key `passphrase` of this Secret in kube-system [default: no encryption].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) secret: Option<String>,
+    /// Range of the pods' addresses [default: 10.32.0.0/12].
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ipalloc_range: Option<String>,
+    /// Directory of CNI plugins on the nodes [default: /opt/cni/bin].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) cni_bin_dir: Option<String>,
+    /// Directory of CNI configurations on the nodes [default: /etc/cni/net.d].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) cni_conf_dir: Option<String>,
+    /// Read the live DaemonSet of Weave Net or Weft from standard input, and print its replacement [default: if there is input].
+    #[arg(long, conflicts_with = "undo")]
+    pub(crate) replace: bool,
+    /// Read Weave Net's saved DaemonSet from standard input, and print one that returns the nodes to it.
+    #[arg(long)]
+    pub(crate) undo: bool,
+}

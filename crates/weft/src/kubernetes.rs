@@ -1,0 +1,30 @@
+//! `weft kube`: the program of the DaemonSet's pod, and the command that prints the manifest (docs/kubernetes.md).
+
+mod manifest;
+mod migration;
+mod pod;
+mod settings;
+
+use crate::args::kube::{KubeAction, KubeArgs, ManifestFlags};
+use crate::client::Client;
+use crate::error::{Failure, Outcome};
+use crate::privilege::need_root;
+
+pub(crate) fn kube(client: &Client, args: &KubeArgs) -> Outcome {
+    if args.action == Some(KubeAction::Manifest) {
+        return manifest::print(client, args);
+    }
+    if args.manifest != ManifestFlags::default()
+        || crate::variables::read("KUBERNETES_SERVICE_HOST").is_none()
+    {
+        let wrong =
+            "'weft kube' is the program of Weft's pods: use 'weft kube manifest' to install them";
+        return Err(Failure::exit(2, wrong));
+    }
+    need_root(client.program)?;
+    match args.action {
+        Some(KubeAction::RestoreWeave) => Ok(migration::restore_weave()?),
+        Some(KubeAction::Ready) => Ok(pod::check_ready()?),
+        Some(KubeAction::Manifest) | None => pod::run(client.program, args),
+    }
+}

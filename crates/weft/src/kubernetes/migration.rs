@@ -1,0 +1,183 @@
+//! Moves one node from Weave Net to Weft and back, while its pods keep running (docs/kubernetes.md).
+//!
+//! Weave Net's database exists only while Weave Net has the node. Renaming it is the last step of a migration, and writing
+//! it the first of the way back, so an interrupted run is completed by the next.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use daemon::base::config::{Config, DEFAULT_PORT, KubernetesOptions};
+use daemon::lifecycle::kubernetes::has_policies;
+use daemon::lifecycle::reset::has_state;
+use daemon::lifecycle::weave as state;
+use host::{CNI, EndpointId, IfaliasTag, ManagedId};
+use linux::bridge::DEFAULT_BRIDGE;
+use linux::netlink::{Link, LinkKind, LinkProperty, Netlink};
+use linux::weave::{self, DEFAULT_DATAPATH, Switch};
+use wire::PeerName;
+use wire::ipam::stored::{Database, Owned};
+
+use super::settings::cni_directories;
+use crate::plugin::install::CONFLIST;
+use crate::takeover::plan::{read_database, remove, replace};
+use crate::variables::{read, state_dir};
+
+/// The network and the interface of a pod, as Weave Net's configuration and the kubelet name them.
+const NETWORK: &str = "weave";
+const INTERFACE: &str = "eth0";
+/// The host end of the veth pair that leads to Weave Net's router.
+const ROUTER_PORT: &str = "vethwe-bridge";
+/// How long the previous pod's process may take to end.
+const END_POLLS: usize = 120;
+const END_POLL_PERIOD: Duration = Duration::from_millis(500);
+
+fn database_path() -> PathBuf {
+    let prefix = read("DB_PREFIX").unwrap_or_else(|| "/weavedb/weave-net".to_owned());
+    format!("{prefix}data.db").into()
+}
+
+/// Takes over Weave Net's peer name, ring and pods, if it has this node.
+pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow::Result<()> {
+    let (path, bridge, state_dir) = (database_path(), &config.host.bridge, &config.host.state_dir);
+    if !path.exists() {
+        let port = Netlink::open()?.link(ROUTER_PORT)?;
+        ensure!(
+            port.is_none_or(|port| port.kind != LinkKind::Veth),
+            "Weave Net has this node, but its database is not mounted: run 'kubectl -n kube-system rollout undo \
+             daemonset/weave-net', and migrate with 'weft kube manifest --replace'"
+        );
+        return Ok(());
+    }
+    ensure!(
+        !has_policies(options)?,
+        "Weft does not enforce NetworkPolicies, and the cluster has some: delete them, or return to Weave Net with \
+         'weft kube manifest --undo'"
+    );
+    wait_for_router(config.mesh.port)?;
+    let (mut database, range) = read_database(&path, true)?;
+    let wanted = config.ipam.as_ref().map(|ipam| ipam.universe);
+    if let Some(range) = range.filter(|range| Some(*range) != wanted) {
+        bail!("Weave Net's address range is {range}: set IPALLOC_RANGE to it");
+    }
+    let switch = Switch::find(bridge, DEFAULT_DATAPATH)?;
+    let of_bridge = switch.as_ref().map(|it| PeerName::from_bytes(it.mac.0));
+    let name = database.ring.as_ref().map(|(name, _)| *name).or(of_bridge);
+    if let Some(switch) = switch {
+        // Without its tunnels, nothing that Weave Net left can send in clear.
+        switch.set_tunnels_up(false)?;
+        switch.clear()?;
+    }
+    weave::remove_protections(bridge)?;
+    let pods = adopt_pods(&mut database)?;
+    if let Some(name) = name {
+        state::retire(state_dir)?;
+        state::import(state_dir, name, &database, &[])?;
+        state::mark_listed(state_dir)?;
+        eprintln!("took over Weave Net's peer {name} with {pods} pods");
+    }
+    std::fs::rename(&path, path.with_added_extension("migrated"))
+        .context("renaming Weave Net's database")?;
+    Ok(std::fs::File::open(path.with_file_name(""))?.sync_all()?)
+}
+
+/// Waits until no router listens, because two that allocate as one peer give out addresses twice.
+fn wait_for_router(port: u16) -> anyhow::Result<()> {
+    for _ in 0..END_POLLS {
+        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok() {
+            return Ok(());
+        }
+        std::thread::sleep(END_POLL_PERIOD);
+    }
+    bail!("another router still listens on port {port}: delete its pod on this node")
+}
+
+/// Turns each allocation that has a pod's interface into an endpoint of Weft's CNI plugin. Returns their number.
+fn adopt_pods(database: &mut Database) -> anyhow::Result<usize> {
+    let mut netlink = Netlink::open()?;
+    let (links, mut adopted) = (netlink.links()?, BTreeMap::new());
+    for (container, owned) in &database.owned {
+        // A pod that Weft added before an earlier way back is known by its tag.
+        let tagged = |link: &Link| {
+            ManagedId::parse(link.label.as_ref()?.ident()).filter(|id| id.container() == container)
+        };
+        let name = weave::port_of_container(container);
+        let Some(port) = links
+            .iter()
+            .find(|link| link.name == name || tagged(link).is_some())
+        else {
+            continue;
+        };
+        let Some(id) =
+            tagged(port).or_else(|| ManagedId::new(CNI, NETWORK, container, INTERFACE).ok())
+        else {
+            continue;
+        };
+        let tag = IfaliasTag::new(&EndpointId::Managed(id.clone()), container);
+        netlink.change(port, &[LinkProperty::IfaliasTag(&tag)])?;
+        adopted.insert(
+            container.clone(),
+            (
+                id.to_string(),
+                Owned {
+                    is_container: true,
+                    cidrs: owned.cidrs.clone(),
+                },
+            ),
+        );
+    }
+    let count = adopted.len();
+    database
+        .owned
+        .retain(|container, _| !adopted.contains_key(container));
+    database.owned.extend(adopted.into_values());
+    Ok(count)
+}
+
+/// Gives the node back to Weave Net. It does nothing if Weft does not have it.
+pub(super) fn restore_weave() -> anyhow::Result<()> {
+    let (path, state_dir) = (database_path(), state_dir());
+    if !has_state(&state_dir) {
+        return Ok(());
+    }
+    wait_for_router(DEFAULT_PORT)?;
+    if !path.exists()
+        && let Some(mut database) = state::export(&state_dir)?
+    {
+        for (ident, owned) in std::mem::take(&mut database.owned) {
+            // Weave Net's plugin releases addresses by the container's id.
+            let ident = ManagedId::parse(&ident).map_or(ident, |id| id.container().to_owned());
+            let empty = Owned {
+                cidrs: Vec::new(),
+                ..owned
+            };
+            database
+                .owned
+                .entry(ident)
+                .or_insert(empty)
+                .cidrs
+                .extend(owned.cidrs);
+        }
+        replace(&path, &database.encode(), 0o660)?;
+    }
+    daemon::lifecycle::start::end_forwarding()?;
+    weave::remove_our_rules()?;
+    if let Some(bridge) = Switch::find(DEFAULT_BRIDGE, "")? {
+        let has_datapath = read("WEAVE_NO_FASTDP").is_none() && weave::can_have_datapaths();
+        Switch {
+            datapath: has_datapath.then(|| DEFAULT_DATAPATH.to_owned()),
+            ..bridge
+        }
+        .restore()?;
+    }
+    // Weave Net's plugin refuses the versions that Weft lists, and its first container writes a missing file.
+    let conflist = cni_directories()[1].join(CONFLIST);
+    if std::fs::read_to_string(&conflist).is_ok_and(|text| text.contains("cniVersions")) {
+        remove(&conflist)?;
+    }
+    state::retire(&state_dir)?;
+    eprintln!("gave this node back to Weave Net");
+    Ok(())
+}

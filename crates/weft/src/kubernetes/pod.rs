@@ -1,0 +1,128 @@
+//! Runs the daemon of a node. Every setting is checked first, because the daemon of an older pod may still run.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use api::client::Endpoint;
+use daemon::base::config::{Config, KubernetesOptions};
+use daemon::lifecycle::kubernetes::STANDBY_VARIABLE;
+use daemon::runtime::kubernetes::{READY_FILE, STANDBY};
+use wire::Cidr;
+
+use super::migration;
+use super::settings::{cni_directories, parse_daemon, parse_server, server_of_service};
+use crate::args::Verb;
+use crate::args::kube::KubeArgs;
+use crate::args::parse::Invocation;
+use crate::argv0::CalledAs;
+use crate::config::{Options, addresses};
+use crate::error::Outcome;
+use crate::plugin::install::install;
+use crate::variables::{read, run_dir};
+use crate::{hints, launch, settings};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
+    let arguments = kube::settings::daemon_arguments(&read, &kube.daemon);
+    let invocation = parse_daemon(arguments, &|name| std::env::var_os(name))?;
+    let Invocation {
+        verb: Verb::Daemon(args),
+        given,
+        ..
+    } = settings::add_file(program, invocation)?
+    else {
+        return Err(anyhow!("the daemon's arguments ask for help: remove that flag").into());
+    };
+    let options = Options::new(&args, &given);
+    launch::refuse_wrong_words(&args, &options)?;
+    launch::warn_of_flags(&args);
+    let password = launch::take_password(program, &options)?;
+    let mut config = options.config(password.as_ref())?;
+    let kubernetes = kubernetes_options(kube, &config)?;
+    let ipam = config
+        .ipam
+        .as_ref()
+        .context("Kubernetes needs address allocation: remove the empty --ipalloc-range")?;
+    if let Some(warning) = addresses::check_routes(&args.addresses, ipam, &config.host.bridge)? {
+        eprintln!("{warning}");
+    }
+    if !kubernetes.is_standby {
+        migration::take_over(&config, &kubernetes)?;
+        refuse_other_range(
+            &config,
+            ipam.universe.cidr(ipam.universe.base()).into(),
+            &kubernetes,
+        )?;
+        let [bin_dir, conf_dir] = cni_directories();
+        hints::warn(
+            install(
+                &bin_dir,
+                &conf_dir,
+                read("HAIRPIN_MODE").as_deref() != Some("false"),
+            )?
+            .warnings,
+        );
+    }
+    config.mesh.resume = kubernetes.follows_nodes;
+    config.kubernetes = Some(kubernetes);
+    launch::run_daemon(&options, config)
+}
+
+/// Succeeds if this pod's own daemon is ready, or was so when it gave way.
+pub(super) fn check_ready() -> anyhow::Result<()> {
+    let state = std::fs::read_to_string(READY_FILE).ok();
+    if state.as_deref() == Some(STANDBY) {
+        return Ok(());
+    }
+    let daemon = Endpoint::Unix(run_dir().join(api::SOCKET_NAME));
+    let response = daemon
+        .probe(kube::READY_ROUTE, PROBE_TIMEOUT)
+        .context("the daemon does not answer; see this pod's log")?;
+    ensure!(response.status == 200, "{}", response.body.trim());
+    state
+        .map(drop)
+        .context("this pod has not taken over from the previous one")
+}
+
+fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<KubernetesOptions> {
+    let node = read("HOSTNAME").filter(|name| kube::node::is_name(name));
+    let expose = read("WEAVE_EXPOSE_IP").unwrap_or_default();
+    Ok(KubernetesOptions {
+        node: node.context(
+            "HOSTNAME must be the name of this node: set it from the field spec.nodeName",
+        )?,
+        server: kube
+            .api_server
+            .as_deref()
+            .map_or_else(server_of_service, parse_server)?,
+        account_dir: ACCOUNT_DIR.into(),
+        follows_nodes: config.mesh.peers.is_empty(),
+        expose: expose.split_whitespace().map(str::to_owned).collect(),
+        is_standby: read(STANDBY_VARIABLE).is_some(),
+        is_unchecked: false,
+    })
+}
+
+/// A manifest that has lost `IPALLOC_RANGE` must not split the network.
+fn refuse_other_range(
+    config: &Config,
+    range: Cidr,
+    options: &KubernetesOptions,
+) -> anyhow::Result<()> {
+    let bridge = &config.host.bridge;
+    if !options.expose.is_empty() || linux::bridge::existing_mac(bridge)?.is_none() {
+        return Ok(());
+    }
+    let mut used = linux::expose::exposed_addresses(bridge)?;
+    used.retain(|cidr| cidr.address().is_ipv4());
+    let fits =
+        |cidr: &Cidr| range.contains(cidr.address()) && cidr.prefix_len() >= range.prefix_len();
+    ensure!(
+        used.is_empty() || used.iter().any(fits),
+        "this node's pods use {}, but IPALLOC_RANGE is {range}: restore the variable, or reset every node to change the range",
+        used[0].network()
+    );
+    Ok(())
+}
