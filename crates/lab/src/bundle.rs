@@ -58,6 +58,24 @@ pub const PODMAN: Bundle = Bundle {
     source: Source::CondaForge(&["podman=5", "netavark"]),
 };
 
+/// The programs of Kubernetes in `bin`.
+pub const KUBERNETES: Bundle = Bundle {
+    title: "Kubernetes 1.34",
+    directory: "kubernetes",
+    source: Source::CondaForge(&[
+        "kubernetes-server=1.34",
+        "kubernetes-node=1.34",
+        "kubernetes-client=1.34",
+    ]),
+};
+
+/// etcd in `usr/bin`.
+pub const ETCD: Bundle = Bundle {
+    title: "etcd",
+    directory: "etcd",
+    source: Source::Debian(&["etcd-server"]),
+};
+
 impl Bundle {
     /// Fetches it if it is missing, and returns its directory; `None` on a system without its source of packages.
     pub fn ensure(&self) -> Outcome<Option<PathBuf>> {

@@ -9,6 +9,9 @@ use crate::program::{command, find, libraries, output};
 /// The name of the image of [`busybox`].
 pub const BUSYBOX: &str = "localhost/busybox:latest";
 
+/// The name of the image of [`weft`].
+pub const WEFT: &str = "localhost/weft:latest";
+
 /// What containers can run.
 const PROGRAMS: [&str; 21] = [
     "cat", "date", "echo", "env", "grep", "head", "hostname", "id", "ip", "nslookup", "ping", "sh",
@@ -62,4 +65,45 @@ pub fn busybox(directory: &Path) -> Outcome<PathBuf> {
     let root = directory.join("busybox");
     fill_with_busybox(&root)?;
     pack(BUSYBOX, &root, r#""Cmd":["sleep","1000000"]"#)
+}
+
+/// Builds the archive of the image that holds a pod's namespaces.
+pub fn pause(directory: &Path) -> Outcome<PathBuf> {
+    let root = directory.join("pause");
+    fill_with_busybox(&root)?;
+    pack(
+        "localhost/pause:latest",
+        &root,
+        r#""Entrypoint":["sleep","1000000"]"#,
+    )
+}
+
+/// Builds the archive of [`WEFT`]. Unlike the image of `cargo xtask package`, it takes a binary that is not static.
+pub fn weft(directory: &Path, program: &Path) -> Outcome<PathBuf> {
+    let root = directory.join("weft-image");
+    add_firewall(&root)?;
+    output(
+        command("strip")
+            .arg("-o")
+            .arg(root.join("usr/sbin/weft"))
+            .arg(program),
+    )?;
+    add_libraries(program, &root)?;
+    pack(WEFT, &root, r#""Entrypoint":["weft"]"#)
+}
+
+/// Copies `nft` and `iptables` below a directory.
+pub fn add_firewall(root: &Path) -> Outcome<()> {
+    let prepare =
+        "mkdir -p usr/sbin var run; ln -s ../run var/run; cp -RL --parents /usr/lib/*/xtables .";
+    fs::create_dir_all(root).map_err(|error| format!("{}: {error}", root.display()))?;
+    output(command("sh").args(["-ec", prepare]).current_dir(root))?;
+    for name in ["nft", "iptables", "iptables-nft", "iptables-legacy"] {
+        let program = find(name).ok_or_else(|| format!("{name} is not installed"))?;
+        output(command("cp").arg(&program).arg(root.join("usr/sbin")))?;
+        add_libraries(&program, root)?;
+    }
+    // Some extensions of iptables need the mathematics library.
+    let awk = find("awk").ok_or("awk is not installed")?;
+    add_libraries(&awk, root)
 }

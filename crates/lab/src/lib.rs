@@ -30,6 +30,7 @@ pub mod dockerd;
 pub mod generator;
 pub mod host;
 pub mod image;
+pub mod kubernetes;
 pub mod namespace;
 pub mod netns;
 pub mod node;

@@ -70,6 +70,7 @@ pub const FOR_TEST: &[Program] = &[
     program("busybox", "busybox-static"),
     program("nsenter", "util-linux"),
     program("curl", "curl"),
+    program("modprobe", "kmod"),
     program("dig", "bind9-dnsutils"),
     program("dnsmasq", "dnsmasq-base"),
     program("cc", "gcc"),
@@ -81,6 +82,18 @@ pub const FOR_TEST: &[Program] = &[
     program("zsh", "zsh"),
     program("fish", "fish"),
     program("/lib/systemd/systemd-networkd", "systemd"),
+];
+
+/// What a Kubernetes cluster needs besides its bundles.
+pub const FOR_KUBERNETES: &[Program] = &[
+    program("runc", "runc"),
+    program("nft", "nftables"),
+    program("iptables", "iptables"),
+    program("conntrack", "conntrack"),
+    program("openssl", "openssl"),
+    program("pkill", "procps"),
+    program("strip", "binutils"),
+    program("busybox", "busybox-static"),
 ];
 
 /// What tries other kernels, in a machine that is emulated; that machine gets some of these too.
@@ -98,6 +111,7 @@ pub const FOR_KERNELS: &[Program] = &[
 pub const FOR_PACKAGES: &[Program] = &[
     program("dpkg-deb", "dpkg"),
     program("objcopy", "binutils"),
+    program("modprobe", "kmod"),
     program("nft", "nftables"),
     program("iptables", "iptables"),
 ];

@@ -6,6 +6,7 @@
 //! when that is done.
 
 mod docker;
+mod kubernetes;
 mod shell;
 mod story;
 mod text;
@@ -41,6 +42,8 @@ const INTERRUPTED: u8 = 130;
 /// What was asked for.
 #[derive(Debug, Default)]
 struct Wish {
+    /// Whether to show a Kubernetes cluster instead of the hosts.
+    kubernetes: bool,
     keep: bool,
     remove: bool,
     /// Tells this demo from others on the machine.
@@ -68,10 +71,12 @@ pub(crate) fn run_demo(arguments: &[&str]) -> ExitCode {
 impl Wish {
     fn read(arguments: &[&str]) -> Outcome<Self> {
         let mut wish = Self::default();
-        let mut options = Options::of(arguments);
+        let rest = arguments.strip_prefix(&["kubernetes"]);
+        wish.kubernetes = rest.is_some();
+        let mut options = Options::of(rest.unwrap_or(arguments));
         while let Some(name) = options.next_name() {
             match name {
-                "--keep" => wish.keep = true,
+                "--keep" if !wish.kubernetes => wish.keep = true,
                 "--remove" => wish.remove = true,
                 "--name" => wish.name = Some(options.value()?.to_owned()),
                 "--weft" => wish.weft = Some(PathBuf::from(options.value()?)),
@@ -126,6 +131,9 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     install(is_interrupted)?;
+    if wish.kubernetes && !is_interrupted() {
+        kubernetes::install()?;
+    }
     let mut player = apart(&[&["play"], arguments].concat());
     let mut player = (player.stdin(Stdio::piped()).spawn()).map_err(|error| error.to_string())?;
     let has_worked = loop {
@@ -223,7 +231,12 @@ fn play(wish: &Wish) -> Outcome<ExitCode> {
     });
     let weft = wish.weft.clone().map_or_else(build_for_demo, Ok)?;
     let weft = (weft.canonicalize()).map_err(|error| format!("{}: {error}", weft.display()))?;
-    story::tell(wish, &weft)?;
+    let tell = if wish.kubernetes {
+        kubernetes::tell
+    } else {
+        story::tell
+    };
+    tell(wish, &weft)?;
     Ok(ExitCode::SUCCESS)
 }
 

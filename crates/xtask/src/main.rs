@@ -25,6 +25,8 @@ usage: cargo xtask <command>
                        three hosts and their containers on this machine, explained step by step;
                        --keep leaves them running, --remove removes what was kept; demos with
                        different names can run at the same time
+  demo kubernetes [--name WORD] [--weft PATH]
+                       a real Kubernetes cluster on this machine, with Weft as its pod network
   dist [--weft PATH]   the release binary, stripped, and its symbols, in target/dist; prints their sizes
   package [--check] [--weft PATH] [--into DIRECTORY]
                        a package for Debian and Ubuntu and an image for Docker, of a static binary, in target/dist.

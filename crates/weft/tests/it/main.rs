@@ -33,6 +33,7 @@ mod interop_mtu;
 mod interop_names;
 mod interop_options;
 mod interop_takeover;
+mod kubernetes;
 mod netns_addresses;
 mod netns_attach;
 mod netns_attack;

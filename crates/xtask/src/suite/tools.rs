@@ -22,7 +22,12 @@ const UNPACKED: [(&[&str], &[&str]); 2] = [
 
 /// Installs what is missing, as far as possible, and returns where nextest is.
 pub(super) fn prepare() -> Outcome<PathBuf> {
-    for programs in [setup::FOR_TEST, setup::DOCKER, setup::DOCKER_CLIENTS] {
+    for programs in [
+        setup::FOR_TEST,
+        setup::DOCKER,
+        setup::DOCKER_CLIENTS,
+        setup::FOR_KUBERNETES,
+    ] {
         let missing = setup::ensure(programs).join(" ");
         if !missing.is_empty() {
             println!("MISSING {missing}: tests that need them will fail");
@@ -34,7 +39,7 @@ pub(super) fn prepare() -> Outcome<PathBuf> {
                 println!("MISSING {}: {}", programs.join(" "), error.trim());
             }
         }
-        for bundle in [bundle::CONTAINERD, bundle::PODMAN] {
+        for bundle in lab::kubernetes::BUNDLES.into_iter().chain([bundle::PODMAN]) {
             let why = match bundle.ensure() {
                 Ok(Some(_)) => continue,
                 Ok(None) => "this system lacks its source of packages".to_owned(),

@@ -1,0 +1,312 @@
+//! Weft as the pod network of a real Kubernetes cluster with three nodes.
+
+mod migration;
+mod services;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use lab::guide::Guide;
+use lab::host::Host;
+use lab::image::{BUSYBOX, WEFT};
+use lab::kubernetes::{Cluster, require_bundles};
+use lab::namespace::Namespace;
+use lab::polling::{Stopwatch, holds_for, wait_for, wait_until};
+use lab::steady::{self, Load};
+use lab::traffic::wait_ping;
+use lab::{Lab, say};
+use serde_json::{Value, json};
+
+use crate::netns_endpoints::owners;
+use services::Workload;
+
+const ROLLOUT: &str = "kubectl -n kube-system rollout status daemonset/weave-net --timeout 200s";
+
+/// A cluster, and a machine beside it.
+struct Site {
+    cluster: Cluster,
+    nodes: [Rc<Host>; 3],
+    outside: Rc<Host>,
+    lab: Lab,
+}
+
+/// A running pod. Its processes end with this value.
+struct Pod {
+    namespace: Namespace,
+    address: String,
+}
+
+impl Site {
+    fn new(lab: Lab) -> Option<Self> {
+        let bundles = require_bundles()?;
+        let [n1, n2, n3, control, outside] = lab.hosts(["n1", "n2", "n3", "control", "outside"]);
+        let cluster =
+            Cluster::start(&bundles, &control, &[&n1, &n2, &n3]).expect("the cluster starts");
+        // Weft must not depend on this, and kube-proxy does not set it.
+        for node in &cluster.nodes {
+            node.run("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
+        }
+        Some(Self {
+            cluster,
+            nodes: [n1, n2, n3],
+            outside,
+            lab,
+        })
+    }
+
+    /// Runs shell lines on the control plane.
+    fn run(&self, lines: &str) -> String {
+        let lines = lines.replace(
+            "status daemonset/weave-net\n",
+            "status daemonset/weave-net --timeout 200s\n",
+        );
+        self.cluster
+            .control
+            .run(&format!("cd; IMAGE={WEFT}\n{lines}"))
+    }
+
+    fn create(&self, objects: &[Value]) {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+        self.cluster
+            .control
+            .write("/run/objects.json", &list.to_string())
+            .expect("it is written");
+        self.run("kubectl create -f /run/objects.json");
+    }
+
+    /// Returns the object of an idle pod with the label `name`.
+    fn pod_object(&self, name: &str, node: &str) -> Value {
+        let container = json!({"name": "idle", "image": BUSYBOX, "imagePullPolicy": "Never", "env": [{"name": "POD", "value": self.mark(name)}],
+            "command": ["sh", "-c", "echo started; exec sleep 1000000"]});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"name": name}},
+            "spec": {"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]}})
+    }
+
+    /// Returns the value of the variable by which a pod's process is found.
+    fn mark(&self, pod: &str) -> String {
+        format!("{}/{pod}", self.lab.directory().display())
+    }
+
+    /// Waits until a pod runs.
+    fn pod(&self, name: &str) -> Pod {
+        self.run(&format!(
+            "kubectl wait --for condition=Ready pod/{name} --timeout 200s"
+        ));
+        let variable = format!("POD={}\0", self.mark(name));
+        let pid = wait_for("the pod's process", || {
+            let mut pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+            let found = pids.find(|it| {
+                std::fs::read_to_string(it.path().join("environ"))
+                    .is_ok_and(|it| it.contains(&variable))
+            });
+            found.map(|it| it.file_name()).ok_or_else(String::new)
+        });
+        Pod {
+            namespace: Namespace::of_process(&pid.to_string_lossy()),
+            address: self.run(&format!(
+                "kubectl get pod {name} -o jsonpath={{.status.podIP}}"
+            )),
+        }
+    }
+
+    fn start_pods<const N: usize>(&self, pods: [(&str, &str); N]) -> [Pod; N] {
+        self.create(&pods.map(|(name, node)| self.pod_object(name, node)));
+        pods.map(|(name, _)| self.pod(name))
+    }
+
+    /// Returns the entries of the ConfigMap's list.
+    fn listed(&self) -> Vec<Value> {
+        let list = self.run(r"kubectl -n kube-system get configmap weave-net -o jsonpath='{.metadata.annotations.kube-peers\.weave\.works/peers}'");
+        let list: Value = serde_json::from_str(&list).expect("JSON");
+        list["Peers"].as_array().expect("a list").clone()
+    }
+
+    fn peer_name(&self, node: usize) -> String {
+        wait_for("the daemon's name", || {
+            self.nodes[node].try_weft(&["report", "-f", "{{.Router.Name}}"])
+        })
+        .trim()
+        .to_owned()
+    }
+
+    /// Replaces every pod of Weft while a TCP connection between two nodes is in use.
+    fn roll(&self, from: &Pod, to: &Pod) {
+        let seen = steady::during(
+            &from.namespace,
+            (&to.namespace, &to.address),
+            Load::LIGHT,
+            || {
+                self.run(&format!(
+                    "kubectl -n kube-system rollout restart daemonset/weave-net; {ROLLOUT}"
+                ));
+            },
+        );
+        say(&format!("rolling update: {seen:?}"));
+        assert_eq!(
+            self.run("kubectl -n kube-system get pods -o jsonpath={..restartCount}")
+                .replace(['0', ' '], ""),
+            ""
+        );
+    }
+}
+
+fn wait_summary(host: &Host, fact: impl Fn(&str) -> bool) {
+    wait_for("the summary of weft status", || {
+        let status = host.try_weft(&["status"])?;
+        fact(&status).then_some(()).ok_or(status)
+    });
+}
+
+fn guide(headings: &[&str]) -> Guide {
+    Guide::new(include_str!("../../../../docs/kubernetes.md")).only(|it| headings.contains(&it))
+}
+
+/// The control for the other tests: it shows that the cluster and the checks are right.
+#[test]
+fn services_work_on_the_reference_plugins() {
+    let Some(site) = Lab::plain().and_then(Site::new) else {
+        return;
+    };
+    for (own, node) in site.cluster.nodes.iter().enumerate() {
+        for (other, host) in site
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != own)
+        {
+            node.run(&format!(
+                "ip route add 10.32.{other}.0/24 via {}",
+                host.address(0)
+            ));
+        }
+        node.run(&format!(
+            "echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
+            nft 'table ip lab {{ chain out {{ type nat hook postrouting priority 105; ip saddr 10.32.{own}.0/24 ip daddr != 10.32.0.0/12 masquerade; }}; }}'"
+        ));
+        let plugins = json!([
+            {"type": "bridge", "isDefaultGateway": true, "hairpinMode": true, "ipam": {"type": "host-local", "subnet": format!("10.32.{own}.0/24")}},
+            {"type": "portmap", "capabilities": {"portMappings": true}},
+        ]);
+        let conflist = json!({"cniVersion": "1.0.0", "name": "lab", "plugins": plugins});
+        node.write("/etc/cni/net.d/10-lab.conflist", &conflist.to_string())
+            .unwrap();
+    }
+    Workload::start(&site).check_both_modes();
+}
+
+#[test]
+fn the_guide_gives_an_encrypted_network_that_survives_updates() {
+    let Some(site) = Lab::encrypted().and_then(Site::new) else {
+        return;
+    };
+    let mut guide = guide(&["Install", "Check", "Upgrade"]);
+    site.run(&guide.take("Install"));
+    let workload = Workload::start(&site);
+    workload.check_both_modes();
+    assert!(
+        site.run(&guide.take("Check"))
+            .contains("Encryption: enabled")
+    );
+    let [from, to] = workload.pods_on_two_nodes();
+    site.roll(from, to);
+
+    // A pod with a mistake in its settings leaves the old one in place.
+    let set = "kubectl -n kube-system set env daemonset/weave-net";
+    for (mistake, message) in [
+        ("IPALLOC_RANGE=10.64.0.0/16", "pods use 10.32.0.0/12"),
+        ("WEAVE_METRICS_ADDR=192.0.2.1:1", "standing by"),
+    ] {
+        site.run(&format!("{set} {mistake}"));
+        site.cluster
+            .control
+            .wait(&format!(
+                "kubectl -n kube-system logs -l name=weave-net --tail 1000 | grep '{message}'"
+            ))
+            .unwrap();
+        holds_for(
+            Duration::from_secs(20),
+            "every node keeps its old pod",
+            || {
+                let ready = site.run(
+                    "kubectl -n kube-system get pods -o jsonpath={..containerStatuses[0].ready}",
+                );
+                ready.matches("true").count() == 3
+            },
+        );
+        site.nodes.iter().for_each(|node| node.wait_established(2));
+        wait_ping(&from.namespace, &to.address);
+        site.run(&format!(
+            "{set} {}-; {ROLLOUT}",
+            mistake.split('=').next().unwrap()
+        ));
+    }
+    site.run(&guide.take("Upgrade"));
+    assert!(
+        site.run("kubectl -n kube-system get daemonset weave-net -o yaml")
+            .contains("secretName: weft")
+    );
+}
+
+#[test]
+fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
+    let Some(site) = Lab::plain().and_then(Site::new) else {
+        return;
+    };
+    site.run(&format!(
+        "weft kube manifest --image $IMAGE | kubectl apply -f -; {ROLLOUT}"
+    ));
+    let conditions = site.run(
+        r#"kubectl get nodes -o jsonpath='{..conditions[?(@.type=="NetworkUnavailable")].status}'"#,
+    );
+    assert_eq!(
+        (conditions.as_str(), site.listed().len()),
+        ("False False False", 3)
+    );
+    let workload = Workload::start(&site);
+    workload.check_both_modes();
+    let [from, to] = workload.pods_on_two_nodes();
+    site.roll(from, to);
+
+    let ([n1, _, n3], control) = (&site.nodes, &site.cluster.control);
+    control.run("pkill -STOP -x kube-apiserver");
+    site.cluster.nodes[0].run("pkill -KILL -f '^weft kube'");
+    wait_summary(n1, |status| status.contains("cannot watch the Nodes"));
+    n1.wait_established(2);
+    control.run("pkill -CONT -x kube-apiserver");
+
+    let (name, last) = (site.peer_name(2), &site.cluster.nodes[2]);
+    site.run("kubectl delete pod web3");
+    wait_until("the pod's address is free", || {
+        owners(n3) == ["weave:expose"]
+    });
+    last.run("pkill -KILL -x kubelet");
+    site.run("kubectl delete node n3");
+    n1.wait_status("targets", |targets| targets.lines().count() == 1);
+    assert!(
+        site.listed().len() == 3 && n1.status("ipam").contains(&name),
+        "a peer that runs was removed"
+    );
+    last.run("pkill -KILL -f '^weft kube'");
+    let watch = Stopwatch::start();
+    n1.wait_status("ipam", |ipam| {
+        !ipam.contains(&name) && !ipam.contains("unreachable")
+    });
+    say(&format!(
+        "the addresses of a deleted node were back after {watch}"
+    ));
+    wait_until("the peer is unlisted", || site.listed().len() == 2);
+
+    site.cluster
+        .step(last, &format!("start_kubelet {}", n3.address(0)))
+        .unwrap();
+    last.wait("grep -r 'removing persisted data' /var/log/pods")
+        .unwrap();
+    let [returned] = site.start_pods([("returned", "n3")]);
+    wait_ping(&from.namespace, &returned.address);
+    wait_until("the peer is listed again", || site.listed().len() == 3);
+    for node in &site.nodes {
+        wait_summary(node, |status| {
+            status.contains("Status: ready") && !status.contains("Trouble")
+        });
+    }
+}

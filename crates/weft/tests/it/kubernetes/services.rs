@@ -1,0 +1,220 @@
+//! What every pod network owes a cluster: who reaches whom, and which client address the server sees.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::thread;
+use std::time::Duration;
+
+use lab::capture::MARKER;
+
+use super::*;
+
+/// Each pod with its node. A pod's Service has the pod's position here in its address and in its node port.
+const PODS: [(&str, &str); 4] = [("a1", "n1"), ("b1", "n1"), ("a2", "n2"), ("web3", "n3")];
+const PORT: u16 = 8080;
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pods and Services. Servers in the pods and on node n2 answer with their name and the client's address.
+pub(super) struct Workload<'s> {
+    site: &'s Site,
+    pods: BTreeMap<&'static str, Pod>,
+}
+
+fn service(name: &str, number: usize, selector: &Value, policy: &str) -> Value {
+    let port = |protocol: &str| json!({"name": protocol.to_lowercase(), "protocol": protocol, "port": 80, "targetPort": PORT, "nodePort": 30000 + number});
+    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"type": "NodePort", "selector": selector,
+        "clusterIP": format!("10.96.1.{number}"), "externalTrafficPolicy": policy, "ports": [port("TCP"), port("UDP")]}})
+}
+
+fn serve(name: &'static str, namespace: &Namespace) {
+    let bind = || {
+        io::Result::Ok((
+            TcpListener::bind(("0.0.0.0", PORT))?,
+            UdpSocket::bind(("0.0.0.0", PORT))?,
+        ))
+    };
+    let (listener, socket) = namespace.within(bind).expect("the port is free");
+    let answer = move |client: SocketAddr| format!("{name} {}", client.ip());
+    thread::spawn(move || {
+        while let Ok((mut stream, client)) = listener.accept() {
+            let _ = stream.write_all(answer(client).as_bytes());
+        }
+    });
+    thread::spawn(move || {
+        while let Ok((_, client)) = socket.recv_from(&mut [0; 64]) {
+            let _ = socket.send_to(answer(client).as_bytes(), client);
+        }
+    });
+}
+
+fn ask(from: &Namespace, protocol: &str, to: &str, payload: &[u8]) -> Result<String, String> {
+    let to: SocketAddr = to.parse().expect("an address");
+    let exchange = || {
+        let mut answer = [0; 64];
+        let length = if protocol == "tcp" {
+            let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.read(&mut answer)?
+        } else {
+            let socket = UdpSocket::bind("0.0.0.0:0")?;
+            socket.connect(to)?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
+            socket.send(payload)?;
+            socket.recv(&mut answer)?
+        };
+        io::Result::Ok(String::from_utf8_lossy(&answer[..length]).into_owned())
+    };
+    from.within(exchange).map_err(|error| error.to_string())
+}
+
+impl<'s> Workload<'s> {
+    pub(super) fn start(site: &'s Site) -> Self {
+        site.run("kubectl wait --for condition=Ready nodes --all --timeout 200s");
+        let mut objects = vec![
+            service("local", 9, &json!({"name": "b1"}), "Local"),
+            service("all", 8, &json!({"app": "all"}), "Cluster"),
+        ];
+        for (number, (name, node)) in (1..).zip(PODS) {
+            let mut pod = site.pod_object(name, node);
+            pod["metadata"]["labels"]["app"] = "all".into();
+            if name == "b1" {
+                pod["spec"]["containers"][0]["ports"] =
+                    json!([{"containerPort": PORT, "hostPort": 9090}]);
+            }
+            objects.extend([
+                pod,
+                service(name, number, &json!({"name": name}), "Cluster"),
+            ]);
+        }
+        site.create(&objects);
+        let pods = BTreeMap::from(PODS.map(|(name, _)| (name, site.pod(name))));
+        pods.iter()
+            .for_each(|(name, pod)| serve(name, &pod.namespace));
+        serve("n2", &site.nodes[1].namespace);
+        Self { site, pods }
+    }
+
+    pub(super) fn pods_on_two_nodes(&self) -> [&Pod; 2] {
+        [&self.pods["a1"], &self.pods["a2"]]
+    }
+
+    pub(super) fn check_both_modes(&self) {
+        self.check("iptables");
+        self.site
+            .cluster
+            .set_proxy_mode("nftables")
+            .expect("kube-proxy restarts");
+        self.check("nftables");
+    }
+
+    fn check(&self, mode: &str) {
+        let (site, pod) = (self.site, &self.pods["a1"].namespace);
+        let (node, outside) = (&site.nodes[0].namespace, &site.outside.namespace);
+        let (own, out) = (self.pods["a1"].address.as_str(), site.outside.address(0));
+        let [n1, n2, _] = site.nodes.each_ref().map(|node| node.address(0));
+        let direct = |name| format!("{}:{PORT}", self.pods[name].address);
+        let by_service = |number| format!("10.96.1.{number}:80");
+        outside.ip(&["route", "replace", "10.32.0.0/12", "via", &n1]);
+        // The client's address is empty where it may be translated.
+        for (what, from, to, server, client) in [
+            ("pod to pod, one node", pod, direct("b1"), "b1", own),
+            ("pod to pod, two nodes", pod, direct("a2"), "a2", own),
+            ("node to its pod", node, direct("b1"), "b1", ""),
+            ("node to a pod elsewhere", node, direct("a2"), "a2", ""),
+            ("pod to Service, one node", pod, by_service(2), "b1", own),
+            ("pod to Service, two nodes", pod, by_service(3), "a2", own),
+            ("pod to itself by Service", pod, by_service(1), "a1", ""),
+            ("node to Service, its pod", node, by_service(2), "b1", ""),
+            (
+                "node to Service, pod elsewhere",
+                node,
+                by_service(3),
+                "a2",
+                "",
+            ),
+            (
+                "outside to node port, pod there",
+                outside,
+                format!("{n1}:30002"),
+                "b1",
+                "",
+            ),
+            (
+                "outside to node port, pod elsewhere",
+                outside,
+                format!("{n2}:30002"),
+                "b1",
+                "",
+            ),
+            (
+                "pod to another node's node port",
+                pod,
+                format!("{n2}:30002"),
+                "b1",
+                "",
+            ),
+            (
+                "outside to Local node port",
+                outside,
+                format!("{n1}:30009"),
+                "b1",
+                &out,
+            ),
+            (
+                "pod to another node",
+                pod,
+                format!("{n2}:{PORT}"),
+                "n2",
+                &n1,
+            ),
+            (
+                "outside to host port",
+                outside,
+                format!("{n1}:9090"),
+                "b1",
+                &out,
+            ),
+            ("pod to host port", pod, format!("{n1}:9090"), "b1", ""),
+            (
+                "outside, routed to a pod elsewhere",
+                outside,
+                direct("a2"),
+                "a2",
+                "",
+            ),
+        ] {
+            // Only traffic that stays within the pod network is encrypted.
+            let payload: &[u8] = if client == own { MARKER } else { b"?" };
+            for protocol in ["tcp", "udp"]
+                .into_iter()
+                .filter(|it| *it == "tcp" || !what.contains("host port"))
+            {
+                let what = format!("{what}, {protocol}, {mode}");
+                let answer = wait_for(&what, || ask(from, protocol, &to, payload));
+                let (name, seen) = answer.split_once(' ').expect("two words");
+                assert!(
+                    name == server && (client.is_empty() || seen == client),
+                    "{what}: {answer}"
+                );
+            }
+        }
+        assert!(
+            ask(outside, "tcp", &format!("{n2}:30009"), b"").is_err(),
+            "a Local node port answers without a pod"
+        );
+        let mut replicas = BTreeSet::new();
+        wait_until("every replica answers", || {
+            replicas.extend(ask(pod, "tcp", &by_service(8), b"").map(|it| it[..2].to_owned()));
+            replicas.len() == PODS.len()
+        });
+        assert_eq!(site.run("kubectl logs a2"), "started\n");
+        assert_eq!(
+            pod.run(
+                "curl",
+                &["-skm10", "--noproxy", "*", "https://10.96.0.1/livez"]
+            ),
+            "ok"
+        );
+    }
+}
