@@ -18,6 +18,8 @@ pub type Nodes = BTreeMap<String, Node>;
 /// A Node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
+    /// The UID, which changes when the Node is deleted and registers again.
+    pub uid: String,
     /// The address of its peer; `None` if it has none, or runs another operating system.
     pub address: Option<IpAddr>,
     /// Whether its condition says that the network is up.
@@ -37,6 +39,7 @@ pub struct Object {
 pub(crate) struct Metadata {
     pub(crate) name: String,
     pub(crate) resource_version: String,
+    uid: String,
     labels: Labels,
 }
 
@@ -62,7 +65,8 @@ struct Entry {
 }
 
 impl Object {
-    pub(crate) fn node(&self) -> Node {
+    /// Returns what Weft needs of it.
+    pub fn node(&self) -> Node {
         let is_linux = self
             .metadata
             .labels
@@ -71,6 +75,7 @@ impl Object {
             .is_none_or(|os| os == "linux");
         let mut conditions = self.status.conditions.iter().flatten();
         Node {
+            uid: self.metadata.uid.chars().take(NAME_BYTES_MAX).collect(),
             address: self.address().filter(|_| is_linux),
             is_network_up: conditions.any(|it| it.r#type == CONDITION && it.status == "False"),
         }

@@ -91,18 +91,13 @@ impl Registry {
             method: "PUT",
             ..get()
         };
-        if self.uid().is_none() {
+        if !self.object.metadata.rest.contains_key("resourceVersion") {
             (object["apiVersion"], object["kind"]) = ("v1".into(), "ConfigMap".into());
             object["metadata"]["name"] = NAME.into();
             request = Request::new("POST", format!("/api/v1/namespaces/{NAMESPACE}/configmaps"));
         }
         request.body = Some(("application/json", object.to_string()));
         request
-    }
-
-    /// Returns the UID, which tells this ConfigMap from an earlier one that was deleted. `None` if there is none yet.
-    pub fn uid(&self) -> Option<&str> {
-        self.object.metadata.rest.get("uid")?.as_str()
     }
 
     /// Returns the valid entries.
@@ -154,11 +149,18 @@ impl Registry {
 
     /// Returns whether a peer may have been removed while it did not run, so that its stored ring must not be used.
     ///
-    /// `listed_in` is the UID of the ConfigMap that last listed the peer, or empty if Weave Net did the listing. A ConfigMap
-    /// that was deleted and created again lists nobody, which must not make every peer discard its ring.
-    pub fn has_removed(&self, peer: PeerName, listed_in: Option<&str>) -> bool {
-        let is_same = |uid: &str| self.uid().is_some_and(|own| uid.is_empty() || uid == own);
-        self.lock_on(peer).is_some() || listed_in.is_some_and(is_same) && !self.has(peer)
+    /// `is_same_node` says that the Node has the UID under which the peer last found itself [settled](Self::is_settled).
+    /// Such a Node was never deleted, so a list that was lost or edited does not make its peer discard the ring.
+    pub fn has_removed(&self, own: &Member, is_same_node: bool) -> bool {
+        let is_replaced = self
+            .members()
+            .any(|it| it.node == own.node && it.peer != own.peer);
+        (!is_same_node || is_replaced) && self.list.peers.is_some() && !self.is_settled(own.peer)
+    }
+
+    /// Returns whether a peer is listed, and nobody has begun to remove it.
+    pub fn is_settled(&self, peer: PeerName) -> bool {
+        self.has(peer) && self.lock_on(peer).is_none()
     }
 }
 
@@ -200,14 +202,24 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_list_is_an_error_and_a_new_configmap_removes_nobody() {
+    fn a_damaged_list_is_an_error_and_a_lost_one_removes_nobody() {
         assert!(with_list("{").is_err());
-        let registry = with_list(r#"{"Peers":null}"#).unwrap();
-        let removed =
-            [None, Some("earlier"), Some("u"), Some("")].map(|uid| registry.has_removed(A, uid));
-        assert_eq!(removed, [false, false, true, true]);
+        let own = Member {
+            peer: A,
+            node: "n1".to_owned(),
+        };
+        let mut registry = with_list(r#"{"Peers":[]}"#).unwrap();
+        assert_eq!(
+            [true, false].map(|is_same| registry.has_removed(&own, is_same)),
+            [false, true]
+        );
+        registry.add(&Member {
+            peer: B,
+            ..own.clone()
+        });
+        assert!(registry.has_removed(&own, true));
         let missing = Registry::parse(Err(Failure::of_status(Some(404), None, b""))).unwrap();
-        assert!(!missing.has_removed(A, Some("")));
+        assert!(!missing.has_removed(&own, false));
         assert_eq!(missing.put().method, "POST");
     }
 }

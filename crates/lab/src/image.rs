@@ -98,7 +98,14 @@ pub fn add_firewall(root: &Path) -> Outcome<()> {
         "mkdir -p usr/sbin var run; ln -s ../run var/run; cp -RL --parents /usr/lib/*/xtables .";
     fs::create_dir_all(root).map_err(|error| format!("{}: {error}", root.display()))?;
     output(command("sh").args(["-ec", prepare]).current_dir(root))?;
-    for name in ["nft", "iptables", "iptables-nft", "iptables-legacy"] {
+    let iptables = ["iptables", "iptables-nft", "iptables-legacy"];
+    let restorers = iptables.map(|name| format!("{name}-restore"));
+    for name in restorers
+        .iter()
+        .map(String::as_str)
+        .chain(iptables)
+        .chain(["nft"])
+    {
         let program = find(name).ok_or_else(|| format!("{name} is not installed"))?;
         output(command("cp").arg(&program).arg(root.join("usr/sbin")))?;
         add_libraries(&program, root)?;

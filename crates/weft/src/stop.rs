@@ -75,6 +75,10 @@ fn leave_docker(client: &Client) -> bool {
 
 pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     need_root(client.program)?;
+    if std::path::Path::new(daemon::runtime::kubernetes::READY_FILE).exists() {
+        let wrong = "a reset would end this pod before it is complete: delete the DaemonSet, and reset on the node itself";
+        return Err(Failure::exit(1, wrong));
+    }
     let running = Lock::holder(&state_dir()).is_some();
     if !running {
         refuse_beside_another(client)?;

@@ -11,20 +11,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use api::client::{Endpoint, RequestError};
 use kube::node::{self, Object};
-use kube::registry::{self, Registry};
+use kube::registry::{self, Member, Registry};
 use kube::request::{Backoff, Failure, optional};
 use tokio::time::{sleep, timeout_at};
 use wire::PeerName;
 
 use super::handover::HandoverState;
 use super::peer_name::PEER_NAME;
+use super::reset::has_state;
 use crate::base::config::{Config, HostOptions, KubernetesOptions};
 use crate::base::store::{Lock, Store, StoreError};
 use crate::base::{clock, task};
 use crate::cluster::driver::DIRECT_PEERS;
 use crate::host::EXPOSED;
 use crate::runtime::kubernetes::{
-    self, Client, GIVE_WAY_ROUTE, Kubernetes, LISTED_IN, READY_FILE, STANDBY, random,
+    self, Client, GIVE_WAY_ROUTE, Kubernetes, NODE_UID, READY_FILE, STANDBY, random,
 };
 
 /// The variable that is set for a process that has given way.
@@ -41,7 +42,12 @@ const PATIENCE_AFTER_BOOT: Duration = Duration::from_secs(20);
 /// Waits until this process may run the node's daemon, and brings the stored state up to date with the cluster.
 pub(super) async fn prepare(config: &mut Config) -> anyhow::Result<()> {
     // An invalid setting must not end the daemon that runs.
-    Kubernetes::new(config)?;
+    if let Some(kubernetes) = Kubernetes::new(config)?.filter(|_| has_state(&config.host.state_dir))
+    {
+        kubernetes
+            .settings
+            .refuse_change(config.mesh.no_encryption)?;
+    }
     let Some(options) = &config.kubernetes else {
         return Ok(());
     };
@@ -149,10 +155,10 @@ async fn check_with_cluster(
             Ok(None) => break,
             Err(error) => {
                 let failure = error.downcast::<Failure>()?;
-                let why = format!(
-                    "{failure}; {}",
-                    report::health::Kind::KubernetesApi.remedy()
-                );
+                let mut why = failure.to_string();
+                if matches!(failure, Failure::Transport(_)) {
+                    why = format!("{why}; {}", report::health::Kind::KubernetesApi.remedy());
+                }
                 (why, backoff.next(Some(&failure), random()))
             }
         };
@@ -162,7 +168,7 @@ async fn check_with_cluster(
         }
     }
     tracing::warn!(
-        "the API server does not answer, so the daemon starts with the peers that it remembers"
+        "Kubernetes cannot be consulted, so the daemon starts with the peers that it remembers"
     );
     Ok(false)
 }
@@ -182,17 +188,23 @@ async fn check(
 ) -> anyhow::Result<bool> {
     let client = Client::new(options);
     // `kube::reclaim` relies on the order of these two requests.
-    if optional::<Object>(client.call(&node::get(&options.node)).await)?.is_none() {
+    let Some(own) = optional::<Object>(client.call(&node::get(&options.node)).await)? else {
         return Ok(false);
-    }
+    };
     let registry = Registry::parse(client.call(&registry::get()).await);
     let name = store
         .get::<String>(PEER_NAME)?
         .and_then(|name| name.parse::<PeerName>().ok());
-    let listed_in: Option<String> = store.get(LISTED_IN)?;
-    let is_removed = match (name, registry) {
-        (Some(name), registry) => registry?.has_removed(name, listed_in.as_deref()),
-        (None, _) => false,
+    let is_same_node = store.get(NODE_UID)? == Some(own.node().uid);
+    let is_removed = match name {
+        Some(peer) => registry?.has_removed(
+            &Member {
+                peer,
+                node: options.node.clone(),
+            },
+            is_same_node,
+        ),
+        None => false,
     };
     if options.follows_nodes && (is_removed || store.rows(ipam::rows::PREFIX)?.is_empty()) {
         let nodes = kubernetes::list(&client).await?;

@@ -20,7 +20,6 @@ use crate::cluster::driver::DIRECT_PEERS;
 use crate::lifecycle::peer_name::PEER_NAME;
 use crate::lifecycle::reset::has_state;
 use crate::runtime::docker::proxy::FOREIGN_DIRECTORIES;
-use crate::runtime::kubernetes::LISTED_IN;
 
 /// Name of the record with the [digests](digest) of the imported database and of the state right after the import.
 const IMPORTED: &str = "imported";
@@ -63,12 +62,6 @@ pub fn import(
     batch.put(FOREIGN_DIRECTORIES, &directories);
     batch.apply(rows);
     Ok(store.commit(&batch)?)
-}
-
-/// Records that the imported peer is listed in the ConfigMap of a Kubernetes cluster, as Weave Net's launcher ensures.
-pub fn mark_listed(state_dir: &Path) -> anyhow::Result<()> {
-    let _lock = Lock::take(state_dir)?;
-    Ok(Store::open(state_dir)?.put(LISTED_IN, &"")?)
 }
 
 /// Returns the current state as a Weave Net database; `None` if there is no state.

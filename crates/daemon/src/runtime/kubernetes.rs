@@ -4,6 +4,7 @@
 mod client;
 mod nodes;
 mod reclaim;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +30,9 @@ use crate::http::text;
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random};
 pub(crate) use nodes::{list, targets};
-pub(crate) use reclaim::LISTED_IN;
+pub(crate) use reclaim::NODE_UID;
+pub use settings::SETTINGS_FILE;
+use settings::Settings;
 
 /// The route by which a new pod on the same node asks this daemon to end.
 pub(crate) const GIVE_WAY_ROUTE: &str = "/v1/kubernetes/give-way";
@@ -44,6 +47,7 @@ const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 /// The daemon's part in a Kubernetes cluster.
 pub(crate) struct Kubernetes {
     options: KubernetesOptions,
+    pub(crate) settings: Settings,
     client: Client,
     mesh_port: u16,
     expose: Vec<Wanted>,
@@ -73,6 +77,7 @@ impl Kubernetes {
         Ok(Some(Arc::new(Self {
             client: Client::new(&options),
             options,
+            settings: Settings::of(config),
             mesh_port: config.mesh.port,
             expose,
             nodes: watch::Sender::default(),
@@ -124,6 +129,7 @@ impl Kubernetes {
     }
 
     async fn prepare_node(self: Arc<Self>, endpoints: Endpoints) {
+        self.settings.save();
         while let Err(error) = self.try_to_prepare(&endpoints).await {
             *locked(&self.obstacle) = Some(format!("{error:#}"));
             tokio::time::sleep(PREPARE_PAUSE).await;
@@ -143,6 +149,13 @@ impl Kubernetes {
         let request = Request::new(self.expose.clone(), WaitPolicy::Short);
         let exposed = endpoints.expose(request, true).await;
         exposed.context("the node has no address in the pod network")?;
+        *locked(&self.obstacle) = None;
+        // Pods work already, but an update with a wrong address of the API server must not go on to other nodes.
+        self.nodes
+            .subscribe()
+            .wait_for(Option::is_some)
+            .await
+            .map(drop)?;
         std::fs::write(READY_FILE, "").with_context(|| format!("cannot write {READY_FILE}"))
     }
 
@@ -176,6 +189,7 @@ async fn ready(State(kubernetes): State<Arc<Kubernetes>>) -> Response {
         return text(StatusCode::OK, "ready\n".to_owned());
     }
     let why = locked(&kubernetes.obstacle).clone();
+    let why = why.or_else(|| locked(&kubernetes.failures).values().next().cloned());
     text(
         StatusCode::SERVICE_UNAVAILABLE,
         format!("{}\n", why.as_deref().unwrap_or("starting")),

@@ -7,6 +7,8 @@ use crate::{NAME, NAMESPACE};
 
 /// The name of the main container, as in Weave Net.
 pub(super) const CONTAINER: &str = "weave";
+/// The image that `cargo xtask package` builds.
+pub(super) const DEFAULT_IMAGE: &str = concat!("weft:", env!("CARGO_PKG_VERSION"));
 const RBAC: &str = "rbac.authorization.k8s.io";
 const SECRET_DIRECTORY: &str = "/etc/weft-secret";
 const CNI_BIN_DIR: &str = "/opt/cni/bin";
@@ -19,7 +21,7 @@ const SECRET_KEY: &str = "passphrase";
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The container image.
-    pub image: String,
+    pub image: Option<String>,
     /// The name of the Secret with the passphrase.
     pub secret: Option<String>,
     /// The pods' address range.
@@ -102,8 +104,17 @@ pub(super) fn rolling_update(overlaps: bool) -> Value {
 
 /// Makes a container of a pod run `weft kube`. Other settings of both stay.
 pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options) {
-    container["image"] = options.image.as_str().into();
-    container["imagePullPolicy"] = "IfNotPresent".into();
+    let is_new = container["command"][0] != "weft";
+    if let Some(image) = options
+        .image
+        .as_deref()
+        .or_else(|| is_new.then_some(DEFAULT_IMAGE))
+    {
+        container["image"] = image.into();
+    }
+    if is_new {
+        container["imagePullPolicy"] = "IfNotPresent".into();
+    }
     container["command"] = json!(["weft", "kube", "--"]);
     container["securityContext"]["privileged"] = true.into();
     if !names(&container["env"]).any(|name| name == "HOSTNAME") {

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::live::{Error, Live};
 use super::objects::{
-    CONTAINER, Options, items_of, mount_node, names, put, retain, rolling_update, run_weft,
+    CONTAINER, DEFAULT_IMAGE, Options, items_of, mount_node, names, put, retain, rolling_update,
+    run_weft,
 };
 use crate::{NAME, NAMESPACE, settings};
 
@@ -43,7 +44,7 @@ pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
     set_strategy(&mut set, overlaps && !has_ports);
     let pod = &mut set["spec"]["template"]["spec"];
     run_weft(pod, &mut container, options);
-    retain(&mut container["env"], |it| it["name"] != "INIT_CONTAINER");
+    retain(&mut container["env"], |it| !is_obsolete(it));
     put(&mut pod["containers"], container);
     for list in ["containers", "initContainers"] {
         if let Some(containers) = pod.get_mut(list) {
@@ -70,7 +71,7 @@ pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
     };
     let mut container = json!({
         "name": UNDO,
-        "image": options.image,
+        "image": options.image.as_deref().unwrap_or(DEFAULT_IMAGE),
         "imagePullPolicy": "IfNotPresent",
         "command": ["weft", "kube", "restore-weave"],
         "securityContext": {"privileged": true},
@@ -127,6 +128,13 @@ fn main_container(live: &Live) -> Result<&Value, Error> {
     Err(Error(format!(
         "the container {CONTAINER} has a command of its own, which would be lost: move its settings to variables or to 'args'"
     )))
+}
+
+/// Weave Net takes an empty passphrase for none, whereas Weft refuses it.
+fn is_obsolete(variable: &Value) -> bool {
+    let is_empty =
+        variable["valueFrom"].is_null() && variable["value"].as_str().is_none_or(str::is_empty);
+    variable["name"] == "INIT_CONTAINER" || variable["name"] == "WEAVE_PASSWORD" && is_empty
 }
 
 fn is_weft(container: &Value) -> bool {

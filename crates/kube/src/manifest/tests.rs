@@ -37,7 +37,7 @@ fn weave() -> Value {
 
 fn options() -> Options {
     Options {
-        image: "weft:1".to_owned(),
+        image: Some("weft:1".to_owned()),
         ..Options::default()
     }
 }
@@ -95,7 +95,7 @@ fn an_upgrade_keeps_the_secret_and_the_directories() {
         ..options()
     };
     let first = fresh(&chosen);
-    for options in [options(), chosen] {
+    for options in [Options::default(), chosen] {
         assert_eq!(
             replacement(&live(&first), &options).unwrap()["spec"],
             first[5]["spec"]

@@ -17,7 +17,7 @@ const MACHINES: usize = 5;
 enum Phase {
     Stopped,
     /// It has found its own Node, and reads the registry next.
-    Starting,
+    Starting(String),
     Reading(Option<PeerName>),
     Writing(Box<Registry>, Option<PeerName>),
     Confirming(PeerName, Vec<String>),
@@ -30,7 +30,7 @@ struct Machine {
     nodes: Nodes,
     /// The range that its stored ring gives it.
     range: Option<usize>,
-    listed_in: Option<String>,
+    node_uid: Option<String>,
 }
 
 struct World {
@@ -55,7 +55,7 @@ impl World {
             phase: Phase::Stopped,
             nodes: Nodes::new(),
             range: None,
-            listed_in: None,
+            node_uid: None,
         };
         let machines = Vec::from_iter((0..MACHINES).map(machine));
         Self {
@@ -88,13 +88,12 @@ impl World {
             return false;
         }
         object["metadata"]["resourceVersion"] = (current.unwrap_or(0) + 1).into();
-        object["metadata"]["uid"] = "uid".into();
         self.stored = Some(object);
         true
     }
 
     fn running(&self) -> BTreeSet<PeerName> {
-        let runs = |it: &&Machine| !matches!(it.phase, Phase::Stopped | Phase::Starting);
+        let runs = |it: &&Machine| !matches!(it.phase, Phase::Stopped | Phase::Starting(_));
         self.machines
             .iter()
             .filter(runs)
@@ -107,18 +106,20 @@ impl World {
         let machine = &mut self.machines[index];
         let own = machine.own.clone();
         self.machines[index].phase = match machine.phase.clone() {
-            Phase::Stopped if self.nodes.contains_key(&own.node) => Phase::Starting,
+            Phase::Stopped if self.nodes.contains_key(&own.node) => {
+                Phase::Starting(self.nodes[&own.node].uid.clone())
+            }
             Phase::Stopped => Phase::Stopped,
-            Phase::Starting => {
-                if registry.has_removed(own.peer, machine.listed_in.as_deref()) {
+            Phase::Starting(uid) => {
+                if registry.has_removed(&own, machine.node_uid.as_ref() == Some(&uid)) {
                     machine.range = None;
                 }
                 machine.nodes = self.nodes.clone();
                 Phase::Reading(None)
             }
             Phase::Reading(removed) => {
-                if registry.has(own.peer) && registry.lock_on(own.peer).is_none() {
-                    machine.listed_in = registry.uid().map(str::to_owned);
+                if registry.is_settled(own.peer) {
+                    machine.node_uid = machine.nodes.get(&own.node).map(|it| it.uid.clone());
                     machine.range.get_or_insert_with(|| {
                         self.ranges.push(own.peer);
                         self.ranges.len() - 1
@@ -177,6 +178,16 @@ impl World {
         }
     }
 
+    fn register(&mut self, index: usize) {
+        let node = Node {
+            uid: self.random.random::<u64>().to_string(),
+            ..Node::default()
+        };
+        self.nodes
+            .entry(self.machines[index].own.node.clone())
+            .or_insert(node);
+    }
+
     fn disturb(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         match self.random.random_range(0..6) {
@@ -189,9 +200,9 @@ impl World {
             3 => {
                 self.names_used += 1;
                 machine.own.peer = PeerName::from_u64(self.names_used);
-                (machine.phase, machine.range, machine.listed_in) = (Phase::Stopped, None, None);
+                (machine.phase, machine.range, machine.node_uid) = (Phase::Stopped, None, None);
             }
-            _ => drop(self.nodes.insert(machine.own.node.clone(), Node::default())),
+            _ => self.register(index),
         }
     }
 
@@ -214,7 +225,7 @@ fn no_range_gets_two_owners_and_every_deleted_nodes_range_comes_back() {
         eprintln!("seed {seed}");
         let mut world = World::new(seed);
         world.run(1000, true);
-        world.nodes.insert("n0".to_owned(), Node::default());
+        world.register(0);
         for machine in &mut world.machines {
             if !world.nodes.contains_key(&machine.own.node) {
                 machine.phase = Phase::Stopped;

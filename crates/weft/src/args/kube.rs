@@ -2,9 +2,6 @@
 
 use clap::{Args, ValueEnum};
 
-/// The image that `cargo xtask package` builds.
-pub(crate) const DEFAULT_IMAGE: &str = concat!("weft:", env!("CARGO_PKG_VERSION"));
-
 #[derive(Args)]
 pub(crate) struct KubeArgs {
     /// What to do [default: run the daemon of this node].
@@ -32,7 +29,7 @@ pub(crate) enum KubeAction {
 
 #[derive(Args, Default, PartialEq, Eq)]
 pub(crate) struct ManifestFlags {
-    /// Container image of Weft [default: weft with this version as its tag].
+    /// Container image of Weft [default: that of the live DaemonSet, or weft:VERSION].
     #[arg(long)]
     pub(crate) image: Option<String>,
     /// Encrypt traffic with the key `passphrase` of this Secret in kube-system [default: no encryption].
@@ -48,7 +45,7 @@ pub(crate) struct ManifestFlags {
     #[arg(long, value_name = "DIR")]
     pub(crate) cni_conf_dir: Option<String>,
     /// Read the live DaemonSet of Weave Net or Weft from standard input, and print its replacement [default: if there is input].
-    #[arg(long, conflicts_with = "undo")]
+    #[arg(long)]
     pub(crate) replace: bool,
     /// Read Weave Net's saved DaemonSet from standard input, and print one that returns the nodes to it.
     #[arg(long)]

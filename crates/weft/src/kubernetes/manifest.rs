@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::settings::{parse_daemon, parse_server};
 use crate::args::Verb;
-use crate::args::kube::{DEFAULT_IMAGE, KubeArgs};
+use crate::args::kube::KubeArgs;
 use crate::client::Client;
 use crate::encoding::take_text;
 use crate::error::Outcome;
@@ -47,12 +47,17 @@ pub(super) fn print(client: &Client, args: &KubeArgs) -> Outcome {
 fn options(args: &KubeArgs) -> anyhow::Result<Options> {
     let flags = &args.manifest;
     ensure!(
+        !(flags.replace && flags.undo),
+        "give either --replace or --undo"
+    );
+    ensure!(
         args.daemon.is_empty(),
         "the manifest takes no flags of the daemon: put them in its variable EXTRA_ARGS"
     );
-    let image = flags.image.as_deref().unwrap_or(DEFAULT_IMAGE);
-    let is_image = !image.is_empty() && image.bytes().all(|byte| byte.is_ascii_graphic());
-    ensure!(is_image, "invalid --image {image:?}: use REGISTRY/NAME:TAG");
+    if let Some(image) = &flags.image {
+        let is_image = !image.is_empty() && image.bytes().all(|byte| byte.is_ascii_graphic());
+        ensure!(is_image, "invalid --image {image:?}: use REGISTRY/NAME:TAG");
+    }
     if let Some(name) = &flags.secret {
         ensure!(
             kube::node::is_name(name),
@@ -72,7 +77,7 @@ fn options(args: &KubeArgs) -> anyhow::Result<Options> {
     }
     args.api_server.as_deref().map(parse_server).transpose()?;
     Ok(Options {
-        image: image.to_owned(),
+        image: flags.image.clone(),
         secret: flags.secret.clone(),
         range: flags.ipalloc_range.clone(),
         api_server: args.api_server.clone(),

@@ -13,6 +13,7 @@ use daemon::base::config::{Config, DEFAULT_PORT, KubernetesOptions};
 use daemon::lifecycle::kubernetes::has_policies;
 use daemon::lifecycle::reset::has_state;
 use daemon::lifecycle::weave as state;
+use daemon::runtime::kubernetes::SETTINGS_FILE;
 use host::{CNI, EndpointId, IfaliasTag, ManagedId};
 use linux::bridge::DEFAULT_BRIDGE;
 use linux::netlink::{Link, LinkKind, LinkProperty, Netlink};
@@ -75,7 +76,7 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
     if let Some(name) = name {
         state::retire(state_dir)?;
         state::import(state_dir, name, &database, &[])?;
-        state::mark_listed(state_dir)?;
+        remove(&state_dir.join(SETTINGS_FILE))?;
         eprintln!("took over Weave Net's peer {name} with {pods} pods");
     }
     std::fs::rename(&path, path.with_added_extension("migrated"))

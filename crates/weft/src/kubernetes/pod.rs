@@ -7,7 +7,6 @@ use api::client::Endpoint;
 use daemon::base::config::{Config, KubernetesOptions};
 use daemon::lifecycle::kubernetes::STANDBY_VARIABLE;
 use daemon::runtime::kubernetes::{READY_FILE, STANDBY};
-use wire::Cidr;
 
 use super::migration;
 use super::settings::{cni_directories, parse_daemon, parse_server, server_of_service};
@@ -18,7 +17,7 @@ use crate::argv0::CalledAs;
 use crate::config::{Options, addresses};
 use crate::error::Outcome;
 use crate::plugin::install::install;
-use crate::variables::{read, run_dir};
+use crate::variables::{PASSWORDS, read, run_dir};
 use crate::{hints, launch, settings};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +39,14 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     launch::warn_of_flags(&args);
     let password = launch::take_password(program, &options)?;
     let mut config = options.config(password.as_ref())?;
+    if password.is_none()
+        && !config.mesh.no_encryption
+        && PASSWORDS
+            .iter()
+            .any(|name| std::env::var_os(name).is_some())
+    {
+        return Err(anyhow!("WEAVE_PASSWORD is empty: fill its Secret, or remove the variable to run without encryption").into());
+    }
     let kubernetes = kubernetes_options(kube, &config)?;
     let ipam = config
         .ipam
@@ -50,11 +57,6 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     }
     if !kubernetes.is_standby {
         migration::take_over(&config, &kubernetes)?;
-        refuse_other_range(
-            &config,
-            ipam.universe.cidr(ipam.universe.base()).into(),
-            &kubernetes,
-        )?;
         let [bin_dir, conf_dir] = cni_directories();
         hints::warn(
             install(
@@ -103,26 +105,4 @@ fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<Kubern
         is_standby: read(STANDBY_VARIABLE).is_some(),
         is_unchecked: false,
     })
-}
-
-/// A manifest that has lost `IPALLOC_RANGE` must not split the network.
-fn refuse_other_range(
-    config: &Config,
-    range: Cidr,
-    options: &KubernetesOptions,
-) -> anyhow::Result<()> {
-    let bridge = &config.host.bridge;
-    if !options.expose.is_empty() || linux::bridge::existing_mac(bridge)?.is_none() {
-        return Ok(());
-    }
-    let mut used = linux::expose::exposed_addresses(bridge)?;
-    used.retain(|cidr| cidr.address().is_ipv4());
-    let fits =
-        |cidr: &Cidr| range.contains(cidr.address()) && cidr.prefix_len() >= range.prefix_len();
-    ensure!(
-        used.is_empty() || used.iter().any(fits),
-        "this node's pods use {}, but IPALLOC_RANGE is {range}: restore the variable, or reset every node to change the range",
-        used[0].network()
-    );
-    Ok(())
 }

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 
 use crate::args::parse::{Invocation, parse};
 use crate::argv0::CalledAs;
@@ -18,12 +18,17 @@ pub(super) fn parse_daemon(
     environment: &dyn Fn(&OsStr) -> Option<OsString>,
 ) -> anyhow::Result<Invocation> {
     let words = Vec::from_iter(["daemon".to_owned()].into_iter().chain(arguments));
-    parse(CalledAs::Weft, &words, environment).map_err(|wrong| {
+    let invocation = parse(CalledAs::Weft, &words, environment).map_err(|wrong| {
         anyhow!(
             "invalid setting in the DaemonSet's variables or arguments: {}",
             wrong.mistake.message(CalledAs::Weft)
         )
-    })
+    })?;
+    ensure!(
+        !invocation.given.has("password"),
+        "the DaemonSet gives the passphrase as a flag: put it in a Secret, and set WEAVE_PASSWORD from that"
+    );
+    Ok(invocation)
 }
 
 /// Parses the address of the API server.

@@ -200,6 +200,9 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
         return;
     };
     let mut guide = guide(&["Install", "Check", "Upgrade"]);
+    for node in &site.cluster.nodes {
+        node.run("iptables -P FORWARD DROP");
+    }
     site.run(&guide.take("Install"));
     let workload = Workload::start(&site);
     workload.check_both_modes();
@@ -213,7 +216,7 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
     // A pod with a mistake in its settings leaves the old one in place.
     let set = "kubectl -n kube-system set env daemonset/weave-net";
     for (mistake, message) in [
-        ("IPALLOC_RANGE=10.64.0.0/16", "pods use 10.32.0.0/12"),
+        ("IPALLOC_RANGE=10.32.0.0/11", "pods use 10.32.0.0/12"),
         ("WEAVE_METRICS_ADDR=192.0.2.1:1", "standing by"),
     ] {
         site.run(&format!("{set} {mistake}"));
@@ -240,6 +243,11 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
             mistake.split('=').next().unwrap()
         ));
     }
+    let refused = site
+        .cluster
+        .control
+        .answer("kubectl -n kube-system exec daemonset/weave-net -- weft reset");
+    assert!(refused.err.contains("delete the DaemonSet"), "{refused:?}");
     site.run(&guide.take("Upgrade"));
     assert!(
         site.run("kubectl -n kube-system get daemonset weave-net -o yaml")

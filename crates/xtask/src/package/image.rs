@@ -11,11 +11,14 @@ use super::tree::{Origin, Tree, VERSION, about};
 use lab::Outcome;
 
 /// What the daemon calls, of this machine's packages.
-const PROGRAMS: [&str; 5] = [
+const PROGRAMS: [&str; 8] = [
     "nft",
     "iptables",
     "iptables-nft",
     "iptables-legacy",
+    "iptables-restore",
+    "iptables-nft-restore",
+    "iptables-legacy-restore",
     "modprobe",
 ];
 /// Texts that the notices of Debian's packages refer to.

@@ -19,8 +19,8 @@ use crate::cluster::driver::{Handle, Stopped};
 use crate::endpoint::{AddressError, Endpoints};
 use crate::runtime::Context;
 
-/// Name of the record with the UID of the ConfigMap that lists this peer; empty if Weave Net listed it.
-pub(crate) const LISTED_IN: &str = "kubernetes_listed_in";
+/// Name of the record with the UID that this node had when its peer was last settled in the registry.
+pub(crate) const NODE_UID: &str = "kubernetes_node_uid";
 const ACTIVITY: &str = "update the ConfigMap kube-system/weave-net";
 /// The shortest interval between two steps, and that between two looks at the mesh and the Nodes while waiting.
 const STEP_PAUSE: Duration = Duration::from_millis(50);
@@ -88,15 +88,16 @@ impl Reclaimer {
     async fn step(&mut self) -> anyhow::Result<()> {
         let (client, nodes) = (&self.kubernetes.client, self.nodes());
         let registry = Registry::parse(client.call(&registry::get()).await)?;
-        let listed_in: Option<String> = self.store.get(LISTED_IN)?;
-        ensure!(
-            !(self.is_unchecked && registry.has_removed(self.own.peer, listed_in.as_deref())),
-            "this peer was removed while it did not run, so it must start again without its stored address ranges"
-        );
-        self.is_unchecked = false;
-        if registry.has(self.own.peer) && registry.uid() != listed_in.as_deref() {
-            self.store
-                .put_eventually(LISTED_IN, &registry.uid().unwrap_or_default());
+        if let Some(node) = nodes.get(&self.own.node) {
+            let is_same_node = self.store.get::<String>(NODE_UID)?.as_ref() == Some(&node.uid);
+            ensure!(
+                !(self.is_unchecked && registry.has_removed(&self.own, is_same_node)),
+                "this peer was removed while it did not run, so it must start again without its stored address ranges"
+            );
+            self.is_unchecked = false;
+            if !is_same_node && registry.is_settled(self.own.peer) {
+                self.store.put_eventually(NODE_UID, &node.uid);
+            }
         }
         self.removed = self.removed.filter(|peer| registry.has(*peer));
         match self.decide(&registry).await? {

@@ -15,6 +15,27 @@ const PODS: [(&str, &str); 4] = [("a1", "n1"), ("b1", "n1"), ("a2", "n2"), ("web
 const PORT: u16 = 8080;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Each line has the client, the address that it asks, the server, and the client's address as the server sees it, or `*` if
+/// that may be translated. A name stands for the address of a pod or machine.
+const CHECKS: &str = "
+    a1       b1:8080       b1  a1       pod to pod, one node
+    a1       a2:8080       a2  a1       pod to pod, two nodes
+    n1       b1:8080       b1  *        node to its pod
+    n1       a2:8080       a2  *        node to a pod elsewhere
+    a1       10.96.1.2:80  b1  a1       pod to Service, one node
+    a1       10.96.1.3:80  a2  a1       pod to Service, two nodes
+    a1       10.96.1.1:80  a1  *        pod to itself by Service
+    n1       10.96.1.2:80  b1  *        node to Service, its pod
+    n1       10.96.1.3:80  a2  *        node to Service, pod elsewhere
+    outside  n1:30002      b1  *        node port, pod there
+    outside  n2:30002      b1  *        node port, pod elsewhere
+    a1       n2:30002      b1  *        pod to another node's node port
+    outside  n1:30009      b1  outside  Local node port
+    a1       n2:8080       n2  n1       pod to another node
+    outside  n1:9090       b1  outside  host port
+    a1       n1:9090       b1  *        pod to host port
+    outside  a2:8080       a2  *        routed through n1 to a pod elsewhere";
+
 /// Pods and Services. Servers in the pods and on node n2 answer with their name and the client's address.
 pub(super) struct Workload<'s> {
     site: &'s Site,
@@ -108,104 +129,58 @@ impl<'s> Workload<'s> {
         self.check("nftables");
     }
 
+    /// Returns the namespace and the address of a pod or machine.
+    fn find(&self, name: &str) -> Option<(&Namespace, String)> {
+        let mut hosts = self.site.nodes.iter().chain([&self.site.outside]);
+        let host = hosts
+            .find(|it| it.name() == name)
+            .map(|it| (&it.namespace, it.address(0)));
+        host.or_else(|| {
+            self.pods
+                .get(name)
+                .map(|it| (&it.namespace, it.address.clone()))
+        })
+    }
+
     fn check(&self, mode: &str) {
-        let (site, pod) = (self.site, &self.pods["a1"].namespace);
-        let (node, outside) = (&site.nodes[0].namespace, &site.outside.namespace);
-        let (own, out) = (self.pods["a1"].address.as_str(), site.outside.address(0));
-        let [n1, n2, _] = site.nodes.each_ref().map(|node| node.address(0));
-        let direct = |name| format!("{}:{PORT}", self.pods[name].address);
-        let by_service = |number| format!("10.96.1.{number}:80");
-        outside.ip(&["route", "replace", "10.32.0.0/12", "via", &n1]);
-        // The client's address is empty where it may be translated.
-        for (what, from, to, server, client) in [
-            ("pod to pod, one node", pod, direct("b1"), "b1", own),
-            ("pod to pod, two nodes", pod, direct("a2"), "a2", own),
-            ("node to its pod", node, direct("b1"), "b1", ""),
-            ("node to a pod elsewhere", node, direct("a2"), "a2", ""),
-            ("pod to Service, one node", pod, by_service(2), "b1", own),
-            ("pod to Service, two nodes", pod, by_service(3), "a2", own),
-            ("pod to itself by Service", pod, by_service(1), "a1", ""),
-            ("node to Service, its pod", node, by_service(2), "b1", ""),
-            (
-                "node to Service, pod elsewhere",
-                node,
-                by_service(3),
-                "a2",
-                "",
-            ),
-            (
-                "outside to node port, pod there",
-                outside,
-                format!("{n1}:30002"),
-                "b1",
-                "",
-            ),
-            (
-                "outside to node port, pod elsewhere",
-                outside,
-                format!("{n2}:30002"),
-                "b1",
-                "",
-            ),
-            (
-                "pod to another node's node port",
-                pod,
-                format!("{n2}:30002"),
-                "b1",
-                "",
-            ),
-            (
-                "outside to Local node port",
-                outside,
-                format!("{n1}:30009"),
-                "b1",
-                &out,
-            ),
-            (
-                "pod to another node",
-                pod,
-                format!("{n2}:{PORT}"),
-                "n2",
-                &n1,
-            ),
-            (
-                "outside to host port",
-                outside,
-                format!("{n1}:9090"),
-                "b1",
-                &out,
-            ),
-            ("pod to host port", pod, format!("{n1}:9090"), "b1", ""),
-            (
-                "outside, routed to a pod elsewhere",
-                outside,
-                direct("a2"),
-                "a2",
-                "",
-            ),
-        ] {
+        let (site, pod, outside) = (
+            self.site,
+            &self.pods["a1"].namespace,
+            &self.site.outside.namespace,
+        );
+        let address = |name: &str| self.find(name).map_or_else(|| name.to_owned(), |it| it.1);
+        outside.ip(&["route", "replace", "10.32.0.0/12", "via", &address("n1")]);
+        for line in CHECKS.lines().skip(1) {
+            let mut words = line.split([' ', ':']).filter(|word| !word.is_empty());
+            let [from, host, port, server, client] =
+                [(); 5].map(|()| words.next().expect("a column"));
+            let (from, to) = (
+                self.find(from).expect("a client").0,
+                format!("{}:{port}", address(host)),
+            );
             // Only traffic that stays within the pod network is encrypted.
-            let payload: &[u8] = if client == own { MARKER } else { b"?" };
+            let payload: &[u8] = if client == "a1" { MARKER } else { b"?" };
             for protocol in ["tcp", "udp"]
                 .into_iter()
-                .filter(|it| *it == "tcp" || !what.contains("host port"))
+                .filter(|it| *it == "tcp" || port != "9090")
             {
-                let what = format!("{what}, {protocol}, {mode}");
+                let what = format!("{line}, {protocol}, {mode}");
                 let answer = wait_for(&what, || ask(from, protocol, &to, payload));
                 let (name, seen) = answer.split_once(' ').expect("two words");
                 assert!(
-                    name == server && (client.is_empty() || seen == client),
+                    name == server && (client == "*" || seen == address(client)),
                     "{what}: {answer}"
                 );
             }
         }
+        let without_pod = ask(outside, "tcp", &format!("{}:30009", address("n2")), b"");
         assert!(
-            ask(outside, "tcp", &format!("{n2}:30009"), b"").is_err(),
+            without_pod.is_err(),
             "a Local node port answers without a pod"
         );
         let mut replicas = BTreeSet::new();
         wait_until("every replica answers", || {
-            replicas.extend(ask(pod, "tcp", &by_service(8), b"").map(|it| it[..2].to_owned()));
+            replicas.extend(ask(pod, "tcp", "10.96.1.8:80", b"").map(|it| it[..2].to_owned()));
             replicas.len() == PODS.len()
         });
         assert_eq!(site.run("kubectl logs a2"), "started\n");

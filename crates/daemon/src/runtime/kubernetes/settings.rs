@@ -1,0 +1,73 @@
+//! The settings that an update of the DaemonSet must not lose.
+//!
+//! They are in a file of their own, because a new pod reads them while the old one has the state open.
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use serde::{Deserialize, Serialize};
+
+use crate::base::config::Config;
+
+/// The name of the file in the state directory.
+pub const SETTINGS_FILE: &str = "weft.kubernetes.json";
+const FILE_BYTES_MAX: usize = 4096;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Settings {
+    #[serde(skip)]
+    path: PathBuf,
+    range: String,
+    is_encrypted: bool,
+}
+
+impl Settings {
+    pub(super) fn of(config: &Config) -> Self {
+        Self {
+            path: config.host.state_dir.join(SETTINGS_FILE),
+            range: config
+                .ipam
+                .as_ref()
+                .map(|it| it.universe.to_string())
+                .unwrap_or_default(),
+            is_encrypted: config.mesh.password.is_some(),
+        }
+    }
+
+    /// Records the settings of a daemon that has started. A full disk is no reason to keep the node from working.
+    pub(super) fn save(&self) {
+        let (fresh, text) = (
+            self.path.with_added_extension("new"),
+            api::json::compact(self),
+        );
+        if let Err(error) =
+            std::fs::write(&fresh, text).and_then(|()| std::fs::rename(&fresh, &self.path))
+        {
+            tracing::warn!(%error, "cannot record the address range for the next pod");
+        }
+    }
+
+    /// Fails if these settings would split the network, or turn encryption off without being asked to.
+    pub(crate) fn refuse_change(&self, may_end_encryption: bool) -> anyhow::Result<()> {
+        let file = linux::file::read(&self.path, FILE_BYTES_MAX).unwrap_or_default();
+        let Ok(Self {
+            range,
+            is_encrypted,
+            ..
+        }) = serde_json::from_slice(&file)
+        else {
+            return Ok(());
+        };
+        ensure!(
+            range == self.range,
+            "this node's pods use {range}, but IPALLOC_RANGE is {}: restore the variable, or reset every node to change the range",
+            self.range
+        );
+        ensure!(
+            !is_encrypted || self.is_encrypted || may_end_encryption,
+            "this node encrypts its traffic, but the new pod has no passphrase: give --secret to 'weft kube manifest', or \
+             add --no-encryption to EXTRA_ARGS"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! Mistakes with `weft kube`, which need no cluster.
+
+use std::process::Command;
+
+use lab::cni::call;
+use lab::host::{Answer, built_weft};
+
+fn kube(arguments: &str, input: &str) -> Answer {
+    let mut command = Command::new(built_weft());
+    command
+        .env_clear()
+        .arg("kube")
+        .args(arguments.split_whitespace());
+    call(&mut command, input).expect("weft starts")
+}
+
+fn daemon_set(variable: &str, value: &str) -> String {
+    format!(
+        "kind: DaemonSet\nmetadata: {{name: weave-net, namespace: kube-system}}\n\
+         spec: {{template: {{spec: {{containers: [{{name: weave, env: [{{name: {variable}, value: '{value}'}}]}}]}}}}}}"
+    )
+}
+
+#[test]
+fn a_mistake_names_its_cause_and_prints_no_manifest() {
+    for (arguments, input, expected) in [
+        ("", String::new(), "use 'weft kube manifest'"),
+        ("--image a", String::new(), "use 'weft kube manifest'"),
+        ("manifst", String::new(), "manifest"),
+        (
+            "manifest --ipalloc-range 10.0.0.0",
+            String::new(),
+            "invalid --ipalloc-range",
+        ),
+        (
+            "manifest --secret Hunter2!",
+            String::new(),
+            "not the passphrase",
+        ),
+        (
+            "manifest --api-server http://a:80",
+            String::new(),
+            "https://HOST:PORT",
+        ),
+        (
+            "manifest --replace",
+            String::new(),
+            "no DaemonSet kube-system/weave-net",
+        ),
+        (
+            "manifest --undo",
+            String::new(),
+            "no DaemonSet kube-system/weave-net",
+        ),
+        (
+            "manifest",
+            "Error from server".to_owned(),
+            "no DaemonSet kube-system/weave-net",
+        ),
+        (
+            "manifest",
+            daemon_set("EXTRA_ARGS", "--no-such-flag"),
+            "--no-such-flag",
+        ),
+        (
+            "manifest",
+            daemon_set("EXTRA_ARGS", "--password Hunter2!"),
+            "put it in a Secret",
+        ),
+        (
+            "manifest",
+            daemon_set("IPALLOC_INIT", "vote"),
+            "unknown mode: vote",
+        ),
+    ] {
+        let Answer { code, out, err } = kube(arguments, &input);
+        assert!(code != 0 && out.is_empty(), "{arguments} {input}");
+        assert!(
+            err.contains(expected) && !err.contains("Hunter2"),
+            "{arguments} {input}: {err}"
+        );
+    }
+}
+
+#[test]
+fn input_selects_between_a_new_cluster_and_a_replacement() {
+    let kinds = |input: &str| {
+        kube("manifest", input)
+            .ok()
+            .lines()
+            .filter(|it| it.starts_with("kind:"))
+            .count()
+    };
+    assert_eq!([kinds(""), kinds(&daemon_set("CONN_LIMIT", "5"))], [6, 1]);
+}
