@@ -135,7 +135,8 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 24] = [
+const FOLLOWED: [(&str, &str); 25] = [
+    ("WEFT_KUBE_API", "same as kube --api-server"),
     (
         "WEAVE_EXPOSE_IP",
         "kube: the node's addresses in the pod network, as for expose [default: any]",

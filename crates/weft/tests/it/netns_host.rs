@@ -331,7 +331,10 @@ fn an_address_is_kept_for_an_interface_that_lost_its_label_or_was_moved_away() {
     let there = two.namespace.name().to_owned();
     one.namespace.ip(&["link", "set", "ethwe", "netns", &there]);
     let refused = one.weft("detach", &[]);
-    assert!(refused.err.contains("moved into another"), "{refused:?}");
+    assert!(
+        refused.err.contains("is in another namespace"),
+        "{refused:?}"
+    );
     assert_ne!(other.attach(&[]), address);
 }
 
