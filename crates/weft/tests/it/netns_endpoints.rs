@@ -174,7 +174,10 @@ fn a_bad_request_is_refused_and_leaves_nothing() {
             in_sandbox("new@cni/weave/eth0", &pod),
             "already belongs to pod",
         ),
-        (in_sandbox("pod@cni/weave/eth0", &other), "another one"),
+        (
+            in_sandbox("pod@cni/weave/eth0", &other),
+            "another namespace",
+        ),
         (in_sandbox("new@docker/weave/eth1", &pod), "is reserved"),
         (in_sandbox("new@cni/weave/eth 1", &pod), "invalid interface"),
         (in_sandbox("new@cni/weave/lo", &pod), "is not attached"),
