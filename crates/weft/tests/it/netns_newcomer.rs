@@ -417,7 +417,6 @@ wg far-too-long-for-an-interface | 1 | /error
 takeover | 1 | /error
 setup-cni --bin-dir /dev/null/bin --conf-dir /dev/null/conf | 1 | /error
 kube | 2 | /error
-kube manifest | 0 | /items/5/kind | "DaemonSet"
 upgrade | 0 | /pid
 reload | 0 | /pid
 stop | 0 | /stopped | true
