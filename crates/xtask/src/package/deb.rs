@@ -48,7 +48,7 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 19] = [
+const GUIDES: [&str; 20] = [
     "addresses.md",
     "cni.md",
     "compose.md",
@@ -60,6 +60,7 @@ const GUIDES: [&str; 19] = [
     "kubernetes.md",
     "limits-and-comparison.md",
     "migrating-from-weave.md",
+    "network-policy.md",
     "operations.md",
     "podman.md",
     "reference/cli.md",

@@ -1,0 +1,395 @@
+//! Keeps the cluster's objects, and compiles the rules for the pods of one node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::{Arc, OnceLock};
+
+use crate::chain::PolicyChain;
+use crate::directory::Directory;
+use crate::limits::{NODE_ELEMENTS_MAX, NODE_RULES_MAX, NODE_SETS_MAX};
+use crate::local::{Interface, LocalPod, PodName};
+use crate::object::{Labels, Pod};
+use crate::ruleset::{Chain, Name, Ruleset, Set, SetKind};
+use crate::settings::Settings;
+use crate::spec::{Direction, Policy};
+use crate::tables::Layout;
+
+/// The objects of a cluster. Changes are cheap, and [`compile`](Self::compile) repeats no work that grows with the pods.
+#[derive(Debug)]
+pub struct Compiler {
+    settings: Settings,
+    /// By `NAMESPACE/NAME`.
+    pub(crate) pods: BTreeMap<String, Arc<Pod>>,
+    /// The keys of the pods that the API lists with each address.
+    claims: BTreeMap<Ipv4Addr, BTreeSet<String>>,
+    /// The addresses of this node's interfaces, with their pods. They overrule the API.
+    pub(crate) own: BTreeMap<Ipv4Addr, Option<Arc<Pod>>>,
+    /// The addresses whose holder may have changed.
+    stale: BTreeSet<Ipv4Addr>,
+    pub(crate) directory: Directory,
+    /// By `NAMESPACE/NAME`.
+    policies: BTreeMap<String, Entry>,
+    /// The policies for which the last compilation had no room.
+    pub(crate) crowded_out: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    policy: Arc<Policy>,
+    /// The chain of each direction, once a local pod has needed it.
+    chains: [OnceLock<Option<PolicyChain>>; 2],
+}
+
+impl Entry {
+    fn chain(&self, direction: Direction) -> Option<&PolicyChain> {
+        let chain = &self.chains[direction as usize];
+        chain
+            .get_or_init(|| PolicyChain::new(&self.policy, direction))
+            .as_ref()
+    }
+}
+
+/// The result of a compilation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Compiled {
+    /// What the kernel should have.
+    pub ruleset: Ruleset,
+    /// The pods, under the keys of their interfaces.
+    pub pods: BTreeMap<String, LocalPod>,
+    /// The policies of these pods that allow nothing because they cannot be enforced, each with the reason.
+    pub problems: BTreeMap<String, String>,
+}
+
+/// The number of objects in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Pods that have not finished and are not in their host's network.
+    pub pods: usize,
+    /// Namespaces.
+    pub namespaces: usize,
+    /// NetworkPolicies.
+    pub policies: usize,
+}
+
+/// The chains of one policy that local pods call, and how many calls there are.
+struct Demand<'a> {
+    key: &'a str,
+    chains: Vec<&'a PolicyChain>,
+    calls: usize,
+}
+
+impl Compiler {
+    /// Returns a compiler that knows no object.
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            pods: BTreeMap::new(),
+            claims: BTreeMap::new(),
+            own: BTreeMap::new(),
+            stale: BTreeSet::new(),
+            directory: Directory::default(),
+            policies: BTreeMap::new(),
+            crowded_out: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the settings.
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Counts the objects.
+    pub fn counts(&self) -> Counts {
+        Counts {
+            pods: self.pods.len(),
+            namespaces: self.directory.namespace_count(),
+            policies: self.policies.len(),
+        }
+    }
+
+    /// Sets or removes the pod `NAMESPACE/NAME`.
+    pub fn set_pod(&mut self, key: &str, pod: Option<Arc<Pod>>) {
+        if let Some(address) = self.pods.remove(key).and_then(|old| old.address) {
+            let claims = self.claims.entry(address).or_default();
+            claims.remove(key);
+            if claims.is_empty() {
+                self.claims.remove(&address);
+            }
+            self.stale.insert(address);
+        }
+        let Some(pod) = pod else { return };
+        if let Some(address) = pod.address {
+            self.claims
+                .entry(address)
+                .or_default()
+                .insert(key.to_owned());
+            self.stale.insert(address);
+        }
+        self.pods.insert(key.to_owned(), pod);
+    }
+
+    /// Sets the labels of a namespace, or removes it.
+    pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
+        self.directory.set_labels(name, labels);
+    }
+
+    /// Sets or removes the policy `NAMESPACE/NAME`.
+    pub fn set_policy(&mut self, key: &str, policy: Option<Arc<Policy>>) {
+        self.policies.remove(key);
+        let chains = Default::default();
+        self.policies
+            .extend(policy.map(|policy| (key.to_owned(), Entry { policy, chains })));
+    }
+
+    /// Returns whether the API server has sent this pod and its namespace. If so, it also returns whether the pod has had
+    /// an address before.
+    pub fn has_run(&self, name: &PodName) -> Option<bool> {
+        self.directory.labels_of(&name.namespace)?;
+        Some(self.named(name)?.address.is_some())
+    }
+
+    /// Compiles the rules for these interfaces.
+    pub fn compile(
+        &mut self,
+        interfaces: &BTreeMap<String, Interface>,
+        has_bridge_netfilter: bool,
+    ) -> Compiled {
+        let found = Vec::from_iter(interfaces.values().map(|it| self.pod_of(it).cloned()));
+        self.update_holders(interfaces.values().zip(&found));
+        let pods = interfaces.iter().zip(&found);
+        let pods = pods
+            .map(|((key, interface), pod)| (key.clone(), self.local(interface, pod.as_deref())));
+        let pods = BTreeMap::from_iter(pods);
+        let mut layout = Layout::new(&self.settings, has_bridge_netfilter);
+        let (demands, mut problems) = demands(&self.policies, &pods);
+        let crowded_out = add_policies(&mut layout.ruleset, &mut self.directory, demands);
+        for pod in pods.values() {
+            layout.add_pod(pod, |direction| {
+                let keys = pod.isolation[&direction].iter();
+                let keys = keys.filter(|key| pod.is_known && !crowded_out.contains(*key));
+                let chains = keys.filter_map(|key| self.policies[key].chain(direction));
+                chains.map(|chain| chain.call.clone()).collect()
+            });
+        }
+        problems.extend(crowded_out.iter().map(|key| (key.clone(), no_room())));
+        self.crowded_out = crowded_out;
+        Compiled {
+            ruleset: layout.ruleset,
+            pods,
+            problems,
+        }
+    }
+
+    /// Returns the policies of one namespace, or of all.
+    pub(crate) fn policies_of(&self, namespace: Option<&str>) -> impl Iterator<Item = &Policy> {
+        let prefix = namespace.map(|it| format!("{it}/")).unwrap_or_default();
+        let from = self.policies.range(prefix.clone()..);
+        let within = from.take_while(move |(key, _)| key.starts_with(&prefix));
+        within.map(|(_, entry)| &*entry.policy)
+    }
+
+    fn named(&self, name: &PodName) -> Option<&Arc<Pod>> {
+        let pod = self.pods.get(&name.to_string())?;
+        let is_same = match &name.uid {
+            Some(uid) => *uid == pod.uid,
+            None => pod.node == self.settings.node,
+        };
+        is_same.then_some(pod)
+    }
+
+    fn pod_of(&self, interface: &Interface) -> Option<&Arc<Pod>> {
+        match &interface.pod {
+            Some(name) => self.named(name),
+            None => self.claimant(interface.addresses.first()?.address(), true),
+        }
+    }
+
+    /// Returns the pod on this node, or on the others, that the API lists with an address. A terminating pod may have
+    /// lost it to another. If that does not decide it, no pod gets the other's rights.
+    fn claimant(&self, address: Ipv4Addr, is_local: bool) -> Option<&Arc<Pod>> {
+        let pods = self.claims.get(&address)?.iter().map(|key| &self.pods[key]);
+        let mut pods =
+            Vec::from_iter(pods.filter(|pod| (pod.node == self.settings.node) == is_local));
+        if pods.len() > 1 {
+            pods.retain(|pod| !pod.is_terminating);
+        }
+        pods.pop().filter(|_| pods.is_empty())
+    }
+
+    fn update_holders<'a>(
+        &mut self,
+        own: impl Iterator<Item = (&'a Interface, &'a Option<Arc<Pod>>)>,
+    ) {
+        let own = own.flat_map(|(interface, pod)| {
+            interface
+                .addresses
+                .iter()
+                .map(|cidr| (cidr.address(), pod.clone()))
+        });
+        let before = std::mem::replace(&mut self.own, own.collect());
+        let mut stale = std::mem::take(&mut self.stale);
+        stale.extend(before.keys().chain(self.own.keys()));
+        for address in stale {
+            let own = self.own.get(&address).cloned();
+            let holder = own.unwrap_or_else(|| self.claimant(address, false).cloned());
+            self.directory.set_holder(address, holder);
+        }
+    }
+
+    fn local(&self, interface: &Interface, pod: Option<&Pod>) -> LocalPod {
+        let mut interface = interface.clone();
+        if let Some(pod) = pod {
+            interface.pod = Some(PodName {
+                namespace: pod.namespace.clone(),
+                name: pod.name.clone(),
+                uid: Some(pod.uid.clone()),
+            });
+        }
+        let mut isolation = BTreeMap::<_, Vec<_>>::new();
+        for policy in self.policies_of(interface.pod.as_ref().map(|it| it.namespace.as_str())) {
+            if pod.is_none_or(|pod| policy.pods.matches(&pod.labels)) {
+                for direction in Direction::BOTH
+                    .into_iter()
+                    .filter(|it| policy.rules(*it).is_some())
+                {
+                    isolation
+                        .entry(direction)
+                        .or_default()
+                        .push(policy.key.clone());
+                }
+            }
+        }
+        let mut exemptions = self.settings.exemptions.iter();
+        LocalPod {
+            interface,
+            is_known: pod.is_some(),
+            is_exempt: pod.is_some_and(|pod| exemptions.any(|it| it.covers(pod))),
+            isolation,
+        }
+    }
+}
+
+/// Returns why a policy that does not fit on a node allows nothing there.
+pub(crate) fn no_room() -> String {
+    format!(
+        "with it, this node would need more than {NODE_RULES_MAX} rules, {NODE_SETS_MAX} sets or {NODE_ELEMENTS_MAX} addresses in sets"
+    )
+}
+
+/// Returns what the pods need of each of their policies, and the problems of those.
+fn demands<'a>(
+    policies: &'a BTreeMap<String, Entry>,
+    pods: &'a BTreeMap<String, LocalPod>,
+) -> (Vec<Demand<'a>>, BTreeMap<String, String>) {
+    let mut calls = BTreeMap::<&str, [usize; 2]>::new();
+    for (&direction, keys) in pods
+        .values()
+        .filter(|pod| pod.is_known)
+        .flat_map(|pod| &pod.isolation)
+    {
+        keys.iter()
+            .for_each(|key| calls.entry(key).or_default()[direction as usize] += 1);
+    }
+    let mut problems = BTreeMap::new();
+    let demands = calls.into_iter().map(|(key, calls)| {
+        let entry = &policies[key];
+        problems.extend(
+            entry
+                .policy
+                .problem
+                .clone()
+                .map(|why| (key.to_owned(), why)),
+        );
+        let called = Direction::BOTH
+            .into_iter()
+            .filter(|it| calls[*it as usize] > 0);
+        Demand {
+            key,
+            chains: called
+                .filter_map(|direction| entry.chain(direction))
+                .collect(),
+            calls: calls.iter().sum(),
+        }
+    });
+    (
+        demands.filter(|it| !it.chains.is_empty()).collect(),
+        problems,
+    )
+}
+
+impl Demand<'_> {
+    fn rules(&self) -> usize {
+        self.calls
+            + self
+                .chains
+                .iter()
+                .map(|chain| chain.rules.len())
+                .sum::<usize>()
+    }
+}
+
+/// Adds the chains and sets of the policies that fit, and returns the others. The smallest come first, so that one huge
+/// policy does not close the pods of other namespaces.
+fn add_policies(
+    ruleset: &mut Ruleset,
+    directory: &mut Directory,
+    demands: Vec<Demand<'_>>,
+) -> BTreeSet<String> {
+    let (mut room, mut counted) = (NODE_ELEMENTS_MAX, BTreeSet::new());
+    let mut sized = Vec::from_iter(demands.into_iter().map(|demand| {
+        let mut sets = BTreeMap::<&Name, usize>::new();
+        for chain in &demand.chains {
+            sets.extend(
+                chain
+                    .blocks
+                    .iter()
+                    .map(|(name, ranges)| (name, ranges.len())),
+            );
+            sets.extend(
+                chain
+                    .groups
+                    .iter()
+                    .map(|(name, group)| (name, directory.count(name, group, &mut room))),
+            );
+            counted.extend(chain.groups.keys());
+        }
+        (demand, sets)
+    }));
+    // Each size is in millionths of its limit.
+    let share = |count: usize, most: usize| count.saturating_mul(1_000_000 / most);
+    sized.sort_by_cached_key(|(demand, sets)| {
+        let of_sets =
+            share(sets.len(), NODE_SETS_MAX).max(share(sets.values().sum(), NODE_ELEMENTS_MAX));
+        share(demand.rules(), NODE_RULES_MAX).max(of_sets)
+    });
+    let (table, mut used, mut crowded_out) = (&mut ruleset.inet, [0; 3], BTreeSet::new());
+    for (demand, mut sets) in sized {
+        sets.retain(|name, _| !table.sets.contains_key(*name));
+        let total = [
+            used[0] + demand.rules(),
+            used[1] + sets.len(),
+            used[2] + sets.values().sum::<usize>(),
+        ];
+        if total[0] > NODE_RULES_MAX || total[1] > NODE_SETS_MAX || total[2] > NODE_ELEMENTS_MAX {
+            crowded_out.insert(demand.key.to_owned());
+            continue;
+        }
+        used = total;
+        for chain in demand.chains {
+            let rules = Arc::clone(&chain.rules);
+            table
+                .chains
+                .insert(Arc::clone(&chain.name), Chain { hook: None, rules });
+            for (name, elements) in &chain.blocks {
+                let (kind, elements) = (SetKind::Ranges, Arc::clone(elements));
+                table.sets.insert(Arc::clone(name), Set { kind, elements });
+            }
+            for (name, group) in &chain.groups {
+                let (kind, elements) = (group.kind(), directory.elements(name, group));
+                table.sets.insert(Arc::clone(name), Set { kind, elements });
+            }
+        }
+    }
+    directory.retain(&counted, |name| table.sets.contains_key(name));
+    crowded_out
+}

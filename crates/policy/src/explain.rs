@@ -1,0 +1,239 @@
+//! Says which policies allow or block a connection between any two pods or addresses of the cluster.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use crate::compiler::{Compiler, no_room};
+use crate::object::{NamedPort, Pod, Protocol};
+use crate::spec::{Direction, Peers, Policy, Ports};
+
+const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
+
+/// The answer about one connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Explanation {
+    /// The destination port that was asked for, such as `80/TCP`.
+    pub port: Option<String>,
+    /// Whether the connection is allowed. Without a port, whether it is allowed to any.
+    pub is_allowed: bool,
+    /// The egress of the source.
+    pub egress: Side,
+    /// The ingress of the destination.
+    pub ingress: Side,
+}
+
+/// What the policies of one end say.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Side {
+    /// The pod as `NAMESPACE/NAME`, if the end is one.
+    pub pod: Option<String>,
+    /// Its address.
+    pub address: Ipv4Addr,
+    /// The policies that isolate it.
+    pub policies: Vec<Finding>,
+}
+
+/// What one isolating policy says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// The policy as `NAMESPACE/NAME`.
+    pub policy: String,
+    /// Whether it allows the connection.
+    pub allows: bool,
+    /// The ports that it allows between these two ends.
+    pub ports: Vec<String>,
+    /// Why it is not enforced, and so allows nothing.
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+struct End<'a> {
+    pod: Option<&'a Pod>,
+    address: Ipv4Addr,
+}
+
+/// Ports of one protocol, or of none of the three.
+type Span = (Option<Protocol>, RangeInclusive<u16>);
+
+impl Compiler {
+    /// Explains a connection. An end is `NAMESPACE/NAME`, a name in the namespace `default`, or an address. The port is a
+    /// number or a name, optionally with `/PROTOCOL`. The answer is that of the last compilation.
+    pub fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation, String> {
+        let (from, to) = (self.end(from)?, self.end(to)?);
+        let port = port.map(|text| parse_port(text, to.pod)).transpose()?;
+        let asked = match port {
+            Some((protocol, number)) => vec![(Some(protocol), number..=number)],
+            None => everything(),
+        };
+        let (egress, open) = self.side(Direction::Egress, [from, to], &asked);
+        let (ingress, reachable) = self.side(Direction::Ingress, [from, to], &asked);
+        let is_to_itself = from.address == to.address;
+        let is_open = |span: &Span| overlaps(span, &reachable);
+        Ok(Explanation {
+            port: port.map(|(protocol, number)| format!("{number}/{protocol}")),
+            is_allowed: is_to_itself || open.iter().any(is_open),
+            egress,
+            ingress,
+        })
+    }
+
+    fn end(&self, text: &str) -> Result<End<'_>, String> {
+        if let Ok(address) = text.parse() {
+            let pod = self.directory.holder_of(address).map(|pod| &**pod);
+            return Ok(End { pod, address });
+        }
+        let key = if text.contains('/') {
+            text.to_owned()
+        } else {
+            format!("default/{text}")
+        };
+        let pod = self.pods.get(&key).ok_or_else(|| {
+            format!(
+                "there is no running pod {key:?} in the pod network: use NAMESPACE/NAME or an IPv4 address; \
+                 policies do not apply to pods with hostNetwork"
+            )
+        })?;
+        let mut own = self
+            .own
+            .iter()
+            .filter(|(_, holder)| holder.as_ref() == Some(pod));
+        let address = pod.address.or_else(|| Some(*own.next()?.0));
+        Ok(End {
+            pod: Some(pod),
+            address: address.ok_or_else(|| format!("the pod {key} has no address yet"))?,
+        })
+    }
+
+    /// Returns what the policies of one end say, and the part of `asked` that they allow.
+    fn side(
+        &self,
+        direction: Direction,
+        [from, to]: [End<'_>; 2],
+        asked: &[Span],
+    ) -> (Side, Vec<Span>) {
+        let (own, other) = match direction {
+            Direction::Egress => (from, to),
+            Direction::Ingress => (to, from),
+        };
+        let isolating = own.pod.into_iter().flat_map(|pod| {
+            let all = self.policies_of(Some(&pod.namespace));
+            all.filter(move |policy| policy.isolates(pod, direction))
+        });
+        let (mut policies, mut open) = (Vec::new(), Vec::new());
+        for policy in isolating {
+            let is_crowded_out =
+                self.own.contains_key(&own.address) && self.crowded_out.contains(&policy.key);
+            let problem = policy
+                .problem
+                .clone()
+                .or_else(|| is_crowded_out.then(no_room));
+            let (ports, mut spans) = match problem {
+                Some(_) => Default::default(),
+                None => self.allowed(policy, direction, other, to),
+            };
+            spans.retain(|span| overlaps(span, asked));
+            policies.push(Finding {
+                policy: policy.key.clone(),
+                allows: !spans.is_empty(),
+                ports: ports.into_iter().collect(),
+                problem,
+            });
+            open.extend(spans);
+        }
+        let (pod, address) = (own.pod.map(Pod::key), own.address);
+        // Where one port is asked for, only that port counts.
+        if policies.is_empty() || asked.len() == 1 && !open.is_empty() {
+            open = asked.to_vec();
+        }
+        (
+            Side {
+                pod,
+                address,
+                policies,
+            },
+            open,
+        )
+    }
+
+    /// Returns the ports that a policy allows with this peer, as text and as numbers.
+    fn allowed(
+        &self,
+        policy: &Policy,
+        direction: Direction,
+        peer: End<'_>,
+        to: End<'_>,
+    ) -> (BTreeSet<String>, Vec<Span>) {
+        let (mut texts, mut spans) = (BTreeSet::new(), Vec::new());
+        let rules = policy.rules(direction).into_iter().flatten();
+        for rule in
+            rules.filter(|rule| rule.peers.as_ref().is_none_or(|it| self.is_among(peer, it)))
+        {
+            if rule.ports.is_empty() {
+                return (["all ports".to_owned()].into(), everything());
+            }
+            for ports in &rule.ports {
+                let before = spans.len();
+                match ports {
+                    Ports::All(protocol) => spans.push((Some(*protocol), 0..=u16::MAX)),
+                    Ports::Range(protocol, range) => spans.push((Some(*protocol), range.clone())),
+                    Ports::Named(port) => {
+                        let numbers = to.pod.into_iter().flat_map(|pod| pod.numbers_of(port));
+                        spans.extend(numbers.map(|number| (Some(port.protocol), number..=number)));
+                    }
+                }
+                texts.extend((spans.len() > before).then(|| ports.to_string()));
+            }
+        }
+        (texts, spans)
+    }
+
+    fn is_among(&self, end: End<'_>, peers: &Peers) -> bool {
+        let is_selected = |pod: &Pod| {
+            let labels = self.directory.labels_of(&pod.namespace);
+            let mut all = peers.pods.iter();
+            all.any(|it| {
+                it.namespaces.contain(&pod.namespace, labels) && it.pods.matches(&pod.labels)
+            })
+        };
+        peers
+            .blocks
+            .iter()
+            .any(|range| range.contains(&end.address.to_bits()))
+            || end.pod.is_some_and(is_selected)
+    }
+}
+
+fn everything() -> Vec<Span> {
+    let protocols = PROTOCOLS.map(Some).into_iter().chain([None]);
+    protocols.map(|protocol| (protocol, 0..=u16::MAX)).collect()
+}
+
+fn overlaps((protocol, range): &Span, others: &[Span]) -> bool {
+    others.iter().any(|(other, ports)| {
+        other == protocol && ports.start() <= range.end() && range.start() <= ports.end()
+    })
+}
+
+fn parse_port(text: &str, destination: Option<&Pod>) -> Result<(Protocol, u16), String> {
+    let invalid = || {
+        format!(
+            "invalid port {text:?}: use 1 to 65535 or a name, optionally with /TCP, /UDP or /SCTP"
+        )
+    };
+    let (port, protocol) = match text.split_once('/') {
+        Some((port, protocol)) => (port, Some(Protocol::named(protocol).ok_or_else(invalid)?)),
+        None => (text, None),
+    };
+    if !port.contains(|c: char| c.is_ascii_alphabetic()) {
+        let number = port.parse().ok().filter(|number| *number != 0);
+        return Ok((protocol.unwrap_or_default(), number.ok_or_else(invalid)?));
+    }
+    let is_meant =
+        |it: &NamedPort| it.name == port && protocol.is_none_or(|given| given == it.protocol);
+    let mut named = destination.into_iter().flat_map(|pod| &pod.named_ports);
+    let found = named
+        .find(|it| is_meant(&it.0))
+        .map(|(port, number)| (port.protocol, *number));
+    found.ok_or_else(|| format!("the destination has no port named {text:?}: give its number"))
+}

@@ -1,0 +1,65 @@
+//! The pods of this node: their interfaces, and how they are isolated.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use wire::Ipv4Cidr;
+use wire::ethernet::MacAddr;
+
+use crate::spec::Direction;
+
+/// A pod as its runtime names it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodName {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its UID, which tells it from an earlier pod of the same name. Old runtimes do not pass it.
+    pub uid: Option<String>,
+}
+
+impl fmt::Display for PodName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// The interface of a pod on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    /// Its pod. For an interface that Weave Net created, the compiler finds the pod by its address.
+    pub pod: Option<PodName>,
+    /// The name of its bridge port.
+    pub port: String,
+    /// Its MAC address, unless the daemon cannot see the pod's namespace.
+    pub mac: Option<MacAddr>,
+    /// The addresses that were allocated to it.
+    pub addresses: Vec<Ipv4Cidr>,
+}
+
+/// How the pod of an interface is treated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalPod {
+    /// The interface, with its pod if that has been found.
+    pub interface: Interface,
+    /// Whether the API server has the pod. If not, every policy that could select it isolates it, and none allows anything.
+    pub is_known: bool,
+    /// Whether it may use other addresses than its own.
+    pub is_exempt: bool,
+    /// The directions in which it is isolated, each with the isolating policies as `NAMESPACE/NAME`.
+    pub isolation: BTreeMap<Direction, Vec<String>>,
+}
+
+impl LocalPod {
+    /// Returns the pod's name, or else that of its port.
+    pub fn name(&self) -> String {
+        let Interface { pod, port, .. } = &self.interface;
+        pod.as_ref()
+            .map_or_else(|| port.clone(), PodName::to_string)
+    }
+
+    pub(crate) fn is_isolated(&self, direction: Direction) -> bool {
+        self.isolation.contains_key(&direction)
+    }
+}

@@ -1,0 +1,213 @@
+//! What Weft reads of the API server's pods, namespaces and policies.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::spec::Policy;
+
+/// The labels of a pod or a namespace.
+pub type Labels = BTreeMap<String, String>;
+
+/// A protocol that has ports.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Protocol {
+    /// TCP.
+    #[default]
+    Tcp,
+    /// UDP.
+    Udp,
+    /// SCTP.
+    Sctp,
+}
+
+impl Protocol {
+    /// Parses its name, in either case.
+    pub fn named(name: &str) -> Option<Self> {
+        let mut all = [Self::Tcp, Self::Udp, Self::Sctp].into_iter();
+        all.find(|it| it.keyword().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns its name in nftables and in metrics.
+    pub const fn keyword(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+            Self::Sctp => "sctp",
+        }
+    }
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.keyword().to_ascii_uppercase())
+    }
+}
+
+/// A pod that has not finished, and is not in its host's network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pod {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// The UID that the kubelet gives to the CNI plugin. For a static pod, that is not the UID of its mirror in the API.
+    pub(crate) uid: String,
+    pub(crate) node: String,
+    pub(crate) labels: Labels,
+    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) is_terminating: bool,
+    pub(crate) named_ports: Vec<(NamedPort, u16)>,
+}
+
+/// The name of a container's port.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NamedPort {
+    pub(crate) protocol: Protocol,
+    pub(crate) name: String,
+}
+
+impl Pod {
+    /// Returns `NAMESPACE/NAME`.
+    pub(crate) fn key(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns the numbers of a named port. Each container can give the name to another one.
+    pub(crate) fn numbers_of(&self, port: &NamedPort) -> impl Iterator<Item = u16> {
+        let named = self.named_ports.iter().filter(move |it| it.0 == *port);
+        named.map(|it| it.1)
+    }
+}
+
+/// The metadata of any object.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    /// Its namespace; empty if its kind has none.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// The version at which it last changed.
+    pub resource_version: String,
+    uid: String,
+    labels: Option<Labels>,
+    annotations: Option<Annotations>,
+    deletion_timestamp: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Annotations {
+    #[serde(rename = "kubernetes.io/config.mirror")]
+    static_uid: Option<String>,
+}
+
+/// A Namespace as the API server sends it.
+#[derive(Debug, Deserialize)]
+pub struct NamespaceObject {
+    /// Its metadata.
+    pub metadata: Metadata,
+}
+
+impl NamespaceObject {
+    /// Returns its labels.
+    pub fn labels(self) -> Labels {
+        self.metadata.labels.unwrap_or_default()
+    }
+}
+
+/// A NetworkPolicy as the API server sends it.
+#[derive(Debug, Deserialize)]
+pub struct PolicyObject {
+    /// Its metadata.
+    pub metadata: Metadata,
+    #[serde(default)]
+    spec: Value,
+}
+
+impl PolicyObject {
+    /// Returns the policy. One that cannot be understood isolates its pods and allows nothing.
+    pub fn policy(self) -> Policy {
+        Policy::new(self.metadata.namespace, &self.metadata.name, &self.spec)
+    }
+}
+
+/// A Pod as the API server sends it.
+#[derive(Debug, Deserialize)]
+pub struct PodObject {
+    /// Its metadata.
+    pub metadata: Metadata,
+    #[serde(default)]
+    spec: PodSpec,
+    #[serde(default)]
+    status: PodStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PodSpec {
+    node_name: String,
+    host_network: bool,
+    containers: Option<Vec<Container>>,
+    init_containers: Option<Vec<Container>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Container {
+    ports: Option<Vec<ContainerPort>>,
+    restart_policy: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ContainerPort {
+    name: Option<String>,
+    protocol: Option<String>,
+    container_port: i64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    phase: String,
+    #[serde(rename = "podIP")]
+    ip: Option<String>,
+}
+
+impl PodObject {
+    /// Returns the pod, unless policies do not concern it. A finished pod keeps its address in the API, but not in the
+    /// network.
+    pub fn pod(self) -> Option<Pod> {
+        let Self {
+            metadata,
+            spec,
+            status,
+        } = self;
+        if spec.host_network || ["Succeeded", "Failed"].contains(&status.phase.as_str()) {
+            return None;
+        }
+        let sidecars = spec.init_containers.into_iter().flatten();
+        let sidecars = sidecars.filter(|it| it.restart_policy == "Always");
+        let containers = spec.containers.into_iter().flatten().chain(sidecars);
+        let ports = containers.flat_map(|it| it.ports).flatten();
+        let named_ports = ports.filter_map(|port| {
+            let protocol = Protocol::named(port.protocol.as_deref().unwrap_or("TCP"))?;
+            let (name, number) = (port.name?, port.container_port.try_into().ok()?);
+            Some((NamedPort { protocol, name }, number))
+        });
+        let static_uid = metadata.annotations.and_then(|it| it.static_uid);
+        Some(Pod {
+            namespace: metadata.namespace,
+            name: metadata.name,
+            uid: static_uid.unwrap_or(metadata.uid),
+            node: spec.node_name,
+            labels: metadata.labels.unwrap_or_default(),
+            address: status.ip.and_then(|ip| ip.parse().ok()),
+            is_terminating: metadata.deletion_timestamp.is_some(),
+            named_ports: named_ports.collect(),
+        })
+    }
+}

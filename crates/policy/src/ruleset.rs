@@ -1,0 +1,211 @@
+//! The contents of the two nftables tables, and the commands that turn one content into another (`nft(8)`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write as _};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+/// The name of both tables, in the families `inet` and `bridge`.
+pub const TABLE: &str = "weft_policy";
+/// The name of the copies that filter while the tables are replaced.
+pub const SPARE_TABLE: &str = "weft_policy_spare";
+/// nftables allows comments of 128 bytes.
+const COMMENT_CHARS_MAX: usize = 120;
+
+/// The contents of both tables. Unchanged parts are shared with the previous ruleset, so they compare quickly.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ruleset {
+    pub(crate) inet: Table,
+    pub(crate) bridge: Table,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Table {
+    pub(crate) chains: BTreeMap<Name, Chain>,
+    pub(crate) sets: BTreeMap<Name, Set>,
+}
+
+/// The name of a chain or a set.
+pub(crate) type Name = Arc<str>;
+pub(crate) type Elements = Arc<BTreeSet<Element>>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Chain {
+    /// The hook and priority of a base chain.
+    pub(crate) hook: Option<&'static str>,
+    pub(crate) rules: Arc<Vec<String>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Set {
+    pub(crate) kind: SetKind,
+    pub(crate) elements: Elements,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SetKind {
+    Addresses,
+    Ranges,
+    Services,
+    ChainsByAddress,
+    ChainsByPort,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Element {
+    Address(Ipv4Addr),
+    Range(Ipv4Addr, Ipv4Addr),
+    Service(Ipv4Addr, u16),
+    /// A key of a verdict map, and its chain.
+    Goto(Arc<(String, Name)>),
+}
+
+impl fmt::Display for Element {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(f),
+            Self::Range(first, last) if first == last => first.fmt(f),
+            Self::Range(first, last) => write!(f, "{first}-{last}"),
+            Self::Service(address, port) => write!(f, "{address} . {port}"),
+            Self::Goto(entry) => write!(f, "{} : goto {}", entry.0, entry.1),
+        }
+    }
+}
+
+impl SetKind {
+    /// Returns its keyword and its declaration.
+    const fn syntax(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Addresses => ("set", "type ipv4_addr;"),
+            Self::Ranges => ("set", "type ipv4_addr; flags interval;"),
+            Self::Services => ("set", "type ipv4_addr . inet_service;"),
+            Self::ChainsByAddress => ("map", "type ipv4_addr : verdict;"),
+            Self::ChainsByPort => ("map", "type ifname : verdict;"),
+        }
+    }
+}
+
+impl Ruleset {
+    /// Returns the transaction that turns `old` into this ruleset; empty if they are equal.
+    pub fn changes_from(&self, old: &Self) -> String {
+        self.render(old, TABLE)
+    }
+
+    /// Returns the transaction that replaces the tables of this name, whatever they contain.
+    pub fn replacement(&self, table: &str) -> String {
+        let created = format!("add table inet {table}\nadd table bridge {table}\n");
+        Self::removal(table) + &created + &self.render(&Self::default(), table)
+    }
+
+    /// Returns the transaction that removes the tables of this name, if they exist.
+    pub fn removal(table: &str) -> String {
+        let remove =
+            |family| format!("add table {family} {table}\ndelete table {family} {table}\n");
+        ["inet", "bridge"].map(remove).concat()
+    }
+
+    /// Returns the number of rules.
+    pub fn rule_count(&self) -> usize {
+        let chains = self.inet.chains.values().chain(self.bridge.chains.values());
+        chains.map(|chain| chain.rules.len()).sum()
+    }
+
+    /// Returns the number of elements in all sets and maps.
+    pub fn element_count(&self) -> usize {
+        let sets = self.inet.sets.values().chain(self.bridge.sets.values());
+        sets.map(|set| set.elements.len()).sum()
+    }
+
+    fn render(&self, old: &Self, table: &str) -> String {
+        let mut text = String::new();
+        for (family, new, old) in [
+            ("inet", &self.inet, &old.inet),
+            ("bridge", &self.bridge, &old.bridge),
+        ] {
+            let table = format!("{family} {table}");
+            new.render(old, &mut |command, rest| {
+                writeln!(text, "{command} {table} {rest}")
+                    .expect("writing to a string cannot fail");
+            });
+        }
+        text
+    }
+}
+
+impl Table {
+    /// Emits the commands in an order in which nothing refers to what does not exist.
+    fn render(&self, old: &Self, emit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
+        for (name, chain) in missing(&self.chains, &old.chains) {
+            let hook = chain
+                .hook
+                .map(|it| format!(" {{ type filter hook {it}; }}"));
+            emit(
+                "add chain",
+                format_args!("{name}{}", hook.unwrap_or_default()),
+            );
+        }
+        for (name, set) in missing(&self.sets, &old.sets) {
+            let (keyword, declaration) = set.kind.syntax();
+            emit(
+                &format!("add {keyword}"),
+                format_args!("{name} {{ {declaration} }}"),
+            );
+        }
+        let none = Elements::default();
+        for (name, Set { elements, .. }) in &self.sets {
+            let before = old.sets.get(name).map_or(&none, |set| &set.elements);
+            if Arc::ptr_eq(elements, before) {
+                continue;
+            }
+            for (command, from, to) in [
+                ("delete element", before, elements),
+                ("add element", elements, before),
+            ] {
+                let list = Vec::from_iter(from.difference(to).map(Element::to_string));
+                if !list.is_empty() {
+                    emit(command, format_args!("{name} {{ {} }}", list.join(", ")));
+                }
+            }
+        }
+        for (name, chain) in &self.chains {
+            match old.chains.get(name) {
+                Some(before) if before == chain => continue,
+                Some(_) => emit("flush chain", format_args!("{name}")),
+                None => {}
+            }
+            for rule in chain.rules.iter() {
+                emit("add rule", format_args!("{name} {rule}"));
+            }
+        }
+        for command in ["flush chain", "delete chain"] {
+            missing(&old.chains, &self.chains)
+                .for_each(|(name, _)| emit(command, format_args!("{name}")));
+        }
+        missing(&old.sets, &self.sets)
+            .for_each(|(name, _)| emit("delete set", format_args!("{name}")));
+    }
+}
+
+/// Returns the entries that `others` lacks.
+fn missing<'a, T>(
+    all: &'a BTreeMap<Name, T>,
+    others: &'a BTreeMap<Name, T>,
+) -> impl Iterator<Item = (&'a Name, &'a T)> {
+    all.iter().filter(|(name, _)| !others.contains_key(*name))
+}
+
+/// Returns a name that only this content has. Users' text is never part of a name.
+pub(crate) fn name_of(prefix: &str, content: &dyn fmt::Debug) -> Name {
+    let hash = Sha256::digest(format!("{content:?}"));
+    let bits = u128::from_be_bytes(std::array::from_fn(|index| hash[index]));
+    format!("{prefix}_{bits:032x}").into()
+}
+
+/// Returns text as a string of nftables, which has no escapes.
+pub(crate) fn quoted(text: &str) -> String {
+    let is_plain = |c: &char| c.is_ascii_alphanumeric() || " ./-_".contains(*c);
+    let plain = text.chars().filter(is_plain).take(COMMENT_CHARS_MAX);
+    format!("\"{}\"", String::from_iter(plain))
+}
