@@ -6,6 +6,7 @@
 //! An error response is a `Failure` with a 4xx or 5xx status.
 
 pub mod endpoint;
+pub mod policy;
 pub mod status;
 
 use serde::{Deserialize, Serialize};

@@ -8,6 +8,7 @@ pub(crate) mod net;
 pub(crate) mod notify;
 pub mod passphrase;
 pub(crate) mod random;
+pub(crate) mod readiness;
 pub mod restart;
 #[cfg(test)]
 pub(crate) mod scratch;

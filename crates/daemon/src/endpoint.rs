@@ -13,6 +13,7 @@
 //! each interface records its owner.
 
 mod addresses;
+mod admission;
 mod changes;
 mod expiry;
 mod gateway;
@@ -37,6 +38,7 @@ mod veth;
 mod worker;
 
 pub(crate) use addresses::{AddressError, Wanted};
+pub(crate) use admission::{Admission, Admitted};
 pub(crate) use changes::Change;
 pub(crate) use names::hostname_of;
 pub(crate) use pairs::PairUser;
@@ -49,3 +51,4 @@ pub(crate) use routing::{parse_gateway, parse_route};
 pub(crate) use runtime::{Answer, Container, Inspected, OwnNames, Runtime, RuntimeError};
 pub(crate) use sandbox::TargetError;
 pub(crate) use service::{ADDRESSES_MAX, EndpointError, Endpoints};
+pub(crate) use steps::forget_connections;

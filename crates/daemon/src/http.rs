@@ -33,7 +33,7 @@ use axum::response::Response;
 use http_body_util::LengthLimitError;
 
 pub(crate) use commands::Commands;
-pub(crate) use error::Answer;
+pub(crate) use error::{Answer, Refusal};
 pub(crate) use state::Api;
 use text::failure;
 pub(crate) use text::not_found;
@@ -73,6 +73,11 @@ pub(crate) fn status_only(api: Arc<Api>) -> Router {
 /// Returns the routes of the metrics listener.
 pub(crate) fn metrics_only(api: Arc<Api>) -> Router {
     finish(status::metrics_route(), api)
+}
+
+/// Returns the routes of the listener that stands in for that of Weave Net's policy controller.
+pub(crate) fn policy_metrics_only(api: Arc<Api>) -> Router {
+    finish(status::policy_metrics_route(), api)
 }
 
 fn finish(routes: Router<Arc<Api>>, app: Arc<Api>) -> Router {

@@ -12,7 +12,7 @@ use axum::Router;
 
 use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
-use crate::endpoint::Runtime;
+use crate::endpoint::{Admission, Runtime};
 use crate::host::BridgeSource;
 use crate::status::model::RuntimeSource;
 pub(crate) use context::Context;
@@ -50,6 +50,11 @@ impl Runtimes {
             .collect()
     }
 
+    /// Returns who loads the rules of new pods, if NetworkPolicies are enforced.
+    pub(crate) fn for_admission(&self) -> Option<Arc<dyn Admission>> {
+        Some(self.kubernetes.as_ref()?.policies.clone()?)
+    }
+
     /// Returns the runtimes that have bridges of their own.
     pub(crate) fn for_firewall(&self) -> Vec<Box<dyn BridgeSource>> {
         self.docker
@@ -73,12 +78,15 @@ impl Runtimes {
 
     /// Returns their routes in the control API.
     pub(crate) fn routes(&self) -> Router {
-        DockerRuntime::routes(self.docker.as_ref()).merge(
-            self.kubernetes
-                .as_ref()
-                .map(Kubernetes::routes)
-                .unwrap_or_default(),
-        )
+        let policies = self.kubernetes.as_ref().and_then(|it| it.policies.clone());
+        DockerRuntime::routes(self.docker.as_ref())
+            .merge(kubernetes::policy_routes(policies))
+            .merge(
+                self.kubernetes
+                    .as_ref()
+                    .map(Kubernetes::routes)
+                    .unwrap_or_default(),
+            )
     }
 
     /// Starts serving, for as long as the returned tasks live.

@@ -13,7 +13,7 @@ use wire::PeerName;
 pub fn run(bytes: &[u8]) {
     let mut parts = bytes.split(|byte| *byte == 0);
     let [list, events, config_map, daemon_set] = [(); 4].map(|()| parts.next().unwrap_or_default());
-    let mut watch = Watch::default();
+    let mut watch = Watch::<kube::node::Object>::default();
     for response in [list, events] {
         let ended = watch.handle_data(response).map(drop);
         watch.handle_end(ended, Duration::ZERO, 0);
@@ -25,7 +25,7 @@ pub fn run(bytes: &[u8]) {
                 .all(|byte| byte.is_ascii_graphic())
         );
     }
-    if let (Some(nodes), Ok(registry)) = (watch.nodes(), Registry::parse(Ok(config_map.to_vec()))) {
+    if let (Some(nodes), Ok(registry)) = (watch.items(), Registry::parse(Ok(config_map.to_vec()))) {
         let own = Member {
             peer: PeerName::from_u64(1),
             node: "a".to_owned(),

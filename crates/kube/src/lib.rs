@@ -1,13 +1,13 @@
 //! Kubernetes without I/O (docs/internals/kubernetes.md).
 //!
-//! [`watch`] follows the Nodes, [`reclaim`] decides which peers to remove and records that in the [`registry`], and
+//! [`watch`] follows the Nodes and the objects of network policy, [`reclaim`] decides which peers to remove and records that in the [`registry`], and
 //! [`manifest`] renders the objects that run Weft. The daemon sends the [`request`]s.
 
 #![forbid(unsafe_code)]
 
 pub mod manifest;
 pub mod node;
-pub mod policy;
+mod policy;
 pub mod reclaim;
 pub mod registry;
 pub mod request;

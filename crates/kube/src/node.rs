@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::request::Request;
+use crate::watch::Resource;
 
 const CONDITION: &str = "NetworkUnavailable";
 /// The length limit of a Node's name.
@@ -29,16 +30,16 @@ pub struct Node {
 /// A Node as the API server sends it.
 #[derive(Debug, Deserialize)]
 pub struct Object {
-    pub(crate) metadata: Metadata,
+    metadata: Metadata,
     #[serde(default)]
     status: Status,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Metadata {
-    pub(crate) name: String,
-    pub(crate) resource_version: String,
+struct Metadata {
+    name: String,
+    resource_version: String,
     uid: String,
     labels: Labels,
 }
@@ -62,6 +63,21 @@ struct Entry {
     r#type: String,
     address: String,
     status: String,
+}
+
+impl Resource for Object {
+    type Item = Node;
+    const PATH: &str = "/api/v1/nodes";
+    const COUNT_MAX: usize = 20_000;
+
+    fn version(&self) -> &str {
+        &self.metadata.resource_version
+    }
+
+    fn entry(self) -> (String, Option<Node>) {
+        let node = is_name(&self.metadata.name).then(|| self.node());
+        (self.metadata.name, node)
+    }
 }
 
 impl Object {

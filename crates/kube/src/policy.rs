@@ -1,26 +1,54 @@
-//! Finds out whether a cluster has NetworkPolicies, which Weft does not enforce.
+//! The three kinds of object that network policy follows.
 
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use std::sync::Arc;
 
-use crate::request::{Failure, Request, parse};
+use policy::object::{Metadata, NamespaceObject, PodObject, PolicyObject};
+use policy::{Labels, Pod, Policy};
 
-/// Returns the request for the first policy.
-pub fn list() -> Request {
-    Request::new(
-        "GET",
-        "/apis/networking.k8s.io/v1/networkpolicies?limit=1".to_owned(),
-    )
+use crate::watch::Resource;
+
+fn key(metadata: &Metadata) -> String {
+    format!("{}/{}", metadata.namespace, metadata.name)
 }
 
-/// Reads the response. A Weave Net that was not allowed to list policies did not enforce any.
-pub fn is_any(response: Result<Vec<u8>, Failure>) -> Result<bool, Failure> {
-    #[derive(Deserialize)]
-    struct List {
-        items: Vec<IgnoredAny>,
+impl Resource for PodObject {
+    type Item = Arc<Pod>;
+    const PATH: &str = "/api/v1/pods";
+    const COUNT_MAX: usize = 600_000;
+
+    fn version(&self) -> &str {
+        &self.metadata.resource_version
     }
-    match response {
-        Err(failure) if failure.code() == Some(403) => Ok(false),
-        response => Ok(!parse::<List>(&response?)?.items.is_empty()),
+
+    fn entry(self) -> (String, Option<Arc<Pod>>) {
+        (key(&self.metadata), self.pod().map(Arc::new))
+    }
+}
+
+impl Resource for NamespaceObject {
+    type Item = Labels;
+    const PATH: &str = "/api/v1/namespaces";
+    const COUNT_MAX: usize = 40_000;
+
+    fn version(&self) -> &str {
+        &self.metadata.resource_version
+    }
+
+    fn entry(self) -> (String, Option<Labels>) {
+        (self.metadata.name.clone(), Some(self.labels()))
+    }
+}
+
+impl Resource for PolicyObject {
+    type Item = Arc<Policy>;
+    const PATH: &str = "/apis/networking.k8s.io/v1/networkpolicies";
+    const COUNT_MAX: usize = 600_000;
+
+    fn version(&self) -> &str {
+        &self.metadata.resource_version
+    }
+
+    fn entry(self) -> (String, Option<Arc<Policy>>) {
+        (key(&self.metadata), Some(Arc::new(self.policy())))
     }
 }

@@ -6,6 +6,8 @@ pub const EXTRA_ARGS: &str = "EXTRA_ARGS";
 pub const KUBE_PEERS: &str = "KUBE_PEERS";
 /// The variable with the pods' address range.
 pub const IPALLOC_RANGE: &str = "IPALLOC_RANGE";
+/// The variable that turns network policy off if it is `0`.
+pub const EXPECT_NPC: &str = "EXPECT_NPC";
 /// Where the pod sees the node's files, unless `HOST_ROOT` says otherwise.
 pub const HOST_ROOT: &str = "/host";
 
@@ -46,6 +48,9 @@ pub fn daemon_arguments(
     if variable("NO_MASQ_LOCAL").as_deref() != Some("0") {
         arguments.push("--no-masq-local".to_owned());
     }
+    if variable(EXPECT_NPC).as_deref() != Some("0") {
+        arguments.push("--expect-npc".to_owned());
+    }
     arguments.extend(words(EXTRA_ARGS));
     let flags = FLAGS
         .iter()
@@ -69,7 +74,7 @@ mod tests {
         let variable = |name: &str| Some(set.iter().find(|it| it.0 == name)?.1.to_owned());
         assert_eq!(
             daemon_arguments(&variable, &["--mtu=1300".to_owned()])[DEFAULTS.len()..].join(" "),
-            "--host-root=/host --conn-limit=5 --metrics-addr= --conn-limit=7 --mtu=1300 10.0.0.1 10.0.0.2"
+            "--host-root=/host --expect-npc --conn-limit=5 --metrics-addr= --conn-limit=7 --mtu=1300 10.0.0.1 10.0.0.2"
         );
     }
 }

@@ -1,19 +1,19 @@
-//! Lists and then watches the Nodes, as Kubernetes' "API Concepts" describes.
+//! Lists and then watches one kind of object, as Kubernetes' "API Concepts" describes.
 //!
 //! The shell sends [`Watch::request`], passes the response to [`Watch::handle_data`] as it arrives, and reports its end to
 //! [`Watch::handle_end`], which returns the pause before the next request.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::node::{Nodes, Object, is_name};
 use crate::request::{BODY_BYTES_MAX, Backoff, Failure, Request, parse, part_of};
 
-/// Four times the size of the largest supported Kubernetes cluster.
-const NODES_MAX: usize = 20_000;
-const PAGE_ITEMS: &str = "200";
+const PAGE_ITEMS: usize = 200;
 /// The server ends a watch after one to two of these periods. One that it does not end in time has stalled.
 const WATCH_PERIOD: Duration = Duration::from_secs(90);
 const WATCH_GRACE: Duration = Duration::from_secs(15);
@@ -22,20 +22,57 @@ const STABLE: Duration = Duration::from_secs(10);
 /// The length limit of a resource version or continue token.
 const TOKEN_BYTES_MAX: usize = 4096;
 
-/// The Nodes, and how far they have been read.
-#[derive(Debug, Default)]
-pub struct Watch {
-    nodes: Option<Nodes>,
-    phase: Phase,
+/// A kind of object, as the API server sends it.
+pub trait Resource: DeserializeOwned {
+    /// What Weft keeps of it.
+    type Item: Clone + PartialEq + Debug;
+    /// The path of all its objects.
+    const PATH: &str;
+    /// The most objects: four times as many as the largest supported cluster has.
+    const COUNT_MAX: usize;
+
+    /// Returns its resource version.
+    fn version(&self) -> &str;
+
+    /// Returns its key, and its item unless Weft ignores it.
+    fn entry(self) -> (String, Option<Self::Item>);
+}
+
+/// The items of one kind by their keys.
+pub type Items<R> = BTreeMap<String, <R as Resource>::Item>;
+/// The new item of each key that has changed; `None` if it is gone.
+pub type Changes<R> = BTreeMap<String, Option<<R as Resource>::Item>>;
+
+/// The objects of one kind, and how far they have been read.
+#[derive(Debug)]
+pub struct Watch<R: Resource> {
+    items: Option<Items<R>>,
+    changed: BTreeSet<String>,
+    phase: Phase<R::Item>,
+    page_items: usize,
     /// The part of a page or an event that has arrived.
     buffer: Vec<u8>,
     backoff: Backoff,
 }
 
+impl<R: Resource> Default for Watch<R> {
+    fn default() -> Self {
+        Self {
+            items: None,
+            changed: BTreeSet::new(),
+            phase: Phase::default(),
+            page_items: PAGE_ITEMS,
+            buffer: Vec::new(),
+            backoff: Backoff::default(),
+        }
+    }
+}
+
 #[derive(Debug)]
-enum Phase {
+enum Phase<T> {
     Listing {
-        found: Nodes,
+        /// Ignored objects count too, so that a list that does not advance is noticed.
+        found: BTreeMap<String, Option<T>>,
         pages: usize,
         token: String,
     },
@@ -44,10 +81,10 @@ enum Phase {
     },
 }
 
-impl Default for Phase {
+impl<T> Default for Phase<T> {
     fn default() -> Self {
         Self::Listing {
-            found: Nodes::new(),
+            found: BTreeMap::new(),
             pages: 0,
             token: String::new(),
         }
@@ -55,9 +92,9 @@ impl Default for Phase {
 }
 
 #[derive(Deserialize)]
-struct Page {
+struct Page<R> {
     metadata: PageMetadata,
-    items: Option<Vec<Object>>,
+    items: Option<Vec<R>>,
 }
 
 #[derive(Deserialize)]
@@ -75,20 +112,33 @@ struct Event<'a> {
     object: &'a RawValue,
 }
 
-impl Watch {
-    /// Returns the Nodes, once a list has been complete. During a new list they are those of before.
-    pub const fn nodes(&self) -> Option<&Nodes> {
-        self.nodes.as_ref()
+impl<R: Resource> Watch<R> {
+    /// Returns the items, once a list has been complete. During a new list they are those of before.
+    pub const fn items(&self) -> Option<&Items<R>> {
+        self.items.as_ref()
+    }
+
+    /// Returns what has changed in the items since the last call.
+    pub fn take_changes(&mut self) -> Changes<R> {
+        let item = |key: &String| self.items.as_ref()?.get(key).cloned();
+        let keys = std::mem::take(&mut self.changed).into_iter();
+        keys.map(|key| (key.clone(), item(&key))).collect()
+    }
+
+    /// Returns whether the request is for changes, and not for a page of the list.
+    pub const fn is_watching(&self) -> bool {
+        matches!(self.phase, Phase::Watching { .. })
     }
 
     /// Returns the next request.
     pub fn request(&self, random: u64) -> Request {
-        let get = |query: String| Request::new("GET", format!("/api/v1/nodes?{query}"));
+        let get = |query: String| Request::new("GET", format!("{}?{query}", R::PATH));
         match &self.phase {
             Phase::Listing { token, .. } => {
                 let token = (!token.is_empty()).then_some(("continue", token.as_str()));
+                let limit = self.page_items.to_string();
                 get(encode_form(
-                    [("limit", PAGE_ITEMS)].into_iter().chain(token),
+                    [("limit", limit.as_str())].into_iter().chain(token),
                 ))
             }
             Phase::Watching { version } => {
@@ -106,15 +156,17 @@ impl Watch {
         }
     }
 
-    /// Takes a part of a successful response, and returns whether the Nodes changed. After an error, end the request.
+    /// Takes a part of a successful response, and returns whether the items changed. After an error, end the request.
     pub fn handle_data(&mut self, data: &[u8]) -> Result<bool, Failure> {
         let mut has_changed = false;
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             if self.buffer.len() + part.len() > BODY_BYTES_MAX {
+                // Any user can create objects of a megabyte.
+                self.page_items = self.page_items.div_ceil(4);
                 return Err(Failure::Invalid("it is too large".to_owned()));
             }
             self.buffer.extend(part);
-            if part.ends_with(b"\n") && matches!(self.phase, Phase::Watching { .. }) {
+            if part.ends_with(b"\n") && self.is_watching() {
                 let line = std::mem::take(&mut self.buffer);
                 has_changed |= !line.trim_ascii().is_empty() && self.handle_event(&line)?;
             }
@@ -130,7 +182,7 @@ impl Watch {
         random: u64,
     ) -> (Duration, Option<Failure>) {
         let body = std::mem::take(&mut self.buffer);
-        let is_watching = matches!(self.phase, Phase::Watching { .. });
+        let is_watching = self.is_watching();
         let ended = ended.and_then(|()| {
             if is_watching {
                 Ok(())
@@ -157,7 +209,7 @@ impl Watch {
     }
 
     fn handle_page(&mut self, body: &[u8]) -> Result<(), Failure> {
-        let Page { metadata, items } = parse(body)?;
+        let Page::<R> { metadata, items } = parse(body)?;
         let Phase::Listing {
             found,
             pages,
@@ -166,13 +218,18 @@ impl Watch {
         else {
             return Ok(());
         };
-        for object in items.iter().flatten() {
-            insert(found, object)?;
-        }
+        found.extend(items.into_iter().flatten().map(R::entry));
+        check_count::<R>(found.len())?;
         *pages += 1;
         if metadata.r#continue.is_empty() {
             let version = checked(metadata.resource_version)?;
-            self.nodes = Some(std::mem::take(found));
+            let found = std::mem::take(found).into_iter();
+            let new = Items::<R>::from_iter(found.filter_map(|(key, item)| Some((key, item?))));
+            let old = self.items.take().unwrap_or_default();
+            let keys = old.keys().chain(new.keys());
+            self.changed
+                .extend(keys.filter(|key| old.get(*key) != new.get(*key)).cloned());
+            self.items = Some(new);
             self.phase = Phase::Watching { version };
         } else if *pages > found.len() {
             return Err(Failure::Invalid("the list does not end".to_owned()));
@@ -188,13 +245,18 @@ impl Watch {
         if event.r#type == "ERROR" {
             return Err(Failure::of_status(None, None, body));
         }
-        let (object, nodes) = (parse::<Object>(body)?, self.nodes.get_or_insert_default());
-        let version = checked(object.metadata.resource_version.clone())?;
-        let has_changed = match event.r#type.as_str() {
-            "ADDED" | "MODIFIED" => insert(nodes, &object)?,
-            "DELETED" => nodes.remove(&object.metadata.name).is_some(),
+        let (object, items) = (parse::<R>(body)?, self.items.get_or_insert_default());
+        let version = checked(object.version().to_owned())?;
+        let (key, item) = object.entry();
+        let has_changed = match (event.r#type.as_str(), item) {
+            ("ADDED" | "MODIFIED", Some(item)) => {
+                check_count::<R>(items.len() + usize::from(!items.contains_key(&key)))?;
+                items.insert(key.clone(), item.clone()) != Some(item)
+            }
+            ("ADDED" | "MODIFIED" | "DELETED", _) => items.remove(&key).is_some(),
             _ => false,
         };
+        self.changed.extend(has_changed.then_some(key));
         self.phase = Phase::Watching { version };
         Ok(has_changed)
     }
@@ -206,17 +268,14 @@ fn encode_form<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Strin
         .finish()
 }
 
-fn insert(nodes: &mut Nodes, object: &Object) -> Result<bool, Failure> {
-    let (name, node) = (&object.metadata.name, object.node());
-    if !is_name(name) {
-        return Ok(false);
-    }
-    if nodes.len() >= NODES_MAX && !nodes.contains_key(name) {
+fn check_count<R: Resource>(count: usize) -> Result<(), Failure> {
+    if count > R::COUNT_MAX {
         return Err(Failure::Invalid(format!(
-            "there are more than {NODES_MAX} nodes"
+            "there are more than {} objects",
+            R::COUNT_MAX
         )));
     }
-    Ok(nodes.insert(name.clone(), node.clone()) != Some(node))
+    Ok(())
 }
 
 fn checked(token: String) -> Result<String, Failure> {
@@ -231,6 +290,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    type Watch = super::Watch<crate::node::Object>;
 
     fn node(name: &str, version: &str) -> Value {
         json!({"metadata": {"name": name, "resourceVersion": version}})
@@ -251,7 +312,7 @@ mod tests {
     }
 
     fn names(watch: &Watch) -> Option<String> {
-        Some(watch.nodes()?.keys().cloned().collect())
+        Some(watch.items()?.keys().cloned().collect())
     }
 
     fn watching() -> Watch {
@@ -319,6 +380,29 @@ mod tests {
         );
         page(&mut watch, &["d"], "");
         assert_eq!(names(&watch).unwrap(), "d");
+    }
+
+    #[test]
+    fn a_new_list_reports_what_changed_while_nobody_watched() {
+        let mut watch = watching();
+        assert_eq!(watch.take_changes().len(), 2);
+        watch.handle_end(
+            Err(Failure::of_status(Some(410), None, b"")),
+            Duration::ZERO,
+            0,
+        );
+        page(&mut watch, &["b", "c"], "");
+        let changes = watch.take_changes().into_iter();
+        let changes = Vec::from_iter(changes.map(|(key, item)| (key, item.is_some())));
+        assert_eq!(changes, [("a".to_owned(), false), ("c".to_owned(), true)]);
+    }
+
+    #[test]
+    fn a_page_that_is_too_large_is_asked_for_in_parts() {
+        let mut watch = Watch::default();
+        let ended = watch.handle_data(&vec![b' '; BODY_BYTES_MAX + 1]);
+        watch.handle_end(ended.map(drop), Duration::ZERO, 0);
+        assert_eq!(watch.request(0).path, "/api/v1/nodes?limit=50");
     }
 
     #[test]

@@ -183,9 +183,12 @@ impl Sandbox {
         given.note_route(config.multicast_route);
         let done = self.complete(&mut host, &bridge, &pair, config, created);
         match &done {
-            Ok(_) => {
+            Ok(attached) => {
                 given.add(&config.addresses);
                 given.note_options(config);
+                if config.label.as_ref().is_some_and(IfaliasTag::is_managed) {
+                    given.keep_identity(&attached.port, attached.mac);
+                }
             }
             Err(_) if created => {
                 // Deleting one end deletes both. `configure` has already removed the rules inside.

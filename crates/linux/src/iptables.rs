@@ -177,6 +177,21 @@ pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptables
     Ok(())
 }
 
+/// Returns whether Weave Net's policy controller has written its base rules, and its router sends packets to them.
+pub fn has_weave_policy_rules() -> bool {
+    let programs = Program::in_use(&netlink::tables().unwrap_or_default(), "filter");
+    let mut listings = programs
+        .into_iter()
+        .filter_map(|it| it.list("filter").ok()?);
+    listings.any(|listing| {
+        let jumps = |from: &str, to: &str| {
+            let mut rules = listing.lines().filter_map(rule_of);
+            rules.any(|(chain, rule)| chain == from && rule.last().is_some_and(|it| it == to))
+        };
+        jumps("FORWARD", "WEAVE-NPC") && jumps("WEAVE-NPC", "WEAVE-NPC-INGRESS")
+    })
+}
+
 type Rule = Vec<String>;
 
 /// The original's rules in chains that are not its own: jumps to its chains, and the exact forms of
@@ -187,6 +202,7 @@ fn original_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
         format!("-i {bridge} -o {bridge} -j ACCEPT"),
         format!("-i {bridge} ! -o {bridge} -j ACCEPT"),
         format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
+        format!("-o {bridge} -m state --state NEW -j NFLOG --nflog-group 86"),
         format!("-o {bridge} -j DROP"),
         "-i docker0 -p udp -m udp --dport 53 -j ACCEPT".to_owned(),
         "-i docker0 -p tcp -m tcp --dport 53 -j ACCEPT".to_owned(),

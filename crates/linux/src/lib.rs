@@ -44,6 +44,7 @@ pub mod overlap;
 pub mod parcel;
 pub mod path;
 pub mod peer_name;
+pub mod policy_tables;
 pub mod port;
 pub mod proc;
 mod program;

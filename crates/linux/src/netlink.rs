@@ -12,6 +12,7 @@ pub mod conntrack;
 mod generic;
 mod link;
 pub(crate) mod openvswitch;
+pub mod packet_log;
 mod plain;
 mod raw;
 mod route;

@@ -71,6 +71,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         Err(NftError::Missing) => {}
         Err(error) => note(error.into()),
     }
+    crate::policy_tables::remove().unwrap_or_else(|error| note(error.into()));
     firewall::remove_rules().unwrap_or_else(|error| note(error.into()));
     iptables::remove_original(bridge, &[]).unwrap_or_else(|error| note(error.into()));
     errors

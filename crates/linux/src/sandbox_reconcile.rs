@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use host::{IfaliasTag, Inside, Kept, NamespaceId, Rules};
 use wire::Cidr;
+use wire::ethernet::MacAddr;
 
 use crate::attach_config::{AttachConfig, PORT_PREFIX};
 use crate::namespace_id::{namespace_id, netns_cookie};
@@ -99,6 +100,12 @@ impl Given {
     pub(crate) fn note_options(&mut self, config: &AttachConfig) {
         self.config.routes.clone_from(&config.routes);
         self.config.hairpin = config.hairpin;
+    }
+
+    /// Makes a recreated interface have this host end and this MAC address, by which policy rules know it.
+    pub(crate) fn keep_identity(&mut self, port: &str, mac: MacAddr) {
+        self.config.id = port.strip_prefix(PORT_PREFIX).unwrap_or(port).to_owned();
+        (self.config.spare_id, self.config.mac) = (None, Some(mac));
     }
 
     pub(crate) fn addresses(&self) -> &[Cidr] {

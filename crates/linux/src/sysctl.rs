@@ -34,10 +34,16 @@ pub fn enable_forwarding() -> io::Result<bool> {
     Ok(is_off)
 }
 
-/// Loads the module `br_netfilter` if it is missing, and returns whether bridges can now pass packets to netfilter.
+/// Returns whether bridges can pass packets to netfilter, which needs the module `br_netfilter`.
+pub fn has_bridge_netfilter() -> bool {
+    std::path::Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists()
+}
+
+/// Loads `br_netfilter` if it is missing, and returns whether it is there now.
 pub fn load_bridge_netfilter() -> bool {
-    let is_loaded = || std::path::Path::new("/proc/sys/net/bridge").exists();
-    is_loaded() || crate::program::output("modprobe", &["br_netfilter"], "").is_ok() && is_loaded()
+    has_bridge_netfilter()
+        || crate::program::output("modprobe", &["br_netfilter"], "").is_ok()
+            && has_bridge_netfilter()
 }
 
 fn set(area: &str, interface: &str, key: &str, value: u32) {

@@ -6,6 +6,7 @@
 
 pub mod health;
 pub mod ping;
+pub mod policy;
 pub mod status;
 pub mod table;
 pub mod template;

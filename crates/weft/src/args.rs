@@ -33,7 +33,7 @@ Examples:
   weft launch --password-file=key first.example.com
   weft launch --resume               reconnect to the peers of the previous run
 
-Weave Net's other flags are accepted and ignored; --expect-npc and its discovery flags cause a warning.";
+Weave Net's other flags are accepted and ignored; its discovery flags cause a warning.";
 const UPGRADE: &str = "\
 Connections, keys and sockets are handed to the new daemon. If that fails, the old daemon keeps
 running. You can upgrade or downgrade by one release at a time.";
@@ -105,8 +105,13 @@ The plugins are a copy of this program, so run the command again after an upgrad
 const KUBE_EXAMPLES: &str = "\
 Examples:
   weft kube manifest --image IMAGE | kubectl apply -f -
-  kubectl get daemonsets,networkpolicies -A -o json |
+  kubectl -n kube-system get daemonset weave-net -o json |
     weft kube manifest --replace --image IMAGE | kubectl replace -f -";
+const POLICY_EXAMPLES: &str = "\
+Examples:
+  weft policy explain shop/web shop/db 5432
+  weft policy explain shop/web 192.0.2.7 53/udp
+  weft policy explain shop/web shop/db         the ports that are allowed between them";
 const TAKEOVER_EXAMPLES: &str = "\
 Examples:
   weft takeover                      print the plan, with the undo of each step
@@ -245,6 +250,9 @@ pub(crate) enum Verb {
     /// Print the manifest for Kubernetes, or run as the pod of its DaemonSet.
     #[command(after_help = KUBE_EXAMPLES)]
     Kube(Box<kube::KubeArgs>),
+    /// Say which NetworkPolicies allow or block a connection between two pods.
+    #[command(after_help = POLICY_EXAMPLES)]
+    Policy(kube::PolicyArgs),
     /// Run a userspace WireGuard interface, to be configured with `wg`, `ip` or `wg-quick`.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),
@@ -559,6 +567,8 @@ pub(crate) enum Section {
     Ipam,
     /// All peers of the network and their connections.
     Peers,
+    /// NetworkPolicies, and how they isolate the pods of this node.
+    Policy,
     /// Peers that this host was told to connect to.
     Targets,
 }
@@ -569,7 +579,7 @@ pub(crate) struct StatusArgs {
     /// Section to show [default: a summary].
     #[arg(value_enum)]
     pub(crate) section: Option<Section>,
-    /// Show connections, dns and ipam as tables with all columns, uncut, even if the output is piped.
+    /// Show connections, dns, ipam and policy as tables with all columns, uncut, even if the output is piped.
     #[arg(long)]
     pub(crate) wide: bool,
 }

@@ -103,6 +103,7 @@ impl<'a> Options<'a> {
                 control: unless_empty(&args.api.http_addr),
                 status: unless_empty(&args.api.status_addr),
                 metrics: unless_empty(&args.api.metrics_addr),
+                policy_metrics: None,
                 control_group: self.control_group()?,
             },
             ipam: addresses::options(&args.addresses)?,
@@ -468,7 +469,6 @@ mod tests {
     fn services_that_are_missing_are_named() {
         let warnings = |words: &[&str]| daemon(words).0.absent.warnings().to_vec();
         assert_eq!(warnings(&["--token=x"]).len(), 1);
-        assert!(warnings(&["--expect-npc"])[0].contains("not supported"));
         assert!(warnings(&["--expect-npc=false", "--ipalloc-range=10.2.0.0/16"]).is_empty());
     }
 }

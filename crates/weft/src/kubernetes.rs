@@ -3,6 +3,7 @@
 mod manifest;
 mod migration;
 mod pod;
+pub(crate) mod policy;
 mod settings;
 
 use crate::args::kube::{KubeAction, KubeArgs, ManifestFlags};
@@ -23,7 +24,8 @@ pub(crate) fn kube(client: &Client, args: &KubeArgs) -> Outcome {
     }
     need_root(client.program)?;
     match args.action {
-        Some(KubeAction::RestoreWeave) => Ok(migration::restore_weave()?),
+        Some(KubeAction::RestoreWeave) => Ok(migration::restore_weave(args.keep_policy)?),
+        Some(KubeAction::ReleasePolicy) => Ok(migration::release_policy()?),
         Some(KubeAction::Ready) => Ok(pod::check_ready()?),
         Some(KubeAction::Manifest) | None => pod::run(client.program, args),
     }

@@ -124,12 +124,15 @@ pub(crate) fn refuse_wrong_words(args: &DaemonArgs, options: &Options<'_>) -> Ou
 
 fn warn(args: &DaemonArgs) {
     hints::warn(variables::without_effect());
-    warn_of_flags(args);
+    warn_of_flags(args, false);
 }
 
-pub(crate) fn warn_of_flags(args: &DaemonArgs) {
+pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
     for warning in args.absent.warnings() {
         eprintln!("{warning}");
+    }
+    if args.policy.expect_npc && !is_in_kubernetes {
+        eprintln!("WARNING: --expect-npc has no effect: only 'weft kube' enforces NetworkPolicies");
     }
     if daemon::base::config::is_beyond_loopback(&args.api.http_addr) {
         eprintln!(

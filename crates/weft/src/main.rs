@@ -146,6 +146,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
             Some(ConfigAction::Schema) => settings::schema(&client),
         },
         Verb::SetupCni(args) => plugin::install::setup_cni(&client, &args),
+        Verb::Policy(args) => kubernetes::policy::explain(&client, &args),
         Verb::Kube(args) => kubernetes::kube(&client, &args),
         Verb::Prime => verbs::prime(&client),
         Verb::Rmpeer(args) => verbs::rmpeer(&client, &args),

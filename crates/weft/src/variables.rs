@@ -95,7 +95,7 @@ pub(crate) const PROXY_HOST: Variable = Variable {
 };
 
 /// Weave Net's variables that Weft does not follow, with the reason. `CHECKPOINT_DISABLE` always holds.
-const WITHOUT_EFFECT: [(&str, &str); 8] = [
+const WITHOUT_EFFECT: [(&str, &str); 7] = [
     (
         "WEAVE_VERSION WEAVE_DOCKER_ARGS WEAVEEXEC_DOCKER_ARGS DOCKERHUB_USER EXEC_IMAGE",
         "Weft runs on the host and uses no images",
@@ -107,7 +107,6 @@ const WITHOUT_EFFECT: [(&str, &str); 8] = [
     ("AWSVPC", "AWS VPC mode is not supported"),
     ("DOCKER_CLIENT_HOST", "use DOCKER_HOST or -H"),
     ("DOCKER_BRIDGE_IP", "use --dns-listen-address"),
-    ("HOST_ROOT", "use --host-root"),
     (
         "DOCKER_API_VERSION",
         "Weft negotiates the version with Docker Engine",
@@ -135,7 +134,11 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 25] = [
+const FOLLOWED: [(&str, &str); 26] = [
+    (
+        "HOST_ROOT",
+        "kube: where the node's files are mounted [default: /host]; other commands take --host-root",
+    ),
     ("WEFT_KUBE_API", "same as kube --api-server"),
     (
         "WEAVE_EXPOSE_IP",

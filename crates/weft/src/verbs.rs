@@ -126,6 +126,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
         Some(Section::Peers) => "/status/peers",
         Some(Section::Ipam) => "/status/ipam",
         Some(Section::Dns) => "/status/dns",
+        Some(Section::Policy) => return crate::kubernetes::policy::status(client, args.wide),
     };
     if client.json {
         return status_json(client, args.section);
@@ -155,7 +156,7 @@ fn table(client: &Client, section: Section, is_wide: bool) -> Result<Option<Stri
         Section::Ipam => {
             |status, is_wide| Some(tables::ipam(status, status.ipam.as_ref()?, is_wide))
         }
-        Section::Targets | Section::Peers => return Ok(None),
+        Section::Targets | Section::Peers | Section::Policy => return Ok(None),
     };
     let answer = client.exchange("GET", "/v1/status", None, None)?;
     Ok(serde_json::from_str(&answer.body)
@@ -188,6 +189,7 @@ fn status_json(client: &Client, section: Option<Section>) -> Outcome {
         Some(Section::Peers) => return print_json(&status.peers),
         Some(Section::Ipam) => status.ipam.as_ref().map(print_json),
         Some(Section::Dns) => status.dns.as_ref().map(print_json),
+        Some(Section::Policy) => None,
     };
     found.unwrap_or_else(|| Err(client.not_found()))
 }

@@ -77,6 +77,8 @@ pub struct KubernetesOptions {
     pub follows_nodes: bool,
     /// The host's addresses, in the forms of `weft expose`; any address if empty.
     pub expose: Vec<String>,
+    /// How NetworkPolicies are enforced, if they are.
+    pub policy: Option<policy::Settings>,
     /// Whether this process has given way to another pod, and starts again only if that pod's daemon ends.
     pub is_standby: bool,
     /// Whether the start went ahead without learning from the API server if this peer was removed.
@@ -285,6 +287,8 @@ pub struct HttpOptions {
     pub status: Option<String>,
     /// The listener for metrics only.
     pub metrics: Option<String>,
+    /// The listener for the metrics of network policy only.
+    pub policy_metrics: Option<String>,
     /// The group that may use the control listeners in addition to root.
     pub control_group: Option<AdminGroup>,
 }

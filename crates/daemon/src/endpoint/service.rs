@@ -11,6 +11,7 @@ use tokio::sync::broadcast;
 use wire::Cidr;
 
 use super::addresses::{AddressError, Owner, Wanted};
+use super::admission::Admission;
 use super::changes::Change;
 use super::expiry;
 use super::gc::{GarbageCollector, RUNTIME_TIMEOUT};
@@ -42,6 +43,7 @@ pub(crate) struct Endpoints {
     pub(super) steps: Steps,
     pub(super) workers: Workers,
     pub(super) pair_users: PairUsers,
+    pub(super) admission: Option<Arc<dyn Admission>>,
     runtimes: Runtimes,
     gc: GcHandle,
 }
@@ -53,6 +55,8 @@ pub(crate) enum EndpointError {
     Target(#[from] TargetError),
     #[error(transparent)]
     Address(#[from] AddressError),
+    #[error("cannot enforce the NetworkPolicies of the pod: {0}")]
+    NotAdmitted(String),
 }
 
 /// The endpoint that a target means, whether or not it exists.
@@ -70,6 +74,7 @@ impl Endpoints {
         driver: Handle,
         host: HostHandle,
         runtimes: Vec<Arc<dyn Runtime>>,
+        admission: Option<Arc<dyn Admission>>,
         dns: Option<Dns>,
         store: Arc<Store>,
         tasks: &Tasks,
@@ -89,6 +94,7 @@ impl Endpoints {
             steps,
             workers,
             pair_users: PairUsers::default(),
+            admission,
             runtimes: Runtimes(runtimes.into()),
             gc,
         };
@@ -275,15 +281,18 @@ impl Endpoints {
         let mut retries = 0..RETRIES_MAX;
         loop {
             let sandbox = self.enter(target).await?;
-            let owner = Owner::new(sandbox.tag.ident(), true);
+            let id = sandbox.tag.ident().to_owned();
             let spec = Spec {
-                owner,
+                owner: Owner::new(&id, true),
                 request: request.clone(),
                 place: Place::Sandbox(sandbox),
             };
             match self.join(spec).await {
                 Err(AddressError::Host(error)) if error.is_taken() && retries.next().is_some() => {}
-                result => return Ok(result?),
+                result => {
+                    let (added, pod) = (result?, request.record.and_then(|record| record.pod));
+                    return self.admit(&id, pod.as_ref(), &added).await.map(|()| added);
+                }
             }
         }
     }

@@ -514,8 +514,8 @@ impl Steps {
     }
 }
 
-/// Deletes the connection-tracking entries of addresses that are about to be released. Blocks.
-pub(super) fn forget_connections(addresses: &[Ipv4Addr]) {
+/// Deletes the connection-tracking entries of these addresses. Blocks.
+pub(crate) fn forget_connections(addresses: &[Ipv4Addr]) {
     for &address in addresses {
         if let Err(error) = linux::netlink::conntrack::delete_entries_of(address) {
             tracing::warn!(%address, %error, "cannot delete connection-tracking entries");

@@ -34,6 +34,11 @@ impl Refusal {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
+    /// Returns the error for a request that may succeed later.
+    pub(crate) fn unavailable(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
+    }
+
     /// Returns the error for a state that cannot be written.
     pub(crate) fn not_saved(reason: String) -> Self {
         let mut refusal = Self::new(StatusCode::SERVICE_UNAVAILABLE, reason);
@@ -111,6 +116,7 @@ impl From<EndpointError> for Refusal {
         match error {
             EndpointError::Target(error) => error.into(),
             EndpointError::Address(error) => error.into(),
+            EndpointError::NotAdmitted(_) => Self::unavailable(error.to_string()),
         }
     }
 }

@@ -31,6 +31,11 @@ static UNSENT: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::n
 /// How long one template may take. On an idle machine, the limit on its work ends it much sooner.
 const TEMPLATE_TIME_MAX: Duration = Duration::from_secs(5);
 
+const METRICS_TYPE: [(header::HeaderName, &str); 1] = [(
+    header::CONTENT_TYPE,
+    "text/plain; version=0.0.4; charset=utf-8",
+)];
+
 /// Why a template was not rendered.
 #[derive(Debug, thiserror::Error)]
 enum NotRendered {
@@ -47,6 +52,12 @@ enum NotRendered {
 /// Returns the route for metrics alone.
 pub(super) fn metrics_route() -> Router<Arc<Api>> {
     Router::new().route("/metrics", get(show_metrics))
+}
+
+/// Returns the route for the metrics of network policy alone.
+pub(super) fn policy_metrics_route() -> Router<Arc<Api>> {
+    let show = async |State(app): Shared| (METRICS_TYPE, app.status.policy_metrics());
+    Router::new().route("/metrics", get(show))
 }
 
 /// Returns the routes that change nothing.
@@ -145,9 +156,8 @@ async fn show_report(
 }
 
 async fn show_metrics(State(app): Shared) -> Response {
-    let kind = "text/plain; version=0.0.4; charset=utf-8";
     match app.status.metrics().await {
-        Ok(made) => (StatusCode::OK, [(header::CONTENT_TYPE, kind)], made).into_response(),
+        Ok(made) => (METRICS_TYPE, made).into_response(),
         Err(error) => failure(503, &error),
     }
 }

@@ -3,6 +3,7 @@
 //! In a rolling update the new pod starts beside the old one, and asks its daemon to give way. That daemon ends as if it
 //! were killed, so the kernel keeps forwarding and the peers keep their routes. Its process then stands by.
 
+use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -13,6 +14,7 @@ use api::client::{Endpoint, RequestError};
 use kube::node::{self, Object};
 use kube::registry::{self, Member, Registry};
 use kube::request::{Backoff, Failure, optional};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout_at};
 use wire::PeerName;
 
@@ -67,13 +69,23 @@ pub(super) async fn prepare(config: &mut Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether the cluster has NetworkPolicies. Blocks.
-pub fn has_policies(options: &KubernetesOptions) -> anyhow::Result<bool> {
+/// Loads the policy rules for these interfaces, if NetworkPolicies are to be enforced. No daemon may run. Blocks.
+pub fn enforce_policies(
+    options: &KubernetesOptions,
+    run_dir: &Path,
+    interfaces: BTreeMap<String, policy::Interface>,
+) -> anyhow::Result<()> {
+    let Some(settings) = options.policy.clone() else {
+        return Ok(());
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let response = runtime.block_on(Client::new(options).call(&kube::policy::list()));
-    kube::policy::is_any(response).context("cannot check whether the cluster has NetworkPolicies")
+    let client = Client::new(options);
+    let enforced = runtime.block_on(kubernetes::enforce_once(
+        &client, settings, run_dir, interfaces,
+    ));
+    enforced.context("cannot take over the NetworkPolicies, so Weave Net's rules stay")
 }
 
 /// Returns the lock of the state, or `None` if a daemon has it.
@@ -207,7 +219,7 @@ async fn check(
         None => false,
     };
     if options.follows_nodes && (is_removed || store.rows(ipam::rows::PREFIX)?.is_empty()) {
-        let nodes = kubernetes::list(&client).await?;
+        let nodes = kubernetes::list::<Object>(&client).await?;
         store.put(
             DIRECT_PEERS,
             &kubernetes::targets(&nodes, &options.node, config.mesh.port),
@@ -260,4 +272,15 @@ pub(super) async fn end_for_restart(
         .env(STANDBY_VARIABLE, "1")
         .exec();
     Err(error).context("standing by")
+}
+
+/// Waits for SIGTERM, which would not end the first process of a container by itself. Blocks.
+pub fn wait_for_signal() -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        signal(SignalKind::terminate())?.recv().await;
+        Ok(())
+    })
 }

@@ -1,8 +1,10 @@
-//! Kubernetes: follows the Nodes, makes this node ready for pods, and reclaims the addresses of deleted Nodes
+//! Kubernetes: follows the Nodes, makes this node ready for pods, enforces NetworkPolicies, and reclaims the addresses of deleted Nodes
 //! (docs/internals/kubernetes.md). Pods themselves arrive through the CNI plugin.
 
 mod client;
+mod follow;
 mod nodes;
+mod policies;
 mod reclaim;
 mod settings;
 
@@ -29,7 +31,10 @@ use crate::endpoint::{Endpoints, Request, Wanted};
 use crate::http::text;
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random};
-pub(crate) use nodes::{list, targets};
+pub(crate) use follow::list;
+pub(crate) use nodes::targets;
+use policies::Policies;
+pub(crate) use policies::{enforce_once, routes as policy_routes};
 pub(crate) use reclaim::NODE_UID;
 pub use settings::SETTINGS_FILE;
 use settings::Settings;
@@ -41,6 +46,8 @@ pub(crate) const GIVE_WAY_ROUTE: &str = "/v1/kubernetes/give-way";
 pub const READY_FILE: &str = "/run/weft-pod-ready";
 /// See [`READY_FILE`].
 pub const STANDBY: &str = "standby";
+/// What to do if the API server refuses a request.
+const FORBIDDEN: &str = "give the service account the roles that 'weft kube manifest' prints";
 /// The interval between attempts to make the node ready.
 const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -48,6 +55,9 @@ const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Kubernetes {
     options: KubernetesOptions,
     pub(crate) settings: Settings,
+    /// Absent unless NetworkPolicies are enforced.
+    pub(super) policies: Option<Arc<Policies>>,
+    run_dir: std::path::PathBuf,
     client: Client,
     mesh_port: u16,
     expose: Vec<Wanted>,
@@ -76,6 +86,11 @@ impl Kubernetes {
         }
         Ok(Some(Arc::new(Self {
             client: Client::new(&options),
+            policies: options
+                .policy
+                .clone()
+                .map(|settings| Policies::new(settings, &config.host.run_dir)),
+            run_dir: config.host.run_dir.clone(),
             options,
             settings: Settings::of(config),
             mesh_port: config.mesh.port,
@@ -95,9 +110,9 @@ impl Kubernetes {
             .with_state(Arc::clone(self))
     }
 
-    pub(super) fn start(self: &Arc<Self>, context: &Context) -> [Task; 5] {
+    pub(super) fn start(self: &Arc<Self>, context: &Context) -> Vec<Task> {
         let (own, tasks) = (|| Arc::clone(self), &context.tasks);
-        [
+        let mut all = vec![
             tasks.spawn(
                 "preparing the node",
                 own().prepare_node(context.endpoints.clone()),
@@ -112,7 +127,9 @@ impl Kubernetes {
                 "reclaiming addresses",
                 reclaim::Reclaimer::new(own(), context).run(),
             ),
-        ]
+        ];
+        all.extend(self.policies.iter().flat_map(|it| it.start(self, context)));
+        all
     }
 
     /// Waits until a new pod on this node asks for the daemon's place.
@@ -140,11 +157,15 @@ impl Kubernetes {
     }
 
     async fn try_to_prepare(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
+        if self.policies.is_none() {
+            let run_dir = self.run_dir.clone();
+            task::aside(move || policies::turn_off(&run_dir)).await?;
+        }
         linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
         let is_loaded = task::aside(linux::sysctl::load_bridge_netfilter).await;
         anyhow::ensure!(
             is_loaded,
-            "Services need the kernel module br_netfilter, which cannot be loaded"
+            "Services and NetworkPolicies need the kernel module br_netfilter, which cannot be loaded"
         );
         let request = Request::new(self.expose.clone(), WaitPolicy::Short);
         let exposed = endpoints.expose(request, true).await;
@@ -156,6 +177,9 @@ impl Kubernetes {
             .wait_for(Option::is_some)
             .await
             .map(drop)?;
+        if let Some(policies) = &self.policies {
+            policies.wait_until_enforced().await?;
+        }
         std::fs::write(READY_FILE, "").with_context(|| format!("cannot write {READY_FILE}"))
     }
 
@@ -163,6 +187,9 @@ impl Kubernetes {
     fn report(&self, activity: &'static str, failure: Option<&Failure>) {
         let mut failures = locked(&self.failures);
         match failure {
+            Some(failure) if failure.code() == Some(403) => {
+                failures.insert(activity, format!("{failure}; {FORBIDDEN}"))
+            }
             Some(failure) => failures.insert(activity, failure.to_string()),
             None => failures.remove(activity),
         };
@@ -170,7 +197,9 @@ impl Kubernetes {
 }
 
 impl RuntimeSource for Kubernetes {
-    fn describe(&self, _: &mut RuntimeStatus) {}
+    fn describe(&self, status: &mut RuntimeStatus) {
+        status.policy = self.policies.as_ref().map(|it| it.counters());
+    }
 
     fn conditions(&self) -> Vec<Condition> {
         let failures = locked(&self.failures);
@@ -180,6 +209,7 @@ impl RuntimeSource for Kubernetes {
         let obstacle = locked(&self.obstacle).clone();
         failed
             .chain(obstacle.map(|why| Condition::new(Kind::KubernetesNotReady, why)))
+            .chain(self.policies.iter().flat_map(|it| it.conditions()))
             .collect()
     }
 }

@@ -100,6 +100,11 @@ impl Collector {
         Ok(formatted.await)
     }
 
+    /// Formats the metrics of network policy alone.
+    pub(crate) fn policy_metrics(&self) -> String {
+        super::metrics::policy::render(&self.sources.runtimes())
+    }
+
     /// Formats the shared name table with `format`. Returns `None` if DNS is off.
     pub(crate) async fn names<T: Send + 'static>(
         &self,

@@ -4,6 +4,7 @@
 
 mod datapath;
 pub(crate) mod ledger;
+pub(super) mod policy;
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -67,7 +68,7 @@ pub(super) fn render(status: &Status) -> String {
     troubles(&mut text, &status.conditions);
     questions(&mut text, &status.dns);
     process(&mut text, &counts.process);
-    text
+    text + &policy::render(&status.runtimes)
 }
 
 /// Writes `weave_flows`. Weave Net has a flow for each pair of communicating machines, Weft an entry for each machine.
@@ -360,6 +361,7 @@ mod tests {
     fn the_documented_families_are_those_there_are() {
         let mut status = sample();
         status.totals.flows = Some(0);
+        status.runtimes.policy = Some(Default::default());
         status.datapath = datapath::sample();
         status.node = crate::status::tests::node(false);
         let peer = status.node.tunnels[0].remote.to_string();

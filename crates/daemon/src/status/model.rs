@@ -75,6 +75,16 @@ pub(crate) struct RuntimeStatus {
     pub(crate) proxy: Option<Vec<String>>,
     /// The Docker network plugin.
     pub(crate) plugin: Option<api::report::Plugin>,
+    /// Absent unless NetworkPolicies are enforced.
+    pub(crate) policy: Option<PolicyCounters>,
+}
+
+/// The counters of network policy.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PolicyCounters {
+    pub(crate) blocked: policy::blocked::Counters,
+    /// Rulesets that were not loaded, and policies that were found not to be enforceable.
+    pub(crate) errors: u64,
 }
 
 /// A MAC address and the peer that has it.
@@ -208,11 +218,15 @@ impl Sources {
         }
     }
 
-    fn read(&self, node: NodeStatus, traffic: &[Traffic]) -> Status {
+    pub(super) fn runtimes(&self) -> RuntimeStatus {
         let mut runtimes = RuntimeStatus::default();
         for runtime in &self.runtimes {
             runtime.describe(&mut runtimes);
         }
+        runtimes
+    }
+
+    fn read(&self, node: NodeStatus, traffic: &[Traffic]) -> Status {
         Status {
             conditions: self.conditions(&node),
             daemon: self.daemon(),
@@ -221,7 +235,7 @@ impl Sources {
             interface: self.plane.interface(),
             datapath: self.plane.counters(),
             dns: self.dns.as_ref().map(Dns::status).unwrap_or_default(),
-            runtimes,
+            runtimes: self.runtimes(),
             macs: Vec::new(),
             totals: Totals::default(),
             unix_time: clock::unix_time(),

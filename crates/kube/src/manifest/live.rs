@@ -13,12 +13,10 @@ pub const INPUT_BYTES_MAX: usize = 16 << 20;
 #[error("{0}")]
 pub struct Error(pub(super) String);
 
-/// The live DaemonSet, and what else the input says about its cluster.
+/// The live DaemonSet.
 #[derive(Debug, Clone)]
 pub struct Live {
     pub(super) daemon_set: Value,
-    /// The NetworkPolicies, as `namespace/name`.
-    pub(super) policies: Vec<String>,
 }
 
 impl Live {
@@ -35,39 +33,23 @@ impl Live {
                 ))
             })?,
         };
-        let objects = || {
-            documents
-                .iter()
-                .flat_map(|it| items_of(&it["items"]).chain([it]))
-        };
+        let mut objects = documents
+            .iter()
+            .flat_map(|it| items_of(&it["items"]).chain([it]));
         let is_meant = |it: &&Value| {
             let metadata = &it["metadata"];
             it["kind"] == "DaemonSet"
                 && metadata["name"] == NAME
                 && metadata["namespace"] == NAMESPACE
         };
-        let daemon_set = objects().find(is_meant).ok_or_else(|| {
+        let daemon_set = objects.find(is_meant).ok_or_else(|| {
             Error(format!(
-                "the input has no DaemonSet {NAMESPACE}/{NAME}: give the output of 'kubectl get daemonsets,networkpolicies -A -o json'"
+                "the input has no DaemonSet {NAMESPACE}/{NAME}: give the output of 'kubectl -n kube-system get daemonset weave-net -o json'"
             ))
         })?;
-        let name = |it: &Value| {
-            let part = |key: &str| {
-                it["metadata"][key]
-                    .as_str()
-                    .unwrap_or_default()
-                    .escape_debug()
-                    .to_string()
-            };
-            format!("{}/{}", part("namespace"), part("name"))
-        };
         check_shape(daemon_set)?;
         Ok(Self {
             daemon_set: daemon_set.clone(),
-            policies: objects()
-                .filter(|it| it["kind"] == "NetworkPolicy")
-                .map(name)
-                .collect(),
         })
     }
 }

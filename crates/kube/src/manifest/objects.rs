@@ -40,6 +40,8 @@ pub fn fresh(options: &Options) -> Vec<Value> {
     let of_cluster = json!([
         {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "watch"]},
         {"apiGroups": [""], "resources": ["nodes/status"], "verbs": ["patch"]},
+        {"apiGroups": [""], "resources": ["pods", "namespaces"], "verbs": ["list", "watch"]},
+        {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["list", "watch"]},
     ]);
     // RBAC cannot restrict `create` to a name.
     let of_namespace = json!([

@@ -11,18 +11,18 @@ use super::objects::{
 };
 use crate::{NAME, NAMESPACE, settings};
 
-/// Weave Net's containers besides the main one, and the one that [`undo`] adds.
-const DROPPED: [&str; 3] = ["weave-npc", "weave-init", UNDO];
+/// Weave Net's containers besides the main one, and those that [`undo`] adds.
+const DROPPED: [&str; 4] = [NPC, "weave-init", UNDO, RELEASE];
+const NPC: &str = "weave-npc";
 const UNDO: &str = "weft-undo";
-/// How many policies an error names.
-const POLICIES_SHOWN: usize = 3;
+const RELEASE: &str = "weft-release-policy";
 
 /// Returns the DaemonSet that replaces Weave Net's, or an older one of Weft.
 pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
     let (mut set, mut container) = (cleaned(live), main_container(live)?.clone());
     let is_weft = is_weft(&container);
     if !is_weft {
-        refuse_policies(live)?;
+        inherit_policy_flags(live, &mut container);
         if options.range.is_some() || options.secret.is_some() {
             return Err(Error(
                 "a migration keeps the address range and the passphrase, because both programs share one network: \
@@ -57,7 +57,8 @@ pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
     Ok(set)
 }
 
-/// Returns Weave Net's saved DaemonSet with a first container that gives each node's state back to it.
+/// Returns Weave Net's saved DaemonSet with a first container that gives each node's state back to it, and one that
+/// removes Weft's policy rules once `weave-npc` has its own.
 pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
     let (mut set, main) = (cleaned(saved), main_container(saved)?);
     if is_weft(main) {
@@ -80,6 +81,20 @@ pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
     });
     let pod = &mut set["spec"]["template"]["spec"];
     mount_node(pod, &mut container, options);
+    if policy_controller(saved).is_some() {
+        container["command"] = json!(["weft", "kube", "restore-weave", "--keep-policy"]);
+        put(
+            &mut pod["containers"],
+            json!({
+                "name": RELEASE,
+                "image": container["image"],
+                "imagePullPolicy": "IfNotPresent",
+                "command": ["weft", "kube", "release-policy"],
+                "securityContext": {"privileged": true},
+                "volumeMounts": [{"name": "xtables-lock", "mountPath": "/run/xtables.lock"}],
+            }),
+        );
+    }
     let others = items_of(&pod["initContainers"])
         .filter(|it| it["name"] != UNDO)
         .cloned();
@@ -141,15 +156,30 @@ fn is_weft(container: &Value) -> bool {
     container["command"][0] == "weft"
 }
 
-fn refuse_policies(Live { policies, .. }: &Live) -> Result<(), Error> {
-    if policies.is_empty() {
-        return Ok(());
+fn policy_controller(live: &Live) -> Option<&Value> {
+    items_of(&live.daemon_set["spec"]["template"]["spec"]["containers"])
+        .find(|it| it["name"] == NPC)
+}
+
+/// Gives the main container those flags of `weave-npc` that mean something to Weft.
+fn inherit_policy_flags(live: &Live, container: &mut Value) {
+    let words = policy_controller(live).into_iter();
+    let words = words.flat_map(|it| items_of(&it["command"]).chain(items_of(&it["args"])));
+    let (mut words, mut flags) = (words.filter_map(Value::as_str), Vec::new());
+    while let Some(word) = words.next() {
+        flags.extend(match word.split_once('=') {
+            Some(("--allow-mcast", _)) => Some(word.to_owned()),
+            Some(("--metrics-addr", address)) => Some(format!("--npc-metrics-addr={address}")),
+            None if word == "--metrics-addr" => {
+                words.next().map(|it| format!("--npc-metrics-addr={it}"))
+            }
+            Some(_) | None => None,
+        });
     }
-    let shown = policies[..policies.len().min(POLICIES_SHOWN)].join(", ");
-    Err(Error(format!(
-        "Weft does not enforce NetworkPolicies, and the cluster has {} (such as {shown}): keep Weave Net, or delete them",
-        policies.len()
-    )))
+    if !flags.is_empty() {
+        let own = items_of(&container["args"]).cloned();
+        container["args"] = flags.into_iter().map(Value::from).chain(own).collect();
+    }
 }
 
 /// Returns the DaemonSet without what the API server and `kubectl apply` have added.

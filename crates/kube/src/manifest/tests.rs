@@ -73,6 +73,26 @@ fn a_replacement_keeps_the_operators_settings_and_drops_weave_nets_containers() 
 }
 
 #[test]
+fn a_replacement_keeps_the_flags_of_the_policy_controller() {
+    let mut set = weave();
+    set["spec"]["template"]["spec"]["containers"][1]["args"] = json!([
+        "--log-level=info",
+        "--allow-mcast=false",
+        "--metrics-addr",
+        ":9000"
+    ]);
+    let set = replacement(&live(&[set]), &options()).unwrap();
+    assert_eq!(
+        set["spec"]["template"]["spec"]["containers"][0]["args"],
+        json!([
+            "--allow-mcast=false",
+            "--npc-metrics-addr=:9000",
+            "--no-discovery"
+        ])
+    );
+}
+
+#[test]
 fn pods_overlap_only_once_weave_net_is_gone_from_every_node() {
     let mut set = replacement(&live(&[weave()]), &options()).unwrap();
     let surge = |set: &Value| set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] == 1;
@@ -105,17 +125,10 @@ fn an_upgrade_keeps_the_secret_and_the_directories() {
 
 #[test]
 fn a_migration_that_would_lose_something_is_refused() {
-    let policy =
-        json!({"kind": "NetworkPolicy", "metadata": {"namespace": "shop", "name": "deny"}});
     let mut scripted = weave();
     scripted["spec"]["template"]["spec"]["containers"][0]["command"] =
         json!(["sh", "-c", "MTU=9 /launch.sh"]);
     for (input, range, expected) in [
-        (
-            json!({"kind": "List", "items": [weave(), policy]}),
-            None,
-            "has 1 (such as shop/deny)",
-        ),
         (scripted, None, "a command of its own"),
         (
             weave(),
@@ -129,16 +142,25 @@ fn a_migration_that_would_lose_something_is_refused() {
 }
 
 #[test]
-fn the_way_back_adds_one_container_before_weave_nets() {
+fn the_way_back_adds_containers_that_the_next_migration_removes() {
     let set = undo(&live(&[weave()]), &options()).unwrap();
     let pod = &set["spec"]["template"]["spec"];
     assert_eq!(
         Vec::from_iter(names(&pod["initContainers"])),
         ["weft-undo", "weave-init"]
     );
+    let containers = pod["containers"].as_array().unwrap();
     assert_eq!(
-        pod["containers"],
-        weave()["spec"]["template"]["spec"]["containers"]
+        (json!(containers[..3]), &containers[3]["name"]),
+        (
+            weave()["spec"]["template"]["spec"]["containers"].take(),
+            &json!("weft-release-policy")
+        )
+    );
+    let again = replacement(&live(&[set]), &options()).unwrap();
+    assert_eq!(
+        Vec::from_iter(names(&again["spec"]["template"]["spec"]["containers"])),
+        ["weave", "exporter"]
     );
     assert!(undo(&live(&fresh(&options())), &options()).is_err());
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::table::{Backend, OwnRule, Table, is_plain};
 use super::traffic::{Flow, Opening, Version};
 use crate::nft::{self, NftError};
-use crate::{ipsec, netlink, wireguard};
+use crate::{ipsec, netlink, policy_tables, wireguard};
 
 /// How the comment of Weft's rules begins. The rule's matches follow, so that rules compare without being parsed.
 const MARK: &str = "weft: ";
@@ -21,6 +21,7 @@ pub(super) fn foreign_tables() -> Vec<String> {
     let mut tables = netlink::tables().unwrap_or_default();
     tables
         .retain(|name| ![nft::HOST_TABLE, ipsec::GUARD, wireguard::GUARD].contains(&name.as_str()));
+    tables.retain(|name| !policy_tables::is_own(name));
     tables
 }
 

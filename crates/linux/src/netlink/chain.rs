@@ -8,13 +8,12 @@ use netlink_sys::{Socket, SocketAddr};
 
 use super::socket::split_message;
 
-/// How many rules a chain of a table (`ip NAME` or `inet NAME`) has in the calling thread's namespace; 0 if there is none of
+/// How many rules a chain of a table (`FAMILY NAME`) has in the calling thread's namespace; 0 if there is none of
 /// that name. Format: `linux/netfilter/nf_tables.h`, `NFT_MSG_GETCHAIN`.
 pub(crate) fn rules_in(table: &str, chain: &str) -> io::Result<u32> {
-    let (family, table) = match table.strip_prefix("inet ") {
-        Some(name) => (NFPROTO_INET, name),
-        None => (NFPROTO_IPV4, table.trim_start_matches("ip ")),
-    };
+    let (family, table) = table.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
+    let family = FAMILIES.iter().find(|(_, word)| *word == family);
+    let (family, _) = *family.ok_or(io::ErrorKind::InvalidInput)?;
     let names = [(CHAIN_TABLE, table), (CHAIN_NAME, chain)];
     read(&receive(&ask(&question(GET_CHAIN, 0, family, &names))?)?)
 }

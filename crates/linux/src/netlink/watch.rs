@@ -12,6 +12,8 @@ use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use wire::Cidr;
 
 use super::LinkError;
+use super::generic::find;
+use super::socket::{HEADER_LEN, split_message};
 
 /// A subscription to changes of one kind, in the namespace of the thread that opened it and in those that
 /// a link leads to from there.
@@ -22,13 +24,16 @@ use super::LinkError;
 #[derive(Debug)]
 pub struct Watch {
     socket: Socket,
+    is_of_firewall: bool,
 }
 
 /// Where something changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct News {
-    /// In the namespace of the subscription.
+    /// In the namespace of the subscription, apart from the tables of network policy.
     pub here: bool,
+    /// The transactions that changed those tables, each by the low bits of its generation.
+    pub policy_transactions: BTreeSet<u16>,
     /// In others, by the number this one has for them.
     pub elsewhere: BTreeSet<i32>,
     /// There was more than the kernel keeps: it may have been anywhere.
@@ -42,6 +47,26 @@ impl News {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Reads notifications of nftables. Each begins with `struct nfgenmsg`, and names its table in attribute 1.
+    fn read_firewall(&mut self, mut datagram: &[u8]) {
+        while let Some((_, message)) = split_message(&mut datagram) {
+            let body = message[HEADER_LEN..].split_first_chunk();
+            let is_of_policy = |table: &[u8]| table.starts_with(policy::TABLE.as_bytes());
+            match body {
+                _ if message[4..6] == END_OF_TRANSACTION.to_ne_bytes() => {}
+                Some((&[_, _, high, low], rest)) if find(rest, 1).is_some_and(is_of_policy) => {
+                    self.policy_transactions
+                        .insert(u16::from_be_bytes([high, low]));
+                }
+                Some(_) | None => self.here = true,
+            }
+        }
+        // The rest was cut off, and may be about any table.
+        if !datagram.is_empty() {
+            (self.here, self.anywhere) = (true, true);
+        }
+    }
 }
 
 impl Watch {
@@ -54,6 +79,15 @@ impl Watch {
     /// unless it is the legacy one.
     pub fn firewall() -> Result<Self, LinkError> {
         Self::open(NETLINK_NETFILTER, NFTABLES_GROUP)
+    }
+
+    /// Like [`firewall`](Self::firewall), for this namespace alone, and with room for the notifications of a large ruleset.
+    pub(crate) fn own_firewall() -> Result<Self, LinkError> {
+        let watch = Self::firewall()?;
+        // If one of these fails, so did the same call in `open`.
+        let _ = watch.socket.set_listen_all_namespaces(false);
+        let _ = set_socket_recv_buffer_size_force(&watch.socket, RULESET_BUFFER_BYTES);
+        Ok(watch)
     }
 
     /// Subscribes to changes of links alone, for [`changed_links`](Self::changed_links).
@@ -113,7 +147,11 @@ impl Watch {
             .bind(&SocketAddr::new(0, groups))
             .map_err(LinkError::Socket)?;
         socket.set_non_blocking(true).map_err(LinkError::Socket)?;
-        Ok(Self { socket })
+        let is_of_firewall = protocol == NETLINK_NETFILTER;
+        Ok(Self {
+            socket,
+            is_of_firewall,
+        })
     }
 
     /// Waits until something changes or the time is up.
@@ -148,14 +186,23 @@ impl Watch {
     /// All that was told so far.
     pub fn news(&self) -> io::Result<News> {
         let mut news = News::default();
+        let mut buffer = vec![
+            0;
+            if self.is_of_firewall {
+                DATAGRAM_BYTES_MAX
+            } else {
+                HEAD_BYTES
+            }
+        ];
         for _ in 0..MAX_READ {
-            let mut head = [0; HEAD_BYTES];
-            match self.take(&mut head) {
-                Ok(None) => {
+            match self.take(&mut buffer) {
+                Ok((None, length)) if self.is_of_firewall => news.read_firewall(&buffer[..length]),
+                Ok((None, _)) => {
                     news.here = true;
-                    news.set_down.extend(link_set_down(&head));
+                    news.set_down
+                        .extend(buffer.first_chunk().and_then(link_set_down));
                 }
-                Ok(Some(netns_id)) => {
+                Ok((Some(netns_id), _)) => {
                     news.elsewhere.insert(netns_id);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -168,8 +215,8 @@ impl Watch {
         Ok(news)
     }
 
-    /// Takes one notice, of which all but the head is cut off, and returns which namespace it is of; `None` is this one.
-    fn take(&self, head: &mut [u8; HEAD_BYTES]) -> io::Result<Option<i32>> {
+    /// Takes one datagram, as far as it fits. Returns which namespace it is of (`None` is this one), and its length.
+    fn take(&self, head: &mut [u8]) -> io::Result<(Option<i32>, usize)> {
         let mut parts = libc::iovec {
             iov_base: head.as_mut_ptr().cast(),
             iov_len: head.len(),
@@ -193,10 +240,11 @@ impl Watch {
         let is_number = |head: &&libc::cmsghdr| {
             head.cmsg_level == libc::SOL_NETLINK && head.cmsg_type == libc::NETLINK_LISTEN_ALL_NSID
         };
-        Ok(head.filter(is_number).map(|head| {
+        let netns_id = head.filter(is_number).map(|head| {
             // SAFETY: a message of this type carries one `int`, which lies in `control` with its header.
             unsafe { libc::CMSG_DATA(head).cast::<i32>().read_unaligned() }
-        }))
+        });
+        Ok((netns_id, length.unsigned_abs()))
     }
 }
 
@@ -219,6 +267,12 @@ fn link_set_down(head: &[u8; HEAD_BYTES]) -> Option<u32> {
 const HEAD_BYTES: usize = 32;
 /// Room for changes that nobody has read yet, bytes.
 const BUFFER_BYTES: usize = 4 << 20;
+/// The same for the largest ruleset of network policy. The kernel uses only what it needs.
+const RULESET_BUFFER_BYTES: usize = 64 << 20;
+/// nftables batches notifications in datagrams of up to two pages.
+const DATAGRAM_BYTES_MAX: usize = 16 << 10;
+/// `NFT_MSG_NEWGEN` in `NFNL_SUBSYS_NFTABLES`.
+const END_OF_TRANSACTION: u16 = 0xa0f;
 /// `RTMGRP_IPV4_ROUTE`.
 const ROUTE_GROUP: u32 = 0x40;
 /// `RTMGRP_LINK`.

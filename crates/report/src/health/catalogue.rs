@@ -100,6 +100,12 @@ catalogue! {
     /// The node is not ready for Kubernetes pods.
     KubernetesNotReady, "kubernetes-not-ready", Critical,
         "fix the cause; until then Weft's pod on this node is not ready";
+    /// The rules of network policy are not in the kernel as they should be.
+    PolicyRulesFailed, "policy-rules-failed", Critical,
+        "fix the cause; until then this node refuses new pods that need these rules";
+    /// A NetworkPolicy cannot be enforced, so it allows nothing.
+    PolicyNotEnforced, "policy-not-enforced", Warning,
+        "correct the policy or make it smaller; until then it isolates its pods and allows nothing";
     /// Two hosts have different passphrases.
     PassphraseWrong, "passphrase-wrong", Warning,
         "launch all hosts with the same passphrase";

@@ -8,8 +8,6 @@ use crate::argv0::CalledAs;
 /// Why a flag has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Absence {
-    /// Its service is not part of this version.
-    Service(&'static str),
     /// Its service no longer exists anywhere.
     Gone,
     /// Nobody can notice.
@@ -19,14 +17,11 @@ enum Absence {
 /// A flag, the placeholder of its value unless it is a switch, and why it has no effect.
 struct Flag(&'static str, Option<&'static str>, Absence);
 
-const POLICY: Absence = Absence::Service("network policy");
-
 const FLAGS: &[Flag] = &[
     Flag("advertise-address", Some("ADDRESS"), Absence::Gone),
     Flag("bufsz", Some("MB"), Absence::Unnoticed),
     Flag("datapath", Some("NAME"), Absence::Unnoticed),
     Flag("db-prefix", Some("PATH"), Absence::Unnoticed),
-    Flag("expect-npc", None, POLICY),
     Flag("no-bridged-fastdp", None, Absence::Unnoticed),
     Flag("peer-discovery-url", Some("URL"), Absence::Gone),
     Flag("pkt-debug", None, Absence::Unnoticed),
@@ -71,8 +66,7 @@ impl Flag {
         let says = |why: &str| format!("WARNING: {dashes}{name} has no effect: {why}");
         match absence {
             Absence::Gone => is_asked.map(|_| says("the service no longer exists")),
-            Absence::Service(what) if is_asked? => Some(says(&format!("{what} is not supported"))),
-            Absence::Service(_) | Absence::Unnoticed => None,
+            Absence::Unnoticed => None,
         }
     }
 }

@@ -55,6 +55,8 @@ pub(crate) struct DaemonArgs {
     pub(crate) proxy: ProxyFlags,
     #[command(flatten, next_help_heading = "Docker networks")]
     pub(crate) plugin: PluginFlags,
+    #[command(flatten, next_help_heading = "Network policy (only in Kubernetes)")]
+    pub(crate) policy: PolicyFlags,
     #[command(flatten, next_help_heading = "API")]
     pub(crate) api: ApiFlags,
     #[command(flatten, next_help_heading = "Print and exit")]
@@ -286,6 +288,23 @@ pub(crate) struct PluginFlags {
     /// With --plugin-v2, enable multicast on all networks.
     #[arg(long, hide = true)]
     pub(crate) plugin_v2_multicast: bool,
+}
+
+/// The enforcement of NetworkPolicies (docs/network-policy.md).
+#[derive(Args)]
+pub(crate) struct PolicyFlags {
+    /// Enforce NetworkPolicies; 'weft kube' sets this unless EXPECT_NPC is 0.
+    #[arg(long)]
+    pub(crate) expect_npc: bool,
+    /// Let isolated pods send and receive multicast; --allow-mcast=false blocks it [default: true].
+    #[arg(long)]
+    pub(crate) allow_mcast: bool,
+    /// Let the pods of a namespace, or those with a label, use other addresses than their own; can be repeated [default: none].
+    #[arg(long, value_name = "NAMESPACE[:KEY=VALUE]")]
+    pub(crate) policy_exempt: Vec<String>,
+    /// Address that serves only the metrics of network policy; empty disables it.
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:6781")]
+    pub(crate) npc_metrics_addr: String,
 }
 
 /// Who can ask us, and where. An absolute path is a socket.

@@ -1,4 +1,4 @@
-//! Arguments of `kube` (docs/kubernetes.md).
+//! Arguments of `kube` and `policy` (docs/kubernetes.md, docs/network-policy.md).
 
 use clap::{Args, ValueEnum};
 
@@ -13,6 +13,9 @@ pub(crate) struct KubeArgs {
     /// Address of the API server, HOST:PORT or https://HOST:PORT [default: the Service `kubernetes`].
     #[arg(long, value_name = "ADDRESS", env = "WEFT_KUBE_API")]
     pub(crate) api_server: Option<String>,
+    /// With restore-weave, leave the policy rules to release-policy.
+    #[arg(long, hide = true)]
+    pub(crate) keep_policy: bool,
     #[command(flatten, next_help_heading = "Manifest")]
     pub(crate) manifest: ManifestFlags,
 }
@@ -25,6 +28,8 @@ pub(crate) enum KubeAction {
     Ready,
     /// Give this node's state back to Weave Net; the manifest of --undo runs this.
     RestoreWeave,
+    /// Remove the policy rules once Weave Net has its own; the manifest of --undo runs this.
+    ReleasePolicy,
 }
 
 #[derive(Args, Default, PartialEq, Eq)]
@@ -50,4 +55,26 @@ pub(crate) struct ManifestFlags {
     /// Read Weave Net's saved DaemonSet from standard input, and print one that returns the nodes to it.
     #[arg(long)]
     pub(crate) undo: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct PolicyArgs {
+    /// What to do.
+    #[arg(value_enum)]
+    pub(crate) action: PolicyAction,
+    /// The pod that connects, as NAMESPACE/NAME, or an IPv4 address.
+    #[arg(value_name = "FROM")]
+    pub(crate) from: String,
+    /// The pod or address that it connects to.
+    #[arg(value_name = "TO")]
+    pub(crate) to: String,
+    /// Destination port, a number or a name, optionally with /udp or /sctp [default: any].
+    #[arg(value_name = "PORT")]
+    pub(crate) port: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PolicyAction {
+    /// Name the policies that allow the connection, or those that isolate its pods.
+    Explain,
 }

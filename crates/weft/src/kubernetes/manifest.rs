@@ -114,7 +114,8 @@ fn check_settings(live: &Live) -> Outcome {
     let invocation = parse_daemon(arguments, &|_| None)?;
     if let Verb::Daemon(args) = &invocation.verb {
         launch::refuse_wrong_words(args, &config::Options::new(args, &invocation.given))?;
-        launch::warn_of_flags(args);
+        launch::warn_of_flags(args, true);
+        super::policy::exemptions(&args.policy)?;
     }
     Ok(())
 }

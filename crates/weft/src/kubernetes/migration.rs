@@ -10,16 +10,18 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use daemon::base::config::{Config, DEFAULT_PORT, KubernetesOptions};
-use daemon::lifecycle::kubernetes::has_policies;
+use daemon::lifecycle::kubernetes::enforce_policies;
 use daemon::lifecycle::reset::has_state;
 use daemon::lifecycle::weave as state;
 use daemon::runtime::kubernetes::SETTINGS_FILE;
 use host::{CNI, EndpointId, IfaliasTag, ManagedId};
+use linux::attachments::find_attachments;
 use linux::bridge::DEFAULT_BRIDGE;
 use linux::netlink::{Link, LinkKind, LinkProperty, Netlink};
 use linux::weave::{self, DEFAULT_DATAPATH, Switch};
-use wire::PeerName;
+use policy::Interface;
 use wire::ipam::stored::{Database, Owned};
+use wire::{Ipv4Cidr, PeerName};
 
 use super::settings::cni_directories;
 use crate::plugin::install::CONFLIST;
@@ -34,6 +36,8 @@ const ROUTER_PORT: &str = "vethwe-bridge";
 /// How long the previous pod's process may take to end.
 const END_POLLS: usize = 120;
 const END_POLL_PERIOD: Duration = Duration::from_millis(500);
+/// How long `weave-npc` is given for its policies after it has written its base rules. It does not signal their end.
+const NPC_START_TIME: Duration = Duration::from_secs(15);
 
 fn database_path() -> PathBuf {
     let prefix = read("DB_PREFIX").unwrap_or_else(|| "/weavedb/weave-net".to_owned());
@@ -52,17 +56,19 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
         );
         return Ok(());
     }
-    ensure!(
-        !has_policies(options)?,
-        "Weft does not enforce NetworkPolicies, and the cluster has some: delete them, or return to Weave Net with \
-         'weft kube manifest --undo'"
-    );
     wait_for_router(config.mesh.port)?;
     let (mut database, range) = read_database(&path, true)?;
     let wanted = config.ipam.as_ref().map(|ipam| ipam.universe);
     if let Some(range) = range.filter(|range| Some(*range) != wanted) {
         bail!("Weave Net's address range is {range}: set IPALLOC_RANGE to it");
     }
+    let ports = adopt_pods(&mut database)?;
+    // Weft's rules are in place before Weave Net's go, so no isolated pod is ever open.
+    enforce_policies(
+        options,
+        &config.host.run_dir,
+        interfaces(&ports, &database, bridge),
+    )?;
     let switch = Switch::find(bridge, DEFAULT_DATAPATH)?;
     let of_bridge = switch.as_ref().map(|it| PeerName::from_bytes(it.mac.0));
     let name = database.ring.as_ref().map(|(name, _)| *name).or(of_bridge);
@@ -72,12 +78,14 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
         switch.clear()?;
     }
     weave::remove_protections(bridge)?;
-    let pods = adopt_pods(&mut database)?;
     if let Some(name) = name {
         state::retire(state_dir)?;
         state::import(state_dir, name, &database, &[])?;
         remove(&state_dir.join(SETTINGS_FILE))?;
-        eprintln!("took over Weave Net's peer {name} with {pods} pods");
+        eprintln!(
+            "took over Weave Net's peer {name} with {} pods",
+            ports.len()
+        );
     }
     std::fs::rename(&path, path.with_added_extension("migrated"))
         .context("renaming Weave Net's database")?;
@@ -95,10 +103,11 @@ fn wait_for_router(port: u16) -> anyhow::Result<()> {
     bail!("another router still listens on port {port}: delete its pod on this node")
 }
 
-/// Turns each allocation that has a pod's interface into an endpoint of Weft's CNI plugin. Returns their number.
-fn adopt_pods(database: &mut Database) -> anyhow::Result<usize> {
+/// Turns each allocation that has a pod's interface into an endpoint of Weft's CNI plugin. Returns the port of each.
+fn adopt_pods(database: &mut Database) -> anyhow::Result<BTreeMap<String, String>> {
     let mut netlink = Netlink::open()?;
     let (links, mut adopted) = (netlink.links()?, BTreeMap::new());
+    let mut ports = BTreeMap::new();
     for (container, owned) in &database.owned {
         // A pod that Weft added before an earlier way back is known by its tag.
         let tagged = |link: &Link| {
@@ -118,6 +127,7 @@ fn adopt_pods(database: &mut Database) -> anyhow::Result<usize> {
         };
         let tag = IfaliasTag::new(&EndpointId::Managed(id.clone()), container);
         netlink.change(port, &[LinkProperty::IfaliasTag(&tag)])?;
+        ports.insert(id.to_string(), port.name.clone());
         adopted.insert(
             container.clone(),
             (
@@ -129,16 +139,40 @@ fn adopt_pods(database: &mut Database) -> anyhow::Result<usize> {
             ),
         );
     }
-    let count = adopted.len();
     database
         .owned
         .retain(|container, _| !adopted.contains_key(container));
     database.owned.extend(adopted.into_values());
-    Ok(count)
+    Ok(ports)
+}
+
+/// Describes the interfaces of adopted pods for network policy.
+fn interfaces(
+    ports: &BTreeMap<String, String>,
+    database: &Database,
+    bridge: &str,
+) -> BTreeMap<String, Interface> {
+    let visible = find_attachments(bridge).unwrap_or_default();
+    let describe = |(id, port): (&String, &String)| {
+        let cidrs = database.owned[id].cidrs.iter();
+        let interface = Interface {
+            pod: None,
+            port: port.clone(),
+            mac: visible
+                .iter()
+                .find(|it| it.port.name == *port)
+                .map(|it| it.mac),
+            addresses: cidrs
+                .filter_map(|&(bits, length)| Ipv4Cidr::new(bits.into(), length))
+                .collect(),
+        };
+        (id.clone(), interface)
+    };
+    ports.iter().map(describe).collect()
 }
 
 /// Gives the node back to Weave Net. It does nothing if Weft does not have it.
-pub(super) fn restore_weave() -> anyhow::Result<()> {
+pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
     let (path, state_dir) = (database_path(), state_dir());
     if !has_state(&state_dir) {
         return Ok(());
@@ -165,6 +199,9 @@ pub(super) fn restore_weave() -> anyhow::Result<()> {
     }
     daemon::lifecycle::start::end_forwarding()?;
     weave::remove_our_rules()?;
+    if !keeps_policy {
+        linux::policy_tables::remove()?;
+    }
     if let Some(bridge) = Switch::find(DEFAULT_BRIDGE, "")? {
         let has_datapath = read("WEAVE_NO_FASTDP").is_none() && weave::can_have_datapaths();
         Switch {
@@ -181,4 +218,16 @@ pub(super) fn restore_weave() -> anyhow::Result<()> {
     state::retire(&state_dir)?;
     eprintln!("gave this node back to Weave Net");
     Ok(())
+}
+
+/// Removes Weft's policy rules once Weave Net's are in place. It then idles, because a DaemonSet restarts what ends.
+pub(super) fn release_policy() -> anyhow::Result<()> {
+    eprintln!("waiting for the rules of weave-npc");
+    while !linux::iptables::has_weave_policy_rules() {
+        std::thread::sleep(END_POLL_PERIOD);
+    }
+    std::thread::sleep(NPC_START_TIME);
+    linux::policy_tables::remove()?;
+    eprintln!("weave-npc alone enforces the NetworkPolicies now");
+    daemon::lifecycle::kubernetes::wait_for_signal()
 }

@@ -8,8 +8,8 @@ use daemon::base::config::{Config, KubernetesOptions};
 use daemon::lifecycle::kubernetes::STANDBY_VARIABLE;
 use daemon::runtime::kubernetes::{READY_FILE, STANDBY};
 
-use super::migration;
 use super::settings::{cni_directories, parse_daemon, parse_server, server_of_service};
+use super::{migration, policy};
 use crate::args::Verb;
 use crate::args::kube::KubeArgs;
 use crate::args::parse::Invocation;
@@ -36,7 +36,7 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     };
     let options = Options::new(&args, &given);
     launch::refuse_wrong_words(&args, &options)?;
-    launch::warn_of_flags(&args);
+    launch::warn_of_flags(&args, true);
     let password = launch::take_password(program, &options)?;
     let mut config = options.config(password.as_ref())?;
     if password.is_none()
@@ -47,7 +47,11 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     {
         return Err(anyhow!("WEAVE_PASSWORD is empty: fill its Secret, or remove the variable to run without encryption").into());
     }
-    let kubernetes = kubernetes_options(kube, &config)?;
+    let mut kubernetes = kubernetes_options(kube, &config)?;
+    kubernetes.policy = policy::settings(&args.policy, &given, &config, &kubernetes.node)?;
+    let address = &args.policy.npc_metrics_addr;
+    config.http.policy_metrics =
+        (args.policy.expect_npc && !address.is_empty()).then(|| address.clone());
     let ipam = config
         .ipam
         .as_ref()
@@ -102,6 +106,7 @@ fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<Kubern
         account_dir: ACCOUNT_DIR.into(),
         follows_nodes: config.mesh.peers.is_empty(),
         expose: expose.split_whitespace().map(str::to_owned).collect(),
+        policy: None,
         is_standby: read(STANDBY_VARIABLE).is_some(),
         is_unchecked: false,
     })

@@ -204,9 +204,10 @@ fn of_http(http: &HttpOptions) -> Fixed {
         control,
         status,
         metrics,
+        policy_metrics,
         control_group,
     } = http;
-    reloadable!(control, status, metrics);
+    reloadable!(control, status, metrics, policy_metrics);
     vec![(
         "control-group",
         list(control_group.iter().map(|group| group.id())),

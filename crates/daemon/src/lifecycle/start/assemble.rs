@@ -205,6 +205,7 @@ impl Core {
             driver.clone(),
             host.clone(),
             runtimes.for_endpoints(),
+            runtimes.for_admission(),
             dns.clone(),
             Arc::clone(&store),
             tasks,

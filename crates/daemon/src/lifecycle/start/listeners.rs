@@ -19,6 +19,7 @@ enum Scope {
     Control,
     Status,
     Metrics,
+    PolicyMetrics,
 }
 
 impl Scope {
@@ -27,7 +28,7 @@ impl Scope {
         match self {
             Self::Control => "HTTP control",
             Self::Status => "HTTP status",
-            Self::Metrics => "HTTP metrics",
+            Self::Metrics | Self::PolicyMetrics => "HTTP metrics",
         }
     }
 
@@ -36,6 +37,7 @@ impl Scope {
             Self::Control => http::control(api, runtime_routes.clone()),
             Self::Status => http::status_only(api),
             Self::Metrics => http::metrics_only(api),
+            Self::PolicyMetrics => http::policy_metrics_only(api),
         }
     }
 }
@@ -64,13 +66,18 @@ impl Listeners {
             (options.control.as_deref(), Scope::Control, "control"),
             (options.status.as_deref(), Scope::Status, "status"),
             (options.metrics.as_deref(), Scope::Metrics, "metrics"),
+            (
+                options.policy_metrics.as_deref(),
+                Scope::PolicyMetrics,
+                "npc-metrics",
+            ),
         ] {
             let Some(address) = address else { continue };
             let bound = listen::bind(address, group).await;
             let listener = bound.map_err(|error| http_bind_error(error, what, address))?;
             match scope {
                 Scope::Control => tracing::info!(address, "listening for HTTP control messages"),
-                Scope::Status | Scope::Metrics => {
+                Scope::Status | Scope::Metrics | Scope::PolicyMetrics => {
                     tracing::info!("Listening for HTTP {what} messages on {address}");
                 }
             }
@@ -87,7 +94,9 @@ impl Listeners {
 /// that the operator has exposed beyond loopback.
 pub(super) fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpOptions) -> Ports {
     let control = http.control.as_deref().map_or(0, port_of);
-    let readable = [&http.status, &http.metrics].into_iter().flatten();
+    let readable = [&http.status, &http.metrics, &http.policy_metrics]
+        .into_iter()
+        .flatten();
     let private = readable.filter(|address| !config::is_beyond_loopback(address));
     let tcp = private
         .map(|address| port_of(address))
@@ -134,7 +143,7 @@ impl HttpListeners {
     }
 }
 
-/// Explains a failed bind of the address for `control`, `status` or `metrics` requests.
+/// Explains a failed bind of the address for one kind of request, which its flag is named after.
 fn http_bind_error(error: io::Error, what: &str, address: &str) -> anyhow::Error {
     let flag = if what == "control" { "http" } else { what };
     bind_error(error, port_of(address), &format!("another --{flag}-addr")).context(format!(

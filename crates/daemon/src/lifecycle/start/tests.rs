@@ -60,6 +60,7 @@ fn containers_are_kept_from_all_ports_but_those_the_operator_lets_others_read() 
             control: some("0.0.0.0:6784"),
             status,
             metrics,
+            policy_metrics: None,
             control_group: None,
         };
         guarded_ports(&mesh(&[], false), &host(Path::new("/")), &http)

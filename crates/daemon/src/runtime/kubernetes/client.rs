@@ -67,7 +67,7 @@ impl Client {
         self.stream(request, collect).await.map(|()| body)
     }
 
-    /// Sends a request, and passes on the body of a successful response as it arrives.
+    /// Sends a request, and passes on the body of a successful response as it arrives. The first part is empty.
     pub(crate) async fn stream(
         &self,
         request: &Request,
@@ -159,6 +159,7 @@ async fn read(
             .and_then(|it| it.to_str().ok());
         return Err(Failure::of_status(Some(head.status.as_u16()), retry_after, &text).into());
     }
+    take(&[])?;
     while let Some(frame) = body.frame().await {
         frame?.data_ref().map_or(Ok(()), |data| take(data))?;
     }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kube::node::{self, Nodes};
-use kube::request::{Backoff, Failure};
+use kube::request::Backoff;
 use kube::watch::Watch;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::{Client, Kubernetes, random};
+use super::{Kubernetes, random};
 use crate::base::clock::{self, Calendar};
 use crate::base::config::DEFAULT_PORT;
 use crate::cluster::driver::Handle;
@@ -19,23 +20,6 @@ const WATCHING: &str = "watch the Nodes";
 const SETTING: &str = "set the node's condition";
 /// The shortest interval between two changes of the peers.
 const CONNECT_PAUSE: Duration = Duration::from_millis(500);
-
-/// Lists the Nodes once.
-pub(crate) async fn list(client: &Client) -> Result<Nodes, Failure> {
-    let mut watch = Watch::default();
-    loop {
-        let request = watch.request(random());
-        client
-            .stream(&request, |data| watch.handle_data(data).map(drop))
-            .await?;
-        if let (_, Some(failure)) = watch.handle_end(Ok(()), Duration::ZERO, 0) {
-            return Err(failure);
-        }
-        if let Some(nodes) = watch.nodes() {
-            return Ok(nodes.clone());
-        }
-    }
-}
 
 /// Returns the peers of the node `own`, as `weft connect` takes them.
 pub(crate) fn targets(nodes: &Nodes, own: &str, port: u16) -> Vec<String> {
@@ -48,30 +32,14 @@ pub(crate) fn targets(nodes: &Nodes, own: &str, port: u16) -> Vec<String> {
 
 impl Kubernetes {
     pub(super) async fn watch_nodes(self: Arc<Self>) {
-        let mut watch = Watch::default();
-        loop {
-            let (request, began) = (watch.request(random()), clock::now());
-            let take = |data: &[u8]| {
-                let has_changed = watch.handle_data(data);
-                if has_changed != Ok(false) {
-                    self.publish(&watch);
-                }
-                self.report(WATCHING, None);
-                has_changed.map(drop)
-            };
-            let ended = self.client.stream(&request, take).await;
-            let (pause, failure) = watch.handle_end(ended, clock::now() - began, random());
-            self.publish(&watch);
-            self.report(WATCHING, failure.as_ref());
-            sleep(pause).await;
-        }
-    }
-
-    fn publish(&self, watch: &Watch) {
-        if self.nodes.borrow().as_deref() != watch.nodes() {
-            self.nodes
-                .send_replace(watch.nodes().cloned().map(Arc::new));
-        }
+        let publish = |watch: &mut Watch<node::Object>, _| {
+            let has_changed = !watch.take_changes().is_empty();
+            if has_changed || self.nodes.borrow().is_none() && watch.items().is_some() {
+                self.nodes
+                    .send_replace(watch.items().cloned().map(Arc::new));
+            }
+        };
+        self.follow(WATCHING, &Notify::new(), publish).await;
     }
 
     /// Makes the Nodes the daemon's direct peers, which it also remembers for its next start.

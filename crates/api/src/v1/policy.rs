@@ -1,0 +1,98 @@
+//! The types of the routes under `/v1/policy`. Pods and policies are named `NAMESPACE/NAME`.
+
+use serde::{Deserialize, Serialize};
+
+/// The route of [`Status`].
+pub const STATUS_ROUTE: &str = "/v1/policy";
+/// The route of [`Explanation`], with the parameters `from`, `to` and optionally `port`.
+pub const EXPLAIN_ROUTE: &str = "/v1/policy/explain";
+
+/// How one node enforces NetworkPolicies.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// Whether the rules follow the API server. If not, the last known isolation holds.
+    pub current: bool,
+    /// Why the rules are not in the kernel as they should be.
+    pub error: Option<String>,
+    /// Whether isolated pods send and receive multicast.
+    pub allow_multicast: bool,
+    /// The number of policies in the cluster.
+    pub cluster_policies: usize,
+    /// The number of running pods in the cluster's pod network.
+    pub cluster_pods: usize,
+    /// The number of nftables rules on this node.
+    pub rules: usize,
+    /// The number of elements in their sets.
+    pub elements: usize,
+    /// The connections that were blocked since the daemon started.
+    pub blocked: u64,
+    /// The pods of this node.
+    pub pods: Vec<Pod>,
+    /// The policies of those pods that allow nothing because they cannot be enforced.
+    pub problems: Vec<Problem>,
+}
+
+/// A pod of this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pod {
+    /// Its name, or that of its bridge port if the pod has not been found.
+    pub name: String,
+    /// Its addresses.
+    pub addresses: Vec<String>,
+    /// Whether the API server has the pod. If not, it gets no new connections in the directions in which it is isolated.
+    pub known: bool,
+    /// Whether it may use other addresses than its own.
+    pub exempt: bool,
+    /// The policies that isolate it for ingress; absent if it is open.
+    pub ingress: Option<Vec<String>>,
+    /// The same for egress.
+    pub egress: Option<Vec<String>>,
+}
+
+/// A policy that cannot be enforced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// The policy.
+    pub policy: String,
+    /// The reason.
+    pub reason: String,
+}
+
+/// What the policies say about one connection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Explanation {
+    /// The destination port, such as `80/TCP`, if one was given.
+    pub port: Option<String>,
+    /// Whether the connection is allowed. Without a port, whether it is allowed to any.
+    pub allowed: bool,
+    /// The source, with its egress policies.
+    pub from: End,
+    /// The destination, with its ingress policies.
+    pub to: End,
+    /// Whether the daemon's copy of the cluster is up to date.
+    pub current: bool,
+}
+
+/// One end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct End {
+    /// The pod, if the end is one.
+    pub pod: Option<String>,
+    /// Its address.
+    pub address: String,
+    /// The policies that isolate it.
+    pub policies: Vec<Finding>,
+}
+
+/// What one isolating policy says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// The policy.
+    pub policy: String,
+    /// Whether it allows the connection.
+    pub allows: bool,
+    /// The ports that it allows between the two ends.
+    pub ports: Vec<String>,
+    /// Why it is not enforced, and so allows nothing.
+    pub problem: Option<String>,
+}

@@ -1,0 +1,84 @@
+//! Loads the rules of a new pod before CNI ADD is answered.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use policy::Interface;
+use tokio::time::sleep;
+
+use super::Policies;
+use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER};
+use crate::base::{clock, task};
+use crate::endpoint::{Admission, Admitted, forget_connections};
+use crate::runtime::kubernetes::locked;
+
+/// How long a new pod waits for the watches. The kubelet tries again after a refusal.
+const PATIENCE: Duration = Duration::from_secs(10);
+const POLL_PERIOD: Duration = Duration::from_millis(25);
+
+enum Attempt {
+    Loaded { is_isolated: bool },
+    TooEarly(&'static str),
+    Refused(String),
+}
+
+impl Admission for Policies {
+    fn admit<'a>(&'a self, id: &'a str, interface: Interface) -> Admitted<'a> {
+        Box::pin(async move {
+            let deadline = clock::now() + PATIENCE;
+            loop {
+                // This is read before the turn takes the changes, so those are at least as new.
+                let is_live = locked(&self.inbox).is_live(clock::now());
+                let (id, own) = (id.to_owned(), interface.clone());
+                let attempt = self.turn(move |it| attempt(it, id, own, is_live)).await;
+                self.has_mail.notify_one();
+                match attempt {
+                    Attempt::Loaded { is_isolated: false } => return Ok(()),
+                    Attempt::Loaded { is_isolated: true } => break,
+                    Attempt::Refused(why) => return Err(why),
+                    Attempt::TooEarly(why) if clock::now() >= deadline => {
+                        return Err(why.to_owned());
+                    }
+                    Attempt::TooEarly(_) => self.hurry.notify_waiters(),
+                }
+                sleep(POLL_PERIOD).await;
+            }
+            // The pod's kernel may have answered packets before the rules were there, which would count as established.
+            let addresses: Vec<Ipv4Addr> =
+                interface.addresses.iter().map(|it| it.address()).collect();
+            task::aside(move || forget_connections(&addresses)).await;
+            Ok(())
+        })
+    }
+}
+
+fn attempt(enforcer: &mut Enforcer, id: String, interface: Interface, is_live: bool) -> Attempt {
+    let name = interface.pod.as_ref().filter(|_| enforcer.can_compile());
+    // A new pod must meet every policy that was created before it. One that has run here may go on with the known ones.
+    match name.and_then(|name| enforcer.compiler.has_run(name)) {
+        Some(has_run) if has_run || is_live => {}
+        None if is_live => {
+            return Attempt::TooEarly("the API server has no running pod of this name and UID");
+        }
+        Some(_) | None => {
+            return Attempt::TooEarly("the API server cannot be watched; see 'weft status'");
+        }
+    }
+    enforcer.add(id.clone(), interface);
+    if !enforcer.enforce() {
+        return Attempt::TooEarly("another program keeps changing the rules");
+    }
+    let view = enforcer.view();
+    let is_isolated = view
+        .pods
+        .get(&id)
+        .is_none_or(|pod| !pod.isolation.is_empty());
+    match &view.error {
+        // Without its rules, any pod could pass the policies of others by forging its address.
+        Some(error) if view.counts.policies > 0 => Attempt::Refused(error.clone()),
+        _ if is_isolated && view.lacks_bridge_netfilter => {
+            Attempt::Refused(NO_BRIDGE_NETFILTER.to_owned())
+        }
+        Some(_) | None => Attempt::Loaded { is_isolated },
+    }
+}

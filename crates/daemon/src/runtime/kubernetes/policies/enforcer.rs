@@ -1,0 +1,226 @@
+//! Compiles the rules and loads them. Every call blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use linux::policy_tables::PolicyTables;
+use policy::{Compiler, Counts, Direction, Interface, LocalPod, Ruleset, Settings};
+
+use super::inbox::Mail;
+use super::saved::Saved;
+
+pub(super) const NO_BRIDGE_NETFILTER: &str =
+    "the kernel module br_netfilter is not loaded, so isolated pods are cut off";
+
+/// What the enforcer has done last.
+#[derive(Debug, Clone, Default)]
+pub(super) struct View {
+    /// Whether the rules come from the API server's objects, and not from an earlier daemon.
+    pub(super) is_compiled: bool,
+    pub(super) counts: Counts,
+    /// The pods by their endpoints.
+    pub(super) pods: BTreeMap<String, LocalPod>,
+    pub(super) problems: BTreeMap<String, String>,
+    pub(super) rules: usize,
+    pub(super) elements: usize,
+    /// Why the kernel does not have the rules.
+    pub(super) error: Option<String>,
+    pub(super) lacks_bridge_netfilter: bool,
+    pub(super) error_count: u64,
+}
+
+impl View {
+    /// Returns why the rules do not work as they should.
+    pub(super) fn failure(&self) -> Option<String> {
+        let cut_off = self
+            .lacks_bridge_netfilter
+            .then(|| NO_BRIDGE_NETFILTER.to_owned());
+        self.error.clone().or(cut_off)
+    }
+}
+
+pub(super) struct Enforcer {
+    pub(super) compiler: Compiler,
+    saved: Saved,
+    /// Absent until the pods' interfaces are known.
+    tables: Option<PolicyTables>,
+    interfaces: BTreeMap<String, Interface>,
+    is_listed: bool,
+    /// Whether the objects or the interfaces have changed since the last compilation.
+    is_stale: bool,
+    view: Arc<View>,
+}
+
+impl Enforcer {
+    pub(super) fn new(settings: Settings, saved: Saved) -> Self {
+        Self {
+            compiler: Compiler::new(settings),
+            saved,
+            tables: None,
+            interfaces: BTreeMap::new(),
+            is_listed: false,
+            is_stale: false,
+            view: Arc::default(),
+        }
+    }
+
+    /// Takes over the tables and the pods of an earlier daemon. Returns a descriptor that signals changes of any table.
+    pub(super) fn open(&mut self, found: BTreeMap<String, Interface>) -> io::Result<OwnedFd> {
+        let tables = self.tables.insert(PolicyTables::open()?);
+        let saved = self.saved.read();
+        let was_enforced = saved.is_some() || tables.is_intact();
+        // A pod can change its own interface, so what was saved counts more than what is found.
+        let mut pods = saved.unwrap_or_default();
+        for (id, interface) in found {
+            self.interfaces.insert(id.clone(), interface.clone());
+            if was_enforced {
+                let isolation = Direction::BOTH.map(|it| (it, Vec::new())).into();
+                pods.entry(id).or_insert(LocalPod {
+                    interface,
+                    is_known: false,
+                    is_exempt: false,
+                    isolation,
+                });
+            }
+        }
+        self.interfaces.extend(
+            pods.iter()
+                .map(|(id, pod)| (id.clone(), pod.interface.clone())),
+        );
+        Arc::make_mut(&mut self.view).pods = pods;
+        tables.notifications()
+    }
+
+    pub(super) fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view)
+    }
+
+    /// Returns whether the whole cluster and the pods' interfaces are known.
+    pub(super) const fn can_compile(&self) -> bool {
+        self.is_listed && self.tables.is_some()
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        Mail {
+            pods,
+            namespaces,
+            policies,
+            is_listed,
+        }: Mail,
+    ) {
+        self.is_stale |= pods.len() + namespaces.len() + policies.len() > 0;
+        self.is_listed = is_listed;
+        namespaces
+            .into_iter()
+            .for_each(|(name, labels)| self.compiler.set_namespace(&name, labels));
+        pods.into_iter()
+            .for_each(|(key, pod)| self.compiler.set_pod(&key, pod));
+        policies
+            .into_iter()
+            .for_each(|(key, policy)| self.compiler.set_policy(&key, policy));
+    }
+
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = &String> {
+        self.interfaces.keys()
+    }
+
+    /// Adds an interface. Any other with its port or one of its addresses has ended.
+    pub(super) fn add(&mut self, id: String, new: Interface) {
+        let is_reused = |cidr: &wire::Ipv4Cidr| {
+            new.addresses
+                .iter()
+                .any(|it| it.address() == cidr.address())
+        };
+        self.interfaces
+            .retain(|_, old| old.port != new.port && !old.addresses.iter().any(is_reused));
+        self.interfaces.insert(id, new);
+        self.is_stale = true;
+    }
+
+    pub(super) fn remove(&mut self, ids: &BTreeSet<String>) {
+        for id in ids {
+            self.interfaces.remove(id);
+            Arc::make_mut(&mut self.view).pods.remove(id);
+            self.is_stale = true;
+        }
+    }
+
+    /// Makes the kernel have the right rules. Returns `false` if another program changed them meanwhile.
+    pub(super) fn enforce(&mut self) -> bool {
+        let Some(is_intact) = self.tables.as_mut().map(PolicyTables::is_intact) else {
+            return true;
+        };
+        let has_netfilter = linux::sysctl::has_bridge_netfilter();
+        let is_in_place = is_intact
+            && self.view.error.is_none()
+            && self.view.lacks_bridge_netfilter != has_netfilter;
+        let ruleset = if self.is_listed {
+            if is_in_place && self.view.is_compiled && !self.is_stale {
+                return true;
+            }
+            if !is_intact && self.view.is_compiled && self.view.error.is_none() {
+                tracing::warn!(
+                    "another program changed the rules of network policy; restoring them"
+                );
+            }
+            self.compile(has_netfilter)
+        } else if is_in_place || self.view.pods.is_empty() {
+            Arc::make_mut(&mut self.view).lacks_bridge_netfilter = !has_netfilter;
+            return true;
+        } else {
+            if self.view.error.is_none() {
+                tracing::warn!(
+                    "the rules of network policy are lost; isolated pods stay closed until the API server answers"
+                );
+            }
+            let view = Arc::make_mut(&mut self.view);
+            view.pods.values_mut().for_each(|pod| pod.is_known = false);
+            policy::closed(self.compiler.settings(), view.pods.values(), has_netfilter)
+        };
+        self.load(&ruleset, has_netfilter)
+    }
+
+    fn compile(&mut self, has_netfilter: bool) -> Ruleset {
+        let compiled = self.compiler.compile(&self.interfaces, has_netfilter);
+        // An interface that was matched by its address keeps that pod.
+        self.interfaces = compiled
+            .pods
+            .iter()
+            .map(|(id, pod)| (id.clone(), pod.interface.clone()))
+            .collect();
+        self.saved.write(&compiled.pods);
+        let old = &self.view;
+        let new_problems = compiled
+            .problems
+            .keys()
+            .filter(|key| !old.problems.contains_key(*key));
+        self.view = Arc::new(View {
+            is_compiled: true,
+            counts: self.compiler.counts(),
+            error_count: old.error_count + new_problems.count() as u64,
+            pods: compiled.pods,
+            problems: compiled.problems,
+            ..View::default()
+        });
+        self.is_stale = false;
+        compiled.ruleset
+    }
+
+    fn load(&mut self, ruleset: &Ruleset, has_netfilter: bool) -> bool {
+        let Some(tables) = &mut self.tables else {
+            return true;
+        };
+        let view = Arc::make_mut(&mut self.view);
+        view.error = tables
+            .load(ruleset)
+            .err()
+            .map(|error| format!("cannot load the rules of network policy: {error}"));
+        view.error_count += u64::from(view.error.is_some());
+        view.lacks_bridge_netfilter = !has_netfilter;
+        (view.rules, view.elements) = (ruleset.rule_count(), ruleset.element_count());
+        view.error.is_some() || tables.is_intact()
+    }
+}

@@ -1,0 +1,116 @@
+//! The routes under `/v1/policy`.
+
+use std::sync::Arc;
+
+use api::v1::policy::{self as v1, EXPLAIN_ROUTE, STATUS_ROUTE};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::routing::get;
+use axum::{Json, Router};
+use policy::explain::Side;
+use policy::{Direction, LocalPod};
+use serde::Deserialize;
+
+use super::Policies;
+use crate::http::Refusal;
+
+type Shared = State<Option<Arc<Policies>>>;
+
+#[derive(Deserialize)]
+struct Question {
+    from: String,
+    to: String,
+    port: Option<String>,
+}
+
+/// Returns the routes. Without `policies`, they say that none are enforced.
+pub(crate) fn routes(policies: Option<Arc<Policies>>) -> Router {
+    Router::new()
+        .route(STATUS_ROUTE, get(status))
+        .route(EXPLAIN_ROUTE, get(explain))
+        .with_state(policies)
+}
+
+fn enforced(State(policies): Shared) -> Result<Arc<Policies>, Refusal> {
+    policies.ok_or_else(|| {
+        Refusal::bad("this daemon does not enforce NetworkPolicies: only 'weft kube' does, unless EXPECT_NPC is 0")
+    })
+}
+
+async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
+    let policies = enforced(shared)?;
+    let view = policies.view();
+    let mut pods = Vec::from_iter(view.pods.values().map(pod));
+    pods.sort_by(|a, b| a.name.cmp(&b.name));
+    let problems = view.problems.clone().into_iter();
+    Ok(Json(v1::Status {
+        current: policies.is_current(),
+        error: view.failure(),
+        allow_multicast: policies.allows_multicast,
+        cluster_policies: view.counts.policies,
+        cluster_pods: view.counts.pods,
+        rules: view.rules,
+        elements: view.elements,
+        blocked: policies.counters().blocked.0.values().sum(),
+        pods,
+        problems: problems
+            .map(|(policy, reason)| v1::Problem { policy, reason })
+            .collect(),
+    }))
+}
+
+fn pod(pod: &LocalPod) -> v1::Pod {
+    let addresses = pod.interface.addresses.iter();
+    v1::Pod {
+        name: pod.name(),
+        addresses: addresses.map(|it| it.address().to_string()).collect(),
+        known: pod.is_known,
+        exempt: pod.is_exempt,
+        ingress: pod.isolation.get(&Direction::Ingress).cloned(),
+        egress: pod.isolation.get(&Direction::Egress).cloned(),
+    }
+}
+
+async fn explain(
+    shared: Shared,
+    question: Result<Query<Question>, QueryRejection>,
+) -> Result<Json<v1::Explanation>, Refusal> {
+    let policies = enforced(shared)?;
+    let Query(Question { from, to, port }) =
+        question.map_err(|error| Refusal::bad(error.body_text()))?;
+    let answer = policies.turn(move |enforcer| {
+        let explain = || enforcer.compiler.explain(&from, &to, port.as_deref());
+        enforcer.view().is_compiled.then(explain)
+    });
+    let answer = answer.await.ok_or_else(|| {
+        Refusal::unavailable("the daemon has not received the pods and policies from the API server yet; see 'weft status'")
+    });
+    let answer = answer?.map_err(Refusal::bad)?;
+    Ok(Json(v1::Explanation {
+        port: answer.port,
+        allowed: answer.is_allowed,
+        from: end(answer.egress),
+        to: end(answer.ingress),
+        current: policies.is_current(),
+    }))
+}
+
+fn end(
+    Side {
+        pod,
+        address,
+        policies,
+    }: Side,
+) -> v1::End {
+    let findings = policies.into_iter().map(|it| v1::Finding {
+        policy: it.policy,
+        allows: it.allows,
+        ports: it.ports,
+        problem: it.problem,
+    });
+    v1::End {
+        pod,
+        address: address.to_string(),
+        policies: findings.collect(),
+    }
+}

@@ -1,0 +1,145 @@
+//! The file that tells the next daemon which pods are isolated, in case it finds no rules and no API server.
+//!
+//! It is in the run directory, because no pod outlives a boot. A file of another version counts as absent.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use policy::{Direction, Interface, LocalPod, PodName};
+use serde::{Deserialize, Serialize};
+
+const FILE_NAME: &str = "weft.policy.json";
+const FILE_BYTES_MAX: usize = 8 << 20;
+const VERSION: u32 = 1;
+/// How many isolating policies of a pod and direction are saved. They only serve the log.
+const POLICIES_MAX: usize = 8;
+
+pub(super) struct Saved {
+    path: PathBuf,
+    /// What this process has written.
+    written: Option<BTreeMap<String, LocalPod>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct File {
+    version: u32,
+    pods: BTreeMap<String, Record>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// The namespace, name and UID.
+    pod: Option<(String, String, Option<String>)>,
+    port: String,
+    mac: Option<String>,
+    addresses: Vec<String>,
+    known: bool,
+    exempt: bool,
+    ingress: Option<Vec<String>>,
+    egress: Option<Vec<String>>,
+}
+
+impl Saved {
+    pub(super) fn of(run_dir: &Path) -> Self {
+        Self {
+            path: run_dir.join(FILE_NAME),
+            written: None,
+        }
+    }
+
+    pub(super) fn read(&self) -> Option<BTreeMap<String, LocalPod>> {
+        let bytes = linux::file::read(&self.path, FILE_BYTES_MAX).ok()?;
+        let file = serde_json::from_slice::<File>(&bytes).ok();
+        let pods = file
+            .filter(|file| file.version == VERSION)?
+            .pods
+            .into_iter();
+        pods.map(|(id, record)| Some((id, record.parse()?)))
+            .collect()
+    }
+
+    /// Saves the pods. If that fails, the old file is removed, because it may call an isolated pod open.
+    pub(super) fn write(&mut self, pods: &BTreeMap<String, LocalPod>) {
+        if self.written.as_ref() == Some(pods) {
+            return;
+        }
+        let records = pods.iter().map(|(id, pod)| (id.clone(), Record::of(pod)));
+        let text = api::json::compact(&File {
+            version: VERSION,
+            pods: records.collect(),
+        });
+        let fresh = self.path.with_added_extension("new");
+        if let Err(error) =
+            std::fs::write(&fresh, text).and_then(|()| std::fs::rename(&fresh, &self.path))
+        {
+            tracing::warn!(path = %self.path.display(), %error, "cannot record the isolated pods");
+            self.remove();
+        }
+        self.written = Some(pods.clone());
+    }
+
+    pub(super) fn remove(&self) {
+        // There may be none.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+impl Record {
+    fn of(pod: &LocalPod) -> Self {
+        let Interface {
+            pod: name,
+            port,
+            mac,
+            addresses,
+        } = pod.interface.clone();
+        let policies = |direction| {
+            Some(
+                pod.isolation
+                    .get(&direction)?
+                    .iter()
+                    .take(POLICIES_MAX)
+                    .cloned()
+                    .collect(),
+            )
+        };
+        Self {
+            pod: name.map(|it| (it.namespace, it.name, it.uid)),
+            port,
+            mac: mac.map(|mac| mac.to_string()),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
+            known: pod.is_known,
+            exempt: pod.is_exempt,
+            ingress: policies(Direction::Ingress),
+            egress: policies(Direction::Egress),
+        }
+    }
+
+    fn parse(self) -> Option<LocalPod> {
+        let isolation = [
+            (Direction::Ingress, self.ingress),
+            (Direction::Egress, self.egress),
+        ];
+        Some(LocalPod {
+            interface: Interface {
+                pod: self.pod.map(|(namespace, name, uid)| PodName {
+                    namespace,
+                    name,
+                    uid,
+                }),
+                port: self.port,
+                mac: self.mac.map(|mac| mac.parse()).transpose().ok()?,
+                addresses: self
+                    .addresses
+                    .iter()
+                    .map(|it| it.parse().ok())
+                    .collect::<Option<_>>()?,
+            },
+            is_known: self.known,
+            is_exempt: self.exempt,
+            isolation: isolation
+                .into_iter()
+                .filter_map(|(direction, policies)| Some((direction, policies?)))
+                .collect(),
+        })
+    }
+}

@@ -1,0 +1,129 @@
+//! Loads the two tables of network policy, and notices when another program changes them.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+
+use policy::{Ruleset, SPARE_TABLE, TABLE};
+
+use crate::netlink::{self, Watch};
+use crate::nft::{self, NftError};
+
+/// The tables in the namespace of the calling thread.
+#[derive(Debug)]
+pub struct PolicyTables {
+    watch: Watch,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    /// An earlier process loaded them, and nobody has changed them since this one looks.
+    Inherited,
+    Loaded(Ruleset),
+    /// They are missing, or another program has changed them.
+    Unknown,
+}
+
+impl PolicyTables {
+    /// Starts watching the tables, without changing them.
+    pub fn open() -> io::Result<Self> {
+        let watch = Watch::own_firewall().map_err(io::Error::other)?;
+        let content = if has_rules() {
+            Content::Inherited
+        } else {
+            Content::Unknown
+        };
+        Ok(Self { watch, content })
+    }
+
+    /// Returns a descriptor that becomes readable when any table changes. Call [`is_intact`](Self::is_intact) then.
+    pub fn notifications(&self) -> io::Result<OwnedFd> {
+        self.watch.as_fd().try_clone_to_owned()
+    }
+
+    /// Returns whether the tables still have what this process or the previous one loaded.
+    pub fn is_intact(&mut self) -> bool {
+        if self.transactions() != Some(0) {
+            self.content = Content::Unknown;
+        }
+        !matches!(self.content, Content::Unknown)
+    }
+
+    /// Gives the tables this content, atomically. Only the differences are sent, if the present content is known.
+    pub fn load(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
+        if self.is_intact()
+            && let Content::Loaded(old) = &self.content
+        {
+            let changes = Some(ruleset.changes_from(old)).filter(|text| !text.is_empty());
+            match self.run(changes.as_slice(), ruleset) {
+                Ok(()) => return Ok(()),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot update the policy rules; replacing them all")
+                }
+            }
+        }
+        let (replacement, removal) = (ruleset.replacement(TABLE), Ruleset::removal(SPARE_TABLE));
+        if !has_rules() {
+            return self.run(&[replacement + &removal], ruleset);
+        }
+        // While a table is replaced, a packet can meet the new base chain before it has rules, and the old one after it
+        // has lost them. So a copy filters meanwhile.
+        self.run(
+            &[ruleset.replacement(SPARE_TABLE), replacement, removal],
+            ruleset,
+        )
+    }
+
+    fn run(&mut self, scripts: &[String], result: &Ruleset) -> Result<(), NftError> {
+        self.content = Content::Unknown;
+        let mut is_alone = true;
+        for script in scripts {
+            let loaded = nft::load(script);
+            is_alone &= self
+                .transactions()
+                .map_or_else(has_rules, |count| count <= 1);
+            loaded?;
+        }
+        if is_alone {
+            self.content = Content::Loaded(result.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns how many transactions have changed the tables since the last call, or `None` if notifications were lost.
+    fn transactions(&self) -> Option<usize> {
+        let (mut seen, mut is_complete) = (std::collections::BTreeSet::new(), true);
+        loop {
+            let news = self.watch.news().ok()?;
+            if news.is_empty() {
+                return is_complete.then_some(seen.len());
+            }
+            is_complete &= !news.anywhere;
+            seen.extend(news.policy_transactions);
+        }
+    }
+}
+
+fn has_rules() -> bool {
+    let chains = [("inet", "ingress_forward"), ("bridge", "prerouting")];
+    chains.iter().all(|(family, chain)| {
+        netlink::rules_in(&format!("{family} {TABLE}"), chain).is_ok_and(|count| count > 0)
+    })
+}
+
+/// Returns whether a table, given as `FAMILY NAME`, is one of network policy.
+pub(crate) fn is_own(table: &str) -> bool {
+    let name = table.split_once(' ').map(|(_, name)| name);
+    name.is_some_and(|name| [TABLE, SPARE_TABLE].contains(&name))
+}
+
+/// Removes the tables, if there are any.
+pub fn remove() -> Result<(), NftError> {
+    let tables = netlink::tables().unwrap_or_default();
+    let own = tables.iter().filter(|table| is_own(table));
+    let script = String::from_iter(own.map(|table| format!("delete table {table}\n")));
+    if script.is_empty() {
+        return Ok(());
+    }
+    nft::load(&script)
+}

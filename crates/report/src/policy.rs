@@ -1,0 +1,151 @@
+//! The texts of `weft status policy` and `weft policy explain`.
+
+use api::v1::policy::{End, Explanation, Finding, Pod, Status};
+
+use crate::table::table;
+
+/// Formats the summary of a node, and its pods as a table whose lines have at most `width_max` characters.
+pub fn status(status: &Status, width_max: usize) -> String {
+    let state = match (&status.error, status.current) {
+        (Some(error), _) => format!("failing: {error}"),
+        (None, true) => "enforcing".to_owned(),
+        (None, false) => "enforcing the last known state; waiting for the API server".to_owned(),
+    };
+    let isolated = status
+        .pods
+        .iter()
+        .filter(|pod| pod.ingress.is_some() || pod.egress.is_some());
+    let multicast = if status.allow_multicast {
+        "allowed"
+    } else {
+        "blocked for isolated pods"
+    };
+    let mut lines = vec![
+        format!("      Status: {state}"),
+        format!("    Policies: {} in the cluster", status.cluster_policies),
+        format!(
+            "        Pods: {} in the cluster, {} on this node, {} of those isolated",
+            status.cluster_pods,
+            status.pods.len(),
+            isolated.count()
+        ),
+        format!(
+            "       Rules: {}, with {} set elements",
+            status.rules, status.elements
+        ),
+        format!("   Multicast: {multicast}"),
+        format!("     Blocked: {} connection attempts", status.blocked),
+    ];
+    let problems = status.problems.iter();
+    lines.extend(
+        problems.map(|it| format!("Not enforced: {} allows nothing: {}", it.policy, it.reason)),
+    );
+    let summary = lines.join("\n");
+    if status.pods.is_empty() {
+        return format!("{summary}\n");
+    }
+    let pods = table(
+        &["POD", "ADDRESS", "INGRESS", "EGRESS", "NOTE"],
+        status.pods.iter().map(row),
+        width_max,
+    );
+    format!("{summary}\n\n{pods}")
+}
+
+fn row(pod: &Pod) -> Vec<String> {
+    let isolation = |policies: &Option<Vec<String>>| match policies {
+        None => "open".to_owned(),
+        Some(_) if !pod.known => "closed".to_owned(),
+        // A pod's policies are in its own namespace.
+        Some(policies) => {
+            Vec::from_iter(policies.iter().filter_map(|it| it.rsplit('/').next())).join(",")
+        }
+    };
+    let note = [(!pod.known, "not in the API"), (pod.exempt, "exempt")]
+        .into_iter()
+        .find(|it| it.0);
+    let note = note.map_or("", |it| it.1).to_owned();
+    vec![
+        pod.name.clone(),
+        pod.addresses.join(","),
+        isolation(&pod.ingress),
+        isolation(&pod.egress),
+        note,
+    ]
+}
+
+/// Formats the verdict on a connection, and what the policies of each end say.
+pub fn explanation(explanation: &Explanation) -> String {
+    let Explanation {
+        port,
+        allowed,
+        from,
+        to,
+        current,
+    } = explanation;
+    let name = |end: &End| match &end.pod {
+        Some(pod) => format!("{pod} ({})", end.address),
+        None => end.address.clone(),
+    };
+    let verdict = match (port, allowed) {
+        (Some(port), true) => format!(", port {port}: allowed"),
+        (Some(port), false) => format!(", port {port}: blocked"),
+        (None, true) => ": allowed on at least one port".to_owned(),
+        (None, false) => ": blocked on all ports".to_owned(),
+    };
+    let mut lines = vec![format!("{} -> {}{verdict}", name(from), name(to))];
+    if from.address == to.address {
+        lines.push("  no policy keeps a pod from reaching itself".to_owned());
+    } else {
+        lines.extend(side("egress", from));
+        lines.extend(side("ingress", to));
+    }
+    if !current {
+        lines.push(
+            "This answer may be outdated: the daemon cannot reach the API server.".to_owned(),
+        );
+    }
+    lines.join("\n") + "\n"
+}
+
+fn side(direction: &str, end: &End) -> Vec<String> {
+    let Some(pod) = &end.pod else {
+        return vec![format!(
+            "  {direction}: open, because {} is not a pod",
+            end.address
+        )];
+    };
+    if end.policies.is_empty() {
+        return vec![format!(
+            "  {direction}: open, because no policy isolates {pod}"
+        )];
+    }
+    let is_allowed = end.policies.iter().any(|it| it.allows);
+    let shown = end.policies.iter().filter(|it| it.allows == is_allowed);
+    let head = if is_allowed {
+        "allowed".to_owned()
+    } else {
+        format!("blocked, because no policy that isolates {pod} allows it")
+    };
+    [format!("  {direction}: {head}")]
+        .into_iter()
+        .chain(shown.map(finding))
+        .collect()
+}
+
+fn finding(
+    Finding {
+        policy,
+        allows,
+        ports,
+        problem,
+    }: &Finding,
+) -> String {
+    let what = match (problem, allows) {
+        (Some(why), _) => format!("is not enforced and allows nothing: {why}"),
+        (None, true) => format!("allows {}", ports.join(", ")),
+        (None, false) if ports.is_empty() => "has no rule for this peer".to_owned(),
+        (None, false) => format!("allows only {}", ports.join(", ")),
+    };
+    format!("    {policy} {what}")
+}
