@@ -47,6 +47,17 @@ pub fn given(variable: &str) -> Option<PathBuf> {
     path
 }
 
+/// The outside data that an environment variable names. If the variable is not set, the test is skipped.
+///
+/// # Panics
+///
+/// If the variable is set and names no readable text.
+#[must_use]
+pub fn data(variable: &str) -> Option<String> {
+    let path = given(variable)?;
+    Some(std::fs::read_to_string(path).expect("the file has text"))
+}
+
 /// Returns `is_present`. If the kernel lacks the feature, the test is skipped.
 #[must_use]
 pub fn kernel(feature: &str, is_present: bool) -> bool {

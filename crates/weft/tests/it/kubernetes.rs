@@ -1,6 +1,7 @@
 //! Weft as the pod network of a real Kubernetes cluster with three nodes.
 
 mod migration;
+mod policy;
 mod services;
 
 use std::rc::Rc;
@@ -76,23 +77,27 @@ impl Site {
 
     /// Returns the object of an idle pod with the label `name`.
     fn pod_object(&self, name: &str, node: &str) -> Value {
-        let container = json!({"name": "idle", "image": BUSYBOX, "imagePullPolicy": "Never", "env": [{"name": "POD", "value": self.mark(name)}],
+        let container = json!({"name": "idle", "image": BUSYBOX, "imagePullPolicy": "Never", "env": [{"name": "POD", "value": self.mark("default", name)}],
             "command": ["sh", "-c", "echo started; exec sleep 1000000"]});
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"name": name}},
             "spec": {"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]}})
     }
 
     /// Returns the value of the variable by which a pod's process is found.
-    fn mark(&self, pod: &str) -> String {
-        format!("{}/{pod}", self.lab.directory().display())
+    fn mark(&self, namespace: &str, pod: &str) -> String {
+        format!("{}/{namespace}/{pod}", self.lab.directory().display())
     }
 
     /// Waits until a pod runs.
     fn pod(&self, name: &str) -> Pod {
+        self.pod_in("default", name)
+    }
+
+    fn pod_in(&self, namespace: &str, name: &str) -> Pod {
         self.run(&format!(
-            "kubectl wait --for condition=Ready pod/{name} --timeout 200s"
+            "kubectl -n {namespace} wait --for condition=Ready pod/{name} --timeout 200s"
         ));
-        let variable = format!("POD={}\0", self.mark(name));
+        let variable = format!("POD={}\0", self.mark(namespace, name));
         let pid = wait_for("the pod's process", || {
             let mut pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
             let found = pids.find(|it| {
@@ -104,7 +109,7 @@ impl Site {
         Pod {
             namespace: Namespace::of_process(&pid.to_string_lossy()),
             address: self.run(&format!(
-                "kubectl get pod {name} -o jsonpath={{.status.podIP}}"
+                "kubectl -n {namespace} get pod {name} -o jsonpath={{.status.podIP}}"
             )),
         }
     }

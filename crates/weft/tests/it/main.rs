@@ -68,6 +68,7 @@ mod netns_newcomer;
 mod netns_passphrase;
 mod netns_peer_name;
 mod netns_ping;
+mod netns_policy;
 mod netns_ports;
 mod netns_real_hosts;
 mod netns_released;

@@ -8,6 +8,8 @@ use std::path::Path;
 use lab::image;
 use wire::ipam::stored::Database;
 
+use super::policy::policy;
+use super::policy::probe::Listener;
 use super::*;
 
 const WEAVE: &str = "localhost/weave:latest";
@@ -40,6 +42,13 @@ nsenter --net=$CNI_NETNS sh -ec "ethtool -K eth0 tx off; ip address add $address
 echo $CNI_CONTAINERID >/run/last-container
 printf '{"cniVersion":"0.3.0","interfaces":[{"name":"eth0","sandbox":"%s"}],"ips":[{"version":"4","interface":0,"address":"%s"}]}' $CNI_NETNS $address
 "#;
+
+/// The chains of `weave-npc` for a node on which no pod may be reached.
+const NPC_RULES: &str = "
+iptables -N WEAVE-NPC; iptables -N WEAVE-NPC-INGRESS
+iptables -A WEAVE-NPC -m state --state RELATED,ESTABLISHED -j ACCEPT
+iptables -A WEAVE-NPC -m state --state NEW -j WEAVE-NPC-INGRESS
+iptables -I FORWARD -o weave -j DROP; iptables -I FORWARD -o weave -j WEAVE-NPC";
 
 fn daemon_set() -> Value {
     let container = |name: &str| json!({"name": name, "image": WEAVE, "imagePullPolicy": "Never", "command": ["sleep", "1000000"]});
@@ -84,9 +93,7 @@ impl Site {
         let annotations =
             json!({"kube-peers.weave.works/peers": json!({"Peers": entries}).to_string()});
         self.run(
-            "weft kube manifest | kubectl create -f -; kubectl -n kube-system delete daemonset weave-net
-            kubectl create clusterrole policies --verb list --resource networkpolicies
-            kubectl create clusterrolebinding policies --clusterrole policies --serviceaccount kube-system:weave-net",
+            "weft kube manifest | kubectl create -f -; kubectl -n kube-system delete daemonset weave-net",
         );
         let metadata =
             json!({"name": "weave-net", "namespace": "kube-system", "annotations": annotations});
@@ -135,22 +142,6 @@ impl Site {
             node.run(&format!("cp {file:?} {DATABASE}"));
         }
         pods
-    }
-
-    /// Checks that neither the command nor a node migrates while a policy exists.
-    fn try_with_policy(&self) {
-        let metadata = json!({"name": "deny"});
-        self.create(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": {"podSelector": {}}})]);
-        let control = &self.cluster.control;
-        let refused = control
-            .answer("kubectl get daemonsets,networkpolicies -A -o yaml | weft kube manifest");
-        assert!(
-            refused.code == 1 && refused.out.is_empty() && refused.err.contains("default/deny"),
-            "{refused:?}"
-        );
-        self.run("kubectl -n kube-system get daemonset weave-net -o yaml | weft kube manifest --image $IMAGE | kubectl replace -f -");
-        control.wait("kubectl -n kube-system logs -l name=weave-net -c weave | grep 'does not enforce NetworkPolicies'").expect("a node refuses");
-        self.run(&format!("kubectl -n kube-system rollout undo daemonset/weave-net; kubectl delete networkpolicy deny; {ROLLOUT}"));
     }
 
     /// Migrates, and replaces the first pod by another.
@@ -222,9 +213,28 @@ fn recorded_state_of_weave_net_is_taken_over_and_given_back() {
     };
     site.install_weave(None);
     let (pods, mut guide) = (site.replay(), guide(&HEADINGS));
-    site.try_with_policy();
-    let added = site.migrate(&pods, &mut guide);
-    site.go_back(&added, &mut guide);
+    let (isolated, outside, node) = (&pods[1], &site.outside.namespace, &site.cluster.nodes[1]);
+    outside.ip(&["route", "add", RANGE, "via", &site.nodes[1].address(0)]);
+    node.run("sysctl -q net.ipv4.ip_forward=1");
+    isolated
+        .namespace
+        .ip(&["route", "add", "default", "dev", "eth0"]);
+    let listener = Listener::new(&isolated.namespace, 80);
+    listener.wait_for(outside, &isolated.address);
+    let rule = json!({"from": [{"podSelector": {"matchLabels": {"name": "added"}}}]});
+    site.create(&[policy(
+        "default",
+        "own",
+        json!({"podSelector": {"matchLabels": {"name": "p2"}}, "ingress": [rule]}),
+    )]);
+    node.run(NPC_RULES);
+    listener.assert_deaf(outside, &isolated.address, || {
+        let added = site.migrate(&pods, &mut guide);
+        assert!(!node.run("iptables -S").contains("WEAVE"));
+        site.go_back(&added, &mut guide);
+        node.run(&format!("nft list table inet weft_policy; {NPC_RULES}"));
+        node.wait("! nft list tables | grep weft_policy").unwrap();
+    });
 }
 
 /// With `WEFT_TEST_KEEP`, each node's directory keeps the `recorded.db` that `testdata/kubernetes` has.

@@ -1,0 +1,280 @@
+//! NetworkPolicies in a real cluster.
+
+mod evasion;
+mod faults;
+pub(super) mod probe;
+mod replay;
+
+use lab::control::request;
+use lab::traffic::transfer;
+use lab::troubles::{wait_over, wait_trouble};
+
+use super::*;
+use probe::Listener;
+
+/// The port that the guide's policy opens, and one that it does not.
+const OPEN: u16 = 5432;
+const SHUT: u16 = 5433;
+
+/// The pods of the guide, and others that its policy does not name.
+struct Shop {
+    site: Site,
+    /// On n1, isolated for ingress.
+    db: Pod,
+    /// On n2. It may reach `db`.
+    web: Pod,
+    /// On n1 and on n2.
+    strangers: [Pod; 2],
+    guide: Guide,
+}
+
+pub(super) fn policy(namespace: &str, name: &str, spec: Value) -> Value {
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": namespace, "name": name}, "spec": spec})
+}
+
+impl Site {
+    fn install(&self, flags: &str) {
+        self.run(&format!(
+            "weft kube manifest --image $IMAGE {flags} | kubectl apply -f -; {ROLLOUT}
+            kubectl wait --for condition=Ready nodes --all --timeout 200s"
+        ));
+    }
+
+    fn set_flags(&self, flags: &str) {
+        self.run(&format!(
+            "kubectl -n kube-system set env daemonset/weave-net EXTRA_ARGS='{flags}'; {ROLLOUT}"
+        ));
+    }
+
+    /// Makes the log of the first node's daemon that of `weft log`, until its pod is replaced.
+    fn follow_log(&self) {
+        let tail = "sh -c 'exec tail -qn +1 -F /var/log/pods/kube-system_weave-net*/weave/*.log'";
+        self.cluster.nodes[0]
+            .start("run/weft", tail)
+            .expect("tail starts");
+    }
+
+    /// Returns the pods that the first node isolates, as `weft status policy` has them.
+    fn isolated(&self) -> Vec<String> {
+        let status = self.nodes[0]
+            .try_weft(&["status", "policy", "--json"])
+            .unwrap_or_default();
+        let status: Value = serde_json::from_str(&status).unwrap_or_default();
+        let pods = status["pods"].as_array().into_iter().flatten();
+        let pods = pods.filter(|pod| pod["ingress"].is_array() || pod["egress"].is_array());
+        pods.filter_map(|pod| Some(pod["name"].as_str()?.to_owned()))
+            .collect()
+    }
+}
+
+impl Shop {
+    fn open(site: Site, flags: &str, headings: &[&str]) -> Self {
+        site.install(flags);
+        let [db, web, near, far] =
+            site.start_pods([("db", "n1"), ("web", "n2"), ("near", "n1"), ("far", "n2")]);
+        let listener = Listener::new(&db.namespace, OPEN);
+        [&web, &near, &far]
+            .iter()
+            .for_each(|pod| listener.wait_for(&pod.namespace, &db.address));
+        let mut guide = Guide::new(include_str!("../../../../../docs/network-policy.md"))
+            .only(|it| headings.contains(&it));
+        site.run(&guide.take("Isolate a pod"));
+        wait_until("the policy to arrive", || site.isolated() == ["default/db"]);
+        Self {
+            site,
+            db,
+            web,
+            strangers: [near, far],
+            guide,
+        }
+    }
+
+    /// Checks that the policy of the guide holds, after enough traffic to earn a shortcut past the bridge.
+    fn check(&self) {
+        let (db, web) = (&self.db, &self.web);
+        let (open, shut) = (
+            Listener::new(&db.namespace, OPEN),
+            Listener::new(&db.namespace, SHUT),
+        );
+        open.wait_for(&web.namespace, &db.address);
+        for stranger in &self.strangers {
+            // Connections that the isolated pod opens get their replies.
+            transfer(
+                &db.namespace,
+                &stranger.namespace,
+                &stranger.address,
+                32 << 20,
+            );
+            assert!(!open.hears(&stranger.namespace, &db.address));
+        }
+        assert!(!shut.hears(&web.namespace, &db.address));
+        shut.wait_for(&self.site.nodes[0].namespace, &db.address);
+    }
+
+    fn check_reports(&mut self) {
+        let (n1, far) = (&self.site.nodes[0], &self.strangers[1]);
+        let told = self.site.run(&self.guide.take("Find out why"));
+        assert!(
+            told.contains("port 5432/TCP: allowed")
+                && told.contains("default/db allows 5432/TCP, 5432/UDP"),
+            "{told}"
+        );
+        assert!(
+            told.contains("Status: enforcing\n") && told.contains("Policies: 1 in"),
+            "{told}"
+        );
+        let told = n1
+            .weft(&["policy", "explain", "far", &self.db.address, "5432/udp"])
+            .ok();
+        assert!(
+            told.contains(": blocked\n") && told.contains("default/db has no rule for this peer"),
+            "{told}"
+        );
+        let wrong = n1.weft(&["policy", "explain", "fra", "db"]);
+        assert!(
+            wrong.code == 1 && wrong.err.contains("no running pod \"default/fra\""),
+            "{wrong:?}"
+        );
+
+        self.site.follow_log();
+        let address = format!("{}:80", self.db.address)
+            .parse()
+            .expect("an address");
+        let connect = || std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300));
+        assert!(far.namespace.within(connect).is_err());
+        let end = format!(
+            "to {address} blocked by Weave NPC. Pod default/db is isolated for ingress by default/db."
+        );
+        let is_line = |line: &str| {
+            line.contains(&format!("TCP connection from {}:", far.address)) && line.ends_with(&end)
+        };
+        wait_until("the log line", || n1.log().lines().any(is_line));
+        let series = "weavenpc_blocked_connections_total{dport=\"80\",protocol=\"tcp\"} 1\n";
+        assert!(
+            n1.namespace
+                .within(|| request("GET", "/metrics"))
+                .expect("metrics")
+                .body
+                .contains(series)
+        );
+        assert!(
+            self.site.cluster.nodes[0]
+                .run("curl -s --noproxy '*' 127.0.0.1:6781/metrics")
+                .contains(series)
+        );
+        let listener = Listener::new(&self.db.namespace, SHUT);
+        listener.assert_deaf(&far.namespace, &self.db.address, || {
+            std::thread::sleep(Duration::from_secs(1))
+        });
+        assert!(n1.log().matches("blocked by Weave NPC").count() < 20);
+    }
+
+    /// A pod's first instruction connects, which a pod without a policy shows to work.
+    fn check_first_packet(&self) {
+        let site = &self.site;
+        let deny = policy(
+            "default",
+            "mute",
+            json!({"podSelector": {"matchLabels": {"mute": "yes"}}, "policyTypes": ["Egress"]}),
+        );
+        let pods = [
+            ("free", "no"),
+            ("mute1", "yes"),
+            ("mute2", "yes"),
+            ("mute3", "yes"),
+        ]
+        .map(|(name, mute)| {
+            let mut pod = site.pod_object(name, "n3");
+            pod["metadata"]["labels"]["mute"] = mute.into();
+            pod["spec"]["restartPolicy"] = "Never".into();
+            let script = format!(
+                "ping -c 1 -W 3 {} >/dev/null && echo open || echo closed",
+                self.web.address
+            );
+            pod["spec"]["containers"][0]["command"][2] = script.into();
+            pod
+        });
+        site.create(&[&[deny][..], &pods].concat());
+        let verdicts = site.run(
+            "kubectl wait --for jsonpath={.status.phase}=Succeeded pod -l mute --timeout 200s >/dev/null
+            for pod in free mute1 mute2 mute3; do kubectl logs $pod; done",
+        );
+        assert_eq!(verdicts, "open\nclosed\nclosed\nclosed\n");
+        wait_until("the rules of finished pods to go", || {
+            !site.cluster.nodes[2]
+                .run("nft list ruleset")
+                .contains("default/mute")
+        });
+    }
+
+    fn check_policy_beyond_the_limits(&self) {
+        let (site, n1, near) = (&self.site, &self.site.nodes[0], &self.strangers[0]);
+        let ports =
+            Value::from_iter((1..=513).map(|port| json!({"port": 5000 + port, "protocol": "UDP"})));
+        site.create(&[policy(
+            "default",
+            "huge",
+            json!({"podSelector": {}, "ingress": [{"ports": ports}]}),
+        )]);
+        assert!(
+            wait_trouble(n1, "policy-not-enforced")
+                .contains("default/huge cannot be enforced: it has 513")
+        );
+        assert!(!Listener::new(&near.namespace, OPEN).hears(&self.web.namespace, &near.address));
+        site.run("kubectl delete networkpolicy huge");
+        wait_over(n1, "policy-not-enforced");
+    }
+}
+
+#[test]
+fn the_guides_policy_holds_from_the_first_packet_and_cannot_be_evaded() {
+    let Some(site) = Lab::plain().and_then(Site::new) else {
+        return;
+    };
+    let mut shop = Shop::open(
+        site,
+        "",
+        &["Isolate a pod", "Find out why", "Pods that route"],
+    );
+    assert!(shop.site.nodes[0].status("connections").contains("fastdp"));
+    shop.check_reports();
+    shop.check();
+    shop.check_first_packet();
+    shop.check_policy_beyond_the_limits();
+    shop.check_evasions();
+}
+
+#[test]
+fn isolated_pods_stay_isolated_whatever_happens_to_the_daemon() {
+    let Some(site) = Lab::plain().and_then(Site::new) else {
+        return;
+    };
+    let shop = Shop::open(site, "", &["Isolate a pod"]);
+    shop.check_faults();
+    shop.site.run(&format!(
+        "kubectl -n kube-system set env daemonset/weave-net EXPECT_NPC=0; {ROLLOUT}"
+    ));
+    Listener::new(&shop.db.namespace, SHUT)
+        .wait_for(&shop.strangers[1].namespace, &shop.db.address);
+    assert!(
+        !shop.site.cluster.nodes[0]
+            .run("nft list tables")
+            .contains("weft_policy")
+    );
+}
+
+#[test]
+fn no_encrypted_tunnel_skips_the_policy() {
+    let Some(site) = Lab::encrypted().and_then(Site::new) else {
+        return;
+    };
+    site.run("weft passphrase | kubectl -n kube-system create secret generic weft --from-file=passphrase=/dev/stdin");
+    let shop = Shop::open(site, "--secret weft", &["Isolate a pod"]);
+    for kind in ["wireguard", "sleeve"] {
+        shop.site.set_flags(&format!("--encrypted-path={kind}"));
+        shop.site.nodes[0].wait_status("connections", |it| {
+            it.matches(&format!("  {kind} ")).count() == 2
+        });
+        shop.check();
+    }
+}

@@ -1,0 +1,192 @@
+//! A sample of the truth tables, on three nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::UdpSocket;
+
+use wire::Cidr;
+
+use super::*;
+use crate::netns_policy::tables::{self, State};
+
+/// One state in so many is replayed.
+const SAMPLE: usize = 12;
+
+/// Replaces each `ipBlock` by one that has the same pods, whose addresses here are not those of the file.
+fn translate(value: &mut Value, state: &State, pods: &[Pod]) {
+    if let Some(block) = value.get_mut("ipBlock") {
+        let has = |cidr: &Value, pod: &tables::Pod| {
+            let cidr: Cidr = cidr
+                .as_str()
+                .and_then(|it| it.parse().ok())
+                .expect("a CIDR");
+            cidr.contains(pod.ip.into())
+        };
+        let is_excepted = |pod| {
+            block["except"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|it| has(it, pod))
+        };
+        let others = state
+            .pods
+            .iter()
+            .zip(pods)
+            .filter(|(pod, _)| !has(&block["cidr"], pod) || is_excepted(pod));
+        *block = json!({"cidr": "10.32.0.0/12", "except": Vec::from_iter(others.map(|(_, pod)| format!("{}/32", pod.address)))});
+    } else if let Some(fields) = value.as_object_mut() {
+        fields
+            .values_mut()
+            .for_each(|it| translate(it, state, pods));
+    } else if let Some(items) = value.as_array_mut() {
+        items.iter_mut().for_each(|it| translate(it, state, pods));
+    }
+}
+
+fn start_pods(site: &Site, state: &State) -> Vec<Pod> {
+    for namespace in state.namespaces.keys() {
+        site.run(&format!("kubectl create namespace {namespace}"));
+        site.cluster
+            .control
+            .wait(&format!(
+                "kubectl -n {namespace} get serviceaccount default"
+            ))
+            .expect("it is created");
+    }
+    let objects = state
+        .pods
+        .iter()
+        .zip(["n1", "n2", "n3", "n2"].iter().cycle())
+        .map(|(pod, node)| {
+            let mut object = site.pod_object(&pod.name, node);
+            object["metadata"]["namespace"] = pod.namespace.clone().into();
+            let container = &mut object["spec"]["containers"][0];
+            container["env"][0]["value"] = site.mark(&pod.namespace, &pod.name).into();
+            container["ports"] = tables::container_ports();
+            object
+        });
+    site.create(&Vec::from_iter(objects));
+    state
+        .pods
+        .iter()
+        .map(|pod| site.pod_in(&pod.namespace, &pod.name))
+        .collect()
+}
+
+/// Returns the verdicts on UDP, and on TCP, that differ from the tables. Nothing listens to TCP, so a reset counts as a pass.
+fn wrong_verdicts(
+    state: &State,
+    pods: &[Pod],
+    listeners: &BTreeMap<(usize, u16), UdpSocket>,
+) -> Vec<String> {
+    let probes = Vec::from_iter(
+        state
+            .probes()
+            .into_iter()
+            .filter(|it| it.protocol != "SCTP"),
+    );
+    let sockets = Vec::from_iter(probes.iter().enumerate().map(|(number, probe)| {
+        let kind = if probe.protocol == "TCP" {
+            socket2::Type::STREAM
+        } else {
+            socket2::Type::DGRAM
+        };
+        let open = || socket2::Socket::new(socket2::Domain::IPV4, kind.nonblocking(), None);
+        let socket = pods[probe.ends[0]]
+            .namespace
+            .within(open)
+            .expect("a socket");
+        let to: std::net::SocketAddr = format!("{}:{}", pods[probe.ends[1]].address, probe.port)
+            .parse()
+            .expect("an address");
+        let result = match probe.protocol {
+            "TCP" => socket.connect(&to.into()),
+            _ => socket.send_to(&number.to_be_bytes(), &to.into()).map(drop),
+        };
+        (
+            socket,
+            result.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused),
+        )
+    }));
+    std::thread::sleep(Duration::from_millis(300));
+    let (mut arrived, mut number) = (BTreeSet::new(), [0; 8]);
+    for listener in listeners.values() {
+        while listener.recv(&mut number).is_ok() {
+            arrived.insert(usize::from_be_bytes(number));
+        }
+    }
+    let is_wrong = |(number, (probe, (socket, is_refused))): &(
+        usize,
+        (&tables::Probe<'_>, &(socket2::Socket, bool)),
+    )| {
+        let is_reset = probe.protocol == "TCP"
+            && (*is_refused || socket.take_error().is_ok_and(|it| it.is_some()));
+        probe.passes != (is_reset || arrived.contains(number))
+    };
+    let wrong = probes.iter().zip(&sockets).enumerate().filter(is_wrong);
+    wrong
+        .map(|(_, (probe, _))| format!("{:?} {}/{}", probe.ends, probe.protocol, probe.port))
+        .collect()
+}
+
+#[test]
+fn a_cluster_gives_the_verdicts_of_a_sample_of_the_truth_tables() {
+    let Some(states) = tables::read() else { return };
+    let Some(site) = Lab::plain().and_then(Site::new) else {
+        return;
+    };
+    site.install("");
+    let pods = start_pods(&site, &states[0]);
+    let ports = (0..pods.len()).flat_map(|pod| [(pod, 80), (pod, 81)]);
+    let listeners = BTreeMap::from_iter(ports.map(|(pod, port)| {
+        let socket = pods[pod]
+            .namespace
+            .within(|| UdpSocket::bind(("0.0.0.0", port)))
+            .unwrap();
+        socket.set_nonblocking(true).unwrap();
+        ((pod, port), socket)
+    }));
+    let names = |state: &State| Vec::from_iter(state.pods.iter().map(tables::Pod::key));
+    for state in states
+        .iter()
+        .filter(|it| names(it) == names(&states[0]))
+        .step_by(SAMPLE)
+    {
+        let patch = |what: String, labels| {
+            format!(
+                "kubectl patch {what} --type json -p '{}' &\n",
+                json!([{"op": "add", "path": "/metadata/labels", "value": labels}])
+            )
+        };
+        let namespaces = state
+            .namespaces
+            .iter()
+            .map(|(name, labels)| patch(format!("namespace {name}"), labels));
+        let of_pods = state.pods.iter().map(|pod| {
+            patch(
+                format!("-n {} pod {}", pod.namespace, pod.name),
+                &pod.labels,
+            )
+        });
+        site.run(&format!(
+            "{}kubectl delete networkpolicies -A --all; wait",
+            String::from_iter(namespaces.chain(of_pods))
+        ));
+        let policies = Vec::from_iter(state.policies.iter().flatten().map(|it| {
+            let (mut spec, name) = (it["spec"].clone(), |field: &str| {
+                it["metadata"][field].as_str().unwrap()
+            });
+            translate(&mut spec, state, &pods);
+            policy(name("namespace"), name("name"), spec)
+        }));
+        if !policies.is_empty() {
+            site.create(&policies);
+        }
+        wait_for(&state.description, || {
+            match &wrong_verdicts(state, &pods, &listeners)[..] {
+                [] => Ok(()),
+                wrong => Err(wrong.join(", ")),
+            }
+        });
+    }
+}
