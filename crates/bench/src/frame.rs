@@ -21,6 +21,8 @@ pub(crate) trait Benchmark: Args {
     const TESTBED: &str;
     /// The system programs it runs.
     const PROGRAMS: &[&[Program]];
+    /// Whether it runs the binary, which takes long to build.
+    const RUNS_WEFT: bool = true;
 
     /// Measures, and prints the results.
     fn measure(&self, testbed: &Testbed) -> Outcome<()>;
@@ -42,7 +44,8 @@ impl<B: Benchmark> Invocation<B> {
             return Err("network namespaces need root; please run it with sudo".to_owned());
         }
         B::PROGRAMS.iter().copied().try_for_each(install)?;
-        let weft = self.weft.map_or_else(build_release, Ok)?;
+        let unused = (!B::RUNS_WEFT).then(PathBuf::new);
+        let weft = self.weft.or(unused).map_or_else(build_release, Ok)?;
         let _guard = Guard::start(B::TESTBED)?;
         let testbed = Testbed::new(B::TESTBED, &weft)?;
         testbed.clear()?;

@@ -17,6 +17,7 @@ mod idle_cost;
 mod ipam;
 mod machine;
 mod meter;
+mod network_policy;
 mod report;
 mod soak;
 mod table;
@@ -60,6 +61,8 @@ enum Command {
     Attach(Invocation<attach::Options>),
     /// Time of CNI's ADD plus DEL, beside the reference plugins `bridge` and `host-local`
     Cni(Invocation<cni::Options>),
+    /// Time to compile and load the rules of network policy, and their cost to a connection
+    Policy(Invocation<network_policy::Options>),
     /// Rate and latency of address allocation
     Ipam(Invocation<ipam::Options>),
     /// Rate, CPU cost and latency of DNS queries, beside dnsmasq
@@ -102,6 +105,7 @@ fn main() -> ExitCode {
         Command::ContainerStart(invocation) => invocation.run(),
         Command::Attach(invocation) => invocation.run(),
         Command::Cni(invocation) => invocation.run(),
+        Command::Policy(invocation) => invocation.run(),
         Command::Ipam(invocation) => invocation.run(),
         Command::Dns(invocation) => invocation.run(),
         Command::IdleCost(invocation) => invocation.run(),
