@@ -36,7 +36,7 @@ const MEMORY_BYTES: usize = 32 << 20;
 
 /// A passphrase as version 3 uses it. Whoever has it is a member. Never printed.
 #[derive(Zeroize, ZeroizeOnDrop)]
-pub struct Stretched([u8; KEY_BYTES]);
+pub struct Stretched(pub(crate) [u8; KEY_BYTES]);
 
 impl Stretched {
     /// By Argon2id, which takes 32 MiB for about a tenth of a second.

@@ -21,6 +21,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod comparison;
 mod cpace;
 mod derive;
 mod esp;

@@ -27,6 +27,7 @@ pub mod name;
 pub mod names;
 mod namesake;
 pub mod nameserver;
+pub mod passphrase;
 pub mod quote;
 mod range;
 pub mod sleeve;
