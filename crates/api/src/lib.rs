@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod json;
+pub mod passphrase;
 pub mod ping;
 pub mod report;
 pub mod v1;

@@ -39,6 +39,9 @@ pub struct Report {
     /// The daemon on its host; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Host>,
+    /// The state of a change of the passphrase, while there is one. Weft only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase_change: Option<crate::passphrase::Change>,
     /// What is wrong, the graver first; absent when all is well. Weft only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub troubles: Vec<Trouble>,

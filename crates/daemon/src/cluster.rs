@@ -6,4 +6,5 @@ pub mod encrypted_paths;
 pub(crate) mod failures;
 pub(crate) mod given_names;
 pub mod links;
+pub(crate) mod passphrases;
 pub mod resolve;

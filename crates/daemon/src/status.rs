@@ -11,6 +11,7 @@ pub mod conditions;
 mod connections;
 pub(crate) mod metrics;
 pub(crate) mod model;
+mod passphrase;
 pub(crate) mod ping;
 mod process;
 pub(crate) mod report;

@@ -1,4 +1,4 @@
-//! What a mesh is told at start and never changes.
+//! The settings of a mesh. Only the passphrases can change while it runs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,6 +19,10 @@ pub struct MeshConfig {
     pub nickname: String,
     /// Passphrase; `None` means links in clear.
     pub password: Option<Credentials>,
+    /// The other passphrase during a change. Only dials use it, after the primary has failed.
+    pub secondary: Option<Secondary>,
+    /// The [`Password::id`] of the links in a handover from a release that does not record it for each.
+    pub former_passphrase: Option<String>,
     /// Our TCP port; completes peers given without a port.
     pub port: u16,
     /// Lowest protocol version we accept: 1, 2, or with a password 3.
@@ -53,6 +57,8 @@ impl MeshConfig {
             name,
             nickname: nickname.into(),
             password: None,
+            secondary: None,
+            former_passphrase: None,
             port: 6783,
             min_protocol_version: 2,
             max_protocol_version: 3,
@@ -77,6 +83,23 @@ impl MeshConfig {
         }
     }
 
+    /// Returns the secondary passphrase or the primary.
+    pub(crate) fn credentials(&self, is_secondary: bool) -> Option<&Credentials> {
+        let secondary = self.secondary.as_ref().filter(|_| is_secondary);
+        secondary
+            .map(|it| &it.credentials)
+            .or(self.password.as_ref())
+    }
+
+    /// Returns whether the passphrase with this id is the secondary. `None` if it is neither that nor the primary.
+    pub(crate) fn is_secondary(&self, id: &str) -> Option<bool> {
+        let is_meant = |is_secondary: &bool| {
+            self.credentials(*is_secondary)
+                .is_some_and(|it| *it.id == *id)
+        };
+        [false, true].into_iter().find(is_meant)
+    }
+
     /// Whether an address is inside one of our trusted subnets (docs/protocol/mesh.md 5). An IPv4-mapped one
     /// counts as IPv4.
     pub(crate) fn trusts(&self, address: IpAddr) -> bool {
@@ -99,11 +122,27 @@ pub struct Dialect {
     pub word: &'static str,
 }
 
+/// The secondary passphrase.
+#[derive(Clone, Debug)]
+pub struct Secondary {
+    /// The passphrase.
+    pub credentials: Credentials,
+    /// Whether it was this host's primary before, and so is the old one.
+    pub is_swapped: bool,
+}
+
 /// The passphrase in the forms that links need. Never printed.
 #[derive(Clone)]
 pub struct Credentials {
     password: Password,
     stretched: Arc<Stretched>,
+    pub(crate) id: Arc<str>,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("<redacted>")
+    }
 }
 
 impl Credentials {
@@ -111,6 +150,7 @@ impl Credentials {
     pub fn stretch(password: Password) -> Self {
         let stretched = Arc::new(Stretched::new(password.expose().as_bytes()));
         Self {
+            id: password.id().into(),
             password,
             stretched,
         }
@@ -118,8 +158,10 @@ impl Credentials {
 
     /// In no time, for simulations: in version 3 they fit no real peer's. An empty passphrase is none.
     pub fn simulated(text: &str) -> Option<Self> {
+        let password = Password::new(text)?;
         Some(Self {
-            password: Password::new(text)?,
+            id: password.id().into(),
+            password,
             stretched: Arc::new(Stretched::simulated(text.as_bytes())),
         })
     }
@@ -147,6 +189,11 @@ impl Password {
     /// The text itself. Do not print, store or copy.
     pub fn expose(&self) -> &str {
         &self.0
+    }
+
+    /// Returns what tells it from other passphrases, within this host. It is a [`proof`](Self::proof), and as secret.
+    pub fn id(&self) -> String {
+        self.proof("handover")
     }
 
     /// Shows to another process of this host that we know it, without saying it: SHA-256 of both, in hexadecimal digits.

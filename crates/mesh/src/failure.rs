@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use wire::handshake::HandshakeError;
@@ -10,6 +11,8 @@ use wire::handshake::HandshakeError;
 const REJECTED_MAX: usize = 16;
 /// How long they are remembered: longer than a peer waits between two attempts.
 const MEMORY: Duration = Duration::from_secs(600);
+/// How long a host has to come back with its secondary passphrase before its rejection counts.
+const GRACE: Duration = Duration::from_secs(2);
 /// How the errors for different passphrases end, on the side that notices and on the other.
 pub(crate) const WRONG_PASSPHRASE: &str = "wrong passphrase; both peers need the same one";
 pub(crate) const PROBABLY_WRONG_PASSPHRASE: &str =
@@ -48,17 +51,29 @@ impl Cause {
     }
 }
 
-/// The hosts whose inbound connections were recently rejected.
+/// The hosts whose inbound connections were recently rejected, each with the period in which that is reported.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Rejections(BTreeMap<IpAddr, (Cause, Instant)>);
+pub(crate) struct Rejections(BTreeMap<IpAddr, (Cause, Range<Instant>)>);
 
 impl Rejections {
     /// Records a failed handshake, if its cause is a common one.
     pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
-        self.0
-            .extend(Cause::of(error).map(|cause| (remote.ip(), (cause, now))));
+        let Some(cause) = Cause::of(error) else {
+            return;
+        };
+        let known = self
+            .0
+            .get(&remote.ip())
+            .filter(|(_, period)| now < period.end);
+        let first = if cause == Cause::WrongPassphrase {
+            now + GRACE
+        } else {
+            now
+        };
+        let start = known.map_or(first, |(_, period)| period.start);
+        self.0.insert(remote.ip(), (cause, start..now + MEMORY));
         if self.0.len() > REJECTED_MAX
-            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (_, at))| *at)
+            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (_, period))| period.end)
         {
             self.0.remove(&oldest);
         }
@@ -70,7 +85,10 @@ impl Rejections {
     }
 
     pub(crate) fn recent(&self, now: Instant) -> Vec<(IpAddr, Cause)> {
-        let recent = self.0.iter().filter(|(_, (_, at))| now < *at + MEMORY);
+        let recent = self
+            .0
+            .iter()
+            .filter(|(_, (_, period))| period.contains(&now));
         recent.map(|(ip, (cause, _))| (*ip, *cause)).collect()
     }
 }
@@ -88,7 +106,7 @@ mod tests {
             rejections.record(([10, 0, 1, host], 1).into(), "EOF", now);
         }
         let expected = (0..16).map(|host| ([10, 0, 0, host].into(), Cause::WrongPassphrase));
-        assert_eq!(rejections.recent(now), Vec::from_iter(expected));
+        assert_eq!(rejections.recent(now + GRACE), Vec::from_iter(expected));
         assert_eq!(rejections.recent(now + MEMORY), []);
     }
 }

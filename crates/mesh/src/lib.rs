@@ -15,11 +15,12 @@ mod maker;
 mod mesh;
 mod output;
 mod peers;
+pub mod progress;
 mod routes;
 pub mod status;
 
 pub use bucket::TokenBucket;
-pub use config::{Credentials, Dialect, MeshConfig, Password};
+pub use config::{Credentials, Dialect, MeshConfig, Password, Secondary};
 pub use keys::LinkSeed;
 pub use link::DEATH_KNOWN_MAX;
 pub use maker::DirectPeer;

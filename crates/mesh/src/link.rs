@@ -48,6 +48,8 @@ pub(crate) struct Link {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
     pub(crate) welcome: Welcome,
+    /// The id of the passphrase that authenticates it.
+    pub(crate) passphrase: Option<Arc<str>>,
     pub(crate) phase: Phase,
     /// When we give up reading.
     pub(crate) deadline: Instant,
@@ -164,6 +166,7 @@ impl Link {
             local: addresses.0,
             remote: addresses.1,
             welcome,
+            passphrase: handshake.passphrase(),
             phase: Phase::Handshake(Box::new(handshake)),
             deadline: now + HEADER_DEADLINE,
             outbox: Outbox::default(),

@@ -78,6 +78,8 @@ pub(crate) enum Ending {
     Ordinary,
     /// It had been over for a while, so this peer at its other end may have tired of dialling.
     Stale(PeerName),
+    /// One end has removed the passphrase of the connection to this peer. The end that dialled it does so again at once.
+    Outdated(PeerName),
     /// The other end is ourselves.
     SelfConnection,
     /// The other end has our name and is not us.
@@ -327,6 +329,13 @@ impl Maker {
         }
     }
 
+    /// Returns whether a connection has stood for long enough to have been accepted by its other end.
+    pub(crate) fn has_lasted(&self, link: LinkId, now: Instant) -> bool {
+        self.connections
+            .get(&link)
+            .is_some_and(|(_, since)| now > *since + WORTH_AFTER)
+    }
+
     /// A link ended after its TCP connection stood, introduced or not.
     pub(crate) fn connection_ended(
         &mut self,
@@ -355,6 +364,14 @@ impl Maker {
             }
             return;
         }
+        if let Ending::Outdated(_) = ending {
+            // A link from a handover has no target.
+            let target = self
+                .targets
+                .entry(remote)
+                .or_insert_with(|| Target::new(now));
+            target.soon_until = Some(now + SOON_FOR);
+        }
         let Some(target) = self.targets.get_mut(&remote) else {
             return;
         };
@@ -369,7 +386,7 @@ impl Maker {
         match ending {
             Ending::SelfConnection => target.due = None,
             Ending::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
-            Ending::Stale(name) => {
+            Ending::Stale(name) | Ending::Outdated(name) => {
                 target.retry_now(now);
                 // Gossip that told of it may be gone with the link.
                 self.recall_at(remote, Welcome::Only(name), now);

@@ -6,11 +6,13 @@
 //! ```text
 //!   Links   makes and ends links      all but gossip's state
 //!   Gossip  hears and spreads         topology; links only to send on them
+//!   Change  compares passphrases      topology, to be read; links only to send on them
 //!   Timers  says what is due          deadlines, to be read
 //! ```
 //!
 //! What one of them has to tell another comes back as a value, and `Mesh` passes it on.
 
+mod change;
 mod clones;
 mod dials;
 mod duplicates;
@@ -39,7 +41,8 @@ use crate::keys::{KeySource, LinkSeed};
 use crate::link::Received;
 use crate::maker::{Ending, Maker};
 use crate::peers::{PeerTable, SHORT_IDS};
-use crate::{Dialect, MeshConfig, MeshOutput};
+use crate::{Credentials, Dialect, MeshConfig, MeshOutput, Secondary};
+use change::{Change, ChangeState};
 use clones::Clones;
 use dials::Dials;
 use duplicates::Superseded;
@@ -71,6 +74,7 @@ pub struct Mesh {
     /// Others with our name.
     clones: Clones,
     gossip: GossipState,
+    change: ChangeState,
     outputs: Outputs,
 }
 
@@ -95,6 +99,7 @@ impl Mesh {
         maker.recall(&config.former_neighbours, now);
         Self {
             dials: Dials::new(maker),
+            change: ChangeState::new(config.secondary.is_some(), now),
             config,
             topology: Topology::new(peers, &mut rng),
             rng,
@@ -167,6 +172,7 @@ impl Mesh {
             Progress::Messages => self.receive_all(link, now),
             Progress::Joined { is_news } => {
                 self.gossip().welcome(link, is_news);
+                self.change.note_links(now);
                 self.topology.contest_short_id(now, &mut self.rng);
                 self.receive_all(link, now);
             }
@@ -218,6 +224,25 @@ impl Mesh {
     pub fn connection_failed(&mut self, link: LinkId, error: &str, now: Instant) {
         self.links().end(link, error, Ending::Ordinary, now);
         self.settle(now);
+    }
+
+    /// Replaces the passphrases of a mesh that has one. Returns the peers whose connection has ended, because neither
+    /// passphrase had authenticated it.
+    pub fn set_passphrases(
+        &mut self,
+        primary: Credentials,
+        secondary: Option<Secondary>,
+        now: Instant,
+    ) -> Vec<PeerName> {
+        assert!(
+            self.config.password.is_some(),
+            "encryption is not turned on at run time"
+        );
+        (self.config.password, self.config.secondary) = (Some(primary), secondary);
+        let outdated = self.links().end_outdated(now);
+        self.change().start_epoch(now);
+        self.settle(now);
+        outdated.into_iter().map(|(_, peer)| peer).collect()
     }
 
     /// How log lines name a link: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. Empty for a link
@@ -338,6 +363,17 @@ impl Mesh {
         }
     }
 
+    fn change(&mut self) -> Change<'_> {
+        Change {
+            config: &self.config,
+            state: &mut self.change,
+            peers: &self.topology.peers,
+            links: &mut self.table,
+            keys: &mut self.keys,
+            outputs: &mut self.outputs,
+        }
+    }
+
     fn timers(&self) -> Timers<'_> {
         Timers {
             links: &self.table,
@@ -346,6 +382,7 @@ impl Mesh {
             clones: &self.clones,
             topology: &self.topology,
             gossip: &self.gossip,
+            change: &self.change,
         }
     }
 
@@ -363,6 +400,7 @@ impl Mesh {
             Duty::News => self.gossip().tend_news(now),
             Duty::Gossip => self.gossip().spread_everything(now),
             Duty::Targets => self.dials.look_again(),
+            Duty::Change => self.change().tend(now),
         }
     }
 
@@ -411,6 +449,15 @@ impl Mesh {
             Ok(Message::GossipNeighbour {
                 channel, payload, ..
             }) => self.gossip().receive_neighbour(id, channel, payload, now)?,
+            // These are only for neighbours, and are never relayed.
+            Ok(Message::GossipUnicast {
+                channel,
+                source,
+                payload,
+                ..
+            }) if channel == wire::passphrase::CHANNEL => {
+                self.change().receive(id, source, &payload, now);
+            }
             Ok(Message::GossipUnicast {
                 channel,
                 source,
@@ -443,6 +490,7 @@ impl Mesh {
     fn settle(&mut self, now: Instant) {
         self.links().judge_rivals(now);
         self.roll_call.follow(&self.table, now);
+        self.change.follow(&self.table, now);
         if self.dials.take_stale() {
             self.links().dial(now);
         }

@@ -24,6 +24,10 @@ pub struct MeshStatus {
     pub all_speak_3: bool,
     /// Whether a password is set.
     pub encryption: bool,
+    /// If this peer has a secondary passphrase, whether that was its primary before.
+    pub is_swapped: Option<bool>,
+    /// How far a change of the passphrase has got, while any peer has a secondary one.
+    pub passphrase_change: Option<crate::progress::Progress>,
     /// Whether discovery is on.
     pub discovery: bool,
     /// All peers known, ourselves included, ascending by name.

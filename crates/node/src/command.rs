@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use ipam::{ContainerEvent, Outcome, Refusal};
-use mesh::DirectPeer;
-use wire::LinkId;
+use mesh::{Credentials, DirectPeer, Secondary};
+use wire::{LinkId, PeerName};
 
 /// Correlates a command with its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +75,15 @@ pub struct TestTunnel(pub LinkId);
 #[derive(Debug)]
 pub struct RotateKeys;
 
+/// Replaces the passphrases of a node that has one. The reply is the peers whose connection has ended for that.
+#[derive(Debug)]
+pub struct SetPassphrases {
+    /// The primary.
+    pub primary: Credentials,
+    /// The secondary.
+    pub secondary: Option<Secondary>,
+}
+
 /// Any command.
 #[derive(Debug)]
 pub enum Command {
@@ -104,6 +113,8 @@ pub enum Command {
     TestTunnel(LinkId),
     /// See [`RotateKeys`].
     RotateKeys,
+    /// See [`SetPassphrases`].
+    SetPassphrases(SetPassphrases),
 }
 
 /// Any reply.
@@ -116,6 +127,8 @@ pub enum Reply {
         /// What no direct peer was given as.
         unknown: Vec<String>,
     },
+    /// Reply to [`SetPassphrases`].
+    Disconnected(Vec<PeerName>),
     /// Reply to [`Addresses`].
     Ipam(Outcome),
     /// How many names were registered or deleted.
@@ -227,6 +240,21 @@ impl Ask for RotateKeys {
 
     fn read(reply: Reply) -> Option<()> {
         reply.done()
+    }
+}
+
+impl Ask for SetPassphrases {
+    type Reply = Vec<PeerName>;
+
+    fn command(self) -> Command {
+        Command::SetPassphrases(self)
+    }
+
+    fn read(reply: Reply) -> Option<Vec<PeerName>> {
+        let Reply::Disconnected(peers) = reply else {
+            return None;
+        };
+        Some(peers)
     }
 }
 

@@ -22,7 +22,7 @@ use wire::message::Delivery;
 
 use crate::allocation::Allocation;
 use crate::channels::Owner;
-use crate::command::{Command, Connect, Container, Forget, Reply, RequestId};
+use crate::command::{Command, Connect, Container, Forget, Reply, RequestId, SetPassphrases};
 use crate::forwarding::Forwarding;
 use crate::input::Input;
 use crate::names::Names;
@@ -40,7 +40,7 @@ const NAMES_MAX: usize = ENTRIES_MAX + PEER_ENTRIES_MAX;
 /// The original's MTU of bridge and containers, bytes.
 const MTU_BYTES: usize = 1376;
 
-/// What a node is told at start and never changes. Holds the passphrase, hence no `Debug`.
+/// What a node is told at start. Only the passphrases can change. Holds the passphrase, hence no `Debug`.
 pub struct Config {
     /// The mesh's part. Its `overlays` are set from `tunnels`, and its `weft_capabilities` from
     /// `capabilities`.
@@ -408,6 +408,7 @@ impl Node {
                 self.tunnels.rotate_keys(now);
                 Some(Reply::Done)
             }
+            Command::SetPassphrases(it) => Some(self.set_passphrases(it, now)),
             Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),
             Command::AddName(add) | Command::Register(add) => {
                 let names = self.names.as_mut().ok_or(names::Refusal::Disabled);
@@ -434,6 +435,10 @@ impl Node {
         if let Some(reply) = reply {
             self.turn.push(Output::Reply { id, reply });
         }
+    }
+
+    fn set_passphrases(&mut self, to: SetPassphrases, now: Instant) -> Reply {
+        Reply::Disconnected(self.mesh.set_passphrases(to.primary, to.secondary, now))
     }
 
     /// Lets the parts talk to each other until all are silent, then publishes what changed.

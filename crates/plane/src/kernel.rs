@@ -134,6 +134,16 @@ impl Kernel {
         lock(&self.state).fastdp.take_place()
     }
 
+    /// Ends the grace period of these former neighbours.
+    pub(crate) fn part_from(&self, peers: &[PeerName], events: &Sender) {
+        let mut state = lock(&self.state);
+        peers
+            .iter()
+            .for_each(|peer| state.graceful_restart.part_from(*peer));
+        drop(state);
+        self.renew(events);
+    }
+
     /// The short id that the programs have for us.
     pub(crate) fn short_id(&self) -> Option<u16> {
         let state = lock(&self.state);

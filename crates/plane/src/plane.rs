@@ -344,6 +344,14 @@ impl Plane {
         }
     }
 
+    /// Drops the keys of peers whose connection has ended. The kernel would keep them for a while, in case they restart.
+    pub fn drop_keys(&self, peers: &[PeerName]) {
+        if let Some(kernel) = &self.shared.kernel {
+            kernel.part_from(peers, &self.shared.events);
+            self.shared.release_peers();
+        }
+    }
+
     fn program_threads(&self, table: &Arc<ForwardingTable>) {
         let mut compiler = lock(&self.compiler);
         let plan = match &self.shared.wireguard {

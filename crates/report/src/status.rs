@@ -27,6 +27,11 @@ const STATES: [&str; 6] = [
 pub fn summary(report: &Report) -> String {
     let mut text = troubles(&report.troubles);
     text.push_str(&services(report));
+    if let Some(change) = &report.passphrase_change {
+        text.push('\n');
+        line(&mut text, "Passphrase", &stages(change));
+        line(&mut text, "Next", &change.next);
+    }
     if let Some(host) = &report.host {
         let udp: Vec<String> = host.udp_ports.iter().map(u16::to_string).collect();
         let ports = format!("tcp={} udp={}", report.router.port, udp.join(","));
@@ -39,6 +44,22 @@ pub fn summary(report: &Report) -> String {
         line(&mut text, "Log", log.unwrap_or("standard error"));
     }
     text
+}
+
+/// Counts the hosts at each stage of a change of the passphrase.
+fn stages(change: &api::passphrase::Change) -> String {
+    let counts = ["old", "added", "swapped", "new", "different", "unsupported"].map(|stage| {
+        let count = change
+            .hosts
+            .iter()
+            .filter(|host| host.stage == stage)
+            .count();
+        (count > 0).then(|| format!("{count} {stage}"))
+    });
+    match Vec::from_iter(counts.into_iter().flatten()).join(", ") {
+        counts if counts.is_empty() => "being changed".to_owned(),
+        counts => format!("being changed (hosts: {counts})"),
+    }
 }
 
 /// The lines that a summary begins with; none if nothing is wrong.

@@ -38,8 +38,8 @@ const UPGRADE: &str = "\
 Connections, keys and sockets are handed to the new daemon. If that fails, the old daemon keeps
 running. You can upgrade or downgrade by one release at a time.";
 const RELOAD: &str = "\
-The daemon restarts in place, with the same binary. If a changed setting needs a full restart,
-reload names it and applies nothing.";
+The daemon restarts in place, with the same binary, and reads its passphrase files again. If a
+changed setting needs a full restart, reload names it and applies nothing.";
 const RESET: &str = "\
 Hands this host's address ranges to another peer, then removes the bridge, the containers'
 interfaces, Weft's tunnels and firewall rules, and its state and log. Containers keep running
@@ -76,7 +76,12 @@ const RMPEER: &str = "\
 Run this on one host only, and do not start the removed peer again with its old state. Containers
 that still run on that peer keep their addresses, which may then be allocated twice. A reachable
 peer is therefore refused: run 'weft reset' on it instead, or 'weft stop' first. A peer that
-crashed counts as reachable until its connections time out, which can take a minute.";
+crashed counts as reachable until its connections time out, which can take a minute.
+
+This does not lock the host out, even with --force: see \"Expel a host\" in the operations guide.";
+const FORGET: &str = "\
+Existing connections stay, and the host can still connect or be discovered. This does not lock it
+out: see \"Expel a host\" in the operations guide.";
 const DNS_ADD_EXAMPLES: &str = "\
 Examples:
   weft dns-add web -h www.weave.local           all addresses of a container
@@ -193,6 +198,7 @@ pub(crate) enum Verb {
     #[command(after_help = CONNECT_EXAMPLES)]
     Connect(ConnectArgs),
     /// Stop trying to connect to peers.
+    #[command(after_help = FORGET)]
     Forget(PeersArgs),
     /// Rotate the keys of encrypted connections to Weft peers now.
     RotateKeys,

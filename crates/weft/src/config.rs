@@ -63,10 +63,33 @@ impl<'a> Options<'a> {
         } = &self.args.encryption;
         match (password, password_file) {
             (Some(text), _) if self.is_password_given() => Ok(passphrase::from_text(text.clone())?),
+            (_, Some(path)) if path == "-" => {
+                passphrase::read_launched(self.password_file().as_deref())
+            }
             (_, Some(path)) => passphrase::read_file(path),
             (Some(text), None) => Ok(passphrase::from_text(text.clone())?),
             (None, None) => Ok(None),
         }
+    }
+
+    /// Returns the absolute path of the passphrase's file, if that can be read again.
+    pub(crate) fn password_file(&self) -> Option<String> {
+        match self
+            .args
+            .encryption
+            .password_file
+            .as_deref()
+            .filter(|_| !self.is_password_given())?
+        {
+            "-" => variables::read(variables::LAUNCHED_PASSWORD_FILE),
+            path => passphrase::lasting_path(path),
+        }
+    }
+
+    /// Returns the path of the secondary passphrase's file, which need not exist.
+    pub(crate) fn secondary_file(&self) -> Option<String> {
+        let named = self.args.encryption.secondary_password_file.clone();
+        named.or_else(|| Some(self.password_file()? + passphrase::SECONDARY_SUFFIX))
     }
 
     /// Whether the passphrase stands on the command line.
@@ -86,6 +109,8 @@ impl<'a> Options<'a> {
                          the flags, the environment or the settings file";
             return Err(Failure::exit(1, wrong));
         }
+        config.mesh.secondary =
+            passphrase::read_secondary(self.secondary_file().as_deref(), password)?;
         config.mesh.password = password.cloned();
         Ok(config)
     }
@@ -155,6 +180,7 @@ impl<'a> Options<'a> {
             name,
             nickname: nickname(flags),
             password: None,
+            secondary: None,
             no_encryption: self.args.encryption.no_encryption,
             sleeve_cipher: sleeve_cipher()?,
             encrypted_path: EncryptedPath::named(&flags.encrypted_path),

@@ -35,19 +35,30 @@ pub(crate) fn upgrade(client: &Client) -> Outcome {
 
 pub(crate) fn reload(client: &Client) -> Outcome {
     let settings = || client.get_json::<Settings>("/v1/settings").ok();
-    let before = settings();
+    let status = || client.get_json::<Status>("/v1/status").ok();
+    let (before, status_before) = (settings(), status());
     hand_over(client, None)?;
+    let status_now = status();
+    let round = status_before
+        .zip(status_now.as_ref())
+        .and_then(|(before, now)| round(&before, now));
     let changed = before
         .zip(settings())
-        .map(|(before, now)| changes(&before, &now));
+        .map(|(before, now)| Vec::from_iter(changes(&before, &now).into_iter().chain(round)));
     let done = match changed {
         Some(changed) if changed.is_empty() => {
             let hint = format!(
-                "the arguments of '{} launch' override the settings file, and a new passphrase needs a restart",
+                "the arguments of '{} launch' override the settings file, and a passphrase that is not in a file needs a restart",
                 client.program
             );
+            let is_encrypted = status_now.is_some_and(|it| it.encryption);
+            let files = if is_encrypted {
+                "; any passphrase files were read again"
+            } else {
+                ""
+            };
             format!(
-                "reloaded: no setting changed\n{}",
+                "reloaded: no setting changed{files}\n{}",
                 crate::hints::line(&hint)
             )
         }
@@ -56,6 +67,21 @@ pub(crate) fn reload(client: &Client) -> Outcome {
         None => "reloaded: the daemon now runs with the current settings".to_owned(),
     };
     confirm(client, &done)
+}
+
+/// Names the round of a change of the passphrase that lies between two states of this host.
+fn round(before: &Status, now: &Status) -> Option<String> {
+    let done = match (
+        before.secondary_passphrase.as_deref(),
+        now.secondary_passphrase.as_deref(),
+    ) {
+        (None, Some(_)) => "added the secondary passphrase",
+        (Some("new"), Some("old")) => "swapped the passphrases",
+        (Some("old"), Some("new")) => "made the new passphrase the secondary",
+        (Some(_), None) => "removed the secondary passphrase",
+        _ => return None,
+    };
+    Some(done.to_owned())
 }
 
 /// Describes each setting that differs, such as `dns-ttl 1 -> 5`.

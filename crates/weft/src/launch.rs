@@ -25,11 +25,13 @@ use crate::args::parse::Given;
 use crate::args::{DaemonArgs, LaunchArgs};
 use crate::argv0::CalledAs;
 use crate::client::Client;
-use crate::config::passphrase::read_input;
+use crate::config::passphrase::{changed_mark, read_input};
 use crate::config::{Options, addresses, names, warnings};
 use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
-use crate::variables::{self, PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir};
+use crate::variables::{
+    self, LAUNCHED_PASSWORD_FILE, PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir,
+};
 use crate::{diagnose, docker_host, hints, systemd};
 
 /// Exit status when a daemon runs already.
@@ -51,6 +53,7 @@ const NOT_PASSED_ON: &[&str] = &[
 const PASSWORD_BY_PIPE: &str = "--password-file=-";
 /// Those that say what the passphrase is.
 const PASSWORD_FLAGS: &[&str] = &["password", "password-file"];
+const SECONDARY_FLAG: &str = "secondary-password-file";
 /// Log files larger than this are put aside at launch, bytes.
 const LOG_BYTES_KEPT: u64 = 1 << 20;
 
@@ -88,6 +91,8 @@ pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outco
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
     daemon::base::restart::forget_launch(&run_dir);
+    // There usually is none.
+    let _ = std::fs::remove_file(changed_mark());
     if args.launch.foreground {
         return run_daemon(&options, config);
     }
@@ -184,8 +189,27 @@ fn start_supervisor(
     if args.launch.no_restart {
         command.arg("--no-restart");
     }
+    let file = Options::new(&args.daemon, given).password_file();
+    command.env(
+        LAUNCHED_PASSWORD_FILE,
+        file.filter(|_| password.is_some()).unwrap_or_default(),
+    );
+    // The supervisor changes its directory.
+    let secondary = args
+        .daemon
+        .encryption
+        .secondary_password_file
+        .as_ref()
+        .filter(|_| !given.from_file.contains(SECONDARY_FLAG));
+    if let Some(path) = secondary {
+        let absolute = std::path::absolute(path).unwrap_or_default();
+        command.arg(format!("--{SECONDARY_FLAG}={}", absolute.display()));
+    }
     command
-        .args(given.without(NOT_PASSED_ON, &args.daemon.peers))
+        .args(given.without(
+            &[NOT_PASSED_ON, &[SECONDARY_FLAG]].concat(),
+            &args.daemon.peers,
+        ))
         .env(STATE_DIR.name, state_dir())
         .env(RUN_DIR.name, run_dir)
         .env_remove(PASSWORD)
@@ -362,6 +386,12 @@ fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
         .args(given.without(PASSWORD_FLAGS, &args.peers))
         .env_remove(PASSWORD)
         .env_remove(PASSWORD_ALIAS.name)
+        .env(
+            LAUNCHED_PASSWORD_FILE,
+            Options::new(args, given)
+                .password_file()
+                .unwrap_or_default(),
+        )
         .stdin(input)
         .exec();
     Err(anyhow::Error::from(error)

@@ -122,6 +122,9 @@ pub(crate) fn without_effect() -> impl Iterator<Item = String> {
     })
 }
 
+/// The file of a passphrase that a launched daemon gets on its standard input.
+pub(crate) const LAUNCHED_PASSWORD_FILE: &str = "WEFT_LAUNCHED_PASSWORD_FILE";
+
 /// Where `dns-args` and `dns-lookup` take the name server to be.
 pub(crate) const DNS_ADDRESS: Variable = Variable {
     name: "DNS_ADDRESS",
@@ -134,7 +137,11 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 26] = [
+const FOLLOWED: [(&str, &str); 27] = [
+    (
+        LAUNCHED_PASSWORD_FILE,
+        "internal: set for the daemon by launch --password-file",
+    ),
     (
         "HOST_ROOT",
         "kube: where the node's files are mounted [default: /host]; other commands take --host-root",

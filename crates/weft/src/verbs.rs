@@ -34,7 +34,17 @@ pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
 
 pub(crate) fn forget(client: &Client, args: &PeersArgs) -> Outcome {
     let said = client.post_form("/forget", &peer_fields(&args.peers))?;
+    say_not_locked_out(client, "forget");
     say_targets(client, &said)
+}
+
+/// Weave Net's commands print nothing here, so neither do those of `weave`.
+fn say_not_locked_out(client: &Client, command: &str) {
+    if client.program == CalledAs::Weft && !client.json {
+        eprintln!(
+            "note: '{command}' does not lock a host out; to do that, see \"Expel a host\" in the operations guide (docs/operations.md)"
+        );
+    }
 }
 
 /// Prints what the daemon `said` to a change of the peers; in JSON with the peers as they are now.
@@ -96,6 +106,9 @@ pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
                 }
             }
         }
+    }
+    if args.force && errors.len() < args.peers.len() {
+        say_not_locked_out(client, "rmpeer --force");
     }
     let done = json!({ "taken": taken });
     if errors.is_empty() {

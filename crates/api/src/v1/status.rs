@@ -53,6 +53,12 @@ pub struct Status {
     pub ipam: Option<Ipam>,
     /// The state of DNS, if enabled.
     pub dns: Option<Dns>,
+    /// Which passphrase is this host's secondary, if it has one: `new` before the swap, and `old` after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secondary_passphrase: Option<String>,
+    /// The state of a change of the passphrase, while any host has a secondary one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase_change: Option<crate::passphrase::Change>,
 }
 
 /// A health condition (docs/troubleshooting.md).

@@ -64,8 +64,12 @@ impl Config {
     }
 }
 
+/// Returns the present primary and secondary passphrase, or why they cannot be read. It blocks.
+pub type PassphraseReader =
+    std::sync::Arc<dyn Fn() -> Result<(Password, Option<Password>), String> + Send + Sync>;
+
 /// Options of a daemon in a Kubernetes DaemonSet.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct KubernetesOptions {
     /// The name of this node.
     pub node: String,
@@ -77,6 +81,8 @@ pub struct KubernetesOptions {
     pub follows_nodes: bool,
     /// The host's addresses, in the forms of `weft expose`; any address if empty.
     pub expose: Vec<String>,
+    /// Reads the passphrases again, if there are any.
+    pub passphrases: Option<PassphraseReader>,
     /// How NetworkPolicies are enforced, if they are.
     pub policy: Option<policy::Settings>,
     /// Whether this process has given way to another pod, and starts again only if that pod's daemon ends.
@@ -101,6 +107,8 @@ pub struct MeshOptions {
     pub nickname: String,
     /// Passphrase.
     pub password: Option<Password>,
+    /// The other passphrase during a change.
+    pub secondary: Option<Password>,
     /// Whether the operator asked to run without a passphrase, even if this host had one before.
     pub no_encryption: bool,
     /// The cipher for sleeve datagrams between Weft peers.

@@ -37,6 +37,19 @@ pub fn stray_characters(password: &Password) -> Vec<String> {
         .collect()
 }
 
+/// Describes the findings in both passphrases as sentences.
+pub(crate) fn remarks(primary: Option<&Password>, secondary: Option<&Password>) -> Vec<String> {
+    let about = |name: &'static str, password: Option<&Password>| {
+        let found = password.map(stray_characters).unwrap_or_default();
+        found
+            .into_iter()
+            .map(move |what| format!("the {name} {what}"))
+    };
+    about("passphrase", primary)
+        .chain(about("secondary passphrase", secondary))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -60,7 +60,7 @@ pub struct Plan {
     pub program: PathBuf,
     /// Its arguments.
     pub arguments: Vec<String>,
-    /// The passphrase, which is written to the daemon's standard input.
+    /// The passphrase of the launch, which is written to the daemon's standard input. The daemon prefers its file, if it has one.
     pub password: Option<Password>,
     /// The run directory.
     pub run_dir: PathBuf,

@@ -32,6 +32,13 @@ fn of_node(status: &NodeStatus) -> Vec<Condition> {
     clash
         .chain(status.ipam.iter().flat_map(of_addresses))
         .chain(failures::conditions(&status.mesh))
+        .chain(
+            status
+                .mesh
+                .passphrase_change
+                .iter()
+                .flat_map(super::passphrase::conditions),
+        )
         .chain(skews.map(of_clock))
         .collect()
 }

@@ -20,7 +20,6 @@ use super::metrics::ledger::{Carried, Counters, Ledger};
 use super::process::{self, Process};
 use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::passphrase::stray_characters;
 use crate::base::store::Store;
 use crate::cluster::driver::Handle;
 use crate::dns::{Dns, ServerStatus};
@@ -147,8 +146,6 @@ pub(crate) struct DaemonInfo {
     port: u16,
     state_dir: PathBuf,
     mtu_bytes: u32,
-    /// What is suspicious about the passphrase.
-    stray_characters: Vec<String>,
     started: Instant,
 }
 
@@ -160,7 +157,6 @@ impl DaemonInfo {
             port: mesh.port,
             state_dir: host.state_dir.clone(),
             mtu_bytes: mtu_bytes.try_into().unwrap_or(host.mtu_bytes),
-            stray_characters: mesh.password.iter().flat_map(stray_characters).collect(),
             started: clock::now(),
         }
     }
@@ -175,6 +171,8 @@ pub(crate) struct Sources {
     pub(crate) store: Arc<Store>,
     pub(crate) dns: Option<Dns>,
     pub(crate) runtimes: Vec<Arc<dyn RuntimeSource>>,
+    /// What is suspicious about the passphrases or their files.
+    pub(crate) passphrase_remarks: tokio::sync::watch::Receiver<Vec<String>>,
     pub(crate) has_started: AtomicBool,
     pub(crate) blocked_peers: conditions::BlockedPeers,
     pub(crate) ledger: Mutex<Ledger>,
@@ -276,12 +274,12 @@ impl Sources {
                 .iter()
                 .flat_map(|runtime| runtime.conditions()),
         );
-        for what in &self.info.stray_characters {
-            found.push(Condition::new(
-                Kind::PassphraseSuspect,
-                format!("the passphrase {what}"),
-            ));
-        }
+        let remarks = self.passphrase_remarks.borrow().clone();
+        found.extend(
+            remarks
+                .into_iter()
+                .map(|what| Condition::new(Kind::PassphraseSuspect, what)),
+        );
         let failure = self.store.failure().borrow().clone();
         let failure = failure.map(|what| Condition::new(Kind::StateNotWritable, what));
         found.extend(conditions::of_state(&self.info.state_dir).or(failure));

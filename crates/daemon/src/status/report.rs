@@ -50,6 +50,12 @@ pub(crate) fn report(status: &Status) -> Report {
             attachments: daemon.endpoints,
             log_path: daemon.log_path.clone(),
         }),
+        passphrase_change: status
+            .node
+            .mesh
+            .passphrase_change
+            .as_ref()
+            .map(super::passphrase::change),
         troubles: status
             .conditions
             .iter()

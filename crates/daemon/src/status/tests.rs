@@ -54,6 +54,8 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
             protocol_versions: (1, 2),
             all_speak_3: false,
             encryption,
+            is_swapped: None,
+            passphrase_change: None,
             discovery: true,
             peers: vec![
                 peer(one, "host1", two, "192.168.70.2:50093", false),

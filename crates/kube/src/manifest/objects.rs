@@ -138,8 +138,8 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
     container["readinessProbe"] = json!({"exec": {"command": ["weft", "kube", "ready"]}, "periodSeconds": 5, "timeoutSeconds": 5});
     mount_node(pod, container, options);
     if let Some(secret) = &options.secret {
-        let items = json!([{"key": SECRET_KEY, "path": SECRET_KEY}]);
-        let source = json!({"secretName": secret, "defaultMode": 0o400, "items": items});
+        // All keys are mounted, so that `passphrase.secondary` can come and go.
+        let source = json!({"secretName": secret, "defaultMode": 0o400});
         put(
             &mut pod["volumes"],
             json!({"name": "weft-secret", "secret": source}),

@@ -177,6 +177,11 @@ impl Handshake {
         std::mem::take(&mut self.output)
     }
 
+    /// Returns the id of the passphrase that it uses.
+    pub(crate) fn passphrase(&self) -> Option<Arc<str>> {
+        self.offer.password.as_ref().map(|it| Arc::clone(&it.id))
+    }
+
     /// Our connection id on this link.
     pub(crate) fn conn_id(&self) -> u64 {
         self.offer.features.conn_id

@@ -40,6 +40,7 @@ pub(super) struct Dials {
 /// A TCP connection the shell was asked for.
 struct Dial {
     attempt: Attempt,
+    with_secondary: bool,
     since: Instant,
 }
 
@@ -99,10 +100,44 @@ impl Dials {
 
     /// Asks the shell for a connection.
     pub(super) fn start(&mut self, attempt: Attempt, now: Instant, outputs: &mut Outputs) {
+        self.dial(attempt, false, now, outputs);
+    }
+
+    /// Continues an attempt whose primary passphrase was refused. The maker hears only how that ends.
+    pub(super) fn retry_with_secondary(
+        &mut self,
+        attempt: Attempt,
+        now: Instant,
+        outputs: &mut Outputs,
+    ) {
+        self.dial(attempt, true, now, outputs);
+    }
+
+    /// Returns whether a dial is to use the secondary passphrase.
+    pub(super) fn is_with_secondary(&self, link: LinkId) -> bool {
+        self.pending
+            .get(&link)
+            .is_some_and(|dial| dial.with_secondary)
+    }
+
+    fn dial(
+        &mut self,
+        attempt: Attempt,
+        with_secondary: bool,
+        now: Instant,
+        outputs: &mut Outputs,
+    ) {
         let link = LinkId::outbound(self.next);
         self.next += 1;
         let since = now;
-        self.pending.insert(link, Dial { attempt, since });
+        self.pending.insert(
+            link,
+            Dial {
+                attempt,
+                with_secondary,
+                since,
+            },
+        );
         outputs.push(MeshOutput::Dial {
             link,
             remote: attempt.address,

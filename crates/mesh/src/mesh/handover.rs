@@ -61,7 +61,8 @@ impl Mesh {
             .put(&introduced.mutually_trusted)
             .put(&introduced.between_wefts)
             .put(&introduced.uses_control_index)
-            .put(&is_established);
+            .put(&is_established)
+            .put(&link.passphrase.as_deref().map(str::to_owned));
         Some(out)
     }
 
@@ -98,6 +99,10 @@ impl Mesh {
             blocked_at: None,
         };
         let is_established = from.take()?;
+        let passphrase = from.take::<Option<String>>().unwrap_or_else(|| {
+            let own = || self.config.password.as_ref().map(|it| it.id.to_string());
+            self.config.former_passphrase.clone().or_else(own)
+        });
         if introduced.is_sealed != self.config.password.is_some() {
             return None;
         }
@@ -106,6 +111,7 @@ impl Mesh {
             local,
             remote,
             welcome: Welcome::Anybody,
+            passphrase: passphrase.filter(|_| introduced.is_sealed).map(Arc::from),
             phase: Phase::Introduced(Box::new(introduced)),
             deadline: now + READ_DEADLINE,
             outbox: Outbox::default(),
@@ -119,17 +125,21 @@ impl Mesh {
         Some(connection)
     }
 
-    /// All links are there: routes are as they were, and neighbours hear of us.
-    pub fn finish_resuming(&mut self, version: u64, now: Instant) {
+    /// All links are there: routes are as they were, and neighbours hear of us. Returns the links that have ended because
+    /// their passphrase is gone.
+    pub fn finish_resuming(&mut self, version: u64, now: Instant) -> Vec<LinkId> {
         let peers = &mut self.topology.peers;
         peers.rise_above(version.max(peers.own().version));
+        let outdated = self.links().end_outdated(now);
         self.topology.announce_soon(now);
         self.topology.collect_soon(now);
         self.calculate_routes();
         for link in self.connections() {
             self.gossip().welcome(link, true);
         }
+        self.change().resume(now);
         self.settle(now);
+        outdated.into_iter().map(|(link, _)| link).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Links from TCP connection to member of our peer entry, and back (docs/protocol/mesh.md 3.5 and 6).
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
@@ -8,7 +9,7 @@ use tracing::{debug, info};
 use wire::handshake::{Features, WeftFeature};
 use wire::message::Message;
 use wire::quote::{printable, quote};
-use wire::{LinkId, Namesake, Trace, canonical};
+use wire::{LinkId, Namesake, PeerName, Trace, canonical};
 
 use super::clones::Clones;
 use super::dials::Dials;
@@ -16,10 +17,11 @@ use super::duplicates::{Superseded, Survivor};
 use super::outputs::Outputs;
 use super::table::LinkTable;
 use super::topology::Topology;
+use crate::failure::Cause;
 use crate::keys::{KeySource, LinkSeed};
 use crate::link::handshake::{Handshake, Introduction, Offer, VERSION_3};
 use crate::link::{DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE};
-use crate::maker::{Ending, Welcome};
+use crate::maker::{Attempt, Ending, Welcome};
 use crate::peers::{Adjacency, PEERS_MAX, peer_label};
 use crate::{Connection, MeshConfig, MeshOutput};
 
@@ -104,7 +106,8 @@ impl Links<'_> {
             self.end(oldest, error, Ending::Ordinary, now);
         }
         let addresses = (canonical(local), canonical(remote));
-        self.start(id, addresses, Welcome::Anybody, seed, now);
+        let offer = self.offer(id, addresses.1, seed, false);
+        self.start(id, addresses, Welcome::Anybody, offer, now);
         let conn = self.table.label(id);
         info!(%conn, "connection accepted");
     }
@@ -117,6 +120,7 @@ impl Links<'_> {
         seed: LinkSeed,
         now: Instant,
     ) {
+        let with_secondary = self.dials.is_with_secondary(id);
         let Some(attempt) = self.dials.take(id) else {
             debug!(link = id.number(), "nobody asked for this dial");
             self.outputs.push(MeshOutput::Close { link: id });
@@ -127,7 +131,8 @@ impl Links<'_> {
         self.dials.await_header(id, now);
         // Everybody is told the address that was dialled, and its target is found by it.
         let addresses = (canonical(local), attempt.address);
-        self.start(id, addresses, attempt.welcome, seed, now);
+        let offer = self.offer(id, addresses.1, seed, with_secondary);
+        self.start(id, addresses, attempt.welcome, offer, now);
     }
 
     /// A link ended: end of file (`EOF`) or an error.
@@ -148,6 +153,20 @@ impl Links<'_> {
                 }
             }
             None => (link.end_text(error), ending),
+        };
+        let is_by_secondary = link
+            .passphrase
+            .as_ref()
+            .and_then(|id| self.config.is_secondary(id))
+            == Some(true);
+        let ending = match link.introduced().filter(|it| it.added && is_by_secondary) {
+            // The other end has probably removed that passphrase. A connection that it refuses is not dialled in a loop.
+            Some(connection)
+                if ending == Ending::Ordinary && self.dials.maker.has_lasted(id, now) =>
+            {
+                Ending::Outdated(connection.remote())
+            }
+            Some(_) | None => ending,
         };
         self.forget(id, &error, ending, now);
     }
@@ -270,6 +289,34 @@ impl Links<'_> {
         }
     }
 
+    /// Ends the links whose passphrase this host no longer has. Returns those that were connections, with their peers.
+    pub(super) fn end_outdated(&mut self, now: Instant) -> Vec<(LinkId, PeerName)> {
+        let is_removed = |id: &Arc<str>| self.config.is_secondary(id).is_none();
+        let outdated = self
+            .table
+            .iter()
+            .filter(|(_, link)| link.passphrase.as_ref().is_some_and(is_removed));
+        let peer = |link: &Link| {
+            link.introduced()
+                .filter(|it| it.added)
+                .map(Introduced::remote)
+        };
+        let outdated = Vec::from_iter(outdated.map(|(id, link)| (id, peer(link))));
+        for &(id, peer) in &outdated {
+            let ending = peer.map_or(Ending::Ordinary, Ending::Outdated);
+            self.end(
+                id,
+                "this host no longer has the passphrase of the connection",
+                ending,
+                now,
+            );
+        }
+        outdated
+            .into_iter()
+            .filter_map(|(id, peer)| Some((id, peer?)))
+            .collect()
+    }
+
     /// Ends a link from our side.
     pub(super) fn end(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) {
         if self.table.get(id).is_some() {
@@ -283,10 +330,9 @@ impl Links<'_> {
         id: LinkId,
         addresses: (SocketAddr, SocketAddr),
         welcome: Welcome,
-        seed: LinkSeed,
+        offer: Offer,
         now: Instant,
     ) {
-        let offer = self.offer(id, addresses.1, seed);
         let mut handshake = Handshake::new(offer);
         let header = handshake.take_output();
         let link = Link::new(addresses, welcome, handshake, now);
@@ -295,7 +341,13 @@ impl Links<'_> {
     }
 
     /// What we say about ourselves on a new link.
-    fn offer(&mut self, id: LinkId, remote: SocketAddr, seed: LinkSeed) -> Offer {
+    fn offer(
+        &mut self,
+        id: LinkId,
+        remote: SocketAddr,
+        seed: LinkSeed,
+        with_secondary: bool,
+    ) -> Offer {
         let config = self.config;
         let own = self.topology.peers.own();
         let versions = config.versions();
@@ -317,7 +369,7 @@ impl Links<'_> {
                 public_key: None,
                 weft: config.announce_weft.then_some(weft),
             },
-            password: config.password.clone(),
+            password: config.credentials(with_secondary).cloned(),
             key_seed,
             outbound: id.is_outbound(),
         }
@@ -327,6 +379,7 @@ impl Links<'_> {
     fn introduce(&mut self, id: LinkId, introduction: Introduction, now: Instant) -> Progress {
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");
+        self.dials.rejections.forget(link.remote);
         let name = introduction.features.name;
         let known = self.topology.peers.get(name);
         if known.is_none() && !link.welcome.is_for(name) {
@@ -473,7 +526,6 @@ impl Links<'_> {
         let name = self.table.introduced(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
         let adjacency = Adjacency::new(link.remote, id.is_outbound());
-        self.dials.rejections.forget(link.remote);
         self.dials.maker.connection_created(id, link.remote, now);
         let own = self.topology.peers.change_own();
         own.set_adjacency(name, adjacency);
@@ -596,6 +648,25 @@ impl Links<'_> {
     fn drop_link(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) -> Link {
         let link = self.table.remove(id).expect("the caller has just seen it");
         let conn = link.label();
+        self.dials.stop_awaiting(id);
+        let is_refused = id.is_outbound()
+            && link.introduced().is_none()
+            && Cause::of(error) == Some(Cause::WrongPassphrase);
+        let is_by_primary = || {
+            link.passphrase
+                .as_ref()
+                .and_then(|id| self.config.is_secondary(id))
+                == Some(false)
+        };
+        if is_refused && self.config.secondary.is_some() && is_by_primary() {
+            info!(%conn, "the peer refused the primary passphrase; trying the secondary");
+            let attempt = Attempt {
+                address: link.remote,
+                welcome: link.welcome,
+            };
+            self.dials.retry_with_secondary(attempt, now, self.outputs);
+            return link;
+        }
         match link.introduced() {
             None => info!(%conn, error, "connection shutting down due to error during handshake"),
             Some(_) => info!(%conn, error, "connection shutting down due to error"),
@@ -604,7 +675,6 @@ impl Links<'_> {
             self.outputs
                 .push(MeshOutput::ConnectionRemoved { link: id });
         }
-        self.dials.stop_awaiting(id);
         if !id.is_outbound() && link.introduced().is_none() {
             self.dials.rejections.record(link.remote, error, now);
         }

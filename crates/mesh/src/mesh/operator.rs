@@ -136,6 +136,8 @@ impl Mesh {
             name: config.name,
             protocol_versions: (config.versions().min, config.versions().max),
             encryption: config.password.is_some(),
+            is_swapped: config.secondary.as_ref().map(|it| it.is_swapped),
+            reports: Arc::clone(&self.change.reports),
             discovery: config.discovery,
             peers: self.topology.peers.snapshot(),
             connections: connections

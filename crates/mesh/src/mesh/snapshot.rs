@@ -23,6 +23,8 @@ pub struct MeshSnapshot {
     pub(crate) name: PeerName,
     pub(crate) protocol_versions: (u8, u8),
     pub(crate) encryption: bool,
+    pub(crate) is_swapped: Option<bool>,
+    pub(crate) reports: Arc<crate::progress::Reports>,
     pub(crate) discovery: bool,
     /// Ascending by name, ourselves included.
     pub(crate) peers: Vec<(PeerName, Arc<Peer>)>,
@@ -81,6 +83,13 @@ impl MeshSnapshot {
             protocol_versions: self.protocol_versions,
             all_speak_3: self.peers.len() > 1 && by_3.count() == self.peers.len() - 1,
             encryption: self.encryption,
+            is_swapped: self.is_swapped,
+            passphrase_change: self.reports.progress(
+                self.peers
+                    .iter()
+                    .map(|(name, peer)| (*name, peer.uid, peer.nickname.as_str())),
+                now,
+            ),
             discovery: self.discovery,
             peers: Vec::new(),
             unicast_routes: Vec::new(),

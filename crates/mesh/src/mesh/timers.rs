@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use super::change::ChangeState;
 use super::clones::Clones;
 use super::dials::Dials;
 use super::gossiping::GossipState;
@@ -17,6 +18,7 @@ pub(super) struct Timers<'a> {
     pub(super) clones: &'a Clones,
     pub(super) topology: &'a Topology,
     pub(super) gossip: &'a GossipState,
+    pub(super) change: &'a ChangeState,
 }
 
 /// What can be due.
@@ -42,11 +44,13 @@ pub(super) enum Duty {
     Gossip,
     /// Addresses to be dialled.
     Targets,
+    /// Comparisons and reports during a change of the passphrase.
+    Change,
 }
 
 impl Duty {
     /// All of them, in the order in which they are done.
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Links,
         Self::RollCall,
         Self::Dials,
@@ -57,6 +61,7 @@ impl Duty {
         Self::News,
         Self::Gossip,
         Self::Targets,
+        Self::Change,
     ];
 
     /// What the shell's log says it woke up for.
@@ -72,6 +77,7 @@ impl Duty {
             Self::News => "topology news",
             Self::Gossip => "gossip",
             Self::Targets => "dial",
+            Self::Change => "change of the passphrase",
         }
     }
 }
@@ -102,6 +108,7 @@ impl Timers<'_> {
             Duty::News => self.gossip.news_due(),
             Duty::Gossip => Some(self.gossip.round_due()),
             Duty::Targets => self.dials.maker.next_due(),
+            Duty::Change => self.change.due(),
         }
     }
 }

@@ -11,6 +11,7 @@ mod liars;
 mod links;
 mod mutations;
 mod net;
+mod passphrases;
 mod restored;
 mod revenants;
 mod stories;

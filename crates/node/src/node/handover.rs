@@ -65,7 +65,7 @@ impl Node {
         (out, connections.iter().map(|(id, ..)| *id).collect())
     }
 
-    /// Goes on from such a record, with the same name, passphrase, trust and offer. `None` if it is none.
+    /// Goes on from such a record, with the same name, trust and offer. `None` if it is none.
     pub fn resume(
         config: Config,
         mut from: Reader<'_>,
@@ -86,7 +86,8 @@ impl Node {
                 if is_whole { &mut links } else { &mut lost }.push(id);
             }
         }
-        node.mesh.finish_resuming(version, now);
+        let outdated = node.mesh.finish_resuming(version, now);
+        links.retain(|link| !outdated.contains(link));
         for link in lost {
             node.mesh
                 .connection_failed(link, "its tunnels cannot be taken over", now);

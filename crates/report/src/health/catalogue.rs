@@ -108,7 +108,13 @@ catalogue! {
         "correct the policy or make it smaller; until then it isolates its pods and allows nothing";
     /// Two hosts have different passphrases.
     PassphraseWrong, "passphrase-wrong", Warning,
-        "launch all hosts with the same passphrase";
+        "launch all hosts with the same passphrase; a host that missed a change needs the new one";
+    /// During a change of the passphrase, a host has one that the others do not have.
+    PassphraseSecondaryDiffers, "passphrase-secondary-differs", Warning,
+        "give all hosts the same two passphrases, and reload them, before the next round";
+    /// During a change of the passphrase, a host is two rounds behind another.
+    PassphraseRoundMissed, "passphrase-round-missed", Warning,
+        "give that host the passphrase files of a host that is further on, and reload it, unless you are expelling it";
     /// Only one of two hosts has a passphrase.
     PassphraseOneSided, "passphrase-one-sided", Warning,
         "launch all hosts with the same passphrase, or all without one";
@@ -120,7 +126,7 @@ catalogue! {
         "run 'weft launch' on that host and check its port and firewall, or remove the peer with 'weft forget'";
     /// The passphrase has characters that an editor or a shell probably added.
     PassphraseSuspect, "passphrase-suspect", Warning,
-        "if peers do not connect, remove the extra characters and restart; all hosts need the same bytes";
+        "if peers do not connect, remove the extra characters and reload; all hosts need the same bytes";
     /// The TCP connection to a peer works, but UDP does not.
     UdpBlocked, "udp-blocked", Warning,
         "allow UDP ports 6783-6785 between the two hosts (with --port, that port and the next two)";

@@ -112,6 +112,9 @@ pub(crate) struct EncryptionFlags {
     /// Encrypt traffic with the passphrase in this file; - reads standard input [default: no encryption].
     #[arg(long, value_name = "PATH")]
     pub(crate) password_file: Option<String>,
+    /// File with the other passphrase during a change; a missing or empty one means none [default: the passphrase file's path with .secondary appended].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) secondary_password_file: Option<String>,
     /// Run without encryption, even if this host used a passphrase before.
     #[arg(long)]
     pub(crate) no_encryption: bool,

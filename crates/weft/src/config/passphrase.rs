@@ -1,7 +1,9 @@
-//! Reads the passphrase from its flag, file or variable.
+//! Reads the passphrases from their flag, files or variable.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::os::fd::AsFd;
+use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use mesh::Password;
@@ -9,9 +11,14 @@ use zeroize::Zeroizing;
 
 use crate::encoding::take_text;
 use crate::error::Failure;
+use crate::variables::run_dir;
 
 /// Size limit of a passphrase with its line end. That is the capacity of the pipe through which a daemon gets it.
 const FILE_BYTES_MAX: usize = 64 << 10;
+/// What is appended to the passphrase file's path to find the secondary passphrase.
+pub(crate) const SECONDARY_SUFFIX: &str = ".secondary";
+/// Exists in the run directory once the passphrase is not that of the launch any more.
+const CHANGED_MARK: &str = "weft.passphrase-changed";
 const LINE_END: &str = "\r\n";
 
 /// Takes the value of a flag or variable. An empty one is no passphrase.
@@ -37,23 +44,85 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Password>, Failure> {
             anyhow!("--password-file is empty: give the path of the passphrase file").into(),
         );
     }
-    let read = || {
-        let mut text = match path {
-            "-" => read_input()?,
-            path => read_whole(&File::open(path)?)?,
-        };
-        for end in LINE_END.chars().rev() {
-            if text.ends_with(end) {
-                text.pop();
-            }
-        }
-        from_text(text)
-    };
     let source = if path == "-" { "standard input" } else { path };
-    match read().with_context(|| format!("reading the passphrase from {source}"))? {
+    match read_line(path).with_context(|| format!("reading the passphrase from {source}"))? {
         Some(password) => Ok(Some(password)),
         None => Err(anyhow!("passphrase file {path} is empty").into()),
     }
+}
+
+fn read_line(path: &str) -> anyhow::Result<Option<Password>> {
+    let mut text = match path {
+        "-" => read_input()?,
+        path => read_whole(&File::open(path)?)?,
+    };
+    for end in LINE_END.chars().rev() {
+        if text.ends_with(end) {
+            text.pop();
+        }
+    }
+    from_text(text)
+}
+
+/// Returns the absolute path of a regular file that other processes find there too, unlike a pipe or `/dev/stdin`.
+pub(crate) fn lasting_path(path: &str) -> Option<String> {
+    let path = std::path::absolute(path).ok()?;
+    let is_own = ["/dev/stdin", "/dev/fd", "/proc"]
+        .iter()
+        .any(|it| path.starts_with(it));
+    (path.is_file() && !is_own).then(|| path.into_os_string().into_string().ok())?
+}
+
+/// Reads the passphrase of a launched daemon, from its `file` if the launch named one.
+///
+/// Standard input has it too, which serves where that file was deleted after the launch. After a crash that copy is the
+/// supervisor's, so it is refused once the passphrase has changed.
+pub(super) fn read_launched(file: Option<&str>) -> Result<Option<Password>, Failure> {
+    let piped = read_file("-")?;
+    let Some(file) = file else { return Ok(piped) };
+    if is_missing(file) && !changed_mark().exists() {
+        return Ok(piped);
+    }
+    let found = read_file(file)?;
+    if found.as_ref().map(Password::id) != piped.as_ref().map(Password::id) {
+        std::fs::write(changed_mark(), "").context("recording that the passphrase has changed")?;
+    }
+    Ok(found)
+}
+
+/// Returns the path of [`CHANGED_MARK`], which a launch removes.
+pub(crate) fn changed_mark() -> PathBuf {
+    run_dir().join(CHANGED_MARK)
+}
+
+fn is_missing(path: &str) -> bool {
+    std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+/// Reads the secondary passphrase. There is none if its file is missing or empty, or has the primary.
+pub(crate) fn read_secondary(
+    path: Option<&str>,
+    primary: Option<&Password>,
+) -> anyhow::Result<Option<Password>> {
+    let Some(path) = path.filter(|path| !path.is_empty()) else {
+        return Ok(None);
+    };
+    // The kubelet leaves a dangling link for a moment when a Secret loses a key.
+    let is_gone = std::fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    if is_gone && path != "-" {
+        return Ok(None);
+    }
+    ensure!(
+        lasting_path(path).is_some() && path != "-",
+        "the secondary passphrase must be in a regular file that root can read, unlike {path}"
+    );
+    let secondary =
+        read_line(path).with_context(|| format!("reading the secondary passphrase from {path}"))?;
+    ensure!(
+        secondary.is_none() || primary.is_some(),
+        "a secondary passphrase needs a primary one: give --password-file too"
+    );
+    Ok(secondary.filter(|it| Some(it.id()) != primary.map(Password::id)))
 }
 
 /// Reads into the memory that the passphrase stays in, so that no copy is left behind.

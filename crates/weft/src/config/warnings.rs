@@ -6,6 +6,7 @@ use daemon::base::passphrase::stray_characters;
 use mesh::Password;
 
 use super::Options;
+use super::passphrase::read_secondary;
 use crate::args::parse::Environment;
 use crate::argv0::CalledAs;
 use crate::passphrase::{BITS_ENOUGH, bits};
@@ -40,6 +41,31 @@ impl Options<'_> {
             warnings.push(format!(
                 "the passphrase could be guessed; generate a strong one with '{program} passphrase'"
             ));
+        }
+        warnings.extend(self.secondary_warnings(program, password));
+        warnings
+    }
+
+    fn secondary_warnings(&self, program: CalledAs, primary: &Password) -> Vec<String> {
+        let Some(path) = self.secondary_file() else {
+            return Vec::new();
+        };
+        // An error is reported when the settings are read.
+        let Ok(Some(secondary)) = read_secondary(Some(&path), Some(primary)) else {
+            return Vec::new();
+        };
+        let mut warnings = Vec::from_iter(
+            stray_characters(&secondary)
+                .iter()
+                .map(|what| format!("the secondary passphrase in {path} {what}")),
+        );
+        if is_world_readable(&path) {
+            warnings.push(format!(
+                "other users can read the passphrase file {path}; give it mode 600"
+            ));
+        }
+        if bits(secondary.expose()) < BITS_ENOUGH {
+            warnings.push(format!("the secondary passphrase could be guessed; generate a strong one with '{program} passphrase'"));
         }
         warnings
     }

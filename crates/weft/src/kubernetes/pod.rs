@@ -1,12 +1,14 @@
 //! Runs the daemon of a node. Every setting is checked first, because the daemon of an older pod may still run.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use api::client::Endpoint;
-use daemon::base::config::{Config, KubernetesOptions};
+use daemon::base::config::{Config, KubernetesOptions, PassphraseReader};
 use daemon::lifecycle::kubernetes::STANDBY_VARIABLE;
 use daemon::runtime::kubernetes::{READY_FILE, STANDBY};
+use mesh::Password;
 
 use super::settings::{cni_directories, parse_daemon, parse_server, server_of_service};
 use super::{migration, policy};
@@ -14,6 +16,7 @@ use crate::args::Verb;
 use crate::args::kube::KubeArgs;
 use crate::args::parse::Invocation;
 use crate::argv0::CalledAs;
+use crate::config::passphrase::{read_file, read_secondary};
 use crate::config::{Options, addresses};
 use crate::error::Outcome;
 use crate::plugin::install::install;
@@ -49,6 +52,7 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     }
     let mut kubernetes = kubernetes_options(kube, &config)?;
     kubernetes.policy = policy::settings(&args.policy, &given, &config, &kubernetes.node)?;
+    kubernetes.passphrases = password.map(|password| passphrase_reader(&options, password));
     let address = &args.policy.npc_metrics_addr;
     config.http.policy_metrics =
         (args.policy.expect_npc && !address.is_empty()).then(|| address.clone());
@@ -74,6 +78,25 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     config.mesh.resume = kubernetes.follows_nodes;
     config.kubernetes = Some(kubernetes);
     launch::run_daemon(&options, config)
+}
+
+/// Returns the function that reads the files of the passphrases again. A `primary` without a file stays as it is.
+fn passphrase_reader(options: &Options<'_>, primary: Password) -> PassphraseReader {
+    let (file, secondary_file) = (options.password_file(), options.secondary_file());
+    let fixed = file.is_none().then_some(primary);
+    Arc::new(move || {
+        let read = file
+            .as_deref()
+            .map(read_file)
+            .transpose()
+            .map_err(|error| error.to_string())?;
+        let primary = read
+            .flatten()
+            .or_else(|| fixed.clone())
+            .ok_or("there is no passphrase")?;
+        let secondary = read_secondary(secondary_file.as_deref(), Some(&primary));
+        Ok((primary, secondary.map_err(|error| format!("{error:#}"))?))
+    })
 }
 
 /// Succeeds if this pod's own daemon is ready, or was so when it gave way.
@@ -106,6 +129,7 @@ fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<Kubern
         account_dir: ACCOUNT_DIR.into(),
         follows_nodes: config.mesh.peers.is_empty(),
         expose: expose.split_whitespace().map(str::to_owned).collect(),
+        passphrases: None,
         policy: None,
         is_standby: read(STANDBY_VARIABLE).is_some(),
         is_unchecked: false,

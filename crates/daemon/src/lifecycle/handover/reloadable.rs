@@ -15,6 +15,8 @@ use crate::base::config::{
 /// Restart-only settings: each flag with its value as text. Both are part of the handover format.
 type Fixed = Vec<(&'static str, String)>;
 
+pub(super) const PASSWORD: &str = "password";
+
 /// Declares that the successor of a handover may have other values for these settings.
 macro_rules! reloadable {
     ($($setting:ident),+ $(,)?) => {
@@ -94,6 +96,7 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         name: _,
         nickname,
         password,
+        secondary,
         no_encryption,
         sleeve_cipher,
         encrypted_path,
@@ -106,6 +109,7 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         peers,
     } = mesh;
     reloadable!(
+        secondary,
         max_protocol_version,
         no_encryption,
         sleeve_cipher,
@@ -119,10 +123,8 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         ("host", list(*listen)),
         ("port", port.to_string()),
         ("nickname", nickname.clone()),
-        (
-            "password",
-            list(password.iter().map(|it| it.proof("handover"))),
-        ),
+        // Only release 0.1.0 needs the same passphrase. Later ones compare whether there is one.
+        (PASSWORD, list(password.iter().map(mesh::Password::id))),
         ("trusted-subnets", list(trusted_subnets)),
         ("min-protocol-version", min_protocol_version.to_string()),
         (

@@ -8,16 +8,16 @@ use overlay::offer::Offer;
 use socket2::Socket;
 use wire::PeerName;
 
-use super::reloadable::restart_only;
+use super::reloadable::{PASSWORD, restart_only};
 use crate::base::config::{Config, ProxyOptions, ProxyTls};
 use crate::base::store::Lock;
 
 /// The parcel format that this release writes. A new format must be readable one release before it is written.
 const FORMAT: u32 = 1;
-/// The same layout, from a daemon whose proxy follows Docker's use of TLS on a TCP port. Release 0.1.0 does not read
-/// it, and must not: with the same arguments it would serve that port without authentication.
-const FORMAT_WITH_ENGINE_TLS: u32 = 2;
-const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_WITH_ENGINE_TLS];
+/// The same layout, from a daemon that release 0.1.0 must not replace. With the same arguments, that would serve the proxy's
+/// TCP port without Docker's authentication, or keep the links of a passphrase that it does not have.
+const FORMAT_AFTER_0_1: u32 = 2;
+const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_AFTER_0_1];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The error message for a malformed parcel.
 pub(crate) const UNREADABLE: &str = "cannot read the state that the running daemon handed over";
@@ -38,6 +38,8 @@ pub(crate) struct Opening {
     /// The encrypted paths that the old daemon offered, on which its neighbours rely.
     pub(crate) offer: Option<Offer>,
     pub(crate) lock: Lock,
+    /// The id of the old daemon's primary passphrase.
+    pub(crate) passphrase: Option<String>,
     /// The peers that the old daemon was configured with.
     pub(crate) peers: Vec<String>,
 }
@@ -45,7 +47,11 @@ pub(crate) struct Opening {
 impl RestartOnlySettings {
     pub(crate) fn of(config: &Config) -> Self {
         Self {
-            format: format_for(config.proxy.as_ref()),
+            format: if config.mesh.secondary.is_some() {
+                FORMAT_AFTER_0_1
+            } else {
+                format_for(config.proxy.as_ref())
+            },
             fixed: restart_only(config),
             name: config.mesh.name,
             peers: config.mesh.peers.clone(),
@@ -80,13 +86,28 @@ impl RestartOnlySettings {
         );
         let (theirs, opening) = read(contents).context(UNREADABLE)?;
         let differs = |(flag, ours): &&(String, String)| {
-            theirs.iter().any(|(of, value)| of == flag && value != ours)
+            let is_other = |value: &String| {
+                if flag == PASSWORD {
+                    value.is_empty() != ours.is_empty()
+                } else {
+                    value != ours
+                }
+            };
+            theirs
+                .iter()
+                .any(|(of, value)| of == flag && is_other(value))
         };
         let mut changed: Vec<&str> = self
             .fixed
             .iter()
             .filter(differs)
-            .map(|(flag, _)| &**flag)
+            .map(|(flag, _)| {
+                if flag == PASSWORD {
+                    "whether there is a passphrase"
+                } else {
+                    flag
+                }
+            })
             .collect();
         changed.extend(
             self.name
@@ -104,19 +125,23 @@ impl RestartOnlySettings {
 
 fn format_for(proxy: Option<&ProxyOptions>) -> u32 {
     if proxy.is_some_and(|proxy| proxy.tls == ProxyTls::LikeEngine && proxy.has_tcp_port()) {
-        FORMAT_WITH_ENGINE_TLS
+        FORMAT_AFTER_0_1
     } else {
         FORMAT
     }
 }
 
 fn read(contents: &mut Contents<'_>) -> Option<(Vec<(String, String)>, Opening)> {
-    let fixed = contents.record.take()?;
+    let fixed: Vec<(String, String)> = contents.record.take()?;
     let (name, words): (_, Vec<String>) = contents.record.take()?;
     let offer = Offer::of_words(&words);
     let opening = Opening {
         name,
         offer,
+        passphrase: fixed
+            .iter()
+            .find(|it| it.0 == PASSWORD)
+            .map(|it| it.1.clone()),
         peers: contents.record.take()?,
         lock: contents.descriptor()?,
     };

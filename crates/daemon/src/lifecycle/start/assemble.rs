@@ -21,11 +21,13 @@ use super::peers;
 use super::signals::Signals;
 use crate::base::config::Config;
 use crate::base::notify::notify;
+use crate::base::passphrase;
 use crate::base::restart::{forget_launch, forget_user_stop, is_stopped_by_user, mark_launch};
 use crate::base::store::{self, Lock, Store};
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{Driver, Handle};
 use crate::cluster::links::{self, LinkEvent, Links};
+use crate::cluster::passphrases::Follower;
 use crate::dns::{self, Dns};
 use crate::endpoint::Endpoints;
 use crate::host::{self, HostHandle};
@@ -216,6 +218,8 @@ impl Core {
             .restore(gc, &store, keeps_extern_names, tasks)
             .await;
         record_start(config, &store, tasks)?;
+        let (passphrase_remarks, follower) =
+            follow_passphrases(config, &driver, &plane, &store, tasks);
         let status = Collector::new(Sources {
             info: DaemonInfo::new(config, mtu_bytes),
             driver: driver.clone(),
@@ -224,6 +228,7 @@ impl Core {
             store: Arc::clone(&store),
             dns: dns.clone(),
             runtimes: runtimes.for_status(),
+            passphrase_remarks,
             has_started: false.into(),
             blocked_peers: BlockedPeers::default(),
             ledger: std::sync::Mutex::default(),
@@ -253,9 +258,38 @@ impl Core {
             tasks: tasks.clone(),
         };
         kept.extend(runtimes.start(&context).await?);
-        kept.extend(restored);
+        kept.extend(restored.into_iter().chain(follower));
         Ok((api, kept))
     }
+}
+
+/// Returns what is suspicious about the passphrases, and in Kubernetes the task that applies changed ones.
+fn follow_passphrases(
+    config: &Config,
+    driver: &Handle,
+    plane: &Arc<Plane>,
+    store: &Arc<Store>,
+    tasks: &Tasks,
+) -> (watch::Receiver<Vec<String>>, Option<Task>) {
+    let (primary, secondary) = (config.mesh.password.clone(), config.mesh.secondary.clone());
+    let (remarks, receiver) =
+        watch::channel(passphrase::remarks(primary.as_ref(), secondary.as_ref()));
+    let read = config
+        .kubernetes
+        .as_ref()
+        .and_then(|it| it.passphrases.clone());
+    let follower = read.zip(primary).map(|(read, primary)| Follower {
+        read,
+        current: (primary, secondary),
+        remarks,
+        driver: driver.clone(),
+        plane: Arc::clone(plane),
+        store: Arc::clone(store),
+    });
+    (
+        receiver,
+        follower.map(|it| tasks.keep("passphrase files", it.run())),
+    )
 }
 
 /// Records the start. Call it after the names are restored, because the next start then looks like a continuation.

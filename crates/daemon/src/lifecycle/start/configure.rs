@@ -1,7 +1,7 @@
 //! Translates the daemon's settings into the configuration of the node and of the host reconciler.
 
 use ipam::{Ipam, IpamConfig};
-use mesh::{Credentials, MeshConfig};
+use mesh::{Credentials, MeshConfig, Secondary};
 use names::NamesConfig;
 use overlay::capabilities::Capability;
 use report::health::{Condition, Kind};
@@ -12,14 +12,18 @@ use super::listeners::guarded_ports;
 use crate::base::config::{Config, IpamOptions, MeshOptions};
 use crate::base::store::Store;
 use crate::base::{clock, random};
-use crate::cluster::data_plane;
 use crate::cluster::links::Descriptors;
+use crate::cluster::{data_plane, passphrases};
 use crate::host::HostConfig;
 
 pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     tracing::info!(%name, nickname = mesh.nickname, "our name");
     let mut config = MeshConfig::new(name, mesh.nickname.clone());
     config.password = mesh.password.clone().map(Credentials::stretch);
+    config.secondary = mesh.secondary.clone().map(|it| Secondary {
+        credentials: Credentials::stretch(it),
+        is_swapped: false,
+    });
     config.port = mesh.port;
     config.min_protocol_version = mesh.min_protocol_version;
     config.max_protocol_version = mesh.max_protocol_version;
@@ -41,12 +45,21 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     config
 }
 
-/// Adds IPAM, restored from the store, and DNS to the node's configuration.
+/// Adds DNS, and what depends on the store, to the node's configuration.
 pub(super) fn add_services(
     node: &mut node::Config,
     config: &Config,
     store: &Store,
 ) -> anyhow::Result<()> {
+    let is_swapped = passphrases::note(
+        store,
+        config.mesh.password.as_ref(),
+        config.mesh.secondary.as_ref(),
+    );
+    node.mesh
+        .secondary
+        .iter_mut()
+        .for_each(|it| it.is_swapped = is_swapped);
     let restore = |options| restore_ipam(options, node.mesh.name, &config.mesh.nickname, store);
     node.ipam = config.ipam.as_ref().map(restore).transpose()?;
     node.names = config.dns.as_ref().map(|dns| NamesConfig {

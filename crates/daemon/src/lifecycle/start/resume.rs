@@ -86,9 +86,11 @@ impl Origin for Handover<'_> {
             name,
             offer,
             lock,
+            passphrase,
             peers: former_peers,
         } = self.opening;
         let mut node_config = node_config(mesh, name);
+        node_config.mesh.former_passphrase = passphrase;
         let (successor, events) =
             data_plane::succeed(mesh, host, &mut node_config, &mut self.first)?;
         if let Some(offer) = offer {

@@ -22,6 +22,7 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
         name: None,
         nickname: "a".to_owned(),
         password: None,
+        secondary: None,
         no_encryption: false,
         sleeve_cipher: SleeveCipher::Auto,
         encrypted_path: None,

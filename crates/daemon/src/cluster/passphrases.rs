@@ -1,0 +1,156 @@
+//! Remembers which of two passphrases is the old one, and applies changed ones to a daemon that cannot reload.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh::{Credentials, Password, Secondary};
+use plane::Plane;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::driver::{Handle, Stopped};
+use crate::base::config::PassphraseReader;
+use crate::base::passphrase::remarks;
+use crate::base::store::Store;
+use crate::base::task;
+
+/// The name of the [`Order`] in the store. It exists only during a change.
+const ORDER: &str = "passphrase-order";
+/// The interval between two readings of the files.
+const READ_PERIOD: Duration = Duration::from_secs(2);
+
+/// Tells the old passphrase from the new one by one byte of a salted hash of each. That is too little to confirm a guess.
+#[derive(Serialize, Deserialize)]
+struct Order {
+    salt: u32,
+    old: String,
+    new: String,
+}
+
+fn tag(password: &Password, salt: u32) -> String {
+    password.proof(&format!("order {salt} "))[..2].to_owned()
+}
+
+/// Records this host's passphrases, and returns whether the secondary was the primary before.
+pub(crate) fn note(
+    store: &Store,
+    primary: Option<&Password>,
+    secondary: Option<&Password>,
+) -> bool {
+    let known = store.get::<Order>(ORDER).ok().flatten();
+    let Some((primary, secondary)) = primary.zip(secondary) else {
+        if known.is_some() {
+            let mut batch = store.batch();
+            batch.remove(ORDER);
+            // The store logs a failure, and retries.
+            let _ = store.commit_eventually(&batch);
+        }
+        return false;
+    };
+    let fits = |old, new| {
+        known
+            .as_ref()
+            .is_some_and(|it| tag(old, it.salt) == it.old && tag(new, it.salt) == it.new)
+    };
+    let is_swapped = fits(secondary, primary);
+    if !is_swapped && !fits(primary, secondary) {
+        let mut orders = (0..64).map(|salt| Order {
+            salt,
+            old: tag(primary, salt),
+            new: tag(secondary, salt),
+        });
+        orders
+            .find(|it| it.old != it.new)
+            .iter()
+            .for_each(|order| store.put_eventually(ORDER, order));
+    }
+    is_swapped
+}
+
+/// Follows the passphrase files, which the kubelet replaces when their Secret changes.
+pub(crate) struct Follower {
+    pub(crate) read: PassphraseReader,
+    pub(crate) current: (Password, Option<Password>),
+    pub(crate) remarks: watch::Sender<Vec<String>>,
+    pub(crate) driver: Handle,
+    pub(crate) plane: Arc<Plane>,
+    pub(crate) store: Arc<Store>,
+}
+
+fn ids((primary, secondary): &(Password, Option<Password>)) -> (String, Option<String>) {
+    (primary.id(), secondary.as_ref().map(Password::id))
+}
+
+impl Follower {
+    pub(crate) async fn run(mut self) -> Result<(), Stopped> {
+        loop {
+            tokio::time::sleep(READ_PERIOD).await;
+            let read = Arc::clone(&self.read);
+            // Files that change between the two readings may have been read half old and half new.
+            let failure = match task::aside(move || Ok::<_, String>([read()?, read()?])).await {
+                Ok([first, found])
+                    if ids(&first) == ids(&found) && ids(&found) != ids(&self.current) =>
+                {
+                    self.apply(found).await?;
+                    None
+                }
+                Ok(_) => None,
+                Err(why) => Some(format!("the passphrases stay as they were: {why}")),
+            };
+            let mut all = remarks(Some(&self.current.0), self.current.1.as_ref());
+            all.extend(failure);
+            self.remarks.send_replace(all);
+        }
+    }
+
+    async fn apply(&mut self, found: (Password, Option<Password>)) -> Result<(), Stopped> {
+        let (store, (primary, secondary)) = (Arc::clone(&self.store), found.clone());
+        let command = task::aside(move || {
+            let is_swapped = note(&store, Some(&primary), secondary.as_ref());
+            node::SetPassphrases {
+                primary: Credentials::stretch(primary),
+                secondary: secondary.map(|it| Secondary {
+                    credentials: Credentials::stretch(it),
+                    is_swapped,
+                }),
+            }
+        });
+        let (ended, plane) = (
+            self.driver.ask(command.await).await?,
+            Arc::clone(&self.plane),
+        );
+        tracing::info!(
+            has_secondary = found.1.is_some(),
+            ended_connections = ended.len(),
+            "the passphrases have changed"
+        );
+        task::aside(move || plane.drop_keys(&ended)).await;
+        self.current = found;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::scratch::Scratch;
+
+    #[test]
+    fn a_swap_is_recognised_until_the_pair_changes() {
+        let directory = Scratch::new("passphrase-order");
+        let store = Store::open(directory.path()).unwrap();
+        for (primary, secondary, expected) in [
+            ("old", "typo", false),
+            ("old", "new", false),
+            ("new", "old", true),
+            ("new", "old", true),
+            ("old", "new", false),
+            ("new", "old", true),
+            ("new", "", false),
+            ("new", "old", false),
+        ] {
+            let [primary, secondary] = [primary, secondary].map(Password::new);
+            assert_eq!(note(&store, primary.as_ref(), secondary.as_ref()), expected);
+        }
+    }
+}

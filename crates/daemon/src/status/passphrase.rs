@@ -1,0 +1,176 @@
+//! Says what comes next in a change of the passphrase, and finds its health conditions.
+
+use api::passphrase::{Change, Host};
+use mesh::progress::{Progress, Stage};
+use report::health::{Condition, Kind};
+
+/// How many hosts a sentence names.
+const HOSTS_SHOWN: usize = 5;
+/// The stages in the order of the rounds. Round N takes a host from the Nth to the next.
+const ROUNDS: [Stage; 4] = [Stage::Old, Stage::Added, Stage::Swapped, Stage::New];
+
+/// Names the hosts at a stage, if there are any.
+fn hosts_at(progress: &Progress, stage: Stage) -> Option<String> {
+    let hosts = progress.peers.iter().filter(|it| it.2 == stage);
+    let hosts = Vec::from_iter(hosts.map(|(name, nickname, _)| format!("{name}({nickname})")));
+    let (shown, rest) = hosts.split_at(hosts.len().min(HOSTS_SHOWN));
+    let more = (!rest.is_empty()).then(|| format!(" and {} more", rest.len()));
+    (!shown.is_empty()).then(|| shown.join(", ") + &more.unwrap_or_default())
+}
+
+/// Returns how many rounds the last host and the first have had.
+fn rounds_done(progress: &Progress) -> (usize, usize) {
+    let is_reached = |stage: &Stage| progress.peers.iter().any(|it| it.2 == *stage);
+    let (least, most) = (
+        ROUNDS.iter().position(is_reached),
+        ROUNDS.iter().rposition(is_reached),
+    );
+    (least.unwrap_or(0), most.unwrap_or(0))
+}
+
+pub(super) fn change(progress: &Progress) -> Change {
+    let (least, most) = rounds_done(progress);
+    let behind = hosts_at(progress, ROUNDS[least]).unwrap_or_default();
+    let (safe, next) = match (
+        hosts_at(progress, Stage::Different),
+        hosts_at(progress, Stage::Silent),
+    ) {
+        _ if !progress.is_settled => (
+            false,
+            "wait: the hosts are comparing their passphrases".to_owned(),
+        ),
+        (Some(hosts), _) => (
+            false,
+            format!("stop: the passphrases of {hosts} differ from those of the others"),
+        ),
+        (None, Some(hosts)) => (
+            false,
+            format!(
+                "do not swap: {hosts} can have only one passphrase (Weave Net or Weft 0.1.0); upgrade first"
+            ),
+        ),
+        (None, None) => (
+            true,
+            match (least, most) {
+                (0, _) => format!(
+                    "round 1 is incomplete: add the new passphrase as secondary on {behind}"
+                ),
+                (1, 1) => "round 1 is complete: it is safe to swap the passphrases".to_owned(),
+                (1, _) => format!("round 2 is incomplete: swap the passphrases on {behind}"),
+                (2, 2) => "round 2 is complete: it is safe to remove the old passphrase".to_owned(),
+                _ => format!("round 3 is incomplete: remove the old passphrase on {behind}"),
+            },
+        ),
+    };
+    let hosts = progress.peers.iter().filter(|_| progress.is_settled);
+    let hosts = hosts.map(|(name, nickname, stage)| Host {
+        name: name.to_string(),
+        nickname: nickname.clone(),
+        stage: word(*stage).to_owned(),
+    });
+    Change {
+        round: least.min(2) as u8 + 1,
+        safe,
+        next,
+        hosts: hosts.collect(),
+    }
+}
+
+const fn word(stage: Stage) -> &'static str {
+    match stage {
+        Stage::Old => "old",
+        Stage::Added => "added",
+        Stage::Swapped => "swapped",
+        Stage::New => "new",
+        Stage::Different => "different",
+        Stage::Silent => "unsupported",
+    }
+}
+
+/// Hosts one round apart are normal, for any length of time. Hosts two rounds apart can connect in one direction at most.
+pub(super) fn conditions(progress: &Progress) -> Vec<Condition> {
+    if !progress.is_settled {
+        return Vec::new();
+    }
+    let (_, most) = rounds_done(progress);
+    let missed = [
+        "round 1: it has only the old passphrase, while others have swapped",
+        "round 2: it has not swapped, while others have removed the old passphrase",
+    ];
+    let missed = ROUNDS.iter().zip(missed).take(most.saturating_sub(1));
+    let missed = missed
+        .filter_map(|(stage, what)| Some(format!("{} missed {what}", hosts_at(progress, *stage)?)));
+    let different = hosts_at(progress, Stage::Different)
+        .map(|hosts| format!("the passphrases of {hosts} differ from those of the other hosts"));
+    let different = different.map(|what| Condition::new(Kind::PassphraseSecondaryDiffers, what));
+    different
+        .into_iter()
+        .chain(missed.map(|what| Condition::new(Kind::PassphraseRoundMissed, what)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use Stage::{Added, Different, New, Old, Silent, Swapped};
+
+    use super::*;
+
+    #[test]
+    fn each_pair_of_stages_has_its_next_step_and_its_conditions() {
+        for (stages, round, safe, next, missed) in [
+            (
+                [Added, Old],
+                1,
+                true,
+                "as secondary on 00:00:00:00:00:01(b)",
+                0,
+            ),
+            ([Added, Added], 2, true, "safe to swap", 0),
+            (
+                [Swapped, Added],
+                2,
+                true,
+                "swap the passphrases on 00:00:00:00:00:01(b)",
+                0,
+            ),
+            ([Swapped, Swapped], 3, true, "safe to remove", 0),
+            (
+                [New, Swapped],
+                3,
+                true,
+                "remove the old passphrase on 00:00:00:00:00:01(b)",
+                0,
+            ),
+            ([Swapped, Old], 1, true, "round 1 is incomplete", 1),
+            ([New, Added], 2, true, "round 2 is incomplete", 1),
+            ([Added, Different], 2, false, "stop", 1),
+            (
+                [Added, Silent],
+                2,
+                false,
+                "do not swap: 00:00:00:00:00:01(b)",
+                0,
+            ),
+        ] {
+            let peers = [0, 1].map(|n| {
+                (
+                    wire::PeerName::from_u64(n as u64),
+                    ["a", "b"][n].to_owned(),
+                    stages[n],
+                )
+            });
+            let mut progress = Progress {
+                is_settled: true,
+                peers: peers.into(),
+            };
+            let told = change(&progress);
+            assert!(
+                (told.round, told.safe) == (round, safe) && told.next.contains(next),
+                "{told:?}"
+            );
+            assert_eq!(conditions(&progress).len(), missed, "{stages:?}");
+            progress.is_settled = false;
+            assert!(!change(&progress).safe && conditions(&progress).is_empty());
+        }
+    }
+}
