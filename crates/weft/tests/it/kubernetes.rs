@@ -200,6 +200,49 @@ fn services_work_on_the_reference_plugins() {
 }
 
 #[test]
+fn a_changed_secret_takes_effect_without_a_restart() {
+    let Some(site) = Lab::encrypted().and_then(Site::new) else {
+        return;
+    };
+    let mut guide = guide(&["Install", "Change the passphrase"]);
+    site.run(&guide.take("Install"));
+    let [from, to] = site.start_pods([("a", "n1"), ("b", "n2")]);
+    wait_ping(&from.namespace, &to.address);
+    // A kubelet reads a Secret again when its pod changes, and otherwise once a minute.
+    let hurry = "sleep() { kubectl -n kube-system annotate pods --all --overwrite lab=$(date +%s); command sleep 1; }";
+    let seen = steady::during(
+        &from.namespace,
+        (&to.namespace, &to.address),
+        Load::LIGHT,
+        || {
+            site.run(&format!(
+                "{hurry}\n{}\nsleep",
+                guide.take("Change the passphrase")
+            ));
+            for node in &site.nodes {
+                wait_summary(node, |it| !it.contains("Passphrase:"));
+                node.wait_established(2);
+            }
+        },
+    );
+    say(&format!("change of the passphrase: {seen:?}"));
+    let log = site.run("kubectl -n kube-system logs -l name=weave-net --tail 1000");
+    assert_eq!(
+        log.matches("the passphrases have changed").count(),
+        9,
+        "{log}"
+    );
+    assert!(
+        log.contains("no longer has the passphrase") && !log.contains("[passphrase-"),
+        "{log}"
+    );
+    assert_eq!(
+        site.run("kubectl -n kube-system get pods -o jsonpath={..restartCount}"),
+        "0 0 0 0 0 0"
+    );
+}
+
+#[test]
 fn the_guide_gives_an_encrypted_network_that_survives_updates() {
     let Some(site) = Lab::encrypted().and_then(Site::new) else {
         return;

@@ -66,6 +66,7 @@ mod netns_mistakes;
 mod netns_mtu;
 mod netns_newcomer;
 mod netns_passphrase;
+mod netns_passphrase_change;
 mod netns_peer_name;
 mod netns_ping;
 mod netns_policy;

@@ -14,7 +14,7 @@ use lab::program::{command, output};
 
 const OPERATIONS: &str = include_str!("../../../../docs/operations.md");
 /// The sections of that guide that have a test of their own.
-const FIREWALLS: [&str; 2] = ["firewalld", "ufw"];
+const TESTED_APART: [&str; 4] = ["firewalld", "ufw", "Change the passphrase", "Expel a host"];
 const DAEMON: &str = "systemctl show --value --property MainPID weft";
 /// What stays the same for as long as no container is started again.
 const INTERFACE: &str = "docker exec proxied ip -o link show ethwe";
@@ -24,7 +24,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     let Some(mut machine) = Machine::new(&["docker.io", "network-manager"]) else {
         return;
     };
-    let mut guide = Guide::new(OPERATIONS).only(|heading| !FIREWALLS.contains(&heading));
+    let mut guide = Guide::new(OPERATIONS).only(|heading| !TESTED_APART.contains(&heading));
     let mut install = Guide::new(include_str!("../../../../docs/install.md"));
     bring_packages(&machine.home());
     machine.boot();
@@ -70,7 +70,7 @@ fn firewalld_and_ufw_pass_container_traffic_also_after_a_reload() {
     let Some(mut machine) = Machine::new(&["docker.io", "firewalld", "ufw"]) else {
         return;
     };
-    let mut guide = Guide::new(OPERATIONS).only(|heading| FIREWALLS.contains(&heading));
+    let mut guide = Guide::new(OPERATIONS).only(|heading| ["firewalld", "ufw"].contains(&heading));
     bring_packages(&machine.home());
     machine.boot();
     start_docker(&machine);

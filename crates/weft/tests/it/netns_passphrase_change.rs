@@ -1,0 +1,312 @@
+//! Changes the passphrase and expels a host by the commands of the operations guide. Every lab has the plaintext tripwire.
+
+use std::os::unix::fs::PermissionsExt;
+use std::rc::Rc;
+
+use lab::capture::Capture;
+use lab::guide::Guide;
+use lab::host::{Container, Host};
+use lab::namespace::Namespace;
+use lab::polling::{wait_for, wait_until};
+use lab::steady::{self, Load, Seen};
+use lab::traffic::{assert_pings, ping, wait_ping};
+use lab::troubles::{wait_over, wait_trouble};
+use lab::{Lab, PASSWORD, say};
+
+const PATHS: [&str; 2] = ["sleeve", "wireguard"];
+const SECONDARY: &str = "weft.passphrase.secondary";
+
+/// The commands of the guide.
+struct Commands {
+    generate: String,
+    check: String,
+    rounds: [String; 3],
+    forget: String,
+    rmpeer: String,
+}
+
+impl Commands {
+    fn of_guide() -> Self {
+        let headings = ["Change the passphrase", "Expel a host"];
+        let mut guide = Guide::new(include_str!("../../../../docs/operations.md"))
+            .only(|it| headings.contains(&it));
+        let [generate, add, check, swap, remove] = [(); 5].map(|()| guide.take(headings[0]));
+        let [forget, rmpeer] = [(); 2].map(|()| guide.take(headings[1]));
+        Self {
+            generate,
+            check,
+            rounds: [add, swap, remove],
+            forget,
+            rmpeer,
+        }
+    }
+
+    /// Generates the new passphrase on the first host, and copies it to the others.
+    fn distribute(&self, hosts: &[Rc<Host>]) {
+        run(&hosts[0], &self.generate);
+        for host in &hosts[1..] {
+            std::fs::copy(hosts[0].path(SECONDARY), host.path(SECONDARY)).expect("our files");
+        }
+    }
+
+    fn wait_next(&self, host: &Host, expected: &str) {
+        wait_for(expected, || {
+            let next = host.shell(&self.check).out;
+            next.contains(expected).then_some(()).ok_or(next)
+        });
+    }
+}
+
+/// Runs lines with the host's own directory for `/etc/weft`, and returns their standard error.
+fn run(host: &Host, lines: &str) -> String {
+    let answer = host.shell(&lines.replace("/etc/weft", &host.directory().display().to_string()));
+    assert_eq!(answer.code, 0, "{lines}: {answer:?}");
+    answer.err
+}
+
+fn write_secret(host: &Host, name: &str, text: &str) {
+    std::fs::write(host.path(name), text).expect("written");
+    std::fs::set_permissions(host.path(name), PermissionsExt::from_mode(0o600)).expect("our file");
+}
+
+fn launch(host: &Host, first: &Host, path: &str) {
+    let file = format!("--password-file={}", host.path("weft.passphrase").display());
+    host.launch(&[&file, "--encrypted-path", path, &first.address(0)]);
+}
+
+/// Returns three connected hosts, each with a container. The last one can only dial out.
+fn network(lab: &Lab, path: &str) -> ([Rc<Host>; 3], [Container; 3]) {
+    let hosts = lab.hosts(["a", "b", "c"]);
+    let rule = "add table inet lab { chain input { type filter hook input priority 0; tcp dport 6783 reject with tcp reset; }; }";
+    hosts[2].namespace.run("nft", &[rule]);
+    for host in &hosts {
+        host.set_password(None);
+        write_secret(host, "weft.passphrase", PASSWORD);
+        launch(host, &hosts[0], path);
+    }
+    wait_paths(&hosts, path);
+    let containers =
+        [0, 1, 2].map(|n| lab.attached(&hosts[n], "c", &[&format!("10.32.9.{}/24", n + 1)]));
+    (0..3).for_each(|n| {
+        wait_ping(
+            &containers[n].namespace,
+            &format!("10.32.9.{}", (n + 1) % 3 + 1),
+        )
+    });
+    (hosts, containers)
+}
+
+fn wait_paths(hosts: &[Rc<Host>], path: &str) {
+    let is_ready = |line: &&str| {
+        line.contains(" established ") && line.contains(&format!("encrypted   {path} "))
+    };
+    for host in hosts {
+        host.wait_status("connections", |it| {
+            it.lines().filter(is_ready).count() == hosts.len() - 1
+        });
+    }
+}
+
+/// Does the work under traffic between the containers with these positions.
+fn under_traffic(containers: &[Container], [from, to]: [usize; 2], work: impl FnOnce()) -> Seen {
+    let address = format!("10.32.9.{}", to + 1);
+    steady::during(
+        &containers[from].namespace,
+        (&containers[to].namespace, &address),
+        Load::LIGHT,
+        work,
+    )
+}
+
+fn assert_no_passphrase_trouble(hosts: &[Rc<Host>]) {
+    for host in hosts {
+        assert!(!host.log().contains("[passphrase-"), "{}", host.log());
+        assert!(!host.weft(&["status"]).ok().contains("[passphrase-"));
+    }
+}
+
+#[test]
+fn three_rounds_keep_connections_between_containers() {
+    for (path, order) in PATHS.into_iter().zip([[0, 1, 2], [2, 0, 1]]) {
+        let Some(lab) = Lab::encrypted() else { return };
+        let ((hosts, containers), commands) = (network(&lab, path), Commands::of_guide());
+        commands.distribute(&hosts);
+        let said = [
+            ("added the secondary", "round 1 is complete"),
+            ("swapped the passphrases", "round 2 is complete"),
+            ("removed the secondary", ""),
+        ];
+        for (round, (lines, (done, next))) in (1..).zip(commands.rounds.iter().zip(said)) {
+            let seen = under_traffic(&containers, [2, 0], || {
+                for n in order {
+                    let said = run(&hosts[n], lines);
+                    assert!(said.contains(done), "{said}");
+                    if n == order[0] {
+                        commands
+                            .wait_next(&hosts[order[1]], &format!("round {round} is incomplete"));
+                    }
+                }
+                hosts.iter().for_each(|host| commands.wait_next(host, next));
+                wait_paths(&hosts, path);
+            });
+            say(&format!("{path}, round {round}: {seen:?}"));
+            let has_reconnected = hosts
+                .iter()
+                .any(|it| it.log().contains("no longer has the passphrase"));
+            assert_eq!(has_reconnected, round == 3);
+        }
+        wait_until("the change to be over", || {
+            hosts
+                .iter()
+                .all(|it| it.shell(&commands.check).out.is_empty())
+        });
+        assert_no_passphrase_trouble(&hosts);
+    }
+}
+
+#[test]
+fn hosts_restart_and_crash_in_the_middle_of_a_change() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let ((hosts, containers), commands) = (network(&lab, "sleeve"), Commands::of_guide());
+    let crash = |host: &Host| {
+        let pid = host.kill_daemon();
+        wait_until("another daemon", || {
+            host.daemon_pid().is_some_and(|it| it != pid)
+        });
+        wait_paths(&hosts, "sleeve");
+    };
+    commands.distribute(&hosts);
+    under_traffic(&containers, [2, 0], || {
+        hosts
+            .iter()
+            .for_each(|host| drop(run(host, &commands.rounds[0])));
+        // The host that can only dial out needs its secondary for the first host, and later for the second.
+        run(&hosts[0], &commands.rounds[1]);
+        crash(&hosts[2]);
+        run(&hosts[2], &commands.rounds[1]);
+        hosts[2].weft(&["stop"]).ok();
+        launch(&hosts[2], &hosts[0], "sleeve");
+        wait_paths(&hosts, "sleeve");
+        commands.wait_next(
+            &hosts[2],
+            &format!("swap the passphrases on {}(b)\n", hosts[1].peer_name()),
+        );
+        run(&hosts[1], &commands.rounds[1]);
+        hosts
+            .iter()
+            .for_each(|host| drop(run(host, &commands.rounds[2])));
+        // Its supervisor was started with the old passphrase.
+        crash(&hosts[0]);
+    });
+    assert_no_passphrase_trouble(&hosts);
+}
+
+#[test]
+fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let ((hosts, containers), commands) = (network(&lab, "sleeve"), Commands::of_guide());
+    commands.distribute(&hosts);
+    write_secret(&hosts[1], SECONDARY, "Xq7vLm2Rk9TzPb4WnHc8JdYs3FgA");
+    hosts
+        .iter()
+        .for_each(|host| drop(run(host, &commands.rounds[0])));
+    let named = format!("{}(b)", hosts[1].peer_name());
+    wait_trouble(&hosts[0], "passphrase-secondary-differs");
+    commands.wait_next(
+        &hosts[0],
+        &format!("stop: the passphrases of {named} differ"),
+    );
+
+    run(&hosts[1], &commands.rounds[2]);
+    wait_over(&hosts[0], "passphrase-secondary-differs");
+    run(&hosts[0], &commands.rounds[1]);
+    let status = wait_trouble(&hosts[1], "passphrase-round-missed");
+    assert!(
+        status.contains(&format!("{named} missed round 1")),
+        "{status}"
+    );
+
+    for (damage, why) in [
+        (": >weft.passphrase", "is empty"),
+        ("rm weft.passphrase", "No such file"),
+    ] {
+        run(&hosts[0], &format!("cd /etc/weft; {damage}"));
+        let refused = hosts[0].weft(&["reload"]);
+        assert!(
+            refused.code == 1 && refused.err.contains(why),
+            "{refused:?}"
+        );
+    }
+    assert_pings(&containers[0].namespace, "10.32.9.2");
+}
+
+fn capture(lab: &Lab, name: &str, namespace: &Namespace) -> Capture {
+    let directory = lab.directory().join(name);
+    std::fs::create_dir(&directory).expect("the lab's directory is writable");
+    Capture::start(namespace, &directory)
+}
+
+#[test]
+fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects() {
+    for path in PATHS {
+        let Some(lab) = Lab::encrypted() else { return };
+        let ((hosts, containers), commands) = (network(&lab, path), Commands::of_guide());
+        let (others, expelled) = (&hosts[..2], &hosts[2]);
+        lab.attached(expelled, "owner", &[]);
+        others[0].weft(&["connect", &expelled.address(0)]).ok();
+        commands.distribute(others);
+        under_traffic(&containers, [0, 1], || {
+            for lines in &commands.rounds[..2] {
+                others.iter().for_each(|host| drop(run(host, lines)));
+            }
+            assert_pings(&containers[2].namespace, "10.32.9.1");
+            // The host does not learn that its connections end, and goes on using their keys.
+            expelled.namespace.run(
+                "nft",
+                &["insert rule inet lab input iifname != lo meta l4proto tcp drop"],
+            );
+            others
+                .iter()
+                .for_each(|host| drop(run(host, &commands.rounds[2])));
+        });
+        let sent = capture(&lab, "sent", &expelled.namespace);
+        let received = capture(&lab, "received", &expelled.namespace);
+        let delivered = capture(&lab, "delivered", &containers[0].namespace);
+        assert_eq!(
+            ping(&containers[2].namespace, "10.32.9.1", 5, &["-s", "777"]).received,
+            0
+        );
+        ping(&containers[0].namespace, "10.32.9.255", 3, &["-b"]);
+        ping(&containers[0].namespace, "10.32.9.3", 3, &[]);
+        assert_pings(&containers[1].namespace, "10.32.9.1");
+        let address = expelled.address(0);
+        assert_ne!(
+            sent.matching(&format!(
+                "udp and src {address} and greater 777 and less 1000"
+            )),
+            "",
+            "{path}"
+        );
+        assert_eq!(
+            received.matching(&format!("(udp or esp) and dst {address}")),
+            "",
+            "{path}"
+        );
+        assert_eq!(delivered.matching("src 10.32.9.3"), "", "{path}");
+
+        expelled.namespace.run("nft", &["delete table inet lab"]);
+        expelled.weft(&["stop"]).ok();
+        launch(expelled, &others[0], path);
+        let status = wait_trouble(expelled, "passphrase-wrong");
+        assert!(status.contains("needs the new one"), "{status}");
+        others.iter().for_each(|host| host.wait_peers(2));
+        let variables = format!(
+            "EXPELLED_ADDRESS={address} EXPELLED_NAME={}\n",
+            expelled.peer_name()
+        );
+        let said = run(&others[0], &(variables.clone() + &commands.forget));
+        assert!(said.contains("does not lock a host out"), "{said}");
+        run(&others[0], &(variables + &commands.rmpeer));
+        assert!(!others[0].status("ipam").contains(&expelled.peer_name()));
+    }
+}
