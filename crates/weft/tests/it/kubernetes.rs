@@ -238,7 +238,7 @@ fn a_changed_secret_takes_effect_without_a_restart() {
     );
     assert_eq!(
         site.run("kubectl -n kube-system get pods -o jsonpath={..restartCount}"),
-        "0 0 0 0 0 0"
+        "0 0 0"
     );
 }
 
