@@ -85,6 +85,8 @@ prepare_node() {
 		evictionHard: {memory.available: 1Mi}
 		localStorageCapacityIsolation: false
 		volumePluginDir: /run/flex
+		staticPodPath: /run/static-pods
+		fileCheckFrequency: 1s
 	END
 }
 

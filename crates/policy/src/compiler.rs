@@ -24,6 +24,8 @@ pub struct Compiler {
     claims: BTreeMap<Ipv4Addr, BTreeSet<String>>,
     /// The addresses of this node's interfaces, with their pods. They overrule the API.
     pub(crate) own: BTreeMap<Ipv4Addr, Option<Arc<Pod>>>,
+    /// The last known pod of each interface. A pod can outlast its object, as when its mirror is deleted.
+    last_known: BTreeMap<String, Arc<Pod>>,
     /// The addresses whose holder may have changed.
     stale: BTreeSet<Ipv4Addr>,
     pub(crate) directory: Directory,
@@ -58,6 +60,8 @@ pub struct Compiled {
     pub pods: BTreeMap<String, LocalPod>,
     /// The policies of these pods that allow nothing because they cannot be enforced, each with the reason.
     pub problems: BTreeMap<String, String>,
+    /// The addresses that pods on other nodes have lost since the last compilation.
+    pub vacated: BTreeSet<Ipv4Addr>,
 }
 
 /// The number of objects in the cluster.
@@ -86,6 +90,7 @@ impl Compiler {
             pods: BTreeMap::new(),
             claims: BTreeMap::new(),
             own: BTreeMap::new(),
+            last_known: BTreeMap::new(),
             stale: BTreeSet::new(),
             directory: Directory::default(),
             policies: BTreeMap::new(),
@@ -155,10 +160,20 @@ impl Compiler {
         has_bridge_netfilter: bool,
     ) -> Compiled {
         let found = Vec::from_iter(interfaces.values().map(|it| self.pod_of(it).cloned()));
-        self.update_holders(interfaces.values().zip(&found));
-        let pods = interfaces.iter().zip(&found);
-        let pods = pods
-            .map(|((key, interface), pod)| (key.clone(), self.local(interface, pod.as_deref())));
+        let vacated = self.update_holders(interfaces.values().zip(&found));
+        let known = interfaces
+            .iter()
+            .zip(found)
+            .filter_map(|((key, interface), pod)| {
+                let uid = interface.pod.as_ref().and_then(|it| it.uid.as_ref());
+                let last = self.last_known.get(key).filter(|it| Some(&it.uid) == uid);
+                Some((key.clone(), pod.or_else(|| last.cloned())?))
+            });
+        self.last_known = known.collect();
+        let pods = interfaces.iter().map(|(key, interface)| {
+            let pod = self.last_known.get(key).map(|it| &**it);
+            (key.clone(), self.local(interface, pod))
+        });
         let pods = BTreeMap::from_iter(pods);
         let mut layout = Layout::new(&self.settings, has_bridge_netfilter);
         let (demands, mut problems) = demands(&self.policies, &pods);
@@ -177,6 +192,7 @@ impl Compiler {
             ruleset: layout.ruleset,
             pods,
             problems,
+            vacated,
         }
     }
 
@@ -216,10 +232,11 @@ impl Compiler {
         pods.pop().filter(|_| pods.is_empty())
     }
 
+    /// Returns the addresses that pods on other nodes have lost.
     fn update_holders<'a>(
         &mut self,
         own: impl Iterator<Item = (&'a Interface, &'a Option<Arc<Pod>>)>,
-    ) {
+    ) -> BTreeSet<Ipv4Addr> {
         let own = own.flat_map(|(interface, pod)| {
             interface
                 .addresses
@@ -229,11 +246,20 @@ impl Compiler {
         let before = std::mem::replace(&mut self.own, own.collect());
         let mut stale = std::mem::take(&mut self.stale);
         stale.extend(before.keys().chain(self.own.keys()));
+        let mut vacated = BTreeSet::new();
         for address in stale {
             let own = self.own.get(&address).cloned();
             let holder = own.unwrap_or_else(|| self.claimant(address, false).cloned());
+            let former = self
+                .directory
+                .holder_of(address)
+                .filter(|it| it.node != self.settings.node);
+            if former.is_some_and(|former| holder.as_ref().is_none_or(|it| it.uid != former.uid)) {
+                vacated.insert(address);
+            }
             self.directory.set_holder(address, holder);
         }
+        vacated
     }
 
     fn local(&self, interface: &Interface, pod: Option<&Pod>) -> LocalPod {

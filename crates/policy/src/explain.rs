@@ -79,7 +79,17 @@ impl Compiler {
     }
 
     fn end(&self, text: &str) -> Result<End<'_>, String> {
-        if let Ok(address) = text.parse() {
+        if let Ok(address) = text.parse::<Ipv4Addr>() {
+            if address.is_multicast() {
+                return Err(
+                    "policies do not decide about multicast: see 'weft status policy'".to_owned(),
+                );
+            }
+            if self.own.get(&address) == Some(&None) {
+                return Err(format!(
+                    "the API server does not have the pod with the address {address}: see 'weft status policy'"
+                ));
+            }
             let pod = self.directory.holder_of(address).map(|pod| &**pod);
             return Ok(End { pod, address });
         }

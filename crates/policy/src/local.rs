@@ -19,6 +19,15 @@ pub struct PodName {
     pub uid: Option<String>,
 }
 
+impl PodName {
+    /// Returns whether it is a static pod. The kubelet gives those a hash as their UID, and the API server gives a UUID.
+    pub fn is_static(&self) -> bool {
+        self.uid
+            .as_ref()
+            .is_some_and(|uid| uid.len() == 32 && uid.bytes().all(|it| it.is_ascii_hexdigit()))
+    }
+}
+
 impl fmt::Display for PodName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
@@ -43,7 +52,7 @@ pub struct Interface {
 pub struct LocalPod {
     /// The interface, with its pod if that has been found.
     pub interface: Interface,
-    /// Whether the API server has the pod. If not, every policy that could select it isolates it, and none allows anything.
+    /// Whether this daemon has seen the pod in the API. If not, every policy that could select it isolates it, and none allows anything.
     pub is_known: bool,
     /// Whether it may use other addresses than its own.
     pub is_exempt: bool,

@@ -114,7 +114,12 @@ impl Layout {
         // Without br_netfilter, bridged packets would pass no policy.
         let (from, to) = if self.has_bridge_netfilter || pod.isolation.is_empty() {
             (
-                (!pod.is_exempt).then(|| sender_rules(pod)),
+                if pod.is_exempt {
+                    pod.is_isolated(Direction::Egress)
+                        .then(|| vec![format!("ether type ip6 {DROP}")])
+                } else {
+                    Some(sender_rules(pod))
+                },
                 pod.is_isolated(Direction::Ingress)
                     .then(|| receiver_rules(pod)),
             )

@@ -189,9 +189,39 @@ fn an_interface_does_not_get_the_rules_of_a_new_pod_with_the_same_name() {
     assert!(node.passes(2, 1));
     let mut successor = pod("server", "own", 7);
     successor["metadata"]["uid"] = "another".into();
+    successor["metadata"]["labels"]["name"] = "successor".into();
+    node.set_pod(&successor);
+    let selector = json!({"matchLabels": {"name": "successor"}});
+    node.set_policy(
+        "x",
+        "all",
+        &json!({"podSelector": selector, "ingress": [{}]}),
+    );
+    // It keeps its own rules for as long as this daemon remembers it.
+    assert!(node.passes(2, 1) && !node.passes(3, 1));
+
+    let mut node = Node::with_server();
+    node.allow_friend();
     node.set_pod(&successor);
     assert!(!node.passes(2, 1) && node.passes(1, 2));
     assert!(!node.compiled.pods["10.0.0.1"].is_known);
+    assert!(node.compiler.explain("x/friend", "10.0.0.1", None).is_err());
+}
+
+#[test]
+fn an_address_is_vacated_only_when_its_remote_pod_goes() {
+    let mut node = Node::with_server();
+    node.load();
+    let mut relabelled = pod("friend", "other", 2);
+    relabelled["metadata"]["labels"]["name"] = "foe".into();
+    node.set_pod(&relabelled);
+    node.compiler.set_pod("x/server", None);
+    node.compiler.set_pod("x/stranger", None);
+    node.set_pod(&pod("heir", "other", 3));
+    node.load();
+    assert_eq!(node.compiled.vacated, [Ipv4Addr::new(10, 0, 0, 3)].into());
+    node.load();
+    assert!(node.compiled.vacated.is_empty());
 }
 
 #[test]

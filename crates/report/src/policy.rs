@@ -36,6 +36,10 @@ pub fn status(status: &Status, width_max: usize) -> String {
         format!("   Multicast: {multicast}"),
         format!("     Blocked: {} connection attempts", status.blocked),
     ];
+    if !status.current && status.cluster_pods == 0 {
+        let pods = status.pods.len();
+        lines.splice(1..4, [format!("        Pods: {pods} on this node; the cluster's pods and policies are not known yet")]);
+    }
     let problems = status.problems.iter();
     lines.extend(
         problems.map(|it| format!("Not enforced: {} allows nothing: {}", it.policy, it.reason)),
@@ -99,6 +103,9 @@ pub fn explanation(explanation: &Explanation) -> String {
     } else {
         lines.extend(side("egress", from));
         lines.extend(side("ingress", to));
+    }
+    if !allowed && (from.pod.is_none() || to.pod.is_none()) {
+        lines.push("This does not hold for the pod's own node, which is always allowed. For a Service, ask about its pods.".to_owned());
     }
     if !current {
         lines.push(

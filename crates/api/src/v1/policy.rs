@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 pub const STATUS_ROUTE: &str = "/v1/policy";
 /// The route of [`Explanation`], with the parameters `from`, `to` and optionally `port`.
 pub const EXPLAIN_ROUTE: &str = "/v1/policy/explain";
+/// The beginning of the message with which the daemon refuses the endpoint of a pod.
+pub const NOT_ADMITTED: &str = "cannot enforce the NetworkPolicies of the pod";
 
 /// How one node enforces NetworkPolicies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +41,7 @@ pub struct Pod {
     pub name: String,
     /// Its addresses.
     pub addresses: Vec<String>,
-    /// Whether the API server has the pod. If not, it gets no new connections in the directions in which it is isolated.
+    /// Whether the daemon has seen the pod in the API. If not, it gets no new connections in the directions in which it is isolated.
     pub known: bool,
     /// Whether it may use other addresses than its own.
     pub exempt: bool,

@@ -45,6 +45,12 @@ impl Endpoints {
         let Err(why) = admission.admit(id, interface).await else {
             return Ok(());
         };
+        tracing::warn!(
+            namespace = pod.namespace,
+            pod = pod.name,
+            "{}: {why}",
+            api::v1::policy::NOT_ADMITTED
+        );
         self.delete_by_id(&managed).await?;
         Err(EndpointError::NotAdmitted(why))
     }

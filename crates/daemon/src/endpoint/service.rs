@@ -55,7 +55,7 @@ pub(crate) enum EndpointError {
     Target(#[from] TargetError),
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("cannot enforce the NetworkPolicies of the pod: {0}")]
+    #[error("{prefix}: {0}", prefix = api::v1::policy::NOT_ADMITTED)]
     NotAdmitted(String),
 }
 

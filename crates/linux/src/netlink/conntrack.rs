@@ -3,6 +3,7 @@
 //! An entry keeps its address translation for as long as packets refresh it. Without this, a UDP flow to a published port
 //! would go on reaching whichever container gets the address next.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -31,13 +32,31 @@ const BY_SOURCE: u32 = 1;
 
 /// Deletes the entries of the connections that an address opened or answers, in the namespace of the calling thread.
 pub fn delete_entries_of(address: Ipv4Addr) -> io::Result<()> {
+    delete_entries(address, &|_| true)
+}
+
+/// Deletes the entries of the connections that have one end in each set.
+pub fn delete_entries_between(
+    one: &BTreeSet<Ipv4Addr>,
+    other: &BTreeSet<Ipv4Addr>,
+) -> io::Result<()> {
+    let (few, many) = if one.len() < other.len() {
+        (one, other)
+    } else {
+        (other, one)
+    };
+    few.iter()
+        .try_for_each(|address| delete_entries(*address, &|peer| many.contains(&peer)))
+}
+
+fn delete_entries(address: Ipv4Addr, is_peer: &dyn Fn(Ipv4Addr) -> bool) -> io::Result<()> {
     let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
     // A request would load the module, and each listing walks the whole hash table.
     if count.is_err() || count.is_ok_and(|count| count.trim() == "0") {
         return Ok(());
     }
     for direction in [TUPLE_ORIGINAL, TUPLE_REPLY] {
-        for key in entries_from(address, direction)? {
+        for key in entries_from(address, direction, is_peer)? {
             match exchange((NETLINK_NETFILTER, DELETE), NLM_F_ACK, &key, |_| {}) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 deleted => deleted?,
@@ -47,8 +66,13 @@ pub fn delete_entries_of(address: Ipv4Addr) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the body of a request to delete each entry whose tuple in this direction has the address as its source.
-fn entries_from(address: Ipv4Addr, direction: u16) -> io::Result<Vec<Bytes>> {
+/// Returns the body of a request to delete each entry whose tuple in this direction has the address as its source, and
+/// whose other tuple has such a peer.
+fn entries_from(
+    address: Ipv4Addr,
+    direction: u16,
+    is_peer: &dyn Fn(Ipv4Addr) -> bool,
+) -> io::Result<Vec<Bytes>> {
     let octets = address.octets();
     let source = nest(TUPLE_IP, &[attribute(IP_SOURCE, &octets)]);
     // `CTA_FILTER_ORIG_FLAGS` and `CTA_FILTER_REPLY_FLAGS` have the numbers of their tuples.
@@ -57,9 +81,15 @@ fn entries_from(address: Ipv4Addr, direction: u16) -> io::Result<Vec<Bytes>> {
     let mut keys = Vec::new();
     exchange((NETLINK_NETFILTER, GET), NLM_F_DUMP, &request, |entry| {
         let entry = entry.get(HEADER.len()..).unwrap_or_default();
-        let path = [direction, TUPLE_IP, IP_SOURCE];
+        let source = |tuple| {
+            let bytes = [tuple, TUPLE_IP, IP_SOURCE]
+                .into_iter()
+                .try_fold(entry, find)?;
+            <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
+        };
         // A request without a tuple would delete every entry.
-        if path.into_iter().try_fold(entry, find) == Some(&octets[..])
+        if source(direction) == Some(address)
+            && source(TUPLE_ORIGINAL + TUPLE_REPLY - direction).is_some_and(is_peer)
             && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
         {
             let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));

@@ -63,10 +63,10 @@ pub(crate) struct PolicyArgs {
     #[arg(value_enum)]
     pub(crate) action: PolicyAction,
     /// The pod that connects, as NAMESPACE/NAME, or an IPv4 address.
-    #[arg(value_name = "FROM")]
+    #[arg(value_name = "SOURCE")]
     pub(crate) from: String,
     /// The pod or address that it connects to.
-    #[arg(value_name = "TO")]
+    #[arg(value_name = "DESTINATION")]
     pub(crate) to: String,
     /// Destination port, a number or a name, optionally with /udp or /sctp [default: any].
     #[arg(value_name = "PORT")]

@@ -4,8 +4,9 @@ use std::ffi::{OsStr, OsString};
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 
+use crate::args::Verb;
 use crate::args::parse::{Invocation, parse};
 use crate::argv0::CalledAs;
 use crate::variables;
@@ -28,6 +29,14 @@ pub(super) fn parse_daemon(
         !invocation.given.has("password"),
         "the DaemonSet gives the passphrase as a flag: put it in a Secret, and set WEAVE_PASSWORD from that"
     );
+    if let Verb::Daemon(args) = &invocation.verb
+        && let Some(word) = args
+            .peers
+            .iter()
+            .find(|it| ["true", "false"].contains(&it.as_str()))
+    {
+        bail!("the DaemonSet has {word:?} as a peer: give the value of a switch as --FLAG={word}");
+    }
     Ok(invocation)
 }
 

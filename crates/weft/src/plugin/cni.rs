@@ -154,6 +154,9 @@ fn failed(action: &'static str) -> impl Fn(daemon::Error) -> Error {
             daemon::Error::Refused(_) => Code::InvalidConfig,
             daemon::Error::Other(_) => Code::Other,
         };
-        Error::new(code, format!("{action}: {error}"))
+        match error.to_string() {
+            why if why.starts_with(api::v1::policy::NOT_ADMITTED) => Error::new(code, why),
+            why => Error::new(code, format!("{action}: {why}")),
+        }
     }
 }

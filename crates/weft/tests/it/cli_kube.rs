@@ -59,6 +59,11 @@ fn a_mistake_names_its_cause_and_prints_no_manifest() {
         ),
         (
             "manifest",
+            daemon_set("EXTRA_ARGS", "--allow-mcast false"),
+            "--FLAG=false",
+        ),
+        (
+            "manifest",
             daemon_set("EXTRA_ARGS", "--no-such-flag"),
             "--no-such-flag",
         ),

@@ -135,7 +135,7 @@ impl Policies {
                 enforcer.enforce()
             });
             let is_settled = is_settled.await;
-            // A busy cluster, or a fight with another program, takes at most half a core.
+            // A busy cluster, or a fight with another program, leaves time for new pods.
             sleep((clock::now() - began).min(LIST_PAUSE)).await;
             if is_settled {
                 tokio::select! {

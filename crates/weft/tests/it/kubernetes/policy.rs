@@ -5,6 +5,8 @@ mod faults;
 pub(super) mod probe;
 mod replay;
 
+use std::net::UdpSocket;
+
 use lab::control::request;
 use lab::traffic::transfer;
 use lab::troubles::{wait_over, wait_trouble};
@@ -207,6 +209,48 @@ impl Shop {
         });
     }
 
+    /// The API server rejects the mirror of a static pod in a namespace that does not exist.
+    fn check_static_pod_without_mirror(&self) {
+        let (node, mut pod) = (
+            &self.site.cluster.nodes[2],
+            self.site.pod_object("static", "n3"),
+        );
+        pod["metadata"]["namespace"] = "absent".into();
+        node.run("mkdir -p /run/static-pods");
+        node.write("/run/static-pods/pod.json", &pod.to_string())
+            .expect("it is written");
+        node.wait("grep started /var/log/pods/absent_static*/idle/*.log")
+            .expect("it starts");
+    }
+
+    /// Deletes `web`, and gives its address to its node.
+    fn check_reused_address(&self) {
+        let (site, listener) = (&self.site, Listener::new(&self.db.namespace, OPEN));
+        let [server, client] =
+            [(&self.db, OPEN), (&self.web, 5000)].map(|(pod, port)| (pod.address.as_str(), port));
+        let bind = |namespace: &Namespace, address| {
+            namespace
+                .within(|| UdpSocket::bind(address))
+                .expect("the port is free")
+        };
+        let send = |from: &UdpSocket, to: (&str, u16)| assert!(from.send_to(b"?", to).is_ok());
+        assert!(listener.hears_after(|| send(&bind(&self.web.namespace, client), server)));
+        listener.answer(client);
+        site.run("kubectl delete pod web");
+        wait_until("the first node to notice", || {
+            site.nodes[0].weft(&["policy", "explain", "web", "db"]).code == 1
+        });
+        site.cluster.nodes[1].run(&format!("ip address add {}/32 dev weave", client.0));
+        let socket = bind(&site.nodes[1].namespace, client);
+        let near = &self.strangers[0];
+        let control = Listener::new(&near.namespace, OPEN);
+        wait_until("a datagram to an open pod", || {
+            control.hears_after(|| send(&socket, (&near.address, OPEN)))
+        });
+        // The first datagram may be lost to the address resolution.
+        (0..3).for_each(|_| assert!(!listener.hears_after(|| send(&socket, server))));
+    }
+
     fn check_policy_beyond_the_limits(&self) {
         let (site, n1, near) = (&self.site, &self.site.nodes[0], &self.strangers[0]);
         let ports =
@@ -242,6 +286,8 @@ fn the_guides_policy_holds_from_the_first_packet_and_cannot_be_evaded() {
     shop.check_first_packet();
     shop.check_policy_beyond_the_limits();
     shop.check_evasions();
+    shop.check_static_pod_without_mirror();
+    shop.check_reused_address();
 }
 
 #[test]

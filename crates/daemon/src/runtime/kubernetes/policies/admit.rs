@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use policy::Interface;
+use policy::{Interface, PodName};
 use tokio::time::sleep;
 
 use super::Policies;
@@ -30,13 +30,16 @@ impl Admission for Policies {
                 // This is read before the turn takes the changes, so those are at least as new.
                 let is_live = locked(&self.inbox).is_live(clock::now());
                 let (id, own) = (id.to_owned(), interface.clone());
-                let attempt = self.turn(move |it| attempt(it, id, own, is_live)).await;
+                let is_last = clock::now() >= deadline;
+                let attempt = self
+                    .turn(move |it| attempt(it, id, own, is_live, is_last))
+                    .await;
                 self.has_mail.notify_one();
                 match attempt {
                     Attempt::Loaded { is_isolated: false } => return Ok(()),
                     Attempt::Loaded { is_isolated: true } => break,
                     Attempt::Refused(why) => return Err(why),
-                    Attempt::TooEarly(why) if clock::now() >= deadline => {
+                    Attempt::TooEarly(why) if is_last => {
                         return Err(why.to_owned());
                     }
                     Attempt::TooEarly(_) => self.hurry.notify_waiters(),
@@ -52,11 +55,19 @@ impl Admission for Policies {
     }
 }
 
-fn attempt(enforcer: &mut Enforcer, id: String, interface: Interface, is_live: bool) -> Attempt {
+fn attempt(
+    enforcer: &mut Enforcer,
+    id: String,
+    interface: Interface,
+    is_live: bool,
+    is_last: bool,
+) -> Attempt {
     let name = interface.pod.as_ref().filter(|_| enforcer.can_compile());
     // A new pod must meet every policy that was created before it. One that has run here may go on with the known ones.
     match name.and_then(|name| enforcer.compiler.has_run(name)) {
         Some(has_run) if has_run || is_live => {}
+        // The API server may reject the mirror of a static pod, which runs all the same.
+        None if is_live && is_last && name.is_some_and(PodName::is_static) => {}
         None if is_live => {
             return Attempt::TooEarly("the API server has no running pod of this name and UID");
         }

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use linux::netlink::conntrack::delete_entries_between;
 use linux::policy_tables::PolicyTables;
 use policy::{Compiler, Counts, Direction, Interface, LocalPod, Ruleset, Settings};
 
@@ -50,6 +52,8 @@ pub(super) struct Enforcer {
     is_listed: bool,
     /// Whether the objects or the interfaces have changed since the last compilation.
     is_stale: bool,
+    /// The addresses that pods on other nodes have lost, until their connections are forgotten.
+    vacated: BTreeSet<Ipv4Addr>,
     view: Arc<View>,
 }
 
@@ -62,6 +66,7 @@ impl Enforcer {
             interfaces: BTreeMap::new(),
             is_listed: false,
             is_stale: false,
+            vacated: BTreeSet::new(),
             view: Arc::default(),
         }
     }
@@ -180,7 +185,25 @@ impl Enforcer {
             view.pods.values_mut().for_each(|pod| pod.is_known = false);
             policy::closed(self.compiler.settings(), view.pods.values(), has_netfilter)
         };
-        self.load(&ruleset, has_netfilter)
+        let is_settled = self.load(&ruleset, has_netfilter);
+        self.forget_vacated();
+        is_settled
+    }
+
+    /// Keeps the next holder of an address from continuing the connections that the last one had with isolated pods.
+    fn forget_vacated(&mut self) {
+        let isolated = self
+            .view
+            .pods
+            .values()
+            .filter(|it| !it.isolation.is_empty());
+        let isolated = isolated
+            .flat_map(|it| &it.interface.addresses)
+            .map(|it| it.address());
+        let vacated = std::mem::take(&mut self.vacated);
+        if let Err(error) = delete_entries_between(&isolated.collect(), &vacated) {
+            tracing::warn!(%error, "cannot delete connection-tracking entries");
+        }
     }
 
     fn compile(&mut self, has_netfilter: bool) -> Ruleset {
@@ -192,6 +215,7 @@ impl Enforcer {
             .map(|(id, pod)| (id.clone(), pod.interface.clone()))
             .collect();
         self.saved.write(&compiled.pods);
+        self.vacated = compiled.vacated;
         let old = &self.view;
         let new_problems = compiled
             .problems

@@ -65,7 +65,7 @@ fn open_ways(from: &Pod, to: &Pod) -> Vec<&'static str> {
     ];
     let member = to
         .namespace
-        .within(|| std::net::UdpSocket::bind("0.0.0.0:0"))
+        .within(|| UdpSocket::bind("0.0.0.0:0"))
         .expect("a port");
     member
         .join_multicast_v4(&Ipv4Addr::new(239, 1, 1, 1), &to.ip())

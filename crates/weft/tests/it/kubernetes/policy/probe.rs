@@ -1,7 +1,5 @@
 //! Finds out whether datagrams reach a pod.
 
-use std::net::UdpSocket;
-
 use lab::polling::during;
 
 use super::*;
@@ -9,7 +7,7 @@ use super::*;
 /// How long a datagram may take.
 const PATIENCE: Duration = Duration::from_millis(400);
 
-/// A UDP port that never answers.
+/// A UDP port that answers only on request.
 pub(crate) struct Listener {
     socket: UdpSocket,
     port: u16,
@@ -37,6 +35,11 @@ impl Listener {
         self.socket.set_nonblocking(false).expect("a socket");
         send();
         self.socket.recv(&mut []).is_ok()
+    }
+
+    /// Sends a datagram back, after which the connection counts as established.
+    pub(super) fn answer(&self, to: (&str, u16)) {
+        self.socket.send_to(b"!", to).expect("there is a route");
     }
 
     /// Returns whether a datagram from a new socket arrives.
