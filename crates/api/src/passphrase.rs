@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct Change {
     /// The round that is under way or comes next: 1 adds the new passphrase, 2 swaps the two, and 3 removes the old one.
     pub round: u8,
-    /// Whether that round is safe on the hosts that have not had it.
+    /// Whether that round may begin: every host has had the one before, and none has had this one.
     pub safe: bool,
     /// The state and the next step, in words.
     pub next: String,

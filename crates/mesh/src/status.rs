@@ -24,6 +24,8 @@ pub struct MeshStatus {
     pub all_speak_3: bool,
     /// Whether a password is set.
     pub encryption: bool,
+    /// Whether the process that handed over to this one had another primary passphrase.
+    pub is_replaced: bool,
     /// If this peer has a secondary passphrase, whether that was its primary before.
     pub is_swapped: Option<bool>,
     /// How far a change of the passphrase has got, while any peer has a secondary one.

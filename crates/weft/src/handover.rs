@@ -75,10 +75,14 @@ fn round(before: &Status, now: &Status) -> Option<String> {
         before.secondary_passphrase.as_deref(),
         now.secondary_passphrase.as_deref(),
     ) {
+        (_, Some("old")) if now.passphrase_replaced => "swapped the passphrases",
+        (Some("old"), Some("new")) if now.passphrase_replaced => {
+            "swapped the passphrases back: the old one is the primary again"
+        }
+        _ if now.passphrase_replaced => "replaced the primary passphrase",
         (None, Some(_)) => "added the secondary passphrase",
-        (Some("new"), Some("old")) => "swapped the passphrases",
-        (Some("old"), Some("new")) => "made the new passphrase the secondary",
-        (Some(_), None) => "removed the secondary passphrase",
+        (Some("old"), None) => "removed the old passphrase",
+        (Some(_), None) => "removed the new passphrase: the old one stays in use",
         _ => return None,
     };
     Some(done.to_owned())

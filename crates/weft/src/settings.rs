@@ -14,6 +14,7 @@ use crate::args::{DaemonArgs, Verb};
 use crate::argv0::CalledAs;
 use crate::client::Client;
 use crate::config::Options;
+use crate::config::passphrase::read_secondary;
 use crate::encoding::take_text;
 use crate::error::{Failure, Outcome};
 use crate::hints;
@@ -121,12 +122,23 @@ pub(crate) fn check_text(
     let mut warnings = Vec::new();
     if let Some(args) = daemon_args(&whole.verb).filter(|_| passphrase == Passphrase::Read) {
         let options = Options::new(args, &whole.given);
-        let password = options
-            .password()
-            .and_then(|password| options.config(password.as_ref()).map(|_| password));
         let about = |flag| settings.iter().find(|setting| setting.key.flag == flag);
         let setting = about("password-file").or_else(|| about("min-protocol-version"));
-        let password = password.map_err(|failure| blamed(program, setting, failure))?;
+        let password = options
+            .password()
+            .map_err(|failure| blamed(program, setting, failure))?;
+        read_secondary(options.secondary_file().as_deref(), password.as_ref()).map_err(
+            |error| {
+                blamed(
+                    program,
+                    about("secondary-password-file").or(setting),
+                    error.into(),
+                )
+            },
+        )?;
+        options
+            .config(password.as_ref())
+            .map_err(|failure| blamed(program, setting, failure))?;
         warnings = options.passphrase_warnings(program, password.as_ref(), &|_| None);
     }
     let count = settings.len();

@@ -53,6 +53,9 @@ pub struct Status {
     pub ipam: Option<Ipam>,
     /// The state of DNS, if enabled.
     pub dns: Option<Dns>,
+    /// Whether the last reload or upgrade gave this host another primary passphrase.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passphrase_replaced: bool,
     /// Which passphrase is this host's secondary, if it has one: `new` before the swap, and `old` after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secondary_passphrase: Option<String>,

@@ -14,17 +14,18 @@ use crate::base::passphrase::remarks;
 use crate::base::store::Store;
 use crate::base::task;
 
-/// The name of the [`Order`] in the store. It exists only during a change.
+/// The name of the [`Order`] in the store. It exists while the host has a passphrase.
 const ORDER: &str = "passphrase-order";
 /// The interval between two readings of the files.
 const READ_PERIOD: Duration = Duration::from_secs(2);
 
 /// Tells the old passphrase from the new one by one byte of a salted hash of each. That is too little to confirm a guess.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Order {
     salt: u32,
+    /// The only passphrase, if there is no change.
     old: String,
-    new: String,
+    new: Option<String>,
 }
 
 fn tag(password: &Password, salt: u32) -> String {
@@ -38,7 +39,7 @@ pub(crate) fn note(
     secondary: Option<&Password>,
 ) -> bool {
     let known = store.get::<Order>(ORDER).ok().flatten();
-    let Some((primary, secondary)) = primary.zip(secondary) else {
+    let Some(primary) = primary else {
         if known.is_some() {
             let mut batch = store.batch();
             batch.remove(ORDER);
@@ -47,24 +48,23 @@ pub(crate) fn note(
         }
         return false;
     };
-    let fits = |old, new| {
+    let was_old = |password| {
         known
             .as_ref()
-            .is_some_and(|it| tag(old, it.salt) == it.old && tag(new, it.salt) == it.new)
+            .is_some_and(|it| tag(password, it.salt) == it.old)
     };
-    let is_swapped = fits(secondary, primary);
-    if !is_swapped && !fits(primary, secondary) {
-        let mut orders = (0..64).map(|salt| Order {
-            salt,
-            old: tag(primary, salt),
-            new: tag(secondary, salt),
-        });
-        orders
-            .find(|it| it.old != it.new)
-            .iter()
-            .for_each(|order| store.put_eventually(ORDER, order));
+    let swapped = secondary.filter(|it| was_old(it) && !was_old(primary));
+    let (old, new) = swapped.map_or((primary, secondary), |old| (old, Some(primary)));
+    let mut orders = (0..64).map(|salt| Order {
+        salt,
+        old: tag(old, salt),
+        new: new.map(|it| tag(it, salt)),
+    });
+    let order = orders.find(|it| it.new.as_ref() != Some(&it.old));
+    if let Some(order) = order.filter(|it| known.as_ref() != Some(it)) {
+        store.put_eventually(ORDER, &order);
     }
-    is_swapped
+    swapped.is_some()
 }
 
 /// Follows the passphrase files, which the kubelet replaces when their Secret changes.
@@ -148,6 +148,9 @@ mod tests {
             ("new", "old", true),
             ("new", "", false),
             ("new", "old", false),
+            // The host has missed the first round.
+            ("new", "", false),
+            ("newer", "new", true),
         ] {
             let [primary, secondary] = [primary, secondary].map(Password::new);
             assert_eq!(note(&store, primary.as_ref(), secondary.as_ref()), expected);

@@ -30,7 +30,19 @@ fn rounds_done(progress: &Progress) -> (usize, usize) {
 
 pub(super) fn change(progress: &Progress) -> Change {
     let (least, most) = rounds_done(progress);
-    let behind = hosts_at(progress, ROUNDS[least]).unwrap_or_default();
+    let steps = [
+        "add the new passphrase as secondary",
+        "swap the passphrases",
+        "remove the old passphrase",
+    ];
+    let behind = (least..most).filter_map(|done| {
+        let hosts = hosts_at(progress, ROUNDS[done])?;
+        Some(format!(
+            "round {} is incomplete: {} on {hosts}",
+            done + 1,
+            steps[done]
+        ))
+    });
     let (safe, next) = match (
         hosts_at(progress, Stage::Different),
         hosts_at(progress, Stage::Silent),
@@ -49,18 +61,17 @@ pub(super) fn change(progress: &Progress) -> Change {
                 "do not swap: {hosts} can have only one passphrase (Weave Net or Weft 0.1.0); upgrade first"
             ),
         ),
-        (None, None) => (
-            true,
-            match (least, most) {
-                (0, _) => format!(
-                    "round 1 is incomplete: add the new passphrase as secondary on {behind}"
-                ),
-                (1, 1) => "round 1 is complete: it is safe to swap the passphrases".to_owned(),
-                (1, _) => format!("round 2 is incomplete: swap the passphrases on {behind}"),
-                (2, 2) => "round 2 is complete: it is safe to remove the old passphrase".to_owned(),
-                _ => format!("round 3 is incomplete: remove the old passphrase on {behind}"),
-            },
-        ),
+        (None, None) => match (least, most) {
+            (1, 1) => (
+                true,
+                "round 1 is complete: it is safe to swap the passphrases".to_owned(),
+            ),
+            (2, 2) => (
+                true,
+                "round 2 is complete: it is safe to remove the old passphrase".to_owned(),
+            ),
+            _ => (false, Vec::from_iter(behind).join("; ")),
+        },
     };
     let hosts = progress.peers.iter().filter(|_| progress.is_settled);
     let hosts = hosts.map(|(name, nickname, stage)| Host {
@@ -121,7 +132,7 @@ mod tests {
             (
                 [Added, Old],
                 1,
-                true,
+                false,
                 "as secondary on 00:00:00:00:00:01(b)",
                 0,
             ),
@@ -129,7 +140,7 @@ mod tests {
             (
                 [Swapped, Added],
                 2,
-                true,
+                false,
                 "swap the passphrases on 00:00:00:00:00:01(b)",
                 0,
             ),
@@ -137,12 +148,12 @@ mod tests {
             (
                 [New, Swapped],
                 3,
-                true,
+                false,
                 "remove the old passphrase on 00:00:00:00:00:01(b)",
                 0,
             ),
-            ([Swapped, Old], 1, true, "round 1 is incomplete", 1),
-            ([New, Added], 2, true, "round 2 is incomplete", 1),
+            ([Swapped, Old], 1, false, "round 1 is incomplete", 1),
+            ([New, Added], 2, false, "round 2 is incomplete", 1),
             ([Added, Different], 2, false, "stop", 1),
             (
                 [Added, Silent],

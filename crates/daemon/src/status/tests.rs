@@ -54,6 +54,7 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
             protocol_versions: (1, 2),
             all_speak_3: false,
             encryption,
+            is_replaced: false,
             is_swapped: None,
             passphrase_change: None,
             discovery: true,

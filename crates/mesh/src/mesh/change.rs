@@ -72,6 +72,11 @@ impl ChangeState {
         self.due
     }
 
+    /// Returns whether our report says that the secondary passphrase is the old one.
+    pub(super) fn is_swapped(&self) -> bool {
+        self.own.is_some_and(|it| it.is_swapped)
+    }
+
     /// Notices that connections have come or gone.
     pub(super) fn follow(&mut self, links: &LinkTable, now: Instant) {
         if std::mem::replace(&mut self.connection_count, links.connection_count())

@@ -136,7 +136,14 @@ impl Mesh {
             name: config.name,
             protocol_versions: (config.versions().min, config.versions().max),
             encryption: config.password.is_some(),
-            is_swapped: config.secondary.as_ref().map(|it| it.is_swapped),
+            is_swapped: config
+                .secondary
+                .as_ref()
+                .map(|it| it.is_swapped || self.change.is_swapped()),
+            is_replaced: config
+                .former_passphrase
+                .as_ref()
+                .is_some_and(|id| config.is_secondary(id) != Some(false)),
             reports: Arc::clone(&self.change.reports),
             discovery: config.discovery,
             peers: self.topology.peers.snapshot(),

@@ -23,6 +23,7 @@ pub struct MeshSnapshot {
     pub(crate) name: PeerName,
     pub(crate) protocol_versions: (u8, u8),
     pub(crate) encryption: bool,
+    pub(crate) is_replaced: bool,
     pub(crate) is_swapped: Option<bool>,
     pub(crate) reports: Arc<crate::progress::Reports>,
     pub(crate) discovery: bool,
@@ -83,6 +84,7 @@ impl MeshSnapshot {
             protocol_versions: self.protocol_versions,
             all_speak_3: self.peers.len() > 1 && by_3.count() == self.peers.len() - 1,
             encryption: self.encryption,
+            is_replaced: self.is_replaced,
             is_swapped: self.is_swapped,
             passphrase_change: self.reports.progress(
                 self.peers

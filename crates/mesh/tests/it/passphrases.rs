@@ -189,3 +189,16 @@ fn a_host_with_only_the_old_passphrase_is_out_after_the_third_round() {
     }
     assert!(!net.meshes[0].status(net.now).rejected.is_empty());
 }
+
+#[test]
+fn a_host_that_joins_after_the_swap_learns_which_passphrase_is_the_old_one() {
+    let mut net = network(&[Swapped; 2]);
+    let mut config = at(Swapped, 2);
+    config.secondary.as_mut().unwrap().is_swapped = false;
+    net.add(config);
+    net.connect(2, 0);
+    net.run(SETTLED);
+    (0..2).for_each(|n| set(&mut net, n, New));
+    net.run(SETTLED);
+    assert_eq!(stages(&net, 0), [New, New, Swapped]);
+}

@@ -3,7 +3,8 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use mesh::Password;
@@ -64,13 +65,25 @@ fn read_line(path: &str) -> anyhow::Result<Option<Password>> {
     from_text(text)
 }
 
-/// Returns the absolute path of a regular file that other processes find there too, unlike a pipe or `/dev/stdin`.
+/// Returns the absolute path of a regular file that other processes find there too, unlike a pipe or `/dev/stdin`, and that
+/// no other user can have put there.
 pub(crate) fn lasting_path(path: &str) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let is_own = ["/dev/stdin", "/dev/fd", "/proc"]
         .iter()
         .any(|it| path.starts_with(it));
-    (path.is_file() && !is_own).then(|| path.into_os_string().into_string().ok())?
+    let is_lasting = path.is_file() && !is_own && !path.ancestors().any(is_planted);
+    is_lasting.then(|| path.into_os_string().into_string().ok())?
+}
+
+/// Returns whether another user owns this entry of a directory that anybody can write to, such as `/tmp`.
+fn is_planted(path: &Path) -> bool {
+    let is_shared = |directory: &Path| directory.metadata().is_ok_and(|it| it.mode() & 0o002 != 0);
+    let owners = [0, rustix::process::geteuid().as_raw()];
+    path.parent().is_some_and(is_shared)
+        && !path
+            .symlink_metadata()
+            .is_ok_and(|it| owners.contains(&it.uid()))
 }
 
 /// Reads the passphrase of a launched daemon, from its `file` if the launch named one.
@@ -80,7 +93,13 @@ pub(crate) fn lasting_path(path: &str) -> Option<String> {
 pub(super) fn read_launched(file: Option<&str>) -> Result<Option<Password>, Failure> {
     let piped = read_file("-")?;
     let Some(file) = file else { return Ok(piped) };
-    if is_missing(file) && !changed_mark().exists() {
+    if lasting_path(file).is_none() {
+        if changed_mark().exists() {
+            return Err(anyhow!(
+                "the passphrase file {file} is missing or another user's: restore it"
+            )
+            .into());
+        }
         return Ok(piped);
     }
     let found = read_file(file)?;
@@ -93,10 +112,6 @@ pub(super) fn read_launched(file: Option<&str>) -> Result<Option<Password>, Fail
 /// Returns the path of [`CHANGED_MARK`], which a launch removes.
 pub(crate) fn changed_mark() -> PathBuf {
     run_dir().join(CHANGED_MARK)
-}
-
-fn is_missing(path: &str) -> bool {
-    std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 /// Reads the secondary passphrase. There is none if its file is missing or empty, or has the primary.
@@ -114,7 +129,7 @@ pub(crate) fn read_secondary(
     }
     ensure!(
         lasting_path(path).is_some() && path != "-",
-        "the secondary passphrase must be in a regular file that root can read, unlike {path}"
+        "the secondary passphrase must be in a regular file, which root owns if anybody can write to its directory, unlike {path}"
     );
     let secondary =
         read_line(path).with_context(|| format!("reading the secondary passphrase from {path}"))?;

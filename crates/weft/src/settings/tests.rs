@@ -60,6 +60,10 @@ fn what_is_wrong_is_named_by_file_line_and_key() {
             "password-file = \"none\"",
             "1: password-file: reading the passphrase from /etc/none",
         ),
+        (
+            "secondary-password-file = \"/\"",
+            "1: secondary-password-file: ",
+        ),
         ("min-protocol-version = 3", "1: min-protocol-version: "),
     ] {
         let refusal = checked(text).expect_err(text);

@@ -14,7 +14,8 @@ use lab::troubles::{wait_over, wait_trouble};
 use lab::{Lab, PASSWORD, say};
 
 const PATHS: [&str; 2] = ["sleeve", "wireguard"];
-const SECONDARY: &str = "weft.passphrase.secondary";
+/// The file in which the guide keeps the new passphrase.
+const NEW: &str = "new";
 
 /// The commands of the guide.
 struct Commands {
@@ -45,7 +46,7 @@ impl Commands {
     fn distribute(&self, hosts: &[Rc<Host>]) {
         run(&hosts[0], &self.generate);
         for host in &hosts[1..] {
-            std::fs::copy(hosts[0].path(SECONDARY), host.path(SECONDARY)).expect("our files");
+            std::fs::copy(hosts[0].path(NEW), host.path(NEW)).expect("our files");
         }
     }
 
@@ -134,7 +135,7 @@ fn three_rounds_keep_connections_between_containers() {
         let said = [
             ("added the secondary", "round 1 is complete"),
             ("swapped the passphrases", "round 2 is complete"),
-            ("removed the secondary", ""),
+            ("removed the old passphrase", ""),
         ];
         for (round, (lines, (done, next))) in (1..).zip(commands.rounds.iter().zip(said)) {
             let seen = under_traffic(&containers, [2, 0], || {
@@ -206,7 +207,7 @@ fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let ((hosts, containers), commands) = (network(&lab, "sleeve"), Commands::of_guide());
     commands.distribute(&hosts);
-    write_secret(&hosts[1], SECONDARY, "Xq7vLm2Rk9TzPb4WnHc8JdYs3FgA");
+    write_secret(&hosts[1], NEW, "Xq7vLm2Rk9TzPb4WnHc8JdYs3FgA");
     hosts
         .iter()
         .for_each(|host| drop(run(host, &commands.rounds[0])));
@@ -217,7 +218,11 @@ fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
         &format!("stop: the passphrases of {named} differ"),
     );
 
-    run(&hosts[1], &commands.rounds[2]);
+    let said = run(
+        &hosts[1],
+        "rm /etc/weft/weft.passphrase.secondary; weft reload",
+    );
+    assert!(said.contains("the old one stays in use"), "{said}");
     wait_over(&hosts[0], "passphrase-secondary-differs");
     run(&hosts[0], &commands.rounds[1]);
     let status = wait_trouble(&hosts[1], "passphrase-round-missed");
@@ -226,9 +231,24 @@ fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
         "{status}"
     );
 
+    commands.wait_next(
+        &hosts[0],
+        "(b); round 2 is incomplete: swap the passphrases on",
+    );
+
+    // The host catches up in one step, and still knows which passphrase is the old one when the others have finished.
+    let copy = format!(
+        "cp {}/weft.passphrase* /etc/weft; weft reload",
+        hosts[0].directory().display()
+    );
+    assert!(run(&hosts[1], &copy).contains("swapped the passphrases"));
+    assert!(run(&hosts[2], &commands.rounds[2]).contains("replaced the primary"));
+    run(&hosts[0], &commands.rounds[2]);
+    commands.wait_next(&hosts[0], &format!("remove the old passphrase on {named}"));
+
     for (damage, why) in [
         (": >weft.passphrase", "is empty"),
-        ("rm weft.passphrase", "No such file"),
+        ("rm weft.passphrase", "is missing"),
     ] {
         run(&hosts[0], &format!("cd /etc/weft; {damage}"));
         let refused = hosts[0].weft(&["reload"]);
@@ -238,6 +258,32 @@ fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
         );
     }
     assert_pings(&containers[0].namespace, "10.32.9.2");
+}
+
+#[test]
+fn a_file_that_another_user_puts_in_a_shared_directory_is_not_read() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    b.launch(&[]);
+    a.set_password(None);
+    write_secret(&a, "weft.passphrase", PASSWORD);
+    launch(&a, &b, "sleeve");
+    let plant = |name: &str| {
+        run(
+            &a,
+            &format!("cd /etc/weft; chmod 1777 .; weft passphrase >{name}; chown 65534 {name}"),
+        )
+    };
+    plant("weft.passphrase.secondary");
+    let refused = a.weft(&["reload"]);
+    assert!(
+        refused.code == 1 && refused.err.contains("which root owns"),
+        "{refused:?}"
+    );
+    plant("weft.passphrase");
+    let said = run(&a, "rm /etc/weft/weft.passphrase.secondary; weft reload");
+    assert!(said.contains("no setting changed"), "{said}");
+    a.wait_established(1);
 }
 
 fn capture(lab: &Lab, name: &str, namespace: &Namespace) -> Capture {
@@ -255,12 +301,16 @@ fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects(
         lab.attached(expelled, "owner", &[]);
         others[0].weft(&["connect", &expelled.address(0)]).ok();
         commands.distribute(others);
+        let pid = expelled.daemon_pid().expect("it runs");
         under_traffic(&containers, [0, 1], || {
             for lines in &commands.rounds[..2] {
-                others.iter().for_each(|host| drop(run(host, lines)));
+                others
+                    .iter()
+                    .for_each(|host| drop(run(host, &lines.repeat(2))));
             }
             assert_pings(&containers[2].namespace, "10.32.9.1");
-            // The host does not learn that its connections end, and goes on using their keys.
+            // The host neither learns that its connections end nor gives them up, and so goes on using their keys.
+            run(expelled, &format!("kill -STOP {pid}"));
             expelled.namespace.run(
                 "nft",
                 &["insert rule inet lab input iifname != lo meta l4proto tcp drop"],
@@ -272,6 +322,8 @@ fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects(
         let sent = capture(&lab, "sent", &expelled.namespace);
         let received = capture(&lab, "received", &expelled.namespace);
         let delivered = capture(&lab, "delivered", &containers[0].namespace);
+        ping(&containers[2].namespace, "10.32.9.1", 1, &["-s", "777"]);
+        run(expelled, &format!("kill -CONT {pid}"));
         assert_eq!(
             ping(&containers[2].namespace, "10.32.9.1", 5, &["-s", "777"]).received,
             0

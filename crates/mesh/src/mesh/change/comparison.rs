@@ -134,7 +134,7 @@ impl Comparer {
         None
     }
 
-    /// Gives our report the neighbour's lower labels of equal passphrases, and notes a mismatch.
+    /// Gives our report the neighbour's lower labels of equal passphrases and its knowledge of a swap, and notes a mismatch.
     pub(super) fn apply(&self, own: &mut Report, theirs: &Report) {
         let Some((_, is_equal)) = self.result.filter(|(epoch, _)| *epoch == theirs.epoch) else {
             return;
@@ -148,6 +148,9 @@ impl Comparer {
             let equal = labels.into_iter().zip(row).filter(|it| it.1);
             *label = equal.fold(*label, |lowest, (other, _)| lowest.min(other));
         }
+        // A host that was set up after the swap cannot know which passphrase is the old one.
+        own.is_swapped |=
+            theirs.is_swapped && (own.primary, own.secondary) == (theirs.primary, theirs.secondary);
         let have_both = own.secondary.is_some() && theirs.secondary.is_some();
         own.has_mismatch |= have_both && !is_equal.iter().all(|row| row.contains(&true));
     }
