@@ -9,6 +9,12 @@ use wire::message::{FrameReader, Message, MessageError, encode_frame, encode_fra
 pub fn run(bytes: &[u8]) {
     read_message(bytes);
     read_news(bytes);
+    if let Ok(Some(message)) = wire::passphrase::Message::decode(bytes) {
+        assert_eq!(
+            wire::passphrase::Message::decode(&message.encode()),
+            Ok(Some(message))
+        );
+    }
     let Some((&piece, stream)) = bytes.split_first() else {
         return;
     };
