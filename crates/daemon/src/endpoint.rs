@@ -22,6 +22,7 @@ mod gc_handle;
 mod managed;
 mod names;
 mod pairs;
+mod pods;
 mod record;
 mod refresh;
 mod refusal;

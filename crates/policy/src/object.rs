@@ -7,8 +7,6 @@ use std::net::Ipv4Addr;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::spec::Policy;
-
 /// The labels of a pod or a namespace.
 pub type Labels = BTreeMap<String, String>;
 
@@ -124,14 +122,7 @@ pub struct PolicyObject {
     /// Its metadata.
     pub metadata: Metadata,
     #[serde(default)]
-    spec: Value,
-}
-
-impl PolicyObject {
-    /// Returns the policy. One that cannot be understood isolates its pods and allows nothing.
-    pub fn policy(self) -> Policy {
-        Policy::new(self.metadata.namespace, &self.metadata.name, &self.spec)
-    }
+    pub(crate) spec: Value,
 }
 
 /// A Pod as the API server sends it.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use wire::{Cidr, Ipv4Cidr};
 
 use crate::limits::{BLOCKS_MAX, PORTS_MAX, SELECTORS_MAX};
-use crate::object::{Labels, NamedPort, Pod, Protocol};
+use crate::object::{Labels, NamedPort, Pod, PolicyObject, Protocol};
 use crate::selector::{Selector, SelectorSpec};
 
 /// How much of a parser's message is kept, in characters.
@@ -160,6 +160,13 @@ struct PortSpec {
 enum NumberOrName {
     Number(u16),
     Name(String),
+}
+
+impl PolicyObject {
+    /// Returns the policy. One that cannot be understood isolates its pods and allows nothing.
+    pub fn policy(self) -> Policy {
+        Policy::new(self.metadata.namespace, &self.metadata.name, &self.spec)
+    }
 }
 
 impl Policy {

@@ -8,8 +8,7 @@ mod policies;
 mod reclaim;
 mod settings;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -20,7 +19,6 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use ipam::WaitPolicy;
 use kube::node::Nodes;
-use kube::request::Failure;
 use report::health::{Condition, Kind};
 use tokio::sync::{Notify, watch};
 
@@ -32,9 +30,10 @@ use crate::http::text;
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random};
 pub(crate) use follow::list;
+use follow::{Api, locked};
 pub(crate) use nodes::targets;
 use policies::Policies;
-pub(crate) use policies::{enforce_once, routes as policy_routes};
+pub(crate) use policies::{enforce_once, routes::routes as policy_routes};
 pub(crate) use reclaim::NODE_UID;
 pub use settings::SETTINGS_FILE;
 use settings::Settings;
@@ -46,8 +45,6 @@ pub(crate) const GIVE_WAY_ROUTE: &str = "/v1/kubernetes/give-way";
 pub const READY_FILE: &str = "/run/weft-pod-ready";
 /// See [`READY_FILE`].
 pub const STANDBY: &str = "standby";
-/// What to do if the API server refuses a request.
-const FORBIDDEN: &str = "give the service account the roles that 'weft kube manifest' prints";
 /// The interval between attempts to make the node ready.
 const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -58,7 +55,7 @@ pub(crate) struct Kubernetes {
     /// Absent unless NetworkPolicies are enforced.
     pub(super) policies: Option<Arc<Policies>>,
     run_dir: std::path::PathBuf,
-    client: Client,
+    api: Arc<Api>,
     mesh_port: u16,
     expose: Vec<Wanted>,
     /// The Nodes, once they have been listed.
@@ -66,8 +63,6 @@ pub(crate) struct Kubernetes {
     is_ready: watch::Sender<bool>,
     /// Why the node is not ready.
     obstacle: Mutex<Option<String>>,
-    /// The last failure of each activity that has not succeeded since.
-    failures: Mutex<BTreeMap<&'static str, String>>,
     asked_to_give_way: Notify,
 }
 
@@ -85,7 +80,7 @@ impl Kubernetes {
             expose.push(Wanted::In(None));
         }
         Ok(Some(Arc::new(Self {
-            client: Client::new(&options),
+            api: Arc::new(Api::new(Client::new(&options))),
             policies: options
                 .policy
                 .clone()
@@ -98,7 +93,6 @@ impl Kubernetes {
             nodes: watch::Sender::default(),
             is_ready: watch::Sender::default(),
             obstacle: Mutex::default(),
-            failures: Mutex::default(),
             asked_to_give_way: Notify::new(),
         })))
     }
@@ -128,7 +122,11 @@ impl Kubernetes {
                 reclaim::Reclaimer::new(own(), context).run(),
             ),
         ];
-        all.extend(self.policies.iter().flat_map(|it| it.start(self, context)));
+        all.extend(
+            self.policies
+                .iter()
+                .flat_map(|it| it.start(&self.api, context)),
+        );
         all
     }
 
@@ -182,18 +180,6 @@ impl Kubernetes {
         }
         std::fs::write(READY_FILE, "").with_context(|| format!("cannot write {READY_FILE}"))
     }
-
-    /// Records how an activity's last request went.
-    fn report(&self, activity: &'static str, failure: Option<&Failure>) {
-        let mut failures = locked(&self.failures);
-        match failure {
-            Some(failure) if failure.code() == Some(403) => {
-                failures.insert(activity, format!("{failure}; {FORBIDDEN}"))
-            }
-            Some(failure) => failures.insert(activity, failure.to_string()),
-            None => failures.remove(activity),
-        };
-    }
 }
 
 impl RuntimeSource for Kubernetes {
@@ -202,7 +188,7 @@ impl RuntimeSource for Kubernetes {
     }
 
     fn conditions(&self) -> Vec<Condition> {
-        let failures = locked(&self.failures);
+        let failures = locked(&self.api.failures);
         let failed = failures.iter().map(|(activity, why)| {
             Condition::new(Kind::KubernetesApi, format!("cannot {activity}: {why}"))
         });
@@ -219,7 +205,7 @@ async fn ready(State(kubernetes): State<Arc<Kubernetes>>) -> Response {
         return text(StatusCode::OK, "ready\n".to_owned());
     }
     let why = locked(&kubernetes.obstacle).clone();
-    let why = why.or_else(|| locked(&kubernetes.failures).values().next().cloned());
+    let why = why.or_else(|| locked(&kubernetes.api.failures).values().next().cloned());
     text(
         StatusCode::SERVICE_UNAVAILABLE,
         format!("{}\n", why.as_deref().unwrap_or("starting")),
@@ -229,8 +215,4 @@ async fn ready(State(kubernetes): State<Arc<Kubernetes>>) -> Response {
 async fn give_way(State(kubernetes): State<Arc<Kubernetes>>) -> StatusCode {
     kubernetes.asked_to_give_way.notify_one();
     StatusCode::ACCEPTED
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

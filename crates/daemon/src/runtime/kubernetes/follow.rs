@@ -1,5 +1,7 @@
-//! Sends the requests of a [`Watch`].
+//! Sends the requests of a [`Watch`], and remembers which requests to the API server fail.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kube::request::Failure;
@@ -7,9 +9,11 @@ use kube::watch::{Items, Resource, Watch};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::{Client, Kubernetes, random};
+use super::client::{Client, random};
 use crate::base::clock;
 
+/// What to do if the API server refuses a request.
+const FORBIDDEN: &str = "give the service account the roles that 'weft kube manifest' prints";
 /// The part of a pause that cannot be cut short.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
@@ -32,7 +36,33 @@ pub(crate) async fn list<R: Resource<Item: Send> + Send>(
     }
 }
 
-impl Kubernetes {
+/// The API server, as the running daemon uses it.
+pub(super) struct Api {
+    pub(super) client: Client,
+    /// The last failure of each activity that has not succeeded since.
+    pub(super) failures: Mutex<BTreeMap<&'static str, String>>,
+}
+
+impl Api {
+    pub(super) fn new(client: Client) -> Self {
+        Self {
+            client,
+            failures: Mutex::default(),
+        }
+    }
+
+    /// Records how an activity's last request went.
+    pub(super) fn report(&self, activity: &'static str, failure: Option<&Failure>) {
+        let mut failures = locked(&self.failures);
+        match failure {
+            Some(failure) if failure.code() == Some(403) => {
+                failures.insert(activity, format!("{failure}; {FORBIDDEN}"))
+            }
+            Some(failure) => failures.insert(activity, failure.to_string()),
+            None => failures.remove(activity),
+        };
+    }
+
     /// Follows the objects of one kind for ever. `publish` is called after every event, with whether the server now sends
     /// changes. `hurry` shortens the pause after a connection has failed.
     pub(super) async fn follow<R: Resource<Item: Send> + Send>(
@@ -67,4 +97,8 @@ impl Kubernetes {
             }
         }
     }
+}
+
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

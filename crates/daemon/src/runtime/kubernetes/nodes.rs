@@ -39,7 +39,7 @@ impl Kubernetes {
                     .send_replace(watch.items().cloned().map(Arc::new));
             }
         };
-        self.follow(WATCHING, &Notify::new(), publish).await;
+        self.api.follow(WATCHING, &Notify::new(), publish).await;
     }
 
     /// Makes the Nodes the daemon's direct peers, which it also remembers for its next start.
@@ -76,14 +76,15 @@ impl Kubernetes {
         while is_ready.wait_for(|it| *it).await.is_ok() && nodes.wait_for(is_down).await.is_ok() {
             let now = Calendar::from_unix(clock::unix_time()).rfc3339();
             let failure = self
+                .api
                 .client
                 .call(&node::set_network_up(name, &now))
                 .await
                 .err();
-            self.report(SETTING, failure.as_ref());
+            self.api.report(SETTING, failure.as_ref());
             sleep(backoff.next(failure.as_ref(), random())).await;
             if !is_down(&nodes.borrow()) {
-                self.report(SETTING, None);
+                self.api.report(SETTING, None);
             }
         }
     }

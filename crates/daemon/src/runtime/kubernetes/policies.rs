@@ -11,7 +11,7 @@ mod admit;
 mod blocked;
 mod enforcer;
 mod inbox;
-mod routes;
+pub(super) mod routes;
 mod saved;
 
 use std::collections::BTreeMap;
@@ -27,7 +27,8 @@ use report::health::{Condition, Kind};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use super::{Client, Kubernetes, list, locked};
+use super::client::Client;
+use super::follow::{Api, list, locked};
 use crate::base::clock;
 use crate::base::readiness::Readiness;
 use crate::base::task::{self, Task};
@@ -36,7 +37,6 @@ use crate::runtime::Context;
 use crate::status::model::PolicyCounters;
 use enforcer::{Enforcer, View};
 use inbox::{Feed, Inbox};
-pub(crate) use routes::routes;
 use saved::Saved;
 
 /// The interval between checks of what sends no notification, and between attempts after a failure.
@@ -72,16 +72,8 @@ impl Policies {
         })
     }
 
-    pub(super) fn start(
-        self: &Arc<Self>,
-        kubernetes: &Arc<Kubernetes>,
-        context: &Context,
-    ) -> [Task; 5] {
-        let (own, cluster, tasks) = (
-            || Arc::clone(self),
-            || Arc::clone(kubernetes),
-            &context.tasks,
-        );
+    pub(super) fn start(self: &Arc<Self>, api: &Arc<Api>, context: &Context) -> [Task; 5] {
+        let (own, cluster, tasks) = (|| Arc::clone(self), || Arc::clone(api), &context.tasks);
         [
             tasks.spawn(
                 "watching pods",
@@ -104,7 +96,7 @@ impl Policies {
 
     async fn feed<R: Resource<Item: Send> + Send>(
         self: Arc<Self>,
-        kubernetes: Arc<Kubernetes>,
+        api: Arc<Api>,
         activity: &'static str,
         feed: fn(&mut Inbox) -> &mut Feed<R>,
     ) {
@@ -113,7 +105,7 @@ impl Policies {
                 self.has_mail.notify_one();
             }
         };
-        kubernetes.follow(activity, &self.hurry, publish).await;
+        api.follow(activity, &self.hurry, publish).await;
     }
 
     async fn enforce(self: Arc<Self>, endpoints: Endpoints) -> anyhow::Result<()> {

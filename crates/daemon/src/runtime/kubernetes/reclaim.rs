@@ -76,6 +76,7 @@ impl Reclaimer {
                 Err(Ok(failure)) => {
                     // A conflict means that another peer was faster.
                     self.kubernetes
+                        .api
                         .report(ACTIVITY, Some(&failure).filter(|it| it.code() != Some(409)));
                     self.backoff.next(Some(&failure), random())
                 }
@@ -86,7 +87,7 @@ impl Reclaimer {
     }
 
     async fn step(&mut self) -> anyhow::Result<()> {
-        let (client, nodes) = (&self.kubernetes.client, self.nodes());
+        let (client, nodes) = (&self.kubernetes.api.client, self.nodes());
         let registry = Registry::parse(client.call(&registry::get()).await)?;
         if let Some(node) = nodes.get(&self.own.node) {
             let is_same_node = self.store.get::<String>(NODE_UID)?.as_ref() == Some(&node.uid);
@@ -132,7 +133,9 @@ impl Reclaimer {
 
     async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
         for name in nodes {
-            if optional::<Object>(self.kubernetes.client.call(&node::get(name)).await)?.is_some() {
+            if optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?
+                .is_some()
+            {
                 sleep(self.backoff.next(None, random())).await;
                 return Ok(());
             }
@@ -162,7 +165,7 @@ impl Reclaimer {
         mut known: Arc<Nodes>,
         period: Duration,
     ) -> Result<(), Stopped> {
-        self.kubernetes.report(ACTIVITY, None);
+        self.kubernetes.api.report(ACTIVITY, None);
         self.backoff.reset();
         let deadline = clock::now() + period + part_of(period, random());
         while clock::now() < deadline {

@@ -10,7 +10,7 @@ use super::Policies;
 use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER};
 use crate::base::{clock, task};
 use crate::endpoint::{Admission, Admitted, forget_connections};
-use crate::runtime::kubernetes::locked;
+use crate::runtime::kubernetes::follow::locked;
 
 /// How long a new pod waits for the watches. The kubelet tries again after a refusal.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use policy::blocked::{Blocked, LOG_GROUP, PACKET_BYTES};
 use super::Policies;
 use crate::base::log::{self, Cause};
 use crate::base::readiness::Readiness;
-use crate::runtime::kubernetes::locked;
+use crate::runtime::kubernetes::follow::locked;
 
 /// The interval between attempts to listen, while another program does.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
