@@ -4,6 +4,9 @@
 
 use mesh::Password;
 
+/// Exists in the run directory once the passphrase is not that of the launch any more.
+pub const CHANGED_MARK: &str = "weft.passphrase-changed";
+
 /// Describes each finding as the rest of a sentence that begins with "the passphrase". Reveals nothing else about the
 /// passphrase.
 pub fn stray_characters(password: &Password) -> Vec<String> {

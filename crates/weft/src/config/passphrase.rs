@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
+use daemon::base::passphrase::CHANGED_MARK;
 use mesh::Password;
 use zeroize::Zeroizing;
 
@@ -18,8 +19,6 @@ use crate::variables::run_dir;
 const FILE_BYTES_MAX: usize = 64 << 10;
 /// What is appended to the passphrase file's path to find the secondary passphrase.
 pub(crate) const SECONDARY_SUFFIX: &str = ".secondary";
-/// Exists in the run directory once the passphrase is not that of the launch any more.
-const CHANGED_MARK: &str = "weft.passphrase-changed";
 const LINE_END: &str = "\r\n";
 
 /// Takes the value of a flag or variable. An empty one is no passphrase.

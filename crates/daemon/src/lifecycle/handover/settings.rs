@@ -10,12 +10,14 @@ use wire::PeerName;
 
 use super::reloadable::{PASSWORD, restart_only};
 use crate::base::config::{Config, ProxyOptions, ProxyTls};
+use crate::base::passphrase::CHANGED_MARK;
 use crate::base::store::Lock;
 
 /// The parcel format that this release writes. A new format must be readable one release before it is written.
 const FORMAT: u32 = 1;
 /// The same layout, from a daemon that release 0.1.0 must not replace. With the same arguments, that would serve the proxy's
-/// TCP port without Docker's authentication, or keep the links of a passphrase that it does not have.
+/// TCP port without Docker's authentication, keep the links of a passphrase that it does not have, or return to the
+/// supervisor's passphrase after a crash.
 const FORMAT_AFTER_0_1: u32 = 2;
 const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_AFTER_0_1];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -47,7 +49,9 @@ pub(crate) struct Opening {
 impl RestartOnlySettings {
     pub(crate) fn of(config: &Config) -> Self {
         Self {
-            format: if config.mesh.secondary.is_some() {
+            format: if config.mesh.secondary.is_some()
+                || config.host.run_dir.join(CHANGED_MARK).exists()
+            {
                 FORMAT_AFTER_0_1
             } else {
                 format_for(config.proxy.as_ref())
