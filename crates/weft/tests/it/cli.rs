@@ -109,7 +109,7 @@ fn a_word_that_looks_like_another_is_hinted_at() {
         (&["status", "peer"], "hint: did you mean peers?\n"),
         (
             &["status", "xyz"],
-            "hint: use one of connections, dns, ipam, peers, targets\n",
+            "hint: use one of connections, dns, ipam, peers, policy, targets\n",
         ),
     ] {
         let (_, _, err) = weft(words);

@@ -107,6 +107,11 @@ fn exit_statuses_and_data_do_not_depend_on_the_name() {
         let mut ours = weft(&host, words);
         // Only advice names the program.
         ours.2 = ours.2.replace("'weft ", "'weave ");
+        if words[0] == "forget" {
+            // Only `weft` adds this note.
+            let note = std::mem::take(&mut ours.2);
+            assert!(note.contains("does not lock a host out"), "{note}");
+        }
         assert_eq!(ours, weave(&host, words), "{words:?}");
         assert!(!ours.2.contains("Usage"), "{words:?}: {ours:?}");
     }
