@@ -382,6 +382,8 @@ impl Sandbox {
         addresses: &[Cidr],
     ) -> Result<Detached, AttachError> {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
+            // A detach that a crash interrupted may have left the rules.
+            run_in(&self.netns, || sandbox_reconcile::unguard(interface))?;
             return Err(self.absence(containers, interface, label));
         };
         let Pair { inner: link, port } = pair;

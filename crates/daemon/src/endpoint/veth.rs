@@ -121,10 +121,10 @@ impl Veths {
         let mut sandbox = sandbox.lock();
         let addresses = match addresses {
             Some(addresses) => addresses,
-            None => match sandbox.state(interface)? {
-                Some(state) => state.addresses,
-                None => return Err(sandbox.absence(&self.containers, interface, tag).into()),
-            },
+            None => sandbox
+                .state(interface)?
+                .map(|it| it.addresses)
+                .unwrap_or_default(),
         };
         sandbox.detach(&self.containers, interface, tag, &addresses)?;
         Ok(addresses)

@@ -275,3 +275,20 @@ fn daemons_killed_at_any_moment_come_back_unnoticed_on_their_host_and_leave_noth
     signal(killed, Signal::KILL);
     reset(2, &["reset", "--force"]);
 }
+
+#[test]
+fn a_repeated_detach_removes_the_rules_that_a_crash_has_left() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    let guest = lab.container(&host, "guest");
+    for addresses in [&["10.32.0.3/12"][..], &[]] {
+        guest.namespace.run("nft", &["add table ip weft_ethwe"]);
+        let answer = guest.weft("detach", addresses);
+        assert_eq!(
+            guest.namespace.run("nft", &["list ruleset"]),
+            "",
+            "{answer:?}"
+        );
+    }
+}
