@@ -354,7 +354,7 @@ impl Sandbox {
 
     /// Returns why there is no interface to detach. A deleted interface is forgotten rather than restored, so its
     /// addresses are no longer in use.
-    pub fn absence(
+    fn absence(
         &self,
         containers: &Containers,
         interface: &str,

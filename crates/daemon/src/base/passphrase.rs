@@ -1,6 +1,6 @@
-//! Passphrase check: finds characters that an editor or a shell probably added.
+//! Passphrase checks: whether it has changed since the launch, and characters that an editor or a shell probably added.
 //!
-//! They stay part of the passphrase, because all hosts of a network may have the same file.
+//! Such characters stay part of the passphrase, because all hosts of a network may have the same file.
 
 use mesh::Password;
 

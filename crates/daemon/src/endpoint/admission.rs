@@ -1,4 +1,4 @@
-//! The hook by which network policy has a say before a new endpoint is reported.
+//! The hook by which network policy accepts or refuses a new endpoint.
 
 use std::pin::Pin;
 

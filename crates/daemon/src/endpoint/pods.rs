@@ -1,4 +1,4 @@
-//! What network policy needs of the endpoint service: the interfaces of pods, and a say before a new one is reported.
+//! What network policy needs of the endpoint service: it lists the pods' interfaces, and has the rules of a new one loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
