@@ -54,9 +54,13 @@ pub fn cached_links() -> Result<Vec<Link>, LinkError> {
 }
 
 impl Cache {
-    /// Reads the links that have changed. Returns `false` if notifications were lost.
+    /// Reads the links that have changed. Returns `false` if notifications were lost, or one of them names no link.
     fn update(&mut self, netlink: &mut Netlink) -> Result<bool, LinkError> {
-        let Some(mut changed) = self.watch.changed_links() else {
+        let Some(mut changed) = self
+            .watch
+            .changed_links()
+            .filter(|changed| !changed.contains(&0))
+        else {
             return Ok(false);
         };
         // The host end gets no notification when Docker moves the other end of a pair that has no carrier yet.

@@ -71,8 +71,12 @@ impl Netlink {
         self.one_link(message, name)
     }
 
-    /// The link with that index, if there is one.
+    /// The link with that index, if there is one. The kernel reports 0 for a link that is not registered.
     pub fn link_by_index(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
+        // In a request, 0 means "look up by name", which fails with EINVAL.
+        if index == 0 {
+            return Ok(None);
+        }
         let mut message = query();
         message.header.index = index;
         self.one_link(message, &format!("interface {index}"))

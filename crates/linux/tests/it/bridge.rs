@@ -235,3 +235,12 @@ fn a_watch_tells_that_the_bridge_went_down() {
     assert!(watch.wait(patience).unwrap().here);
     assert!(!host.run(|| bridge_state("weave")).unwrap().unwrap().link.up);
 }
+
+#[test]
+fn no_link_has_the_index_zero() {
+    if !lab::require::root() {
+        return;
+    }
+    let found = Space::new("host").run(|| Netlink::open()?.link_by_index(0));
+    assert_eq!(found.unwrap(), None);
+}
