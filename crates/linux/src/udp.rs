@@ -7,9 +7,6 @@
 //! received to the first, so the others only send; where several threads receive there is one first for
 //! each, and all of one sender goes to the same. Receive offload comes before the filter: the kernel
 //! merges if a socket it picks by the hash of both addresses wants it, so every one of them asks.
-//!
-//! A [`UdpLine`] is one more socket on that address, connected to a single peer: the kernel finds the
-//! route of each datagram anew, unless it knows where a socket sends and from whom it receives.
 
 mod handover;
 
@@ -107,34 +104,6 @@ pub struct UdpPair {
     takes_batches: bool,
 }
 
-/// A socket on the address of a [`UdpPair`] for one peer alone. What the peer sends arrives here
-/// while it is open; before it is dropped it should be empty.
-#[derive(Debug)]
-pub struct UdpLine {
-    socket: Socket,
-    peer: Correspondent,
-}
-
-impl UdpLine {
-    /// The peer, and where it expects us.
-    pub const fn peer(&self) -> Correspondent {
-        self.peer
-    }
-
-    /// Sends one datagram with "don't fragment" set. Any error, also one that an earlier datagram
-    /// caused, means that this one did not leave; [`UdpPair::send`] knows why or can send it.
-    pub fn send(&self, datagram: &[u8]) -> io::Result<()> {
-        let sent = self.socket.send_with_flags(datagram, libc::MSG_NOSIGNAL);
-        sent.map(drop)
-    }
-}
-
-impl AsFd for UdpLine {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
-    }
-}
-
 impl UdpPair {
     /// Binds all in the namespace of the calling thread, for so many threads that receive.
     pub fn bind(address: SocketAddr, threads: usize) -> Result<Self, UdpError> {
@@ -218,23 +187,6 @@ impl UdpPair {
         self.df.get(thread).map(AsFd::as_fd)
     }
 
-    /// Opens a line to one peer. Where it leaves from is settled now, by the routes there are unless it is told.
-    pub fn line(&self, peer: Correspondent) -> io::Result<UdpLine> {
-        let to = peer.address;
-        let local = peer.local.map(|ip| SocketAddr::new(ip, self.local.port()));
-        let socket = match local.map(|local| bound(local, true)) {
-            Some(Ok(socket)) => socket,
-            // We may have that address no more.
-            Some(Err(_)) | None => bound(self.local, true)?,
-        };
-        prepare_sender(&socket, to.is_ipv4(), Fragmentation::Refused)?;
-        set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
-        // A kernel that cannot has been complained about.
-        let _ = set(&socket, libc::SOL_UDP, UDP_GRO, 1);
-        socket.connect(&to.into())?;
-        Ok(UdpLine { socket, peer })
-    }
-
     /// Sends datagrams of `datagram_bytes` each (the last may be shorter) by one call; at most 64,
     /// and 65507 bytes in all. `EMSGSIZE` or `EINVAL`: they exceed the path MTU.
     pub fn send(
@@ -272,7 +224,7 @@ impl UdpPair {
         let is_batch = bytes.len() > datagram_bytes;
         let is_unlike = fragmentation == Fragmentation::RefusedUnmerged && peer.address.is_ipv6();
         if !is_batch && local.is_none() && !is_unlike {
-            // The short way into the kernel: no lists and no control messages to copy. A line is shorter still.
+            // The short way into the kernel: no lists and no control messages to copy.
             return socket
                 .send_to_with_flags(bytes, &to, libc::MSG_NOSIGNAL)
                 .map(drop);
@@ -344,7 +296,7 @@ impl UdpPair {
     }
 }
 
-/// Receives a batch of datagrams of one sender from the socket of a [`UdpPair`] or a [`UdpLine`].
+/// Receives a batch of datagrams of one sender from the socket of a [`UdpPair`].
 /// `WouldBlock`: none is waiting. Errors that earlier sends caused are reported here too and say
 /// nothing about the socket.
 pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received> {

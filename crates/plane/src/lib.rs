@@ -8,7 +8,6 @@
 
 mod bpf_events;
 mod bridge_port;
-mod busy_poll;
 mod clock;
 mod costs;
 mod events;

@@ -10,9 +10,7 @@ use std::time::{Duration, Instant};
 
 use linux::control::Correspondent;
 use linux::tap::Tap;
-use linux::udp::{
-    Fragmentation, UdpLine, UdpPair, is_batch_refused, is_batching_unavailable, is_too_big,
-};
+use linux::udp::{Fragmentation, UdpPair, is_batch_refused, is_batching_unavailable, is_too_big};
 use overlay::forward::{Envelope, Framings, Handshakes as _, Tunnel};
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::egress::Outlet;
@@ -49,10 +47,6 @@ pub(crate) struct Port {
     pub(crate) sockets: Arc<Sockets>,
     pub(crate) wireguard: Option<Arc<Wireguard>>,
     pub(crate) counters: Arc<Counters>,
-    /// A line to the peer of a conversation.
-    pub(crate) line: Option<Arc<UdpLine>>,
-    /// Who was sent to last.
-    pub(crate) spoken_to: Option<Correspondent>,
     /// Whether the kernel's programs take what is written to the TAP.
     is_labelled: bool,
     events: Sender,
@@ -75,8 +69,6 @@ impl Port {
             sockets,
             wireguard,
             counters,
-            line: None,
-            spoken_to: None,
             is_labelled,
             events,
             too_big,
@@ -132,12 +124,6 @@ impl Port {
     ) {
         let count = bytes.len().div_ceil(size.max(1)) as u64;
         let of = (path.link, tunnel.kind());
-        // Lines are on the port of sleeve.
-        self.spoken_to = (of.1 == Kind::Sleeve).then(|| peer(path));
-        let may_merge = path.takes_batches;
-        if is_df && count == 1 && may_merge && self.is_sent_by_line(bytes) {
-            return self.counters.sent(1, bytes.len());
-        }
         let Some((sockets, path)) = &self.exit(tunnel, path, bytes.len()) else {
             return self.counters.count_all(DropReason::AwaitingContact, count);
         };
@@ -147,7 +133,7 @@ impl Port {
         // Datagrams to be fragmented below us cannot be batched.
         let fits = is_df || size <= path.max_payload_bytes;
         let fragmentation = match (is_df, path.exceeds_kernel_mtu) {
-            (_, false) if fits && !may_merge => Fragmentation::RefusedUnmerged,
+            (_, false) if fits && !path.takes_batches => Fragmentation::RefusedUnmerged,
             (false, _) => Fragmentation::Allowed,
             (true, false) => Fragmentation::Refused,
             (true, true) => Fragmentation::RefusedByInterface,
@@ -177,16 +163,6 @@ impl Port {
                 Err(error) => self.send_failed(&error, 1),
             }
         }
-    }
-
-    /// Whether there is a line to who is spoken to that took the datagram. Why it did not, the usual way finds
-    /// out.
-    fn is_sent_by_line(&self, datagram: &[u8]) -> bool {
-        let line = self
-            .line
-            .as_ref()
-            .filter(|line| Some(line.peer()) == self.spoken_to);
-        line.is_some_and(|line| line.send(datagram).is_ok())
     }
 
     /// Sends one test datagram beyond the limits known, whatever the kernel knows of the path. That

@@ -24,7 +24,7 @@ pub(crate) enum Source {
 }
 
 /// The maximum number of sockets per thread.
-pub(crate) const SOCKETS: usize = 5;
+pub(crate) const SOCKETS: usize = 4;
 /// The epoll tokens of the descriptors that are not sockets.
 const TAP: u64 = SOCKETS as u64;
 const SWEEP: u64 = TAP + 1;

@@ -2,9 +2,8 @@
 //! both where there is one core to run on, so that an acknowledgement does not cost two changes of
 //! thread.
 //!
-//! A direction knows whether its descriptor may have more for it: it reads until the kernel says no,
-//! until a batch is full, or until it has the one packet that was expected (see `busy_poll`), and is
-//! then left alone until the lookout names it again.
+//! A direction knows whether its descriptor may have more for it. It reads until a batch is full, and then goes on, or
+//! until the descriptor is empty, and then waits for the poller.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -14,9 +13,8 @@ use std::sync::{Arc, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use linux::control::Correspondent;
 use linux::tap::{READ_BYTES, Tap};
-use linux::udp::{RECEIVE_BYTES, Received, UdpLine};
+use linux::udp::{RECEIVE_BYTES, Received};
 use overlay::forward::{Framings, SleeveOpening, WireguardOpening};
 use overlay::frame::capture::{CapturePath, Left};
 use overlay::frame::counters::{Counters, DropReason};
@@ -26,7 +24,6 @@ use overlay::frame::segment::VnetHeader;
 use wg::engine::Inbox;
 use wireguard::inbound::Inbound;
 
-use crate::busy_poll::{Batch, BusyPoll, Expect, Way};
 use crate::clock;
 use crate::events::Ended;
 use crate::frame_metadata::{self, FrameMetadata, What};
@@ -47,14 +44,8 @@ const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// Batches of a busy thread before it looks at the descriptors it believes idle.
 const BATCHES_UNTIL_LOOK: u32 = 8;
-/// Times the socket is asked for an answer before anything else is looked at.
-const ASKS_PER_LOOK: u32 = 8;
-/// Looks for an answer before one at the TAP.
-const LOOKS_UNTIL_TAP: u32 = 4;
-/// How long datagrams leave by one line. Whoever has no line leaves by the routes of this moment.
-const LINE_AGE: Duration = Duration::from_secs(1);
-/// Place of the line among the sockets that receive, behind sleeve's of IPv4 and IPv6. Those of our engine follow.
-const LINE: usize = 2;
+/// Place of our WireGuard engine's first socket among those that receive, behind sleeve's of IPv4 and IPv6.
+const FIRST_OF_ENGINE: usize = 2;
 
 /// Starts the threads between these ports, two for each queue: one per direction, or one for both if
 /// this process may use one core only.
@@ -144,19 +135,17 @@ fn work(
     mut receive: Option<Receive>,
 ) -> io::Result<()> {
     let poller = poller(shared, waker, capture.as_ref(), receive.as_ref())?;
-    let mut busy_poll = BusyPoll::new(capture.is_some() && receive.is_some());
     let mut batches = 0;
     while !shared.is_stopped() {
         let now = clock::now();
         if let Some(capture) = capture.as_mut().filter(|capture| capture.is_ready) {
-            let batch = capture.run_batch(shared, now, busy_poll.expects(Way::Out, now))?;
-            busy_poll.took(Way::Out, batch, now);
+            capture.run_batch(shared, now)?;
         }
         if let Some(receive) = receive.as_mut().filter(|receive| receive.is_ready()) {
-            let batch = receive.run_batch(shared, now, busy_poll.expects(Way::In, now));
-            busy_poll.took(Way::In, batch, now);
+            receive.run_batch(shared, now);
             if let Some(capture) = &mut capture {
-                capture.is_ready |= busy_poll.is_answered_at_once();
+                // A container's TCP acknowledges during the write to the TAP.
+                capture.is_ready = true;
             }
         }
         batches += 1;
@@ -169,102 +158,11 @@ fn work(
         if !is_idle {
             continue;
         }
-        if let (Some(capture), Some(receive)) = (&mut capture, &mut receive)
-            && await_answer(shared, &poller, &mut busy_poll, capture, receive)?
-        {
-            continue;
-        }
         batches = 0;
         let wait = Wait::UntilSeen;
         look(shared, &poller, wait, &mut capture, &mut receive)?;
     }
     Ok(())
-}
-
-/// In a conversation, looks for the answer to what was just sent for a moment; whether something
-/// came.
-fn await_answer(
-    shared: &Shared,
-    poller: &Poller,
-    busy_poll: &mut BusyPoll,
-    capture: &mut Capture,
-    receive: &mut Receive,
-) -> io::Result<bool> {
-    let mut before = clock::now();
-    let Some(due) = busy_poll.answer_due(before) else {
-        return Ok(false);
-    };
-    if capture.is_line_old(before) {
-        let late = renew_line(shared, poller, capture, receive, before);
-        busy_poll.took(Way::In, late, before);
-        if late.items > 0 {
-            return Ok(true);
-        }
-    }
-    for look in 1.. {
-        receive.try_again();
-        let answer = receive.run_batch(shared, before, Expect::Answer);
-        let frame = if answer.items == 0 && look % LOOKS_UNTIL_TAP == 0 {
-            capture.run_batch(shared, before, Expect::One)?
-        } else {
-            Batch::default()
-        };
-        let now = clock::now();
-        busy_poll.took(Way::In, answer, now);
-        busy_poll.took(Way::Out, frame, now);
-        if answer.items + frame.items > 0 {
-            capture.is_ready |= answer.items > 0 && busy_poll.is_answered_at_once();
-            return Ok(true);
-        }
-        if now >= due {
-            busy_poll.in_vain();
-            return Ok(false);
-        }
-        if busy_poll.is_held_up(before, now) || shared.is_stopped() {
-            return Ok(false);
-        }
-        before = now;
-    }
-    Ok(false)
-}
-
-/// Gives the peer that was just asked a line in place of the last one. At this moment the peer has
-/// nothing to say, so nothing is lost with a line that is closed, unless it was to somebody else; what
-/// was still there is returned, and then all stays as it is.
-fn renew_line(
-    shared: &Shared,
-    poller: &Poller,
-    capture: &mut Capture,
-    receive: &mut Receive,
-    now: Instant,
-) -> Batch {
-    capture.port.line = None;
-    if receive.line.is_some() {
-        receive.ready[LINE] = true;
-        let late = receive.run_batch(shared, now, Expect::Many);
-        if late.items > 0 {
-            return late;
-        }
-        receive.line = None;
-    }
-    capture.line_until = Some(now + LINE_AGE);
-    let open = |peer: Correspondent| {
-        let to = peer.address;
-        let pair = receive.sockets.towards(to)?;
-        let line = pair.line(peer).and_then(|line| {
-            poller.add(Source::Socket(LINE), line.as_fd())?;
-            Ok(line)
-        });
-        line.inspect_err(|error| tracing::debug!(%to, %error, "no line"))
-            .ok()
-    };
-    if let Some(line) = capture.port.spoken_to.and_then(open).map(Arc::new) {
-        capture.port.line = Some(Arc::clone(&line));
-        receive.line = Some(line);
-        receive.ready[..=LINE].fill(true);
-        receive.recent = LINE;
-    }
-    Batch::default()
 }
 
 /// The place where the thread of these directions waits.
@@ -279,7 +177,7 @@ fn poller(
         poller.add(Source::Tap, capture.tap.as_fd())?;
     }
     if let Some(receive) = receive {
-        let sockets = receivers(shared, &receive.sockets, None, receive.queue);
+        let sockets = receivers(shared, &receive.sockets, receive.queue);
         for (place, socket) in sockets.into_iter().enumerate() {
             if let Some(socket) = socket {
                 poller.add(Source::Socket(place), socket)?;
@@ -328,8 +226,6 @@ struct Capture {
     buffer: Box<[u8]>,
     /// Whether frames may be waiting.
     is_ready: bool,
-    /// When the line is too old to send by.
-    line_until: Option<Instant>,
 }
 
 impl Capture {
@@ -341,20 +237,11 @@ impl Capture {
             path: CapturePath::new(),
             buffer: vec![0; READ_BYTES].into_boxed_slice(),
             is_ready: true,
-            line_until: None,
         }
-    }
-
-    fn is_line_old(&self, now: Instant) -> bool {
-        self.line_until.is_none_or(|until| now >= until)
     }
 
     /// Reads some frames and sends them on.
-    fn run_batch(&mut self, shared: &Shared, now: Instant, expect: Expect) -> io::Result<Batch> {
-        let mut batch = Batch::default();
-        if self.port.line.is_some() && self.is_line_old(now) {
-            self.port.line = None;
-        }
+    fn run_batch(&mut self, shared: &Shared, now: Instant) -> io::Result<()> {
         let plan = shared.plan.load();
         let now_millis = shared.millis(now);
         let counters = &*self.counters;
@@ -369,7 +256,6 @@ impl Capture {
                 Err(error) => return Err(error),
             };
             counters.frames_in.fetch_add(1, Relaxed);
-            batch.add(bytes);
             let Some((header, frame)) = self.buffer[..bytes].split_first_chunk_mut() else {
                 counters.count(DropReason::MalformedFrame);
                 continue;
@@ -402,13 +288,9 @@ impl Capture {
             if bytes >= LARGE_FRAME_BYTES {
                 break;
             }
-            if expect == Expect::One {
-                self.is_ready = false;
-                break;
-            }
         }
         self.path.flush(counters, &mut self.port);
-        Ok(batch)
+        Ok(())
     }
 }
 
@@ -433,13 +315,9 @@ struct Receive {
     path: ReceivePath<Framings>,
     arena: Box<[u8]>,
     merge_watch: MergeWatch,
-    /// What the peer of a conversation sends arrives here.
-    line: Option<Arc<UdpLine>>,
     /// Whether datagrams may be waiting: on each of its [`receivers`].
     ready: [bool; SOCKETS],
     inbound: Inbound,
-    /// The socket that gave something last.
-    recent: usize,
 }
 
 impl Receive {
@@ -448,7 +326,6 @@ impl Receive {
         Self {
             ready: [true; SOCKETS],
             inbound: Inbound::default(),
-            line: None,
             queue,
             sockets,
             counters: Arc::clone(&port.counters),
@@ -457,7 +334,6 @@ impl Receive {
             port,
             arena: vec![0; ARENA_BYTES].into_boxed_slice(),
             merge_watch: MergeWatch::new(),
-            recent: 0,
         }
     }
 
@@ -465,14 +341,8 @@ impl Receive {
         self.ready != [false; SOCKETS]
     }
 
-    /// The socket that gave something last may have more.
-    const fn try_again(&mut self) {
-        self.ready[self.recent] = true;
-    }
-
     /// Receives some datagrams from each socket that has any, and passes their frames on.
-    fn run_batch(&mut self, shared: &Shared, now: Instant, expect: Expect) -> Batch {
-        let mut batch = Batch::default();
+    fn run_batch(&mut self, shared: &Shared, now: Instant) {
         let plan = shared.plan.load();
         let scene = Scene {
             plan: &plan,
@@ -484,13 +354,8 @@ impl Receive {
         // does not starve the others.
         let busy = self.ready.iter().filter(|&&is_ready| is_ready).count();
         let room = ARENA_BYTES / busy.max(1);
-        let asks = if expect == Expect::Answer {
-            ASKS_PER_LOOK
-        } else {
-            1
-        };
         let mut filled = 0;
-        let sockets = receivers(shared, &self.sockets, self.line.as_deref(), self.queue);
+        let sockets = receivers(shared, &self.sockets, self.queue);
         let engine = shared.wireguard.as_ref().and_then(|of| of.engine());
         for (index, (socket, is_ready)) in sockets.into_iter().zip(&mut self.ready).enumerate() {
             let Some(socket) = socket.filter(|_| *is_ready) else {
@@ -502,7 +367,7 @@ impl Receive {
                 let Some(buffer) = self.arena[filled..limit].get_mut(..RECEIVE_BYTES) else {
                     break;
                 };
-                let Some(got) = (0..asks).find_map(|_| receive_from(socket, buffer)) else {
+                let Some(got) = receive_from(socket, buffer) else {
                     *is_ready = false;
                     self.merge_watch.pause();
                     break;
@@ -511,7 +376,7 @@ impl Receive {
                 count_received(scene, &mut self.merge_watch, got);
                 let size = got.datagram_bytes;
                 let (arena, port) = (&mut self.arena, &mut self.port);
-                if let Some(engine) = engine.filter(|_| index > LINE) {
+                if let Some(engine) = engine.filter(|_| index >= FIRST_OF_ENGINE) {
                     let (engine, now) = ((&**engine, &mut self.inbound), wg::clock::up());
                     let opening = &mut WireguardOpening::new(&plan, engine, got.from, now);
                     self.path
@@ -522,16 +387,9 @@ impl Receive {
                         .handle_datagrams(scene, opening, arena, range, size, port);
                 }
                 filled += got.bytes;
-                self.recent = index;
-                batch.add(got.bytes);
-                if expect != Expect::Many {
-                    *is_ready = false;
-                    break;
-                }
             }
         }
         self.path.flush(scene, &mut self.arena, &mut self.port);
-        batch
     }
 }
 
@@ -539,13 +397,12 @@ impl Receive {
 fn receivers<'s>(
     shared: &'s Shared,
     of_sleeve: &'s Sockets,
-    line: Option<&'s UdpLine>,
     queue: usize,
 ) -> [Option<BorrowedFd<'s>>; SOCKETS] {
     let [v4, v6] = of_sleeve.receivers(queue);
     let engine = shared.wireguard.as_ref().filter(|of| of.engine().is_some());
     let [engine_v4, engine_v6] = engine.map_or([None; 2], |of| of.sockets.receivers(queue));
-    [v4, v6, line.map(AsFd::as_fd), engine_v4, engine_v6]
+    [v4, v6, engine_v4, engine_v6]
 }
 
 /// Counts what one receive call gave, and says when the kernel stopped merging.

@@ -426,7 +426,7 @@ fn one_thread_carries_both_directions_where_there_is_one_core() {
 }
 
 #[test]
-fn long_conversation_on_one_core_lets_others_have_a_word() {
+fn request_response_traffic_on_one_core_does_not_starve_other_flows() {
     let plan = Plan {
         one_core: true,
         ..ENCRYPTED

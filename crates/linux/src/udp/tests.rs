@@ -92,9 +92,6 @@ fn datagrams_leave_from_the_address_a_peer_knows_as_long_as_it_is_ours() {
             address: b.local_address(),
             local: local.parse().ok(),
         };
-        let line = a.line(peer).unwrap();
-        line.send(b"line").unwrap();
-        drop(line);
         a.send(Fragmentation::Allowed, peer, b"one", 3).unwrap();
         a.send(Fragmentation::Refused, peer, b"abcd", 2).unwrap();
         let mut from = std::collections::BTreeSet::new();
@@ -148,44 +145,6 @@ fn threads_share_the_senders_and_each_sender_keeps_its_thread() {
         assert_eq!(all.iter().map(|senders| senders.len()).sum::<usize>(), 64);
         let mut said = all.iter().flat_map(|senders| senders.values());
         assert!(said.all(|bytes| *bytes == [0, 1, 2]));
-    }
-}
-
-#[test]
-fn one_peer_has_a_line_and_all_others_go_on_as_before() {
-    for address in ["127.0.0.1:0", "[::1]:0"] {
-        if address.starts_with('[') && !has_ipv6() {
-            continue;
-        }
-        let (a, b) = pairs(address);
-        let others: Vec<_> = (0..16).map(|_| pairs(address).0).collect();
-        let said = |text: &str, from: &UdpPair| {
-            Some((text.as_bytes().to_vec(), text.len(), from.local_address()))
-        };
-        let tell = |from: &UdpPair, text: &str| {
-            let text = text.as_bytes();
-            from.send(
-                Fragmentation::Refused,
-                a.local_address().into(),
-                text,
-                text.len(),
-            )
-            .unwrap();
-        };
-        let line = a.line(b.local_address().into()).unwrap();
-        assert_eq!(line.peer(), b.local_address().into());
-        line.send(b"question").unwrap();
-        assert_eq!(receive(&b.df[0]), said("question", &a));
-        tell(&b, "answer");
-        assert_eq!(receive(&line), said("answer", &b));
-        for other in &others {
-            tell(other, "hello");
-            assert_eq!(receive(&a.df[0]), said("hello", other));
-        }
-        assert_eq!((receive(&a.df[0]), receive(&line)), (None, None));
-        drop(line);
-        tell(&b, "still there?");
-        assert_eq!(receive(&a.df[0]), said("still there?", &b));
     }
 }
 
