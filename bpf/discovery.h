@@ -7,7 +7,8 @@
 
 #include "values.h"
 
-#define BINDINGS 32768
+/* Addresses of local containers. Questions for further ones go to all peers. */
+#define ATTACHED 8192
 /* For how long what was heard is known, and who has asked is remembered; milliseconds. */
 #define BINDING_LIFE 60000
 
@@ -69,11 +70,11 @@ struct answer {
 	u8 question[88]; /* the frame */
 };
 
-MAP(bindings, LRU_HASH, 4 * sizeof(u32), sizeof(struct binding), BINDINGS);
+MAP(bindings, LRU_HASH, 4 * sizeof(u32), sizeof(struct binding), SET_BY_LOADER);
 /* When each was asked last. */
-MAP(questions, LRU_HASH, sizeof(struct question), sizeof(u64), BINDINGS);
+MAP(questions, LRU_HASH, sizeof(struct question), sizeof(u64), SET_BY_LOADER);
 /* The addresses of this host's containers. */
-MAP(attached, HASH, 4 * sizeof(u32), sizeof(u8), BINDINGS, GROWS);
+MAP(attached, HASH, 4 * sizeof(u32), sizeof(u8), ATTACHED, GROWS);
 MAP(answers, RING, 0, 0, 65536);
 
 /* Notes who has an address. Whether that was known: else others may have to learn it from this frame too. */

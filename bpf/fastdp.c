@@ -15,13 +15,11 @@
 #include "kernel.h"
 #include "values.h"
 
-/* Ethernet addresses that are remembered; the one not used for longest makes room. */
-#define ADDRESSES 65536
 #define PEERS 8192
 /* Short ids have 12 bits. */
 #define SHORT_IDS 4096
 /* Copies of all floods together. */
-#define COPIES 32768
+#define COPIES 8192
 /* Copies of a flood that one run of `spread` makes, and how often it runs: beyond 1,024 copies the daemon makes all. */
 #define COPIES_PER_RUN 32
 #define RUNS 32
@@ -183,12 +181,12 @@ struct label {
 enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4, AS_FROM_BRIDGE = 5, FOR_BRIDGE = 6 };
 
 MAP(settings, ARRAY, sizeof(u32), sizeof(struct settings), 1);
-MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS);
+MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS, GROWS);
 MAP(short_ids, ARRAY, sizeof(u32), sizeof(u64), SHORT_IDS);
-MAP(floods, HASH, sizeof(u64), sizeof(struct flood), PEERS);
+MAP(floods, HASH, sizeof(u64), sizeof(struct flood), PEERS, GROWS);
 MAP(copies, ARRAY, sizeof(u32), sizeof(struct way), COPIES);
 MAP(neighbours, PER_CPU_HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS, GROWS);
-MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), ADDRESSES);
+MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), SET_BY_LOADER);
 MAP(passages, LRU_HASH, sizeof(struct gist), sizeof(struct passage), PASSAGES);
 MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
 MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);

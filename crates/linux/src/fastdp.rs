@@ -9,6 +9,7 @@ mod leftover;
 mod neighbours;
 mod object;
 mod shortcuts;
+mod sizes;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use aya::maps::{Array, MapData, PerCpuArray};
 use aya::programs::TcAttachType;
-use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
+use aya::{Ebpf, include_bytes_aligned};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use wire::{Cidr, PeerName};
 
@@ -34,6 +35,7 @@ use values::{NO_SHORT_ID, Settings, key_of, number};
 
 pub use learning::{Answer, Arrival, News, Places};
 pub use object::FastdpError;
+pub use sizes::MAC_TABLE_SIZES;
 pub use values::{Rest, Tables, Way};
 
 /// The programs, as `cargo xtask bpf` makes them of their source.
@@ -72,6 +74,8 @@ pub struct Setup<'a> {
     pub us: PeerName,
     /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host.
     pub has_arp_answers: bool,
+    /// The number of MAC addresses to remember, within [`MAC_TABLE_SIZES`]; `None` for the default.
+    pub mac_table_size: Option<u32>,
     /// If not all that a killed daemon forwarded is to go on: only what goes to and comes from these addresses.
     pub goes_on_within: Option<Cidr>,
 }
@@ -151,7 +155,9 @@ impl Fastdp {
             maximum: None,
         };
         let _ = setrlimit(Resource::Memlock, all);
-        let mut ebpf = EbpfLoader::new().load(OBJECT).map_err(Box::new)?;
+        let mut ebpf = sizes::loader(setup.mac_table_size)
+            .load(OBJECT)
+            .map_err(Box::new)?;
         let mut netlink = Netlink::open()?;
         let tap = netlink.need_link(setup.tap)?;
         let mut settings = settings(setup, &tap);

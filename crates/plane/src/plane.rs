@@ -95,6 +95,8 @@ pub struct FastdpConfig {
     pub gso_max_bytes: u32,
     /// Whether questions for known addresses are answered on this host.
     pub has_arp_answers: bool,
+    /// The number of MAC addresses that the kernel remembers; `None` for the default.
+    pub mac_table_size: Option<u32>,
     /// Whether it can carry frames to anybody. If not, its programs only take them past the bridge, and nobody misses them.
     pub carries: bool,
     /// Whether its port is shut to all that IPsec has not sealed, and then the only subnets that are reached in clear.
@@ -715,6 +717,7 @@ fn setup<'p>(
         udp_port: Kind::Fastdp.port(config.port),
         us: config.name,
         has_arp_answers: wanted.has_arp_answers,
+        mac_table_size: wanted.mac_table_size,
         goes_on_within,
     }
 }

@@ -239,6 +239,7 @@ impl<'a> Options<'a> {
             kernel_wireguard: kernel_wireguard()?,
             keeps_clients: flags.no_masq_local,
             arp_answers: !flags.no_arp_answers,
+            mac_table_size: flags.mac_table_size.map(mac_table_size).transpose()?,
             queues: queues()?,
             docker_address: unless_empty(&flags.docker_api),
             host_root: PathBuf::from(or(&flags.host_root, "/")),
@@ -285,6 +286,17 @@ fn duration_of(text: &str, least: Duration) -> Result<Duration, String> {
         return Err(format!("{text:?}: shorter than {}s", least.as_secs()));
     }
     Ok(duration)
+}
+
+fn mac_table_size(entries: u32) -> Result<u32, Failure> {
+    let sizes = linux::fastdp::MAC_TABLE_SIZES;
+    sizes.contains(&entries).then_some(entries).ok_or_else(|| {
+        let (least, most) = sizes.into_inner();
+        Failure::exit(
+            1,
+            format!("invalid --mac-table-size {entries}: use {least} to {most}"),
+        )
+    })
 }
 
 fn renewal_interval(text: &str) -> Result<Duration, Failure> {

@@ -270,6 +270,8 @@ pub struct HostOptions {
     pub fastdp: bool,
     /// Whether the fast datapath answers ARP requests and neighbour solicitations for known addresses locally.
     pub arp_answers: bool,
+    /// The number of MAC addresses that the fast datapath remembers; `None` for the default.
+    pub mac_table_size: Option<u32>,
     /// Whether connections to published ports keep their client's address.
     pub keeps_clients: bool,
     /// Whether kernel WireGuard is used if it is available.

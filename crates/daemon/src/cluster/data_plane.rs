@@ -56,6 +56,7 @@ fn config(
     let fastdp = host.fastdp.then(|| plane::FastdpConfig {
         gso_max_bytes: gso_max_bytes(mesh, host),
         has_arp_answers: host.arp_answers,
+        mac_table_size: host.mac_table_size,
         carries,
         guarded_outside: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
     });

@@ -10,7 +10,7 @@ use super::object::{FastdpError, Table, failed, take};
 use super::values::{Rest, Way, number};
 
 /// Places among the copies that are in use at a time. As many others are where the next lists are written.
-const HALF: u32 = 16_384;
+const HALF: u32 = 4096;
 /// No place among them.
 const NOBODY: u32 = u32::MAX;
 
@@ -58,8 +58,10 @@ impl Floods {
 }
 
 /// All lists one behind the other, and where each origin finds its own. At a hub each has all neighbours but the one it comes by, so
-/// they share the longest.
-fn lay_out(floods: &BTreeMap<PeerName, (Vec<Way>, Rest)>) -> (Vec<Way>, BTreeMap<u64, Flood>) {
+/// they share the longest. Equal lists are shared too.
+fn lay_out<'a>(
+    floods: &'a BTreeMap<PeerName, (Vec<Way>, Rest)>,
+) -> (Vec<Way>, BTreeMap<u64, Flood>) {
     let fits = |places: usize| places <= HALF as usize;
     let all = floods.values().map(|(copies, _)| copies.as_slice());
     let longest = all
@@ -67,7 +69,8 @@ fn lay_out(floods: &BTreeMap<PeerName, (Vec<Way>, Rest)>) -> (Vec<Way>, BTreeMap
         .max_by_key(|copies| copies.len());
     let shared = longest.unwrap_or_default();
     let mut lists = shared.to_vec();
-    let mut place = |copies: &[Way], rest: Rest| {
+    let mut starts: BTreeMap<&[Way], u32> = BTreeMap::new();
+    let mut place = |copies: &'a [Way], rest: Rest| {
         let same = shared
             .iter()
             .zip(copies)
@@ -77,9 +80,12 @@ fn lay_out(floods: &BTreeMap<PeerName, (Vec<Way>, Rest)>) -> (Vec<Way>, BTreeMap
             [0, copies.len() as u32, NOBODY, rest as u32]
         } else if shared.get(same + 1..) == Some(&copies[same..]) {
             [0, shared.len() as u32, same as u32, rest as u32]
+        } else if let Some(first) = starts.get(copies) {
+            [*first, copies.len() as u32, NOBODY, rest as u32]
         } else if fits(lists.len() + copies.len()) {
             let first = lists.len() as u32;
             lists.extend(copies);
+            starts.insert(copies, first);
             [first, copies.len() as u32, NOBODY, rest as u32]
         } else {
             [0, 0, NOBODY, Rest::All as u32]

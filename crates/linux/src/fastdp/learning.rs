@@ -6,15 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aya::Ebpf;
-use aya::maps::{HashMap, MapData, RingBuf};
+use aya::maps::{HashMap, IterableMap as _, MapData, RingBuf};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
 use super::object::{FastdpError, failed, take};
 use super::values::{peer, six_bytes, uptime};
 
-/// Ethernet addresses that the programs remember, and for how long.
-const PLACES: usize = 65_536;
+/// How long the programs remember an Ethernet address.
 const EXPIRY: Duration = Duration::from_secs(600);
 /// Records taken from a ring at once; about as many as one holds.
 const RECORDS_MAX: usize = 1024;
@@ -62,7 +61,11 @@ impl Places {
 
 /// They change under our hands, and an iteration may begin anew for that.
 pub(super) fn all_places(map: &HashMap<MapData, u64, Place>) -> BTreeMap<u64, Place> {
-    map.iter().take(PLACES).filter_map(Result::ok).collect()
+    let entries = map.map().info().map_or(0, |info| info.max_entries());
+    map.iter()
+        .take(entries as usize)
+        .filter_map(Result::ok)
+        .collect()
 }
 
 /// A machine was seen at another peer for the first time (`struct arrival`).

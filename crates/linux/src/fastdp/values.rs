@@ -16,7 +16,7 @@ pub(super) const NO_SHORT_ID: u16 = u16::MAX;
 
 /// How frames for a peer leave (`struct way`).
 #[repr(C)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Way {
     by: u16,
     pub(super) short_id: u16,

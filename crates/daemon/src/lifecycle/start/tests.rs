@@ -44,6 +44,7 @@ fn host(directory: &Path) -> HostOptions {
         fastdp: true,
         kernel_wireguard: false,
         arp_answers: true,
+        mac_table_size: None,
         keeps_clients: false,
         queues: 1,
         docker_address: None,

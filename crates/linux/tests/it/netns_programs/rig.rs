@@ -28,6 +28,7 @@ pub const SETUP: Setup<'_> = Setup {
     udp_port: 6784,
     us: US,
     has_arp_answers: false,
+    mac_table_size: None,
     goes_on_within: None,
 };
 
