@@ -344,6 +344,10 @@ impl Outlet<Framings> for Far {
         assert!((0..3).any(|n| link(n) == of));
     }
 
+    fn batch_needed(&mut self, of: LinkId, _: &Tunnel) {
+        self.busy(of);
+    }
+
     fn exhausted(&mut self, of: LinkId, _: &Tunnel) {
         assert!((0..3).any(|n| link(n) == of));
         self.told.borrow_mut().push((of, None));

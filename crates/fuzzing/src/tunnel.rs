@@ -13,6 +13,7 @@ use overlay::kind::{Kind, LaneEvent};
 use overlay::mac::{ENTRIES_MAX, EXPIRY_MILLIS, Learned, MacTable, REFRESH_MILLIS};
 use overlay::machine::{Machine, MachineOutput};
 use overlay::protection::{Cipher, Protection};
+use overlay::ticks::Ticks;
 use overlay::tunnel::{Local, Signal, TunnelConfig};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
@@ -82,6 +83,7 @@ impl Scene {
             }),
             ipsec_as: None,
             terms: None,
+            quiet: (flags & 8 != 0).then_some(Ticks::new(now)),
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,

@@ -25,7 +25,7 @@ pub use command::{
     RotateKeys, Running, SetPassphrases, TestTunnel,
 };
 pub use input::Input;
-pub use node::{Config, Node, Resumed};
+pub use node::{Config, MTU_BYTES, Node, Resumed};
 pub use output::{Output, Record};
 pub use snapshot::{ConnectionClass, NodeCounts, NodeSnapshot};
 pub use status::NodeStatus;

@@ -38,7 +38,7 @@ pub use handover::Resumed;
 const NAMES_MAX: usize = ENTRIES_MAX + PEER_ENTRIES_MAX;
 
 /// The original's MTU of bridge and containers, bytes.
-const MTU_BYTES: usize = 1376;
+pub const MTU_BYTES: usize = 1376;
 
 /// What a node is told at start. Only the passphrases can change. Holds the passphrase, hence no `Debug`.
 pub struct Config {
@@ -140,7 +140,8 @@ impl Node {
             .password
             .is_some()
             .then_some(Capability::Renewal);
-        let capabilities = capabilities.with(&renews.into_iter().collect());
+        let always = [Capability::Quiet];
+        let capabilities = capabilities.with(&renews.into_iter().chain(always).collect());
         mesh_config.overlays = Overlay::announced(&kinds);
         mesh_config.weft_capabilities = capabilities.words();
         let of_names = names.iter().map(|_| CAPABILITY.to_owned());

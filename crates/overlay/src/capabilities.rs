@@ -15,11 +15,13 @@ pub enum Capability {
     AesGcm,
     /// The fast datapath also goes over IPv6, and its packets have UDP checksums (docs/internals/datapath.md).
     Fastdp,
+    /// Idle tunnels send small probes, and test batches and fragments only when needed (docs/protocol/extensions.md).
+    Quiet,
 }
 
 impl Capability {
     /// All of them.
-    pub const ALL: [Self; 3] = [Self::Renewal, Self::AesGcm, Self::Fastdp];
+    pub const ALL: [Self; 4] = [Self::Renewal, Self::AesGcm, Self::Fastdp, Self::Quiet];
 
     /// The word announced for it.
     pub const fn word(self) -> &'static str {
@@ -27,6 +29,7 @@ impl Capability {
             Self::Renewal => "renewal",
             Self::AesGcm => "aes-gcm-2",
             Self::Fastdp => "fastdp",
+            Self::Quiet => "quiet",
         }
     }
 }

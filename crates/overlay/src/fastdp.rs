@@ -12,6 +12,8 @@
 //!      60 s without a heartbeat, in either: on hold; a heartbeat releases it
 //! ```
 //!
+//! Between Weft peers, an idle tunnel's heartbeats are small, apart from one every five minutes.
+//!
 //! A Weft answers every heartbeat, an original the first. Whether the path to an original still works the
 //! switch sees by its other tunnels ([`Fastdp::is_blind`]).
 
@@ -31,6 +33,8 @@ use wire::handover::{Reader, Writer};
 use crate::capabilities::Capability;
 use crate::protection::{Cipher, Protection};
 use crate::pulse::{Pulse, Stopwatch};
+use crate::starvation::{LATE, RECOVERY};
+use crate::ticks::FULL_PROBE_INTERVAL;
 use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
 
 /// Wait after the first heartbeat, which may be there before the far end knows of the connection.
@@ -49,6 +53,9 @@ const ANSWER_WAIT: Duration = Duration::from_millis(800);
 const UNANSWERED_MAX: u32 = 3;
 /// Without a heartbeat for this long the tunnel is on hold.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The overlay IP packet that a small heartbeat is as long as, bytes. It has room for the wrapper, and is no farewell.
+const SMALL_HEARTBEAT_BYTES: usize = 64;
 
 /// Control tag: a heartbeat was heard.
 const TAG_HEARD: u8 = 0;
@@ -102,7 +109,7 @@ impl FastdpLane {
 pub struct FastdpProbe {
     /// Connection UID.
     pub connection_uid: u64,
-    /// Largest overlay IP packet, bytes: the heartbeat is as long.
+    /// The overlay IP packet that the heartbeat is as long as, bytes: the largest, or less on an idle tunnel.
     pub mtu_bytes: usize,
 }
 
@@ -141,7 +148,10 @@ impl FastdpEvent {
             }),
             Signal::Exhausted => Some(Self::Broken),
             Signal::Busy => Some(Self::Busy),
-            Signal::FragmentationTest | Signal::MtuTest { .. } | Signal::TooBig { .. } => None,
+            Signal::BatchNeeded
+            | Signal::FragmentationTest
+            | Signal::MtuTest { .. }
+            | Signal::TooBig { .. } => None,
         }
     }
 }
@@ -167,6 +177,8 @@ pub struct Fastdp {
     is_busy: bool,
     /// Heartbeats since the last answer.
     unanswered: u32,
+    /// Until when heartbeats may be small, because a full-size one was answered and no frames were sent since.
+    small_until: Option<Instant>,
     stopwatch: Stopwatch,
     outputs: VecDeque<TunnelOutput<FastdpProbe>>,
 }
@@ -206,6 +218,7 @@ impl Fastdp {
             established: false,
             is_busy: false,
             unanswered: 0,
+            small_until: None,
             stopwatch: Stopwatch::default(),
             outputs: VecDeque::new(),
             config,
@@ -261,18 +274,7 @@ impl Fastdp {
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         let peer = &self.config.remote_label;
         match tag {
-            TAG_HEARD if self.heartbeat_at.is_some() => {
-                self.stopwatch.handle_answer(self.packet_bytes(), now);
-                self.was_acknowledged = true;
-                self.unanswered = 0;
-                let wait = if std::mem::take(&mut self.is_busy) {
-                    BUSY_HEARTBEAT
-                } else {
-                    SLOW_HEARTBEAT
-                };
-                self.heartbeat_at = Some(now + wait);
-                self.say_established();
-            }
+            TAG_HEARD if self.heartbeat_at.is_some() => self.handle_answer(now),
             TAG_HEARD => {}
             TAG_SECURITY_ASSOCIATION => self.handle_announcement(body, now),
             _ => info!(peer, tag, "ignoring unknown control message tag"),
@@ -308,9 +310,37 @@ impl Fastdp {
     /// Frames are sent to the peer: whether they get through is asked more often.
     pub fn handle_busy(&mut self, now: Instant) {
         self.is_busy = !self.is_blind();
+        self.small_until = None;
         if self.established && self.is_busy && self.unanswered == 0 {
             let soon = now + BUSY_HEARTBEAT;
             self.heartbeat_at = self.heartbeat_at.map(|at| at.min(soon));
+        }
+    }
+
+    /// Sends a heartbeat, which is small while the tunnel is idle, unless one is under way. Returns whether it did.
+    pub fn send_small_probe(&mut self, now: Instant) -> bool {
+        let is_wanted = self.awaits_nothing() && self.small_until.is_some();
+        if is_wanted {
+            self.send_heartbeat(now);
+        }
+        is_wanted
+    }
+
+    /// The path may be lost: sends a full-size heartbeat, unless one is under way.
+    pub fn suspect(&mut self, now: Instant) {
+        self.small_until = None;
+        if self.awaits_nothing() {
+            self.send_heartbeat(now);
+        }
+    }
+
+    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] sends a heartbeat where it would give up.
+    pub fn postpone_verdicts(&mut self, now: Instant) {
+        if self.hold_at.is_some_and(|at| now > at + LATE) {
+            self.hold_at = Some(now + RECOVERY);
+        }
+        if self.established {
+            self.unanswered = self.unanswered.min(UNANSWERED_MAX - 1);
         }
     }
 
@@ -378,6 +408,29 @@ impl Fastdp {
             mtu_bytes: self.config.local.mtu_bytes,
             has_checksums: !self.is_blind(),
         }
+    }
+
+    /// Returns whether it works and awaits no answer.
+    fn awaits_nothing(&self) -> bool {
+        self.established && self.unanswered == 0 && self.heartbeat_at.is_some()
+    }
+
+    fn handle_answer(&mut self, now: Instant) {
+        let quiet = self.config.quiet.filter(|_| !self.is_blind());
+        // Answers come in order, and do not say which heartbeat they are for.
+        if !self.stopwatch.handle_small_answer(now) {
+            self.stopwatch.handle_answer(self.packet_bytes(), now);
+            let idle = quiet.filter(|_| !self.is_busy);
+            self.small_until = idle.map(|ticks| ticks.within(now, FULL_PROBE_INTERVAL));
+        }
+        self.was_acknowledged = true;
+        self.unanswered = 0;
+        self.heartbeat_at = Some(match (std::mem::take(&mut self.is_busy), quiet) {
+            (true, _) => now + BUSY_HEARTBEAT,
+            (false, Some(ticks)) => ticks.within(now, SLOW_HEARTBEAT),
+            (false, None) => now + SLOW_HEARTBEAT,
+        });
+        self.say_established();
     }
 
     /// The first counts: by another the kernel would number packets anew, perhaps under the same key.
@@ -452,18 +505,30 @@ impl Fastdp {
         } else {
             ANSWER_WAIT
         };
+        // A tunnel is established, and stays so after a loss, only by a full-size heartbeat.
+        let is_small = self.awaits_nothing() && self.small_until.is_some_and(|until| now < until);
         self.unanswered = self.unanswered.saturating_add(1);
         self.heartbeat_at = Some(now + wait);
-        self.probe(now);
+        if is_small {
+            self.stopwatch.handle_small_probe(now);
+            self.send_probe(SMALL_HEARTBEAT_BYTES);
+        } else {
+            self.stopwatch.forget_small_probe();
+            self.probe(now);
+        }
     }
 
     fn probe(&mut self, now: Instant) {
         if !self.is_blind() {
             self.stopwatch.handle_test(self.packet_bytes(), now);
         }
+        self.send_probe(self.config.local.mtu_bytes);
+    }
+
+    fn send_probe(&mut self, mtu_bytes: usize) {
         self.outputs.push_back(TunnelOutput::Probe(FastdpProbe {
             connection_uid: self.config.uid,
-            mtu_bytes: self.config.local.mtu_bytes,
+            mtu_bytes,
         }));
     }
 }
@@ -492,6 +557,7 @@ mod tests {
             protection: Protection::Clear,
             ipsec_as: None,
             terms: None,
+            quiet: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,

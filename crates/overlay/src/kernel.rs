@@ -207,6 +207,7 @@ mod tests {
             protection: Protection::Clear,
             ipsec_as: None,
             terms: None,
+            quiet: None,
             local: Local {
                 port: 6783,
                 mtu_bytes: 1376,

@@ -26,10 +26,12 @@ pub mod pulse;
 pub mod renewal;
 pub mod routes;
 pub mod sleeve;
+pub mod starvation;
 pub mod switch;
 pub mod table;
 #[cfg(test)]
 mod testing;
+pub mod ticks;
 pub mod tunnel;
 pub mod wireguard;
 

@@ -138,6 +138,33 @@ impl Machine {
         }
     }
 
+    /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
+    pub fn send_small_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.send_small_probe(next_tick, now),
+            Self::Wireguard(wireguard) => wireguard.prober.send_small_probe(next_tick, now),
+            Self::Fastdp(fastdp) => fastdp.send_small_probe(now),
+        }
+    }
+
+    /// The path may be lost: tests it now, and reports if it is.
+    pub fn suspect(&mut self, now: Instant) {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.suspect(now),
+            Self::Wireguard(wireguard) => wireguard.prober.suspect(now),
+            Self::Fastdp(fastdp) => fastdp.suspect(now),
+        }
+    }
+
+    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    pub fn postpone_verdicts(&mut self, now: Instant) {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.postpone_verdicts(now),
+            Self::Wireguard(wireguard) => wireguard.prober.postpone_verdicts(now),
+            Self::Fastdp(fastdp) => fastdp.postpone_verdicts(now),
+        }
+    }
+
     /// Somebody wants to know whether it works now.
     pub fn test(&mut self, now: Instant) {
         match self {

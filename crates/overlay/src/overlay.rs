@@ -19,8 +19,10 @@ use crate::offer::{Offer, Terms};
 use crate::protection::{Cipher, Protection};
 use crate::pulse::Pulse;
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
+use crate::starvation::Starvation;
 use crate::switch::{KEYS_INDEX, Reason, Switch, SwitchError, SwitchOutput};
 use crate::table::Neighbour;
+use crate::ticks::Ticks;
 use crate::tunnel::{Local, TunnelConfig};
 
 /// What the overlay needs to know about a connection.
@@ -173,6 +175,9 @@ pub struct Overlay {
     serials: u64,
     /// What each connection is due for.
     timetable: BTreeSet<(Instant, &'static str, LinkId)>,
+    /// Set with the first connection.
+    ticks: Option<Ticks>,
+    starvation: Starvation,
     outputs: VecDeque<OverlayOutput>,
 }
 
@@ -191,6 +196,8 @@ impl Overlay {
             timetable: BTreeSet::new(),
             registered: BTreeMap::new(),
             serials: 0,
+            ticks: None,
+            starvation: Starvation::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -210,7 +217,7 @@ impl Overlay {
     /// replacing an older connection's registration.
     pub fn handle_connection_added(&mut self, params: ConnectionParams, now: Instant) {
         let (link, renewal) = (params.link, self.renewal(&params, now));
-        match self.prepare(params, renewal) {
+        match self.prepare(params, renewal, now) {
             Ok(mut connection) => {
                 connection.switch.confirm(now);
                 self.register(link, connection, now);
@@ -265,7 +272,7 @@ impl Overlay {
         if let Some(renewal) = &mut renewal {
             renewal.resume(from, now)?;
         }
-        let mut connection = self.prepare(params, renewal).ok()?;
+        let mut connection = self.prepare(params, renewal, now).ok()?;
         connection.switch.resume(from, now)?;
         self.register(link, connection, now);
         Some(())
@@ -273,9 +280,10 @@ impl Overlay {
 
     /// The tunnels of a connection, which do nothing yet.
     fn prepare(
-        &self,
+        &mut self,
         params: ConnectionParams,
         renewal: Option<Renewal>,
+        now: Instant,
     ) -> Result<Connection, SwitchError> {
         let common = self.capabilities.common(&params.capabilities);
         let key = params.key.clone().filter(|_| renewal.is_none());
@@ -287,7 +295,9 @@ impl Overlay {
             (None, Some(key)) => Protection::Sealed(key, Cipher::Secretbox),
             (None, None) => Protection::Clear,
         };
+        let ticks = *self.ticks.get_or_insert_with(|| Ticks::new(now));
         let config = TunnelConfig {
+            quiet: common.contains(Capability::Quiet).then_some(ticks),
             remote_label: params.remote_label,
             remote_address: params.remote_address,
             local_ip: params.local_ip,
@@ -417,10 +427,14 @@ impl Overlay {
 
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.check_punctuality(now);
         let due = self.timetable.iter().take_while(|(at, ..)| *at <= now);
         let due: BTreeSet<LinkId> = due.map(|(_, _, link)| *link).collect();
         for link in due {
             let connection = self.connections.get_mut(&link).expect("collected just now");
+            if self.starvation.is_recent(now) {
+                connection.switch.postpone_verdicts(now);
+            }
             connection.switch.handle_timeout(now);
             if let Some(renewal) = &mut connection.renewal {
                 renewal.handle_timeout(&mut self.keying.entropy, now);
@@ -475,8 +489,14 @@ impl Overlay {
             .collect()
     }
 
+    fn check_punctuality(&mut self, now: Instant) {
+        let due = self.poll_timeout().map(|(at, _)| at);
+        self.starvation.observe(due, now);
+    }
+
     /// Follows what a connection's switch says, and notes when it wants to be called next.
     fn drain(&mut self, link: LinkId, now: Instant) {
+        self.check_punctuality(now);
         let registered = self.is_registered(link);
         let Some(connection) = self.connections.get_mut(&link) else {
             return;
@@ -520,7 +540,9 @@ impl Overlay {
             .poll_timeout()
             .into_iter()
             .chain(of_keys)
-            .min();
+            .min()
+            // A timer that is set for the past is not one that was handled late.
+            .map(|(at, why)| (at.max(now), why));
         let before = std::mem::replace(&mut connection.due, due);
         if before != due {
             if let Some((at, why)) = before {
@@ -571,181 +593,4 @@ impl Connection {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sleeve::lane::{SleeveEvent, SleeveProbe, SpecialKind};
-
-    const BRAVO: PeerName = PeerName::from_u64(0x0200_0000_0b02);
-
-    #[expect(clippy::disallowed_methods, reason = "base of virtual time")]
-    fn base() -> Instant {
-        Instant::now()
-    }
-
-    fn params(id: u64, overlays: Option<&str>) -> ConnectionParams {
-        ConnectionParams {
-            ipsec_as: None,
-            offer: None,
-            link: LinkId::outbound(id),
-            remote: BRAVO,
-            remote_label: "bravo".into(),
-            remote_address: "192.0.2.2:6783".parse().unwrap(),
-            local_ip: None,
-            outbound: true,
-            uid: id,
-            key: None,
-            capabilities: Capabilities::default(),
-            overlays: overlays.map(|list| list.split(' ').map(str::to_owned).collect()),
-        }
-    }
-
-    fn overlay() -> Overlay {
-        let local = Local {
-            port: 6783,
-            mtu_bytes: 1376,
-        };
-        let keying = Keying::new(PeerName::from_u64(1), crate::renewal::INTERVAL, &[1; 32]);
-        Overlay::new(vec![Kind::Sleeve], Capabilities::default(), local, keying)
-    }
-
-    fn drain(overlay: &mut Overlay) -> Vec<OverlayOutput> {
-        std::iter::from_fn(|| overlay.poll_output()).collect()
-    }
-
-    fn heartbeat(tunnel: u64, uid: u64) -> OverlayOutput {
-        let probe = SleeveProbe::Heartbeat {
-            connection_uid: uid,
-        };
-        OverlayOutput::Probe(probe.on(LinkId::outbound(tunnel)))
-    }
-
-    fn control(tag: u8, body: &[u8]) -> OverlayControl {
-        OverlayControl {
-            index: Some(0),
-            tag,
-            body: body.to_vec(),
-        }
-    }
-
-    #[test]
-    fn a_tunnel_is_published_before_its_first_heartbeat() {
-        let mut overlay = overlay();
-        overlay.handle_connection_added(params(1, Some("sleeve")), base());
-        let outputs = drain(&mut overlay);
-        assert_eq!(outputs.first(), Some(&OverlayOutput::NeighboursChanged));
-        assert_eq!(outputs.last(), Some(&heartbeat(1, 1)));
-        let neighbours = overlay.neighbours();
-        let carrier = neighbours[&BRAVO].carrier().unwrap();
-        assert_eq!((carrier.kind(), carrier.mtu_bytes()), (Kind::Sleeve, 65535));
-    }
-
-    #[test]
-    fn nothing_in_common_fails_the_connection() {
-        let mut overlay = overlay();
-        overlay.handle_connection_added(params(1, Some("awsvpc")), base());
-        let error = SwitchError::NothingInCommon;
-        let failed = OverlayOutput::Failed {
-            link: LinkId::outbound(1),
-            error,
-        };
-        assert_eq!(drain(&mut overlay), [failed]);
-        overlay.handle_connection_removed(LinkId::outbound(1));
-        assert_eq!(drain(&mut overlay), []);
-    }
-
-    #[test]
-    fn a_new_connection_replaces_the_older_registration() {
-        let now = base();
-        let mut overlay = overlay();
-        overlay.handle_connection_added(params(1, Some("sleeve")), now);
-        overlay.handle_connection_added(params(2, Some("sleeve")), now);
-        drain(&mut overlay);
-        assert_eq!(overlay.neighbours()[&BRAVO].link, LinkId::outbound(2));
-        let kind = SpecialKind::Heartbeat { connection_uid: 1 };
-        let from = "192.0.2.2:6783".parse().unwrap();
-        let late = SleeveEvent::Special { from, kind };
-        overlay.handle_tunnel_event(late.on(LinkId::outbound(1)), now);
-        assert_eq!(drain(&mut overlay), [], "the older tunnel is deaf");
-        let (at, _) = overlay.poll_timeout().unwrap();
-        overlay.handle_timeout(at);
-        assert_eq!(drain(&mut overlay), [heartbeat(2, 2)], "and mute");
-        overlay.handle_connection_removed(LinkId::outbound(1));
-        assert_eq!(drain(&mut overlay), []);
-        assert_eq!(overlay.neighbours().len(), 1);
-        overlay.handle_connection_removed(LinkId::outbound(2));
-        assert_eq!(drain(&mut overlay), [OverlayOutput::NeighboursChanged]);
-        assert!(overlay.neighbours().is_empty());
-    }
-
-    #[test]
-    fn a_whole_life_is_told_in_order() {
-        let now = base();
-        let mut overlay = overlay();
-        overlay.handle_connection_added(params(1, Some("fastdp sleeve")), now);
-        drain(&mut overlay);
-        let kind = SpecialKind::Heartbeat { connection_uid: 1 };
-        let from = "192.0.2.2:6783".parse().unwrap();
-        let link = LinkId::outbound(1);
-        overlay.handle_tunnel_event(SleeveEvent::Special { from, kind }.on(link), now);
-        let control_1 = OverlayOutput::SendControl {
-            link,
-            control: control(1, &[]),
-        };
-        assert_eq!(drain(&mut overlay), [control_1]);
-        overlay.handle_control(link, &control(1, &[]), now);
-        assert!(drain(&mut overlay).contains(&OverlayOutput::Established { link }));
-        let too_big = SleeveEvent::TooBig {
-            path_mtu_bytes: 1500,
-        };
-        overlay.handle_tunnel_event(too_big.on(link), now);
-        let test = SleeveProbe::MtuTest { frame_bytes: 1452 }.on(link);
-        let expected = [OverlayOutput::NeighboursChanged, OverlayOutput::Probe(test)];
-        assert_eq!(drain(&mut overlay), expected);
-        overlay.handle_control(link, &control(3, &1438u16.to_be_bytes()), now);
-        overlay.handle_control(link, &control(2, &[]), now);
-        let neighbours = overlay.neighbours();
-        let lane = neighbours[&BRAVO].lanes.sleeve().unwrap();
-        assert_eq!((lane.mtu_bytes, lane.stack_frag), (1438, true));
-        let status = overlay.status();
-        assert_eq!(
-            (status[0].name, status[0].reason),
-            ("sleeve", Reason::OnlyCommon)
-        );
-        drain(&mut overlay);
-        overlay.handle_tunnel_event(SleeveEvent::CounterExhausted.on(link), now);
-        let outputs = drain(&mut overlay);
-        assert!(
-            matches!(outputs.last(), Some(OverlayOutput::Failed { .. })),
-            "{outputs:?}"
-        );
-    }
-
-    /// The route to one peer may lead over a device, or through a policy, that takes none.
-    #[test]
-    fn a_refused_batch_stops_those_to_one_neighbour_alone() {
-        let (now, mut overlay) = (base(), overlay());
-        let peers = [1, 2].map(|id| (PeerName::from_u64(id), LinkId::outbound(id)));
-        for (id, (remote, link)) in (1..).zip(peers) {
-            let params = params(id, Some("sleeve"));
-            overlay.handle_connection_added(ConnectionParams { remote, ..params }, now);
-            let kind = SpecialKind::Heartbeat { connection_uid: id };
-            let from = "192.0.2.2:6783".parse().unwrap();
-            let heard = SleeveEvent::Special { from, kind };
-            let path_mtu_bytes = 1500;
-            overlay.handle_tunnel_event(heard.on(link), now);
-            overlay.handle_control(link, &control(1, &[]), now);
-            overlay.handle_tunnel_event(SleeveEvent::TooBig { path_mtu_bytes }.on(link), now);
-            overlay.handle_control(link, &control(3, &1438_u16.to_be_bytes()), now);
-            for _ in 0..64 {
-                overlay.handle_control(link, &control(3, &1437_u16.to_be_bytes()), now);
-            }
-        }
-        let batches = |overlay: &mut Overlay| {
-            let neighbours = overlay.neighbours();
-            peers.map(|(remote, _)| neighbours[&remote].lanes.sleeve().unwrap().batches)
-        };
-        assert_eq!(batches(&mut overlay), [true, true]);
-        overlay.handle_tunnel_event(SleeveEvent::BatchRefused.on(peers[0].1), now);
-        assert_eq!(batches(&mut overlay), [false, true]);
-    }
-}
+mod tests;

@@ -1,6 +1,6 @@
 //! Signs of life of a tunnel: when the far end was heard, and how long its answers take.
 //!
-//! Nothing is sent for this: the machines time the tests of full size that they send anyway, which leave as
+//! Nothing is sent for this: the machines time the tests that they send anyway, which leave as
 //! datagrams and are answered over the link. Frames of containers are not looked at.
 
 use std::time::{Duration, Instant};
@@ -26,8 +26,10 @@ pub struct Pulse {
     pub heard_at: Option<Instant>,
     /// When it said last that one of ours had, of whatever size.
     pub answered_at: Option<Instant>,
-    /// The newest that was timed.
+    /// The newest full-size test that was timed.
     pub round_trip: Option<RoundTrip>,
+    /// The newest round-trip time, of a test of any size.
+    pub rtt: Option<Duration>,
 }
 
 /// Takes the pulse of one tunnel.
@@ -38,6 +40,8 @@ pub struct Pulse {
 pub(crate) struct Stopwatch {
     pub(crate) pulse: Pulse,
     series: Option<Series>,
+    /// When the small probe that awaits its answer was sent.
+    small_at: Option<Instant>,
 }
 
 /// Equal tests that were sent before any was answered.
@@ -72,6 +76,26 @@ impl Stopwatch {
         });
     }
 
+    /// A small probe leaves.
+    pub(crate) const fn handle_small_probe(&mut self, now: Instant) {
+        self.small_at = Some(now);
+    }
+
+    /// The small probe is taken to be lost.
+    pub(crate) const fn forget_small_probe(&mut self) {
+        self.small_at = None;
+    }
+
+    /// An answer arrived that may be the small probe's. Returns whether one was awaited.
+    pub(crate) fn handle_small_answer(&mut self, now: Instant) -> bool {
+        let Some(sent_at) = self.small_at.take() else {
+            return false;
+        };
+        self.pulse.answered_at = Some(now);
+        self.pulse.rtt = Some(now.saturating_duration_since(sent_at));
+        true
+    }
+
     /// The far end says that one of this size arrived.
     pub(crate) fn handle_answer(&mut self, packet_bytes: usize, now: Instant) {
         self.pulse.answered_at = Some(now);
@@ -88,6 +112,7 @@ impl Stopwatch {
                 took,
                 packet_bytes,
             });
+            self.pulse.rtt = Some(took);
             self.series = None;
         }
     }

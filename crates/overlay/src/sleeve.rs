@@ -24,6 +24,7 @@ pub mod framing;
 mod handover;
 pub mod lane;
 pub mod pmtu;
+mod quiet;
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -38,6 +39,8 @@ use crate::pulse::{Pulse, Stopwatch};
 use crate::sleeve::batches::{BatchTest, Batches};
 use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe, SpecialKind};
 use crate::sleeve::pmtu::{PathMtu, PmtuOutput};
+use crate::starvation::{LATE, RECOVERY};
+use crate::ticks::TICK;
 use crate::tunnel::{Direction, TunnelConfig, TunnelOutput};
 
 /// Wait after the first heartbeat, which may be there before the far end knows of the connection.
@@ -117,6 +120,8 @@ pub struct Sleeve {
     stack_frag: bool,
     pmtu: PathMtu,
     batches: Batches,
+    /// Whether the data plane has had a batch to send since the last batch test.
+    needs_batches: bool,
     heartbeat_at: Option<Instant>,
     /// Until the next heartbeat, while they are fast.
     heartbeat_wait: Duration,
@@ -133,6 +138,7 @@ pub struct Sleeve {
     /// `None` before it is confirmed, and while it is on hold.
     dead_at: Option<Instant>,
     fragmentation_test_at: Option<Instant>,
+    fragments_tested_at: Option<Instant>,
     stopwatch: Stopwatch,
     outputs: VecDeque<SleeveOutput>,
 }
@@ -155,8 +161,9 @@ impl Sleeve {
             directions: Directions::default(),
             was_acknowledged: false,
             stack_frag: false,
-            pmtu,
+            pmtu: pmtu.quiet(config.quiet),
             batches: Batches::default(),
+            needs_batches: false,
             heartbeat_at: None,
             heartbeat_wait: FIRST_HEARTBEAT,
             blocked_at: None,
@@ -166,6 +173,7 @@ impl Sleeve {
             silent_at: None,
             dead_at: None,
             fragmentation_test_at: None,
+            fragments_tested_at: None,
             stopwatch: Stopwatch::default(),
             outputs: VecDeque::new(),
             config,
@@ -189,6 +197,7 @@ impl Sleeve {
             SleeveEvent::Special { from, kind } => self.handle_special(from, kind, now),
             SleeveEvent::TooBig { path_mtu_bytes } => self.handle_too_big(path_mtu_bytes, now),
             SleeveEvent::Busy => self.handle_busy(now),
+            SleeveEvent::BatchNeeded => self.handle_batch_needed(now),
             SleeveEvent::BatchRefused => self.handle_batch_refused(now),
             SleeveEvent::CounterExhausted => self.handle_counter_exhausted(),
         }
@@ -226,8 +235,13 @@ impl Sleeve {
 
     /// Frames are sent through the tunnel: whether they get through is asked more often.
     pub fn handle_busy(&mut self, now: Instant) {
-        if self.is_live() {
-            self.pmtu.handle_busy(now);
+        if !self.is_live() {
+            return;
+        }
+        self.pmtu.handle_busy(now);
+        if self.is_quiet() {
+            self.schedule_fragmentation_test(now);
+        } else {
             self.batches.handle_busy(now);
         }
     }
@@ -266,6 +280,9 @@ impl Sleeve {
                     let mtu = usize::from(u16::from_be_bytes([*high, *low]));
                     let packet_bytes = self.pmtu.packet_bytes(mtu);
                     self.stopwatch.handle_answer(packet_bytes, now);
+                    if mtu + ETHERNET_BYTES == pmtu::LIFE_TEST_BYTES {
+                        self.stopwatch.handle_small_answer(now);
+                    }
                     if self.batches.handle_answer(mtu, now) {
                         self.outputs.push_back(SleeveOutput::Changed);
                     }
@@ -310,6 +327,30 @@ impl Sleeve {
         self.stopwatch.pulse
     }
 
+    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    pub fn postpone_verdicts(&mut self, now: Instant) {
+        if !self.is_live() || self.is_on_hold() {
+            return;
+        }
+        // Only if this very timer is late, so that a daemon that is always starved still drops a dead path.
+        if self.dead_at.is_some_and(|at| now > at + LATE) {
+            self.dead_at = Some(now + RECOVERY);
+        }
+        if self.blocked_at.is_some_and(|at| at <= now) {
+            self.blocked_at = Some(now + ASK_WAIT);
+        }
+        if self.directions.inward {
+            self.asked = self.asked.min(ASK_ATTEMPTS - 1);
+        }
+        self.stopwatch.forget_small_probe();
+        self.pmtu.postpone_verdict();
+        self.batches.postpone_verdict();
+        if self.silent_at.is_some_and(|at| at <= now) {
+            self.silent_at = Some(now + ANSWER_TIME);
+            self.suspect(now);
+        }
+    }
+
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         if !self.is_live() {
@@ -324,7 +365,10 @@ impl Sleeve {
         if let Some(at) = self.heartbeat_at.filter(|at| *at <= now) {
             self.send_heartbeat();
             let interval = self.next_heartbeat_interval();
-            self.heartbeat_at = Some(next_tick(at, interval, now));
+            self.heartbeat_at = Some(match self.config.quiet {
+                Some(ticks) if interval >= TICK => ticks.within(now, interval),
+                Some(_) | None => next_tick(at, interval, now),
+            });
         }
         if self.is_on_hold() {
             return;
@@ -336,18 +380,22 @@ impl Sleeve {
         if self.ask_at.is_some_and(|at| at <= now) {
             self.ask(now);
         }
-        if let Some(at) = self.silent_at.filter(|at| *at <= now) {
-            if now <= at + pmtu::LATE {
-                self.lose_way_out();
-            } else {
-                self.silent_at = Some(now + ANSWER_TIME);
-                self.pmtu.suspect(now);
-            }
+        if self.silent_at.is_some_and(|at| at <= now) {
+            self.lose_way_out();
         }
         if let Some(at) = self.fragmentation_test_at.filter(|at| *at <= now) {
-            self.send_fragmentation_test();
-            self.fragmentation_test_at = Some(next_tick(at, FRAGMENTATION_TEST_INTERVAL, now));
+            self.send_fragmentation_test(now);
+            let next = next_tick(at, FRAGMENTATION_TEST_INTERVAL, now);
+            self.fragmentation_test_at = (!self.is_quiet()).then_some(next);
         }
+        if self.tests_batches() {
+            self.handle_batch_timeout(now);
+        }
+        self.pmtu.handle_timeout(now);
+        self.drain_pmtu(now);
+    }
+
+    fn handle_batch_timeout(&mut self, now: Instant) {
         let (test, is_refused) = self.batches.handle_timeout(now);
         self.try_batches(test);
         if is_refused {
@@ -357,8 +405,6 @@ impl Sleeve {
             );
             self.outputs.push_back(SleeveOutput::Changed);
         }
-        self.pmtu.handle_timeout(now);
-        self.drain_pmtu(now);
     }
 
     /// When [`Self::handle_timeout`] wants to be called, and what for.
@@ -369,6 +415,7 @@ impl Sleeve {
         if self.is_on_hold() {
             return self.heartbeat_at.map(|at| (at, "sleeve heartbeat"));
         }
+        let batches_at = self.batches.poll_timeout().filter(|_| self.tests_batches());
         let timers = [
             (self.dead_at, "sleeve heartbeat timeout"),
             (self.heartbeat_at, "sleeve heartbeat"),
@@ -377,7 +424,7 @@ impl Sleeve {
             (self.silent_at, "sleeve without an answer"),
             (self.fragmentation_test_at, "sleeve fragmentation test"),
             (self.pmtu.poll_timeout(), "sleeve path MTU test"),
-            (self.batches.poll_timeout(), "sleeve batch test"),
+            (batches_at, "sleeve batch test"),
         ];
         timers
             .into_iter()
@@ -622,10 +669,16 @@ impl Sleeve {
         } else {
             self.was_acknowledged = true;
             self.heartbeat_at = Some(now + SLOW_HEARTBEAT);
-            self.fragmentation_test_at = Some(now + FRAGMENTATION_TEST_INTERVAL);
             self.handle_answer(now);
         }
-        self.send_fragmentation_test();
+        if self.is_quiet() {
+            // For a tunnel that stands by, this is the only sign that its datagrams are lost.
+            self.pmtu.suspect(now);
+        } else {
+            let next = now + FRAGMENTATION_TEST_INTERVAL;
+            self.fragmentation_test_at.get_or_insert(next);
+            self.send_fragmentation_test(now);
+        }
         self.pmtu.discover(now);
         self.drain_pmtu(now);
     }
@@ -657,7 +710,8 @@ impl Sleeve {
                 }
             }
         }
-        if self.directions.out && self.batches.are_untried() && self.pmtu.is_settled() {
+        self.test_fragments_if_needed(now);
+        if self.directions.out && self.batches.are_untried() && self.is_ready_for_batch_test() {
             let (mtu, payload) = (self.pmtu.mtu_bytes(), self.pmtu.max_payload_bytes());
             let test = self.batches.path_is_known(mtu, payload, now);
             self.try_batches(test);
@@ -669,6 +723,7 @@ impl Sleeve {
 
     fn try_batches(&mut self, test: Option<BatchTest>) {
         if let Some(test) = test {
+            self.needs_batches = false;
             self.send_probe(SleeveProbe::Batch(test));
         }
     }
@@ -679,7 +734,8 @@ impl Sleeve {
         });
     }
 
-    fn send_fragmentation_test(&mut self) {
+    fn send_fragmentation_test(&mut self, now: Instant) {
+        self.fragments_tested_at = Some(now);
         if self.stack_frag {
             self.stack_frag = false;
             self.outputs.push_back(SleeveOutput::Changed);

@@ -5,6 +5,7 @@
 //! what a kind is and does is its [`Machine`]'s.
 
 mod handover;
+mod idle;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,6 +20,7 @@ use crate::protection::Protection;
 use crate::pulse::Pulse;
 use crate::renewal::RenewalError;
 use crate::tunnel::{Direction, TunnelConfig};
+use idle::IdleWatch;
 
 /// The index of control messages that are about the keys of all tunnels.
 pub(crate) const KEYS_INDEX: u8 = 255;
@@ -218,6 +220,8 @@ pub struct Switch {
     entries: Vec<Entry>,
     probation: Option<Duration>,
     best: Option<usize>,
+    /// Between peers that keep idle tunnels quiet.
+    idle: Option<IdleWatch>,
     established: bool,
     failed: bool,
     outputs: VecDeque<SwitchOutput>,
@@ -254,6 +258,7 @@ impl Switch {
             entries: ranking.kinds.iter().map(entry).collect(),
             probation: ranking.probation,
             best: None,
+            idle: config.quiet.map(IdleWatch::new),
             established: false,
             failed: false,
             outputs: VecDeque::new(),
@@ -266,6 +271,7 @@ impl Switch {
     pub fn confirm(&mut self, now: Instant) {
         let begun = self.entries.iter_mut().filter(|entry| !entry.is_in_reserve);
         begun.for_each(|entry| entry.begin(now));
+        self.idle.iter_mut().for_each(|idle| idle.start(now));
         self.drain_machines(now);
         if self.best.is_none() && !self.failed {
             self.choose_or_fail(None);
@@ -337,6 +343,7 @@ impl Switch {
             heard_at: pulses().filter_map(|pulse| pulse.heard_at).max(),
             answered_at: own.answered_at,
             round_trip: own.round_trip.or_else(others),
+            rtt: own.rtt.or_else(|| pulses().find_map(|pulse| pulse.rtt)),
         }
     }
 
@@ -345,8 +352,22 @@ impl Switch {
         self.witness().map(|index| self.entries[index].kind)
     }
 
+    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    pub fn postpone_verdicts(&mut self, now: Instant) {
+        self.idle.iter_mut().for_each(IdleWatch::forget_probe);
+        self.each_machine(now, |machine| machine.postpone_verdicts(now));
+    }
+
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
+        let chosen = self
+            .best
+            .and_then(|best| self.entries[best].machine.as_mut());
+        if let Some((idle, chosen)) = self.idle.as_mut().zip(chosen)
+            && idle.handle_timeout(chosen, now)
+        {
+            self.each_machine(now, |machine| machine.suspect(now));
+        }
         self.each_machine(now, |machine| machine.handle_timeout(now));
         let is_over = |entry: &mut Entry| entry.trusted_at.take_if(|at| *at <= now).is_some();
         if self
@@ -367,7 +388,9 @@ impl Switch {
         let probations = self.entries.iter().filter_map(|entry| entry.trusted_at);
         let probations = probations.map(|at| (at, "end of a probation"));
         let machines = self.machines().filter_map(Machine::poll_timeout);
-        machines.chain(probations).min()
+        let idle = self.idle.as_ref().zip(self.chosen());
+        let idle = idle.and_then(|(idle, chosen)| Some((idle.poll_timeout(chosen)?, "idle probe")));
+        machines.chain(probations).chain(idle).min()
     }
 
     /// The next thing to do.
@@ -382,16 +405,12 @@ impl Switch {
 
     /// The lane that carries traffic, or would if routes led here.
     pub fn carrier(&self) -> Option<Lane> {
-        let machine = self.entries[self.best?].machine.as_ref();
-        machine.map(Machine::lane)
+        self.chosen().map(Machine::lane)
     }
 
     /// Whether its datagrams get through one by one, but not in batches.
     pub fn refuses_batches(&self) -> bool {
-        let machine = self
-            .best
-            .and_then(|best| self.entries[best].machine.as_ref());
-        machine.is_some_and(Machine::refuses_batches)
+        self.chosen().is_some_and(Machine::refuses_batches)
     }
 
     /// The kind that carries traffic, or would if routes led here.
@@ -416,6 +435,10 @@ impl Switch {
             let machine = self.entries[*index].machine.as_ref();
             machine.is_some_and(|machine| !machine.is_blind())
         })
+    }
+
+    fn chosen(&self) -> Option<&Machine> {
+        self.entries[self.best?].machine.as_ref()
     }
 
     fn kinds(&self) -> Vec<Kind> {

@@ -9,6 +9,7 @@ use wire::PeerName;
 use crate::capabilities::Capabilities;
 use crate::offer::Terms;
 use crate::protection::Protection;
+use crate::ticks::Ticks;
 
 /// What tunnels need to know of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +43,8 @@ pub struct TunnelConfig {
     pub capabilities: Capabilities,
     /// Between Wefts that encrypt: which path is to carry, and how their WireGuards meet.
     pub terms: Option<Terms>,
+    /// The daemon's ticks, if both ends keep idle tunnels quiet.
+    pub quiet: Option<Ticks>,
 }
 
 /// One of the two ways between the ends of a tunnel, as we see it.
@@ -149,4 +152,6 @@ pub enum Signal {
     Exhausted,
     /// The first frame since the last probe was sent over the lane.
     Busy,
+    /// The first batch of datagrams since the last probe was ready for the lane.
+    BatchNeeded,
 }

@@ -342,6 +342,10 @@ impl Outlet<Framings> for Port {
         self.tell(SleeveEvent::Busy.on(link));
     }
 
+    fn batch_needed(&mut self, link: LinkId, tunnel: &Tunnel) {
+        self.tell_of((link, tunnel.kind()), SleeveEvent::BatchNeeded);
+    }
+
     fn learned(&mut self, sighting: Sighting) {
         self.events.learned(sighting);
     }

@@ -290,7 +290,12 @@ impl<'w> Observer<'w> {
                 }
                 // What the kernel cuts for a path that carries less than it knows does not get through.
                 let is_known = path.truthful || path.bytes >= INTERFACE_MTU_BYTES;
-                if is_exact && is_known && !published.may_be_fragmented() {
+                // Between Weft peers fragments are tested only where the bridge takes more than the tunnel.
+                let is_quiet = [site, other]
+                    .iter()
+                    .all(|of| self.plan.sites[*of].is_weft());
+                let is_tested = !is_quiet || mtu < node::MTU_BYTES;
+                if is_exact && is_known && is_tested && !published.may_be_fragmented() {
                     return Err(format!("site {site} distrusts fragmentation to {other}"));
                 }
             }

@@ -171,10 +171,7 @@ impl Link {
             traffic: traffic
                 .map(|traffic| traffic.counters.clone())
                 .unwrap_or_default(),
-            rtt: pulse
-                .round_trip
-                .filter(|_| connection.established)
-                .map(|trip| trip.took),
+            rtt: pulse.rtt.filter(|_| connection.established),
             silence: probed.into_iter().chain(framed).min(),
             keys,
             wireguard,

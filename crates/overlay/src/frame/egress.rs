@@ -21,6 +21,8 @@ use crate::mac::Sighting;
 
 /// Tunnels and paths that can batch at the same time; more make some flush early.
 const TRAINS: usize = 8;
+/// A train with more datagrams than this makes it worth testing whether the path carries batches.
+const WORTH_BATCHING: usize = 3;
 
 /// What the pure paths need done: sockets and the TAP in a thread, vectors in a test.
 pub trait Outlet<F: Framing> {
@@ -48,6 +50,8 @@ pub trait Outlet<F: Framing> {
     fn exhausted(&mut self, link: LinkId, tunnel: &F::Tunnel);
     /// Tells the control half that frames take this tunnel, once after each test of its path.
     fn busy(&mut self, link: LinkId);
+    /// Tells the control half that this tunnel has a batch of datagrams to send, once after each test of its path.
+    fn batch_needed(&mut self, link: LinkId, tunnel: &F::Tunnel);
     /// Tells that an address was learned at another peer.
     fn learned(&mut self, sighting: Sighting);
     /// Says that a neighbour sent something malformed.
@@ -264,6 +268,9 @@ impl<F: Framing> Egress<F> {
         if !train.serves(tunnel, is_df) || !train.has_room(frame_bytes) {
             flush_train(train, batch.counters, batch.outlet);
             train.begin(batch.framing, tunnel, batch.path, is_df);
+        }
+        if train.datagrams() == WORTH_BATCHING && batch.hop.traffic.note_batch() {
+            batch.outlet.batch_needed(batch.hop.link, tunnel);
         }
         let appended = train.append_cut(batch.envelope, (frame_bytes, cut), write);
         if let Err(FrameTooBig { limit_bytes }) = appended {

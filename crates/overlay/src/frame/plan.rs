@@ -61,19 +61,35 @@ impl<F: Framing> Hop<F> {
 /// Whether frames take a hop, for whoever tests its path: told once after each test, so that it costs
 /// the threads next to nothing and the control half one event per test.
 #[derive(Debug, Default)]
-pub struct Traffic(AtomicBool);
+pub struct Traffic {
+    frames: AtomicBool,
+    batches: AtomicBool,
+}
 
 impl Traffic {
     /// Notes a frame; whether it is the first since the last test.
     #[inline]
     pub fn note(&self) -> bool {
-        !self.0.load(Relaxed) && !self.0.swap(true, Relaxed)
+        is_first(&self.frames)
+    }
+
+    /// Notes a batch of datagrams; whether it is the first since the last test.
+    #[inline]
+    pub fn note_batch(&self) -> bool {
+        is_first(&self.batches)
     }
 
     /// The path is tested now.
     pub fn forget(&self) {
-        self.0.store(false, Relaxed);
+        self.frames.store(false, Relaxed);
+        self.batches.store(false, Relaxed);
     }
+}
+
+/// Sets a flag, and returns whether it was clear. Threads that find it set do not write to its cache line.
+#[inline]
+fn is_first(flag: &AtomicBool) -> bool {
+    !flag.load(Relaxed) && !flag.swap(true, Relaxed)
 }
 
 /// What the threads forward by until the next one comes.

@@ -92,6 +92,11 @@ impl<F: Framing> Train<F> {
         Some((task.path.link, Arc::clone(&task.tunnel)))
     }
 
+    /// The number of finished datagrams.
+    pub fn datagrams(&self) -> usize {
+        self.ends.len()
+    }
+
     /// Assigns an idle train.
     pub fn begin(&mut self, framing: &F, tunnel: &Arc<F::Tunnel>, path: UdpPath, is_df: bool) {
         self.task = Some(Task {

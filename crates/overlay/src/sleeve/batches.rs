@@ -12,6 +12,7 @@
 //! ```
 //!
 //! While frames are sent, a short batch is tried every ten seconds: a filter that is made later would swallow them.
+//! Between Weft peers, nothing is tried unless the data plane has batches to send (`super::quiet`).
 
 use std::time::{Duration, Instant};
 
@@ -111,6 +112,16 @@ impl Batches {
     /// When [`Self::handle_timeout`] wants to be called.
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.due
+    }
+
+    /// Whether a test awaits its answers.
+    pub const fn is_trying(&self) -> bool {
+        self.attempts > 0
+    }
+
+    /// Gives a test that is about to fail one more attempt.
+    pub fn postpone_verdict(&mut self) {
+        self.attempts = self.attempts.min(ATTEMPTS_MAX - 1);
     }
 
     /// The path is another one, or carries nothing.

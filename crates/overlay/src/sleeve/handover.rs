@@ -50,7 +50,8 @@ impl Sleeve {
             } else {
                 BLOCKED_AFTER
             };
-            self.fragmentation_test_at = Some(now + wait);
+            self.fragmentation_test_at = (!self.is_quiet()).then_some(now + wait);
+            self.fragments_tested_at = self.stack_frag.then_some(now);
             if self.pmtu.full_size().is_none() {
                 self.pmtu.discover(now);
             }

@@ -127,6 +127,8 @@ pub enum SleeveEvent {
     CounterExhausted,
     /// The first frame since the last test of the path was sent.
     Busy,
+    /// The first batch of datagrams since the last test of the path was ready, whether or not it could leave as one.
+    BatchNeeded,
     /// The device that leads to the peer takes no batches.
     BatchRefused,
 }
@@ -141,6 +143,7 @@ impl SleeveEvent {
             Signal::TooBig { path_mtu_bytes } => return Self::TooBig { path_mtu_bytes },
             Signal::Exhausted => return Self::CounterExhausted,
             Signal::Busy => return Self::Busy,
+            Signal::BatchNeeded => return Self::BatchNeeded,
         };
         Self::Special { from, kind }
     }

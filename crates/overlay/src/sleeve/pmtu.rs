@@ -16,6 +16,8 @@
 //!                          settled ◄── something larger ── grow ──────────────┘
 //! ```
 //!
+//! Between Weft peers, an idle path is confirmed every five minutes in place of every 5 s.
+//!
 //! A *round* tests some sizes together: 8 attempts within 2.55 s. A size without an answer after
 //! that counts as too big if a smaller one was answered; if nothing was, the path is down, which says
 //! nothing about its MTU. From the sixth attempt on a claim or confirmation asks for smaller sizes
@@ -31,6 +33,8 @@ use wire::sleeve::{
     FRAGMENTATION_TEST_BYTES, HEARTBEAT_BYTES, PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES,
     UNDERLAY_IPV4_BYTES, UNDERLAY_IPV6_BYTES,
 };
+
+use crate::ticks::{FULL_PROBE_INTERVAL, Ticks};
 
 /// MTU of the overlay before anything is known, bytes.
 pub const INITIAL_MTU_BYTES: usize = 65535;
@@ -73,8 +77,6 @@ const GROWTH_ATTEMPTS: [u32; 3] = [1, 5, 7];
 const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// Sizes tested together while refining.
 const REFINE_SIZES: usize = 7;
-/// A round that is looked at so long after its wait says nothing: nobody listened meanwhile.
-pub(super) const LATE: Duration = Duration::from_millis(250);
 /// Frame of a test that says nothing about sizes: whoever receives anything answers it.
 pub(super) const LIFE_TEST_BYTES: usize = HEARTBEAT_BYTES + 1;
 
@@ -161,6 +163,8 @@ pub struct PathMtu {
     /// When the MTU in use, or more, was last answered.
     heard_at: Option<Instant>,
     confirm_at: Option<Instant>,
+    /// The ticks of confirmations while there is no traffic, if they are rare then.
+    quiet: Option<Ticks>,
     /// Whether traffic was seen to depend on the path since the last round began.
     is_busy: bool,
     /// Whether the MTU in use is what was answered last.
@@ -196,6 +200,7 @@ impl PathMtu {
             round: None,
             heard_at: None,
             confirm_at: None,
+            quiet: None,
             is_busy: false,
             is_settled: false,
             grow_at: None,
@@ -207,7 +212,13 @@ impl PathMtu {
     /// Nothing known yet about the path of the same datagrams to another address.
     pub fn anew(&self, remote: IpAddr) -> Self {
         let overhead = self.overhead - self.underlay_header + underlay_header_bytes(remote);
-        Self::with_overhead(remote, overhead)
+        Self::with_overhead(remote, overhead).quiet(self.quiet)
+    }
+
+    /// With ticks, the MTU of an idle path is confirmed only every five minutes.
+    #[must_use]
+    pub fn quiet(self, quiet: Option<Ticks>) -> Self {
+        Self { quiet, ..self }
     }
 
     /// The MTU in use, and what the kernel said.
@@ -253,6 +264,12 @@ impl PathMtu {
     /// Whether the MTU in use was answered, and no other is looked for.
     pub fn is_settled(&self) -> bool {
         self.is_settled && self.round.is_none()
+    }
+
+    /// Whether the MTU in use was answered, even if it is being confirmed or a larger one is looked for.
+    pub fn is_known(&self) -> bool {
+        let is_routine = |round: &Round| matches!(round.purpose, Purpose::Confirm | Purpose::Grow);
+        self.is_settled && self.round.as_ref().is_none_or(is_routine)
     }
 
     /// The size that a test of the MTU in use has, once there is one.
@@ -350,13 +367,18 @@ impl PathMtu {
         }
     }
 
+    /// Gives a round that is about to end one more attempt.
+    pub fn postpone_verdict(&mut self) {
+        if let Some(round) = &mut self.round {
+            round.attempts = round.attempts.min(ATTEMPTS_MAX - 1);
+        }
+    }
+
     /// Repeats or ends the round whose wait is over, or starts one that is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         match &self.round {
             Some(round) if round.deadline > now => {}
-            Some(round) if round.attempts < ATTEMPTS_MAX || now > round.deadline + LATE => {
-                self.attempt(now);
-            }
+            Some(round) if round.attempts < ATTEMPTS_MAX => self.attempt(now),
             Some(_) => self.conclude(now),
             None if self.confirm_at.is_some_and(|at| at <= now) => self.confirm(now),
             None => {}
@@ -514,13 +536,13 @@ impl PathMtu {
     }
 
     fn schedule_confirmation(&mut self, now: Instant) {
-        let interval = if std::mem::take(&mut self.is_busy) {
-            BUSY_CONFIRM_INTERVAL
-        } else {
-            CONFIRM_INTERVAL
-        };
         let heard_at = self.heard_at.unwrap_or(now);
-        self.confirm_at = Some(now.max(heard_at + interval));
+        let at = match (std::mem::take(&mut self.is_busy), self.quiet) {
+            (true, _) => heard_at + BUSY_CONFIRM_INTERVAL,
+            (false, None) => heard_at + CONFIRM_INTERVAL,
+            (false, Some(ticks)) => ticks.within(heard_at, FULL_PROBE_INTERVAL),
+        };
+        self.confirm_at = Some(now.max(at));
     }
 
     /// Sizes to ask for when `top` is in doubt, itself included, ascending. The lowest tells a narrow

@@ -39,6 +39,7 @@ fn sleeve(outbound: bool, encrypted: bool) -> Sleeve {
         protection: protection(encrypted),
         ipsec_as: None,
         terms: None,
+        quiet: None,
         local: Local {
             port: 6783,
             mtu_bytes: 1376,
@@ -622,6 +623,7 @@ fn time_that_nobody_listened_says_nothing_about_the_path() {
     let mut at = now;
     for _ in 0..40 {
         at += Duration::from_secs(1);
+        sleeve.postpone_verdicts(at);
         sleeve.handle_timeout(at);
         let outputs = drain(&mut sleeve);
         let is_blocked = |output: &SleeveOutput| matches!(output, SleeveOutput::Blocked(_));

@@ -54,6 +54,7 @@ impl Switch {
                 None => entry.machine = None,
             }
         }
+        self.idle.iter_mut().for_each(|idle| idle.start(now));
         self.best = Some(choose(&self.health())?);
         Some(())
     }

@@ -61,6 +61,7 @@ fn switch(ours: &[Kind], theirs: Option<&str>) -> Result<Switch, SwitchError> {
         protection: Protection::Clear,
         ipsec_as: None,
         terms: None,
+        quiet: None,
         local: Local {
             port: 6783,
             mtu_bytes: 1376,

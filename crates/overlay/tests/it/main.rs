@@ -5,6 +5,8 @@ mod allocator;
 mod encrypted_paths;
 mod framings;
 mod no_allocation;
+mod pair;
 mod paths;
 mod peers;
+mod quiet;
 mod support;

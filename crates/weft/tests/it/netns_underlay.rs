@@ -122,6 +122,15 @@ fn translated(lab: &Lab, path: &str) {
     );
     let containers = pair(lab, &hosts);
     assert_pair_works(&containers);
+    // Only probes keep the mappings alive through a silence, after which the first frames come from outside.
+    for timeout in ["udp_timeout", "udp_timeout_stream"] {
+        let setting = format!("net.netfilter.nf_conntrack_{timeout}=12");
+        router.namespace.run("sysctl", &["-q", "-w", &setting]);
+    }
+    assert_pings(&containers[0].namespace, "10.32.0.2");
+    std::thread::sleep(Duration::from_secs(30));
+    let first = ping(&containers[1].namespace, "10.32.0.1", 3, &["-s", "1300"]);
+    assert_eq!(first.received, 3, "{}", first.text);
     if path != "wireguard" {
         return;
     }

@@ -147,6 +147,8 @@ impl Outlet<Framings> for Buffers {
 
     fn busy(&mut self, _: LinkId) {}
 
+    fn batch_needed(&mut self, _: LinkId, _: &Tunnel) {}
+
     fn learned(&mut self, sighting: Sighting) {
         self.learned.push(sighting);
     }

@@ -1,0 +1,82 @@
+//! What a tunnel between Weft peers does in place of periodic large tests: it sends small probes while idle, and tests
+//! batches and fragments only when traffic needs them.
+
+use std::time::{Duration, Instant};
+
+use super::lane::SleeveProbe;
+use super::{FRAGMENTATION_TEST_INTERVAL, Sleeve, pmtu};
+
+/// The delay from a first frame to a repeated fragmentation test, which suspends the use of fragments for a round trip.
+const FRAGMENTATION_TEST_DELAY: Duration = Duration::from_secs(1);
+
+impl Sleeve {
+    /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
+    pub fn send_small_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
+        let is_idle = self.pmtu.poll_timeout().is_some_and(|at| at >= next_tick);
+        let is_wanted = is_idle && self.is_live() && !self.is_on_hold();
+        if is_wanted {
+            self.stopwatch.handle_small_probe(now);
+            let frame_bytes = pmtu::LIFE_TEST_BYTES;
+            self.send_probe(SleeveProbe::MtuTest { frame_bytes });
+        }
+        is_wanted
+    }
+
+    /// The path may be lost: starts a round of tests, which tells.
+    pub fn suspect(&mut self, now: Instant) {
+        if self.is_live() && !self.is_on_hold() {
+            self.stopwatch.forget_small_probe();
+            self.pmtu.suspect(now);
+            self.drain_pmtu(now);
+        }
+    }
+
+    pub(super) const fn is_quiet(&self) -> bool {
+        self.config.quiet.is_some()
+    }
+
+    /// The data plane has datagrams that could leave as a batch.
+    pub(super) fn handle_batch_needed(&mut self, now: Instant) {
+        if self.is_live() && self.is_quiet() {
+            self.needs_batches = true;
+            self.batches.handle_busy(now);
+            self.drain_pmtu(now);
+        }
+    }
+
+    /// Returns whether the timer of the batch test runs.
+    pub(super) const fn tests_batches(&self) -> bool {
+        !self.is_quiet() || self.needs_batches || self.batches.is_trying()
+    }
+
+    /// Returns whether the first batch test can start now.
+    pub(super) fn is_ready_for_batch_test(&self) -> bool {
+        if self.is_quiet() {
+            self.needs_batches && self.pmtu.is_known()
+        } else {
+            self.pmtu.is_settled()
+        }
+    }
+
+    /// Tests fragments once the path is known to need them.
+    pub(super) fn test_fragments_if_needed(&mut self, now: Instant) {
+        if self.is_quiet() && self.fragments_tested_at.is_none() && self.is_narrow() {
+            self.send_fragmentation_test(now);
+        }
+    }
+
+    /// Frames are sent, so a result of the fragmentation test that is in use must not get old.
+    pub(super) fn schedule_fragmentation_test(&mut self, now: Instant) {
+        if let Some(tested_at) = self.fragments_tested_at
+            && (self.stack_frag || self.is_narrow())
+        {
+            let at = (tested_at + FRAGMENTATION_TEST_INTERVAL).max(now + FRAGMENTATION_TEST_DELAY);
+            self.fragmentation_test_at.get_or_insert(at);
+        }
+    }
+
+    /// Returns whether the bridge takes larger packets than the tunnel.
+    fn is_narrow(&self) -> bool {
+        self.pmtu.is_known() && self.pmtu.mtu_bytes() < self.config.local.mtu_bytes
+    }
+}

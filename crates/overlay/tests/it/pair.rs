@@ -1,0 +1,225 @@
+//! Two overlays with all three kinds on a link, in virtual time.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nacl::SessionKey;
+use overlay::capabilities::{Capabilities, Capability};
+use overlay::kind::{Kind, LaneEvent, LaneProbe};
+use overlay::offer::{Costs, EncryptedPath, Interface, Offer, TunnelRange};
+use overlay::tunnel::{Local, Signal};
+use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput};
+use wire::{LinkId, PeerName};
+use wireguard::keys::PublicKey;
+
+const PORT: u16 = 6783;
+const LINKS: [LinkId; 2] = [LinkId::outbound(1), LinkId::inbound(1)];
+/// Of the underlay, bytes.
+const MTU_BYTES: usize = 1500;
+
+pub(crate) struct Pair {
+    pub(crate) ends: [Overlay; 2],
+    pub(crate) now: Instant,
+    pub(crate) blocked: Vec<Kind>,
+    /// How many probes of each kind were sent.
+    pub(crate) probes: BTreeMap<Kind, usize>,
+    pub(crate) is_closed: bool,
+    /// What both ends report of their traffic, at each step.
+    pub(crate) traffic: Vec<Signal>,
+    /// The largest packet that the path carries. It drops larger ones silently.
+    pub(crate) path_bytes: usize,
+    /// What the first end has put on the cable, and when.
+    pub(crate) sent: Vec<(Instant, LaneProbe)>,
+    /// How often the first end has said that the link is blocked.
+    pub(crate) losses: usize,
+}
+
+fn name(n: usize) -> PeerName {
+    PeerName::from_u64(n as u64 + 1)
+}
+
+fn address(n: usize, port: u16) -> SocketAddr {
+    ([192, 0, 2, n as u8 + 1], port).into()
+}
+
+pub(crate) fn offer(wish: EncryptedPath) -> Offer {
+    Offer {
+        wish: Some(wish),
+        costs: Costs {
+            wireguard_ns: 1,
+            aes_gcm_ns: 1,
+            secretbox_ns: 1,
+        },
+        port: PORT,
+        interface: Some(Interface {
+            key: PublicKey([1; 32]),
+            is_kernel: false,
+            range: TunnelRange::USUAL,
+        }),
+    }
+}
+
+impl Pair {
+    /// Encrypted, with IPsec or not, and run for some seconds.
+    pub(crate) fn new(offer: Offer, has_ipsec: bool, blocked: &[Kind]) -> Self {
+        Self::keyed(
+            offer,
+            has_ipsec,
+            blocked,
+            Some(Arc::new(SessionKey::from_bytes([7; 32]))),
+        )
+    }
+
+    pub(crate) fn keyed(
+        offer: Offer,
+        has_ipsec: bool,
+        blocked: &[Kind],
+        key: Option<Arc<SessionKey>>,
+    ) -> Self {
+        let mut pair = Self::unstarted(offer, has_ipsec, key, &Capability::ALL);
+        pair.blocked = blocked.to_vec();
+        pair.traffic = vec![Signal::Busy];
+        pair.run(5);
+        pair
+    }
+
+    /// Without traffic, and before any time has passed.
+    #[expect(clippy::disallowed_methods, reason = "virtual time begins somewhere")]
+    pub(crate) fn unstarted(
+        offer: Offer,
+        has_ipsec: bool,
+        key: Option<Arc<SessionKey>>,
+        common: &[Capability],
+    ) -> Self {
+        let now = Instant::now();
+        let capabilities = || common.iter().copied().collect::<Capabilities>();
+        let ends = [0, 1].map(|n| {
+            let local = Local {
+                port: PORT,
+                mtu_bytes: 1376,
+            };
+            let keying = Keying::new(name(n), Duration::from_secs(600), &[n as u8; 32]);
+            let mut end = Overlay::new(Kind::ALL.to_vec(), capabilities(), local, keying)
+                .offering(Some(offer));
+            let params = ConnectionParams {
+                link: LINKS[n],
+                remote: name(1 - n),
+                remote_label: String::new(),
+                remote_address: address(1 - n, [PORT, 40_000][n]),
+                local_ip: None,
+                outbound: n == 0,
+                uid: 5,
+                key: key.clone(),
+                ipsec_as: has_ipsec.then(|| name(n)),
+                capabilities: capabilities(),
+                offer: Some(offer),
+                overlays: Some(Overlay::announced(Kind::ALL)),
+            };
+            end.handle_connection_added(params, now);
+            end
+        });
+        Self {
+            ends,
+            now,
+            blocked: Vec::new(),
+            probes: BTreeMap::new(),
+            is_closed: false,
+            traffic: Vec::new(),
+            path_bytes: MTU_BYTES,
+            sent: Vec::new(),
+            losses: 0,
+        }
+    }
+
+    /// Lets so many seconds pass.
+    pub(crate) fn run(&mut self, secs: u64) {
+        for _ in 0..100 * secs {
+            self.step(Duration::from_millis(10));
+        }
+    }
+
+    /// Has both ends do what is due, and then lets this time pass.
+    pub(crate) fn step(&mut self, time: Duration) {
+        for (n, link) in LINKS.into_iter().enumerate() {
+            for signal in &self.traffic {
+                let event = LaneEvent::of(Kind::Sleeve, *signal, address(n, PORT)).unwrap();
+                self.ends[n].handle_tunnel_event(event.on(link), self.now);
+            }
+            self.ends[n].handle_timeout(self.now);
+        }
+        while self.follow(0) | self.follow(1) {}
+        self.now += time;
+    }
+
+    fn follow(&mut self, n: usize) -> bool {
+        let (Some(output), far, now) = (self.ends[n].poll_output(), 1 - n, self.now) else {
+            return false;
+        };
+        match output {
+            OverlayOutput::SendControl { control, .. }
+            | OverlayOutput::SendControlLater { control, .. } => {
+                self.ends[far].handle_control(LINKS[far], &control, now);
+            }
+            OverlayOutput::Probe(probe) => {
+                let (probe, kind) = (probe.probe, probe.probe.kind());
+                *self.probes.entry(kind).or_default() += 1;
+                let (from, neighbours) = (address(n, kind.port(PORT)), self.ends[n].neighbours());
+                let overhead = neighbours[&name(far)]
+                    .lanes
+                    .get(kind)
+                    .unwrap()
+                    .overhead_bytes(from.ip());
+                let packet_bytes = probe.frame_bytes() - 14 + overhead;
+                let fits = |bytes| packet_bytes <= bytes || probe.may_be_fragmented();
+                if n == 0 && fits(MTU_BYTES) {
+                    self.sent.push((now, probe));
+                }
+                if !fits(MTU_BYTES) {
+                    let refusal = LaneEvent::of(
+                        kind,
+                        Signal::TooBig {
+                            path_mtu_bytes: MTU_BYTES,
+                        },
+                        from,
+                    );
+                    self.ends[n].handle_tunnel_event(refusal.unwrap().on(LINKS[n]), now);
+                } else if fits(self.path_bytes) && !self.blocked.contains(&kind) {
+                    for _ in 0..probe.datagrams() {
+                        self.ends[far].handle_tunnel_event(probe.heard(from).on(LINKS[far]), now);
+                    }
+                }
+            }
+            OverlayOutput::Failed { .. } => self.is_closed = true,
+            OverlayOutput::Blocked { .. } => self.losses += usize::from(n == 0),
+            OverlayOutput::Established { .. } | OverlayOutput::NeighboursChanged => {}
+        }
+        true
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_both(&self, kind: Kind, reason: &str) {
+        assert!(!self.is_closed);
+        for end in &self.ends {
+            let status = &end.status()[0];
+            assert_eq!(
+                (status.name, &*status.reason.to_string()),
+                (kind.name(), reason)
+            );
+        }
+    }
+
+    /// Seconds until both take this kind.
+    pub(crate) fn secs_until(&mut self, kind: Kind) -> u64 {
+        let has_it = |secs: &u64| {
+            self.run(1);
+            *secs == 100
+                || self
+                    .ends
+                    .iter()
+                    .all(|end| end.status()[0].name == kind.name())
+        };
+        (1..).find(has_it).unwrap()
+    }
+}
