@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use mesh::Mesh;
+use overlay::kind::Kind;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -39,19 +40,23 @@ pub struct Churn {
     pub churn: Duration,
     /// Whether the peers announce themselves as Wefts; else they gossip as the original does.
     pub weft: bool,
+    /// Whether they have a passphrase.
+    pub encrypted: bool,
     /// Largest one-way delay between two peers; the smallest is a sixteenth.
     pub delay_max: Duration,
 }
 
-/// What the links of all peers carried during a phase.
+/// What all peers sent during a phase.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Phase {
     /// Its length, seconds.
     pub secs: f64,
-    /// Bytes a peer sent per second: the mean over all peers.
+    /// Bytes on a peer's cable per second, with tunnel probes, acknowledgements and headers: the mean over all peers.
     pub mean_bytes: f64,
     /// The same: the peer that sent most.
     pub max_bytes: f64,
+    /// The part of the mean that was written to links.
+    pub link_bytes: f64,
     /// Writes a peer did per second, mean.
     pub writes: f64,
 }
@@ -146,6 +151,12 @@ impl Study {
         for (site, at) in plan.sites.iter_mut().zip(0..) {
             site.start_at = JOIN_EVERY * at;
             site.weft = churn.weft;
+            // The defaults of a real daemon.
+            site.password = churn.encrypted.then_some("secret");
+            site.tunnels = Kind::ALL.to_vec();
+            site.tunnels
+                .retain(|kind| *kind != Kind::Wireguard || (churn.weft && churn.encrypted));
+            site.renewal_interval = overlay::renewal::INTERVAL;
         }
         let setting = Setting {
             seed: churn.seed,
@@ -178,13 +189,14 @@ impl Study {
         let secs = (self.world.now() - start).as_secs_f64();
         let peers = before.len() as f64;
         let pairs = || self.world.sent.iter().zip(before);
-        let bytes: u64 = pairs().map(|(now, then)| now.bytes - then.bytes).sum();
+        let on_links: u64 = pairs().map(|(now, then)| now.bytes - then.bytes).sum();
+        let on_cables = || pairs().map(|(now, then)| now.wire_bytes - then.wire_bytes);
         let writes: u64 = pairs().map(|(now, then)| now.writes - then.writes).sum();
-        let most = pairs().map(|(now, then)| now.bytes - then.bytes).max();
         Phase {
             secs,
-            mean_bytes: bytes as f64 / peers / secs,
-            max_bytes: most.unwrap_or_default() as f64 / secs,
+            mean_bytes: on_cables().sum::<u64>() as f64 / peers / secs,
+            max_bytes: on_cables().max().unwrap_or_default() as f64 / secs,
+            link_bytes: on_links as f64 / peers / secs,
             writes: writes as f64 / peers / secs,
         }
     }

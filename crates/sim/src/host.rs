@@ -269,8 +269,7 @@ impl Host {
         config.tunnels = site.tunnels.clone();
         config.capabilities = Capability::ALL.into_iter().collect();
         config.offer = Some(offer(site)).filter(|_| site.tunnels.len() > 1);
-        // Often enough to meet faults, and sooner at some than at others.
-        config.renewal_interval = Duration::from_secs(60 + site.name.to_u64() % 60);
+        config.renewal_interval = site.renewal_interval;
         config.names = site.names.map(|ahead_secs| NamesConfig {
             domain: Hostname::parse(DOMAIN).expect("a domain"),
             unix_time: Duration::from_secs((NOON + ahead_secs).cast_unsigned()),

@@ -11,7 +11,7 @@
 //! [--heal-every M]`.
 //!
 //! Or measures large meshes whose peers come and go: `sim --churn [--peers K,L,...] [--minutes M] [--seed N]
-//! [--delay-ms D] [--original]`. Or large clusters that allocate
+//! [--delay-ms D] [--original] [--encrypted]`. Or large clusters that allocate
 //! addresses: `sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]`.
 
 #![expect(
@@ -42,7 +42,7 @@ const USAGE: &str =
        sim --names [--seed N] [--peers K] [--without P,Q,...] [--histories H] [--shrink] [--trace] [--log]
        sim --names --cost
        sim --explore [--depth N] [--scene NAME] [--heal-every M]
-       sim --churn [--peers K,L,...] [--minutes M] [--seed N] [--delay-ms D] [--original]
+       sim --churn [--peers K,L,...] [--minutes M] [--seed N] [--delay-ms D] [--original] [--encrypted]
        sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]";
 
 #[global_allocator]
@@ -418,6 +418,7 @@ fn parse_report(mut args: impl Iterator<Item = String>) -> Result<Report, String
             peers: 0,
             churn: Duration::from_secs(120),
             weft: true,
+            encrypted: false,
             delay_max: Duration::from_millis(50),
         },
         sizes: vec![25, 50, 100, 200],
@@ -427,6 +428,7 @@ fn parse_report(mut args: impl Iterator<Item = String>) -> Result<Report, String
         match flag.as_str() {
             "--row" => report.row = true,
             "--original" => report.churn.weft = false,
+            "--encrypted" => report.churn.encrypted = true,
             "--peers" | "--seed" | "--minutes" | "--seconds" | "--delay-ms" => {
                 let value = args
                     .next()

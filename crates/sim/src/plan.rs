@@ -78,6 +78,8 @@ pub struct Site {
     pub conn_limit: usize,
     /// Kinds of tunnel in order of preference.
     pub tunnels: Vec<Kind>,
+    /// How often it renews keys.
+    pub renewal_interval: Duration,
     /// Sites given to it at launch.
     pub launch_peers: BTreeSet<usize>,
     /// When it is first started; `Duration::MAX`: when a fault does it.
@@ -86,6 +88,11 @@ pub struct Site {
     pub names: Option<i64>,
     /// How its address ring comes into being; `None` if it allocates no addresses.
     pub addresses: Option<Init>,
+}
+
+/// Returns an interval that is short enough for renewals to meet faults, and differs with the peer's name.
+const fn frequent_renewals(name: u64) -> Duration {
+    Duration::from_secs(60 + name % 60)
 }
 
 impl Site {
@@ -248,6 +255,7 @@ impl Plan {
             weft: true,
             conn_limit: CONN_LIMIT_DEFAULT,
             tunnels: vec![Kind::COMPATIBLE],
+            renewal_interval: frequent_renewals(0x0200_0000_0001 + n as u64),
             launch_peers: (n > 0).then_some(0).into_iter().collect(),
             start_at: Duration::ZERO,
             names: None,
@@ -541,6 +549,7 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
         weft: rng.random_bool(0.7),
         conn_limit: CONN_LIMIT_DEFAULT,
         // By the name, which is drawn already.
+        renewal_interval: frequent_renewals(names[n]),
         tunnels: if names[n].is_multiple_of(2) {
             Kind::ALL.to_vec()
         } else {

@@ -103,6 +103,7 @@ impl Row {
                 mean_bytes: *mean_bytes,
                 max_bytes: *max_bytes,
                 writes,
+                ..Phase::default()
             },
             events,
             median_secs,
@@ -129,6 +130,9 @@ pub fn measure_all(sizes: &[usize], churn: Churn) -> Result<Vec<Row>, String> {
         if !churn.weft {
             command.arg("--original");
         }
+        if churn.encrypted {
+            command.arg("--encrypted");
+        }
         let output = command.output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&output.stdout);
         let row = text.lines().find_map(Row::from_line);
@@ -140,12 +144,17 @@ pub fn measure_all(sizes: &[usize], churn: Churn) -> Result<Vec<Row>, String> {
 /// The table, with what it was measured with.
 pub fn table(rows: &[Row], churn: Churn) -> String {
     let mut text = format!(
-        "Seed {}, full mesh in clear, one-way delays up to {} ms without limits of bandwidth, {} s without events, then {} s \
-         with one event every {} s.\n\n\
+        "Seed {}, full mesh {}, one-way delays up to {} ms without limits of bandwidth, {} s without events, then {} s \
+         with one event every {} s. Bytes are those on the cable, with tunnel probes and all headers.\n\n\
          | peers | joining: MB sent per peer | whole after, s | steady: B/s per peer | churn: B/s per peer \
          (the busiest) | writes/s per peer | convergence median / p99, s | memory per peer, MB | wall time, s |\n\
          |---|---|---|---|---|---|---|---|---|\n",
         churn.seed,
+        if churn.encrypted {
+            "with a passphrase"
+        } else {
+            "in clear"
+        },
         churn.delay_max.as_millis(),
         STEADY.as_secs(),
         churn.churn.as_secs(),
@@ -215,6 +224,7 @@ mod tests {
             peers: 0,
             churn: Duration::from_secs(60),
             weft: true,
+            encrypted: false,
             delay_max: Duration::from_millis(50),
         };
         assert!(table(&[row(), four], churn).contains("joining 2.0, steady 0.0"));

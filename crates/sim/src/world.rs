@@ -83,12 +83,14 @@ enum Event {
     Start(usize),
 }
 
-/// What one site handed over for its links.
+/// What one site has sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sent {
-    /// Bytes.
+    /// Bytes written to links.
     pub bytes: u64,
-    /// Writes.
+    /// Bytes on its cable: TCP segments and acknowledgements, and datagrams, with all their headers.
+    pub wire_bytes: u64,
+    /// Writes to links.
     pub writes: u64,
 }
 

@@ -19,6 +19,10 @@ use crate::violation::Violation;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most a router may hand over for one link that does not take it.
 const QUEUED_MAX_BYTES: usize = 32 << 20;
+/// The payload of a full segment: the daemon's MSS for IPv4, less the timestamp option.
+const SEGMENT_BYTES: usize = 500;
+/// The Ethernet, IPv4 and TCP headers of a segment, with the timestamp option.
+const SEGMENT_HEADER_BYTES: usize = 66;
 /// How soon TCP tries a cut path again.
 const RETRANSMIT: Duration = Duration::from_millis(500);
 
@@ -151,6 +155,8 @@ impl World {
         self.link_bytes += bytes.len() as u64;
         self.sent[site].bytes += bytes.len() as u64;
         self.sent[site].writes += 1;
+        let headers = bytes.len().div_ceil(SEGMENT_BYTES) * SEGMENT_HEADER_BYTES;
+        self.sent[site].wire_bytes += (bytes.len() + headers) as u64;
         let found = self.streams.find(site, run, link);
         // The other end may be gone already: the kernel would say so in its own time.
         let Some((id, end)) = found else {
@@ -169,6 +175,8 @@ impl World {
             ));
         }
         if !std::mem::replace(&mut receiver.is_scheduled, true) {
+            // One acknowledgement covers all that arrives together.
+            self.sent[sites.1].wire_bytes += SEGMENT_HEADER_BYTES as u64;
             let delay = self.network.delay(sites.0, sites.1);
             self.queue.push(
                 self.now + delay,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use node::Input;
 use overlay::kind::LaneEvent;
 use overlay::tunnel::Signal;
+use wire::ethernet::ETHERNET_HEADER_BYTES;
 
 use super::{Event, World};
 use crate::forwarder::{Arrival, Datagram};
@@ -43,6 +44,9 @@ impl World {
             };
             return self.queue.push(self.now, event);
         }
+        let fragments = datagram.packet_bytes.div_ceil(known);
+        let wire_bytes = datagram.packet_bytes + fragments * ETHERNET_HEADER_BYTES;
+        self.sent[site].wire_bytes += wire_bytes as u64;
         let path: PathMtu = self.network.path_mtu(site, to);
         if datagram.df && datagram.packet_bytes > path.bytes {
             if path.truthful && self.network.passes(site, to) {
@@ -50,7 +54,7 @@ impl World {
             }
             return;
         }
-        let from = SocketAddr::new(host.site.ip, host.udp_port);
+        let from = SocketAddr::new(host.site.ip, datagram.kind.port(host.udp_port));
         for delay in self.network.copies(&mut self.rng, site, to) {
             let datagram = Box::new(datagram.clone());
             let event = Event::Datagram {

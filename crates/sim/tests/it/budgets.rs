@@ -60,17 +60,23 @@ fn peers_that_come_and_go_cost_little_and_everybody_knows_soon() {
         peers: CHURNED,
         churn: Duration::from_secs(20),
         weft: true,
+        encrypted: false,
         delay_max: Duration::from_millis(50),
     };
     let outcome = churn::run(churn).expect("no rule is broken");
-    let joining = outcome.formation.mean_bytes * outcome.formation.secs;
+    let joining = outcome.formation.link_bytes * outcome.formation.secs;
     assert!(joining <= JOIN_BYTES_MAX, "{joining} bytes per peer");
-    let steady = outcome.steady.mean_bytes;
+    let steady = outcome.steady.link_bytes;
     assert!(
         steady <= 700.0,
         "{steady} bytes per peer and second in peace"
     );
-    let rate = outcome.churn.mean_bytes;
+    let per_link = outcome.steady.mean_bytes / (CHURNED - 1) as f64;
+    assert!(
+        per_link <= 250.0,
+        "an idle link sends {per_link} bytes per second"
+    );
+    let rate = outcome.churn.link_bytes;
     assert!(rate <= CHURN_BYTES_MAX, "{rate} bytes per peer and second");
     let median = quantile(&outcome.convergence_secs, 0.5);
     assert!(median <= 2.0, "half of the news take {median} s");

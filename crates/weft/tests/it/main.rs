@@ -53,6 +53,7 @@ mod netns_full_disk;
 mod netns_handover;
 mod netns_host;
 mod netns_http;
+mod netns_idle;
 mod netns_inputs;
 mod netns_ipam;
 mod netns_ipam_daemon;
