@@ -19,6 +19,10 @@ use crate::maker::Welcome;
 use crate::peers::{Peer, PeerTable, SHORT_IDS};
 use crate::{Connection, MeshConfig};
 
+/// Capabilities that a link can lose without the peer knowing. They are recorded apart from the others, so that a
+/// successor without them, such as release 0.1.0, still takes the link over.
+const OPTIONAL: [&str; 1] = ["quiet"];
+
 impl Mesh {
     /// The links of our connections.
     pub fn connections(&self) -> Vec<LinkId> {
@@ -52,9 +56,14 @@ impl Mesh {
         let introduced = link.introduced().filter(|introduced| introduced.added)?;
         let session = introduced.session.hand_over()?;
         let is_established = self.lists_established(self.config.name, introduced.remote())?;
+        let mut features = in_common(&introduced.features, &self.config);
+        let words = features.weft.iter_mut().map(|weft| &mut weft.capabilities);
+        let optional =
+            words.flat_map(|words| words.extract_if(.., |word| OPTIONAL.contains(&word.as_str())));
+        let optional: Vec<String> = optional.collect();
         let mut out = Writer::default();
         out.put(&(link.local, link.remote))
-            .bytes(&in_common(&introduced.features, &self.config).encode_v2())
+            .bytes(&features.encode_v2())
             .part(Some(&session))
             .put(&introduced.version)
             .put(&introduced.uid)
@@ -62,7 +71,8 @@ impl Mesh {
             .put(&introduced.between_wefts)
             .put(&introduced.uses_control_index)
             .put(&is_established)
-            .put(&link.passphrase.as_deref().map(str::to_owned));
+            .put(&link.passphrase.as_deref().map(str::to_owned))
+            .put(&optional);
         Some(out)
     }
 
@@ -83,7 +93,7 @@ impl Mesh {
         if !is_new || in_common(&features, &self.config) != features {
             return None;
         }
-        let introduced = Introduced {
+        let mut introduced = Introduced {
             is_sealed: session.is_sealed(),
             session,
             version: from.take()?,
@@ -103,6 +113,15 @@ impl Mesh {
             let own = || self.config.password.as_ref().map(|it| it.id.to_string());
             self.config.former_passphrase.clone().or_else(own)
         });
+        if let Some(weft) = &mut Arc::make_mut(&mut introduced.features).weft {
+            let (optional, ours) = (from.take::<Vec<String>>(), announced_words(&self.config));
+            weft.capabilities.extend(
+                optional
+                    .into_iter()
+                    .flatten()
+                    .filter(|word| ours.contains(word)),
+            );
+        }
         if introduced.is_sealed != self.config.password.is_some() {
             return None;
         }
