@@ -30,6 +30,9 @@ pub struct Ping {
     /// The neighbour that frames for it are handed to, if that is another peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<Peer>,
+    /// Why there is no direct path, as a word such as `no-direct-path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay_reason: Option<String>,
     /// The TCP connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,

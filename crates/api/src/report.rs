@@ -278,6 +278,9 @@ pub struct Connection {
     /// `name(nick)` of the neighbour that frames for the peer go to instead; Weft only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<String>,
+    /// Why there is no direct path, as a word such as `no-direct-path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay_reason: Option<String>,
 }
 
 /// Properties of the tunnel of a connection.

@@ -6,5 +6,6 @@ pub mod encrypted_paths;
 pub(crate) mod failures;
 pub(crate) mod given_names;
 pub mod links;
+pub(crate) mod own_addresses;
 pub(crate) mod passphrases;
 pub mod resolve;

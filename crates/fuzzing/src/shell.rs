@@ -267,7 +267,13 @@ impl Shell {
 
     fn follow(&mut self, output: Output) {
         match output {
-            Output::Dial { link, remote } => {
+            Output::DialDirect { link: None, .. } | Output::Stream { .. } => {}
+            Output::Dial { link, remote }
+            | Output::DialDirect {
+                link: Some(link),
+                remote,
+                ..
+            } => {
                 assert!(
                     link.is_outbound() && self.dialled.insert(link),
                     "numbers are used once"

@@ -83,6 +83,8 @@ impl Scene {
             }),
             ipsec_as: None,
             terms: None,
+            punched: None,
+            tcp_seed: None,
             quiet: (flags & 8 != 0).then_some(Ticks::new(now)),
             local: Local {
                 port: 6783,
@@ -199,6 +201,7 @@ impl Scene {
                     assert!(!was, "said only when it changes");
                 }
                 MachineOutput::Blocked(_) => self.established = false,
+                MachineOutput::Stream(_) => panic!("only the TCP tunnel has a connection"),
                 MachineOutput::Changed | MachineOutput::ControlLater { .. } => {}
                 MachineOutput::OnHold | MachineOutput::Released => {
                     panic!("it dies rather than go on hold")

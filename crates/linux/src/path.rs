@@ -139,3 +139,15 @@ impl Frames {
         Ok(None)
     }
 }
+
+/// Prepares a connection that carries frames. Little data waits in it unsent, and it fails soon when nothing is acknowledged.
+pub fn prepare_tunnel(stream: &std::net::TcpStream) -> io::Result<()> {
+    const UNSENT_BYTES_MAX: u32 = 256 << 10;
+    let socket = socket2::SockRef::from(stream);
+    let keepalive = socket2::TcpKeepalive::new()
+        .with_time(Duration::from_secs(2))
+        .with_interval(Duration::from_secs(1));
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    socket.set_tcp_keepalive(&keepalive)?;
+    socket.set_tcp_user_timeout(Some(Duration::from_secs(6)))
+}

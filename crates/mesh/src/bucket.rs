@@ -1,4 +1,5 @@
-//! A token bucket: how fast the shell accepts TCP connections (docs/protocol/mesh.md 11).
+//! A token bucket: how fast the shell accepts TCP connections (docs/protocol/mesh.md 11), and how fast addresses from
+//! introductions are dialled.
 
 use std::time::{Duration, Instant};
 
@@ -7,19 +8,28 @@ const CAPACITY: u32 = 20;
 /// Time in which one token comes back.
 const REFILL: Duration = Duration::from_millis(50);
 
-/// Holds up to 20 tokens, one more every 50 ms. The accept loop takes one per connection.
+/// Holds a limited number of tokens, and gains them at a steady rate.
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
+    capacity: u32,
+    refill: Duration,
     tokens: u32,
     /// When the count above was right.
     counted_at: Instant,
 }
 
 impl TokenBucket {
-    /// A full bucket.
+    /// A full bucket for the accept loop: 20 tokens, and one more every 50 ms.
     pub fn new(now: Instant) -> Self {
+        Self::with_rate(CAPACITY, REFILL, now)
+    }
+
+    /// A full bucket that gains one token in each `refill`.
+    pub(crate) fn with_rate(capacity: u32, refill: Duration, now: Instant) -> Self {
         Self {
-            tokens: CAPACITY,
+            capacity,
+            refill,
+            tokens: capacity,
             counted_at: now,
         }
     }
@@ -32,7 +42,7 @@ impl TokenBucket {
     pub fn take(&mut self, now: Instant) -> Result<(), Instant> {
         self.refill(now);
         if self.tokens == 0 {
-            return Err(self.counted_at + REFILL);
+            return Err(self.counted_at + self.refill);
         }
         self.tokens -= 1;
         Ok(())
@@ -40,15 +50,15 @@ impl TokenBucket {
 
     fn refill(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.counted_at);
-        let earned = elapsed.as_nanos() / REFILL.as_nanos();
-        let missing = CAPACITY - self.tokens;
+        let earned = elapsed.as_nanos() / self.refill.as_nanos();
+        let missing = self.capacity - self.tokens;
         if earned >= u128::from(missing) {
-            self.tokens = CAPACITY;
+            self.tokens = self.capacity;
             self.counted_at = self.counted_at.max(now);
         } else {
             let earned = u32::try_from(earned).expect("smaller than the missing tokens");
             self.tokens += earned;
-            self.counted_at += REFILL * earned;
+            self.counted_at += self.refill * earned;
         }
     }
 }

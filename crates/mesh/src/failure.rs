@@ -1,4 +1,4 @@
-//! The common causes of failed connections, and a bounded record of hosts that were rejected for their passphrase.
+//! The common causes of failed connections, and a bounded record of hosts that were rejected.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,6 +18,10 @@ pub(crate) const WRONG_PASSPHRASE: &str = "wrong passphrase; both peers need the
 pub(crate) const PROBABLY_WRONG_PASSPHRASE: &str =
     "the two hosts probably have different passphrases";
 
+/// How the errors for a connection limit begin: this host's, and the other's.
+pub(crate) const FULL_HERE: &str = "Connection limit reached";
+pub(crate) const FULL_THERE: &str = "the peer has reached its connection limit";
+
 /// Why a connection failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
@@ -27,6 +31,10 @@ pub enum Cause {
     NoPassphraseThere,
     /// Only the other host has one.
     NoPassphraseHere,
+    /// This host has reached its connection limit.
+    FullHere,
+    /// The other host has.
+    FullThere,
     /// The TCP connection was refused.
     Refused,
     /// Nothing responded, or an ICMP error did.
@@ -42,6 +50,10 @@ impl Cause {
             Some(Self::NoPassphraseThere)
         } else if error == HandshakeError::EncryptionOffered.to_string() {
             Some(Self::NoPassphraseHere)
+        } else if error.starts_with(FULL_HERE) {
+            Some(Self::FullHere)
+        } else if error.starts_with(FULL_THERE) {
+            Some(Self::FullThere)
         } else if error.ends_with(": connect: connection refused") {
             Some(Self::Refused)
         } else {
@@ -58,9 +70,12 @@ pub(crate) struct Rejections(BTreeMap<IpAddr, (Cause, Range<Instant>)>);
 impl Rejections {
     /// Records a failed handshake, if its cause is a common one.
     pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
-        let Some(cause) = Cause::of(error) else {
-            return;
-        };
+        if let Some(cause) = Cause::of(error) {
+            self.insert(remote, cause, now);
+        }
+    }
+
+    pub(crate) fn insert(&mut self, remote: SocketAddr, cause: Cause, now: Instant) {
         let known = self
             .0
             .get(&remote.ip())

@@ -17,6 +17,7 @@ mod output;
 mod peers;
 pub mod progress;
 mod routes;
+mod search;
 pub mod status;
 
 pub use bucket::TokenBucket;
@@ -26,6 +27,7 @@ pub use link::DEATH_KNOWN_MAX;
 pub use maker::DirectPeer;
 pub use mesh::{GossipContent, Mesh, MeshSnapshot, UnicastError};
 pub use output::{Connection, MeshOutput};
+pub use search::is_routable;
 
 #[cfg(test)]
 mod testing;

@@ -95,6 +95,12 @@ pub(crate) struct Introduced {
     pub(crate) heartbeat_at: Instant,
     /// When the overlay said that its path, which had worked, carries nothing any more.
     pub(crate) blocked_at: Option<Instant>,
+    /// Where the peer's sleeve datagrams come from.
+    pub(crate) udp_address: Option<SocketAddr>,
+    /// The peer's UDP port, if the link is a simultaneous open.
+    pub(crate) punched: Option<u16>,
+    /// The peer's connection limit, if it has said that it closes the link for it.
+    pub(crate) reached_limit: Option<u32>,
 }
 
 impl Introduced {
@@ -121,6 +127,9 @@ impl Introduced {
             added: false,
             heartbeat_at: now + HEARTBEAT_INTERVAL,
             blocked_at: None,
+            udp_address: None,
+            punched: None,
+            reached_limit: None,
         }
     }
 

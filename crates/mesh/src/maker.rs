@@ -80,6 +80,8 @@ pub(crate) enum Ending {
     Stale(PeerName),
     /// One end has removed the passphrase of the connection to this peer. The end that dialled it does so again at once.
     Outdated(PeerName),
+    /// One end has reached its connection limit, so the link is not worth dialling again soon.
+    Full,
     /// The other end is ourselves.
     SelfConnection,
     /// The other end has our name and is not us.
@@ -102,9 +104,15 @@ pub(crate) enum Welcome {
     Only(PeerName),
     /// It dialled, the user asked for the address, or that was a neighbour's before we started.
     Anybody,
+    /// The address is from an introduction, and is no target. No other peer is accepted there, known or not.
+    Exactly(PeerName),
 }
 
 impl Welcome {
+    pub(crate) const fn is_introduced(self) -> bool {
+        matches!(self, Self::Exactly(_))
+    }
+
     pub(crate) fn is_for(self, name: PeerName) -> bool {
         self == Self::Anybody || self == Self::Only(name)
     }
@@ -377,7 +385,7 @@ impl Maker {
         };
         let lasted = |least| target.due.is_some_and(|due| now > due + least);
         let (was_good, was_worth) = (lasted(GOOD_AFTER), lasted(WORTH_AFTER));
-        if target.state == State::Connected && was_worth {
+        if target.state == State::Connected && was_worth && ending != Ending::Full {
             target.soon_until = Some(now + SOON_FOR);
             target.interval = INTERVAL_MIN;
         }
@@ -392,7 +400,7 @@ impl Maker {
                 self.recall_at(remote, Welcome::Only(name), now);
             }
             Ending::Ordinary if was_good => target.retry_now(now),
-            Ending::Ordinary => target.retry_later(now, rng),
+            Ending::Ordinary | Ending::Full => target.retry_later(now, rng),
         }
     }
 

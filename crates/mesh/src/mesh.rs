@@ -19,6 +19,8 @@ mod duplicates;
 mod footprint;
 mod gossiping;
 mod handover;
+mod introductions;
+mod limit;
 mod links;
 mod news;
 mod operator;
@@ -29,7 +31,7 @@ mod table;
 mod timers;
 mod topology;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use rand::rngs::StdRng;
@@ -98,7 +100,7 @@ impl Mesh {
         let mut maker = Maker::new(config.port, config.discovery, config.attempts_max);
         maker.recall(&config.former_neighbours, now);
         Self {
-            dials: Dials::new(maker),
+            dials: Dials::new(maker, now),
             change: ChangeState::new(config.secondary.is_some(), now),
             config,
             topology: Topology::new(peers, &mut rng),
@@ -176,6 +178,10 @@ impl Mesh {
                 self.topology.contest_short_id(now, &mut self.rng);
                 self.receive_all(link, now);
             }
+            Progress::Visiting => {
+                self.gossip().tell_of_all(link);
+                self.receive_all(link, now);
+            }
             Progress::Parting => {
                 self.gossip().tell_of_itself(link);
                 self.receive_all(link, now);
@@ -243,6 +249,18 @@ impl Mesh {
         self.change().start_epoch(now);
         self.settle(now);
         outdated.into_iter().map(|(_, peer)| peer).collect()
+    }
+
+    /// Sets the addresses of this host that other peers are told in introductions.
+    pub fn set_addresses(&mut self, addresses: Vec<IpAddr>) {
+        self.dials.searches.addresses = addresses;
+    }
+
+    /// Notes where the sleeve datagrams of a connection come from, for introductions.
+    pub fn note_udp_address(&mut self, link: LinkId, address: Option<SocketAddr>) {
+        if let Some(introduced) = self.table.get_mut(link).and_then(|it| it.introduced_mut()) {
+            introduced.udp_address = address;
+        }
     }
 
     /// How log lines name a link: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. Empty for a link
@@ -394,12 +412,13 @@ impl Mesh {
             Duty::RollCall => self.roll_call.call_next(&mut self.table, now, outputs),
             Duty::Dials => self.links().make_room(now),
             Duty::Clone => self.clones.forget(self.config.name),
-            Duty::Routes => self.calculate_routes(),
+            Duty::Routes => self.calculate_routes(now),
             Duty::Collection => self.topology.collect_as_due(now, rng, outputs),
             Duty::Announcement => self.gossip().announce(),
             Duty::News => self.gossip().tend_news(now),
             Duty::Gossip => self.gossip().spread_everything(now),
             Duty::Targets => self.dials.look_again(),
+            Duty::Searches => self.links().search(now),
             Duty::Change => self.change().tend(now),
         }
     }
@@ -411,10 +430,11 @@ impl Mesh {
         self.settle(now);
     }
 
-    fn calculate_routes(&mut self) {
+    fn calculate_routes(&mut self, now: Instant) {
         self.topology.calculate_routes(&mut self.outputs);
         // Whoever is new in the topology may be worth a connection.
         self.dials.look_again();
+        self.links().follow_unconnected(now);
     }
 
     /// Takes every message that is complete from a link.
@@ -457,6 +477,11 @@ impl Mesh {
                 ..
             }) if channel == wire::passphrase::CHANNEL => {
                 self.change().receive(id, source, &payload, now);
+            }
+            Ok(Message::GossipUnicast {
+                channel, payload, ..
+            }) if channel == wire::reach::CHANNEL => {
+                self.links().receive_reach(id, &payload, now);
             }
             Ok(Message::GossipUnicast {
                 channel,

@@ -28,6 +28,8 @@ pub struct Connection {
     pub link_encrypted: bool,
     /// What the other end announced.
     pub features: Features,
+    /// The UDP port of the other end, if the link is a simultaneous open through NAT. Both ends must then send first.
+    pub punched: Option<u16>,
 }
 
 /// What the shell (through `Node`) must do or know, in this order.
@@ -36,6 +38,15 @@ pub enum MeshOutput {
     Dial {
         /// Number of the new link.
         link: LinkId,
+        /// Where to.
+        remote: SocketAddr,
+    },
+    /// Open a TCP connection to an address from an introduction, with a short timeout.
+    DialDirect {
+        /// Answer as for `Dial`. Without a number, treat a connection as accepted, and do not report a failure.
+        link: Option<LinkId>,
+        /// The source port; 0 for any.
+        port: u16,
         /// Where to.
         remote: SocketAddr,
     },

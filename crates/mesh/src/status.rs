@@ -48,12 +48,48 @@ pub struct MeshStatus {
     pub unresolved: Vec<String>,
     /// The addresses of each direct peer.
     pub resolved: BTreeMap<String, Vec<SocketAddr>>,
-    /// The hosts that recently tried to connect with a passphrase that does not match.
+    /// The hosts that recently tried to connect and were rejected.
     pub rejected: Vec<(IpAddr, Cause)>,
     /// Ended connections, self connections excepted.
     pub termination_count: u64,
     /// Trusted subnets, as text.
     pub trusted_subnets: Vec<String>,
+    /// For each peer without an established connection, why it has none.
+    pub relay_reasons: BTreeMap<PeerName, RelayReason>,
+}
+
+/// Why frames for a peer go through another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RelayReason {
+    /// The first attempt at a direct path is not over.
+    Searching,
+    /// Attempts have failed.
+    NoDirectPath,
+    /// No neighbour that can introduce peers is connected to it.
+    NoIntroducer,
+    /// It or the introducer does not take part.
+    PeerDeclines,
+    /// This host has discovery off.
+    NoDiscovery,
+    /// This host has reached its connection limit.
+    ConnLimit,
+    /// There is a connection, but none of its tunnels works.
+    NoTunnel,
+}
+
+impl RelayReason {
+    /// Returns the stable word that the status shows.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Searching => "searching",
+            Self::NoDirectPath => "no-direct-path",
+            Self::NoIntroducer => "no-introducer",
+            Self::PeerDeclines => "peer-declines",
+            Self::NoDiscovery => "no-discovery",
+            Self::ConnLimit => "conn-limit",
+            Self::NoTunnel => "no-tunnel",
+        }
+    }
 }
 
 /// One live connection.

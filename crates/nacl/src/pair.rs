@@ -137,9 +137,15 @@ impl Offer {
 }
 
 /// Where the private keys of renewals come from. Its state leads to nothing that was drawn before, and once it is stirred, an
-/// earlier state leads to nothing that is drawn later. Never printed.
+/// earlier state leads to nothing that is drawn later. Its state is never printed.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub struct Entropy([u8; KEY_BYTES]);
+
+impl std::fmt::Debug for Entropy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Entropy")
+    }
+}
 
 impl Entropy {
     /// Out of a secret seed, which may have other uses.
@@ -155,7 +161,8 @@ impl Entropy {
         expand(&both, &[PROTOCOL, b"stirred"], &mut self.0);
     }
 
-    fn draw<const N: usize>(&mut self) -> Zeroizing<[u8; N]> {
+    /// Returns fresh secret bytes.
+    pub fn draw<const N: usize>(&mut self) -> Zeroizing<[u8; N]> {
         let state = Salt::new(HKDF_SHA512, PROTOCOL).extract(&self.0);
         let mut drawn = Zeroizing::new([0; N]);
         expand(&state, &[PROTOCOL, b"drawn"], &mut *drawn);

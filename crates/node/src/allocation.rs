@@ -89,6 +89,7 @@ impl Allocation {
             MeshOutput::RoutesChanged | MeshOutput::PeersRemoved(_) => self.peers_stale = true,
             MeshOutput::DirectPeersChanged(_)
             | MeshOutput::Dial { .. }
+            | MeshOutput::DialDirect { .. }
             | MeshOutput::Close { .. }
             | MeshOutput::ConnectionAdded(_)
             | MeshOutput::ConnectionRemoved { .. } => self.targets_stale = true,

@@ -45,6 +45,10 @@ pub struct Forget {
 #[derive(Debug)]
 pub struct Readdress(pub Vec<DirectPeer>);
 
+/// These are the host's own addresses, which other peers may be told.
+#[derive(Debug)]
+pub struct SetAddresses(pub Vec<std::net::IpAddr>);
+
 /// Something about addresses. The reply may come much later, or not be wanted any more: see
 /// `Input::Cancelled`.
 #[derive(Debug)]
@@ -93,6 +97,8 @@ pub enum Command {
     Forget(Forget),
     /// See [`Readdress`].
     Readdress(Vec<DirectPeer>),
+    /// See [`SetAddresses`].
+    SetAddresses(Vec<std::net::IpAddr>),
     /// See [`Addresses`].
     Ipam(ipam::Request),
     /// See [`Container`].
@@ -173,6 +179,18 @@ impl Ask for Readdress {
 
     fn command(self) -> Command {
         Command::Readdress(self.0)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        reply.done()
+    }
+}
+
+impl Ask for SetAddresses {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::SetAddresses(self.0)
     }
 
     fn read(reply: Reply) -> Option<()> {

@@ -22,7 +22,7 @@ mod turn;
 
 pub use command::{
     Addresses, Ask, Command, Connect, Container, Forget, Readdress, Register, Reply, RequestId,
-    RotateKeys, Running, SetPassphrases, TestTunnel,
+    RotateKeys, Running, SetAddresses, SetPassphrases, TestTunnel,
 };
 pub use input::Input;
 pub use node::{Config, MTU_BYTES, Node, Resumed};

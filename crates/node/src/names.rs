@@ -90,6 +90,7 @@ impl Names {
             | MeshOutput::ConnectionRemoved { .. } => true,
             MeshOutput::DirectPeersChanged(_)
             | MeshOutput::Dial { .. }
+            | MeshOutput::DialDirect { .. }
             | MeshOutput::Close { .. }
             | MeshOutput::Send { .. }
             | MeshOutput::OverlayControl { .. }

@@ -199,7 +199,7 @@ impl Node {
             Input::LinkFlushed { link } => self.mesh.handle_link_flushed(link, now),
             Input::LinkClosed { link, error } => self.mesh.handle_link_closed(link, &error, now),
             Input::LinkStale { link, error } => self.mesh.handle_link_stale(link, &error, now),
-            Input::Tunnel(event) => self.tunnels.handle_event(event, now),
+            Input::Tunnel(event) => self.tunnels.handle_event(event, &mut self.mesh, now),
             Input::Learned(sightings) => self.forwarding.check_sightings(&sightings),
             Input::Command { id, command } => return self.handle_command(id, command, now),
             Input::Clock(unix_time) => {
@@ -381,20 +381,15 @@ impl Node {
                 self.mesh.readdress(peers, now);
                 Some(Reply::Done)
             }
+            Command::SetAddresses(addresses) => {
+                self.mesh.set_addresses(addresses);
+                Some(Reply::Done)
+            }
             Command::Ipam(request) => match &mut self.allocation {
                 Some(allocation) => allocation.ask(&mut self.mesh, id, request, now),
                 None => Some(Reply::Ipam(Err(Refusal::Disabled))),
             },
-            Command::Container(Container { ident, event }) => {
-                if let Some(allocation) = &mut self.allocation {
-                    allocation.handle_container(&ident, event, now);
-                }
-                let is_gone = event != ContainerEvent::Started;
-                if let Some(names) = self.names.as_mut().filter(|_| is_gone) {
-                    names.handle_container_gone(&ident, now);
-                }
-                Some(Reply::Done)
-            }
+            Command::Container(it) => Some(self.follow_container(&it, now)),
             Command::Running(containers) => {
                 if let Some(allocation) = &mut self.allocation {
                     allocation.handle_running(containers, now);
@@ -436,6 +431,17 @@ impl Node {
         if let Some(reply) = reply {
             self.turn.push(Output::Reply { id, reply });
         }
+    }
+
+    fn follow_container(&mut self, container: &Container, now: Instant) -> Reply {
+        if let Some(allocation) = &mut self.allocation {
+            allocation.handle_container(&container.ident, container.event, now);
+        }
+        let is_gone = container.event != ContainerEvent::Started;
+        if let Some(names) = self.names.as_mut().filter(|_| is_gone) {
+            names.handle_container_gone(&container.ident, now);
+        }
+        Reply::Done
     }
 
     fn set_passphrases(&mut self, to: SetPassphrases, now: Instant) -> Reply {
@@ -484,7 +490,8 @@ impl Node {
 
     fn follow_tunnels(&mut self) -> bool {
         let (mesh, forwarding) = (&mut self.mesh, &mut self.forwarding);
-        self.tunnels.follow(mesh, forwarding, self.now)
+        self.tunnels
+            .follow(mesh, forwarding, &mut self.turn, self.now)
     }
 
     fn follow_mesh(&mut self) -> bool {
@@ -500,6 +507,9 @@ impl Node {
         }
         match output {
             MeshOutput::Dial { link, remote } => self.turn.push(Output::Dial { link, remote }),
+            MeshOutput::DialDirect { link, port, remote } => {
+                self.turn.push(Output::DialDirect { link, port, remote });
+            }
             MeshOutput::Send { link, bytes } => self.turn.push(Output::Send { link, bytes }),
             MeshOutput::Close { link } => self.turn.push(Output::Close { link }),
             MeshOutput::ConnectionAdded(connection) => self.tunnels.add(*connection, now),

@@ -8,6 +8,7 @@ use names::Change;
 use overlay::kind::Probe;
 use overlay::mac::MacCorrection;
 use overlay::table::ForwardingTable;
+use overlay::tunnel::StreamRequest;
 use wire::LinkId;
 
 use crate::command::{Reply, RequestId};
@@ -21,6 +22,22 @@ pub enum Output {
         link: LinkId,
         /// Where to.
         remote: SocketAddr,
+    },
+    /// Open a TCP connection to an address from an introduction, with a short timeout.
+    DialDirect {
+        /// Answer as for `Dial`. Without a number, give a connection as `LinkAccepted`, and do not report a failure.
+        link: Option<LinkId>,
+        /// The source port; 0 for any.
+        port: u16,
+        /// Where to.
+        remote: SocketAddr,
+    },
+    /// Make or end the connection of a link's TCP tunnel. The data plane reports what becomes of it.
+    Stream {
+        /// The link.
+        link: LinkId,
+        /// What to do.
+        request: StreamRequest,
     },
     /// Write bytes to a link; answer with `LinkFlushed` when its queue is empty.
     Send {

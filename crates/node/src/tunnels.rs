@@ -14,6 +14,8 @@ use wire::message::OverlayControl;
 use wire::{Cidr, LinkId, PeerName};
 
 use crate::forwarding::Forwarding;
+use crate::output::Output;
+use crate::turn::Turn;
 
 /// The overlay, and whom we trust to be reached in clear.
 pub(crate) struct Tunnels {
@@ -97,8 +99,10 @@ impl Tunnels {
     }
 
     /// News from the data plane.
-    pub(crate) fn handle_event(&mut self, event: TunnelEvent, now: Instant) {
+    pub(crate) fn handle_event(&mut self, event: TunnelEvent, mesh: &mut Mesh, now: Instant) {
+        let link = event.link;
         self.touch().handle_tunnel_event(event, now);
+        mesh.note_udp_address(link, self.overlay.sleeve_address(link));
     }
 
     /// Somebody wants to know whether one works now.
@@ -184,6 +188,7 @@ impl Tunnels {
             capabilities,
             offer,
             overlays: connection.features.overlays,
+            punched: connection.punched,
         }
     }
 
@@ -198,6 +203,7 @@ impl Tunnels {
         &mut self,
         mesh: &mut Mesh,
         forwarding: &mut Forwarding,
+        turn: &mut Turn,
         now: Instant,
     ) -> bool {
         let Some(output) = self.overlay.poll_output() else {
@@ -214,6 +220,7 @@ impl Tunnels {
                 mesh.connection_failed(link, &error.to_string(), now);
             }
             OverlayOutput::Probe(probe) => forwarding.probe(probe),
+            OverlayOutput::Stream { link, request } => turn.push(Output::Stream { link, request }),
             OverlayOutput::NeighboursChanged => forwarding.neighbours_changed(),
         }
         true

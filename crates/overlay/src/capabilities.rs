@@ -17,11 +17,19 @@ pub enum Capability {
     Fastdp,
     /// Idle tunnels send small probes, and test batches and fragments only when needed (docs/protocol/extensions.md).
     Quiet,
+    /// Frames travel over TCP where UDP is blocked (docs/protocol/extensions.md).
+    TcpTunnel,
 }
 
 impl Capability {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Renewal, Self::AesGcm, Self::Fastdp, Self::Quiet];
+    pub const ALL: [Self; 5] = [
+        Self::Renewal,
+        Self::AesGcm,
+        Self::Fastdp,
+        Self::Quiet,
+        Self::TcpTunnel,
+    ];
 
     /// The word announced for it.
     pub const fn word(self) -> &'static str {
@@ -30,6 +38,7 @@ impl Capability {
             Self::AesGcm => "aes-gcm-2",
             Self::Fastdp => "fastdp",
             Self::Quiet => "quiet",
+            Self::TcpTunnel => "tcp-tunnel",
         }
     }
 }

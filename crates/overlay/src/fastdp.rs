@@ -191,6 +191,9 @@ impl Fastdp {
             let key = PairSecret::first(&ring.sealing.key).key("esp");
             config.protection = Protection::Sealed(Arc::new(key), Cipher::AesGcm);
         }
+        if config.punched.is_some() {
+            return Err(Unusable::Punched);
+        }
         let remote = canonical(config.remote_address);
         let ours = match (config.protection.key(), config.ipsec_as) {
             (None, _) => None,
@@ -557,6 +560,8 @@ mod tests {
             protection: Protection::Clear,
             ipsec_as: None,
             terms: None,
+            punched: None,
+            tcp_seed: None,
             quiet: None,
             local: Local {
                 port: 6783,

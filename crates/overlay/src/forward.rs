@@ -158,7 +158,16 @@ impl Compiler {
                 });
                 // It stands in until the control half has noticed.
                 first.is_chosen |= second.is_none() && neighbour.chosen == Some(Kind::Wireguard);
-                hops.push(chosen_first(first, second));
+                let third = neighbour.lanes.get(Kind::Tcp).and_then(|lane| lane.tcp());
+                let third = third.map(|lane| {
+                    hop(
+                        neighbour,
+                        lane,
+                        Tunnel::Tcp(Arc::clone(&tunnel.0)),
+                        &tunnel.1,
+                    )
+                });
+                hops.extend(chosen_first([Some(first), second, third]));
             }
             self.tunnels.insert(neighbour.link, tunnel);
         }
@@ -265,16 +274,14 @@ fn wireguard_hop(
     hop
 }
 
-/// Both as one hop.
-fn chosen_first(sleeve: Hop<Framings>, wireguard: Option<Hop<Framings>>) -> Hop<Framings> {
-    let (first, other) = match wireguard {
-        Some(wireguard) if wireguard.is_chosen => (wireguard, Some(sleeve)),
-        other => (sleeve, other),
-    };
-    Hop {
-        other: other.map(Box::new),
-        ..first
-    }
+/// Chains the hops of one neighbour. Sleeve, which is given first, follows the chosen one.
+fn chosen_first(mut hops: [Option<Hop<Framings>>; 3]) -> Option<Hop<Framings>> {
+    hops.sort_by_key(|hop| !hop.as_ref().is_some_and(|hop| hop.is_chosen));
+    let hops = hops.into_iter().flatten().rev();
+    hops.reduce(|next, hop| Hop {
+        other: Some(Box::new(next)),
+        ..hop
+    })
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ fn way(neighbour: &Neighbour, inside: Option<Vxlan>) -> Way {
         Some(Lane::Wireguard(lane)) if lane.is_for_programs => {
             inside.map_or(Way::Threads, Way::Kernel)
         }
-        Some(Lane::Sleeve(_) | Lane::Wireguard(_)) => Way::Threads,
+        Some(Lane::Sleeve(_) | Lane::Wireguard(_) | Lane::Tcp(_)) => Way::Threads,
     }
 }
 
@@ -207,6 +207,8 @@ mod tests {
             protection: Protection::Clear,
             ipsec_as: None,
             terms: None,
+            punched: None,
+            tcp_seed: None,
             quiet: None,
             local: Local {
                 port: 6783,

@@ -12,6 +12,7 @@ use crate::fastdp::{self, FastdpEvent, FastdpLane, FastdpProbe};
 use crate::protection::{Cipher, Protection};
 use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe};
 use crate::sleeve::pmtu;
+use crate::tcp::TcpEvent;
 use crate::tunnel::Signal;
 use crate::wireguard::{self, WireguardLane};
 
@@ -25,10 +26,12 @@ pub enum Kind {
     Fastdp,
     /// Datagrams in user space.
     Sleeve,
+    /// The same datagrams over TCP. It is negotiated by a capability, and follows the list of the handshake.
+    Tcp,
 }
 
 impl Kind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds that a handshake lists, in the order of their numbers.
     pub const ALL: &[Self] = &[Self::Wireguard, Self::Fastdp, Self::Sleeve];
     /// What a peer has that announces no list.
     pub const COMPATIBLE: Self = Self::Sleeve;
@@ -39,13 +42,14 @@ impl Kind {
             Self::Wireguard => "wireguard",
             Self::Fastdp => "fastdp",
             Self::Sleeve => "sleeve",
+            Self::Tcp => "tcp",
         }
     }
 
-    /// UDP port that packets arrive at, where the router has this one.
+    /// The port that packets arrive at, where the router has this one.
     pub const fn port(self, router_port: u16) -> u16 {
         match self {
-            Self::Sleeve => router_port,
+            Self::Sleeve | Self::Tcp => router_port,
             Self::Fastdp => fastdp::port(router_port),
             Self::Wireguard => wireguard::port(router_port),
         }
@@ -55,7 +59,7 @@ impl Kind {
     /// take what they are given.
     pub const fn searches_path(self) -> bool {
         match self {
-            Self::Fastdp => false,
+            Self::Fastdp | Self::Tcp => false,
             Self::Wireguard | Self::Sleeve => true,
         }
     }
@@ -70,6 +74,8 @@ pub enum Lane {
     Fastdp(FastdpLane),
     /// Of WireGuard.
     Wireguard(WireguardLane),
+    /// Of the TCP tunnel.
+    Tcp(SleeveLane),
 }
 
 impl Lane {
@@ -79,15 +85,16 @@ impl Lane {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Fastdp(_) => Kind::Fastdp,
             Self::Wireguard(_) => Kind::Wireguard,
+            Self::Tcp(_) => Kind::Tcp,
         }
     }
 
     /// Where its datagrams go, once known.
     pub const fn remote_address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
-                lane.remote_address
-            }
+            Self::Sleeve(lane)
+            | Self::Tcp(lane)
+            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.remote_address,
             Self::Fastdp(lane) => Some(lane.remote_address),
         }
     }
@@ -95,9 +102,9 @@ impl Lane {
     /// Largest overlay IP packet, bytes (frame length minus 14).
     pub const fn mtu_bytes(&self) -> usize {
         match self {
-            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
-                lane.mtu_bytes
-            }
+            Self::Sleeve(lane)
+            | Self::Tcp(lane)
+            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.mtu_bytes,
             Self::Fastdp(lane) => lane.mtu_bytes,
         }
     }
@@ -105,9 +112,9 @@ impl Lane {
     /// Largest UDP payload of a datagram that must not be fragmented, bytes.
     pub const fn max_payload_bytes(&self) -> usize {
         match self {
-            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
-                lane.max_payload_bytes
-            }
+            Self::Sleeve(lane)
+            | Self::Tcp(lane)
+            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.max_payload_bytes,
             Self::Fastdp(lane) => lane.mtu_bytes + lane.overhead_bytes() - UNDERLAY_IPV4_BYTES,
         }
     }
@@ -115,7 +122,9 @@ impl Lane {
     /// Bytes from an overlay IP packet to the underlay one that takes it to this address.
     pub fn overhead_bytes(&self, remote: IpAddr) -> usize {
         match self {
-            Self::Sleeve(lane) => pmtu::overhead_bytes(remote, lane.protection.cipher().is_some()),
+            Self::Sleeve(lane) | Self::Tcp(lane) => {
+                pmtu::overhead_bytes(remote, lane.protection.cipher().is_some())
+            }
             Self::Fastdp(lane) => lane.overhead_bytes(),
             Self::Wireguard(_) => wireguard::overhead_bytes(remote),
         }
@@ -124,9 +133,9 @@ impl Lane {
     /// How its datagrams are sealed.
     pub const fn protection(&self) -> &Protection {
         match self {
-            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
-                &lane.protection
-            }
+            Self::Sleeve(lane)
+            | Self::Tcp(lane)
+            | Self::Wireguard(WireguardLane { path: lane, .. }) => &lane.protection,
             Self::Fastdp(lane) => &lane.protection,
         }
     }
@@ -134,7 +143,9 @@ impl Lane {
     /// What seals its datagrams, if anything does, by its name for `status`.
     pub fn cipher_name(&self) -> Option<&'static str> {
         match self {
-            Self::Sleeve(_) | Self::Fastdp(_) => self.protection().cipher().map(Cipher::name),
+            Self::Sleeve(_) | Self::Fastdp(_) | Self::Tcp(_) => {
+                self.protection().cipher().map(Cipher::name)
+            }
             Self::Wireguard(_) => Some(wireguard::CIPHER_NAME),
         }
     }
@@ -147,9 +158,9 @@ impl Lane {
     /// Whether datagrams that the network fragments were seen to arrive.
     pub const fn may_be_fragmented(&self) -> bool {
         match self {
-            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => {
-                lane.stack_frag
-            }
+            Self::Sleeve(lane)
+            | Self::Tcp(lane)
+            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.stack_frag,
             Self::Fastdp(_) => false,
         }
     }
@@ -157,8 +168,18 @@ impl Lane {
     /// Whether datagrams may leave in batches.
     pub const fn takes_batches(&self) -> bool {
         match self {
-            Self::Sleeve(lane) | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.batches,
+            Self::Sleeve(lane)
+            | Self::Tcp(lane)
+            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.batches,
             Self::Fastdp(_) => true,
+        }
+    }
+
+    /// The lane if it is that of the TCP tunnel.
+    pub const fn tcp(&self) -> Option<&SleeveLane> {
+        match self {
+            Self::Tcp(lane) => Some(lane),
+            Self::Sleeve(_) | Self::Fastdp(_) | Self::Wireguard(_) => None,
         }
     }
 
@@ -166,14 +187,14 @@ impl Lane {
     pub const fn sleeve(&self) -> Option<&SleeveLane> {
         match self {
             Self::Sleeve(lane) => Some(lane),
-            Self::Fastdp(_) | Self::Wireguard(_) => None,
+            Self::Fastdp(_) | Self::Wireguard(_) | Self::Tcp(_) => None,
         }
     }
 }
 
 /// The lanes to one neighbour, at most one per kind. Snapshots share what did not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lanes([Option<Arc<Lane>>; Kind::ALL.len()]);
+pub struct Lanes([Option<Arc<Lane>>; Kind::Tcp as usize + 1]);
 
 impl Lanes {
     /// The lane of a kind.
@@ -201,7 +222,7 @@ impl Lanes {
     pub fn fastdp(&self) -> Option<&FastdpLane> {
         match &**self.get(Kind::Fastdp)? {
             Lane::Fastdp(lane) => Some(lane),
-            Lane::Sleeve(_) | Lane::Wireguard(_) => None,
+            Lane::Sleeve(_) | Lane::Wireguard(_) | Lane::Tcp(_) => None,
         }
     }
 
@@ -209,7 +230,7 @@ impl Lanes {
     pub fn wireguard(&self) -> Option<&WireguardLane> {
         match &**self.get(Kind::Wireguard)? {
             Lane::Wireguard(lane) => Some(lane),
-            Lane::Sleeve(_) | Lane::Fastdp(_) => None,
+            Lane::Sleeve(_) | Lane::Fastdp(_) | Lane::Tcp(_) => None,
         }
     }
 
@@ -246,6 +267,8 @@ pub enum LaneProbe {
     Fastdp(FastdpProbe),
     /// Of WireGuard, whose path is tried as that of sleeve.
     Wireguard(SleeveProbe),
+    /// Of the TCP tunnel.
+    Tcp(SleeveProbe),
 }
 
 impl LaneProbe {
@@ -255,6 +278,7 @@ impl LaneProbe {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Fastdp(_) => Kind::Fastdp,
             Self::Wireguard(_) => Kind::Wireguard,
+            Self::Tcp(_) => Kind::Tcp,
         }
     }
 
@@ -274,6 +298,7 @@ impl LaneProbe {
                 from,
                 kind: probe.arrives_as(),
             }),
+            Self::Tcp(probe) => LaneEvent::Tcp(TcpEvent::Probe(probe.frame_bytes())),
             Self::Fastdp(FastdpProbe { connection_uid, .. }) => {
                 LaneEvent::Fastdp(FastdpEvent::Heard {
                     from,
@@ -286,7 +311,9 @@ impl LaneProbe {
     /// The connection it names, if it is a heartbeat.
     pub const fn connection_uid(self) -> Option<u64> {
         match self {
-            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.connection_uid(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => {
+                probe.connection_uid()
+            }
             Self::Fastdp(probe) => Some(probe.connection_uid),
         }
     }
@@ -294,7 +321,7 @@ impl LaneProbe {
     /// Length of its frame.
     pub const fn frame_bytes(self) -> usize {
         match self {
-            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.frame_bytes(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => probe.frame_bytes(),
             Self::Fastdp(probe) => probe.frame_bytes(),
         }
     }
@@ -302,7 +329,9 @@ impl LaneProbe {
     /// Whether the network may fragment it.
     pub const fn may_be_fragmented(self) -> bool {
         match self {
-            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.may_be_fragmented(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => {
+                probe.may_be_fragmented()
+            }
             Self::Fastdp(_) => false,
         }
     }
@@ -310,7 +339,7 @@ impl LaneProbe {
     /// How many datagrams it is.
     pub const fn datagrams(self) -> usize {
         match self {
-            Self::Sleeve(probe) | Self::Wireguard(probe) => probe.datagrams(),
+            Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => probe.datagrams(),
             Self::Fastdp(_) => 1,
         }
     }
@@ -319,7 +348,7 @@ impl LaneProbe {
     pub const fn sleeve(self) -> Option<SleeveProbe> {
         match self {
             Self::Sleeve(probe) => Some(probe),
-            Self::Fastdp(_) | Self::Wireguard(_) => None,
+            Self::Fastdp(_) | Self::Wireguard(_) | Self::Tcp(_) => None,
         }
     }
 }
@@ -342,6 +371,8 @@ pub enum LaneEvent {
     Fastdp(FastdpEvent),
     /// Of WireGuard.
     Wireguard(SleeveEvent),
+    /// Of the TCP tunnel.
+    Tcp(TcpEvent),
 }
 
 impl LaneEvent {
@@ -355,6 +386,7 @@ impl LaneEvent {
             },
             Kind::Wireguard => Some(Self::Wireguard(SleeveEvent::of(signal, from))),
             Kind::Sleeve => Some(Self::Sleeve(SleeveEvent::of(signal, from))),
+            Kind::Tcp => None,
         }
     }
 
@@ -364,6 +396,7 @@ impl LaneEvent {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Fastdp(_) => Kind::Fastdp,
             Self::Wireguard(_) => Kind::Wireguard,
+            Self::Tcp(_) => Kind::Tcp,
         }
     }
 

@@ -29,6 +29,7 @@ pub mod sleeve;
 pub mod starvation;
 pub mod switch;
 pub mod table;
+pub mod tcp;
 #[cfg(test)]
 mod testing;
 pub mod ticks;

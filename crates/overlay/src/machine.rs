@@ -1,6 +1,7 @@
 //! The closed list of control machines: one per kind of tunnel. Everything here only leads on to the
 //! machine of the kind; the switch asks this and knows no kind.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use wire::handover::{Reader, Writer};
@@ -11,6 +12,7 @@ use crate::offer::EncryptedPath;
 use crate::protection::Protection;
 use crate::pulse::Pulse;
 use crate::sleeve::Sleeve;
+use crate::tcp::Tcp;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
 use crate::wireguard::Wireguard;
 
@@ -67,6 +69,8 @@ pub enum Machine {
     Fastdp(Box<Fastdp>),
     /// Of WireGuard.
     Wireguard(Box<Wireguard>),
+    /// Of the TCP tunnel.
+    Tcp(Box<Tcp>),
 }
 
 impl Machine {
@@ -76,6 +80,10 @@ impl Machine {
             Kind::Fastdp => Ok(Self::Fastdp(Box::new(Fastdp::new(config.clone())?))),
             Kind::Wireguard => Ok(Self::Wireguard(Box::new(Wireguard::new(config)?))),
             Kind::Sleeve => Ok(Self::Sleeve(Box::new(Sleeve::new(config.clone())))),
+            Kind::Tcp => {
+                let seed = config.tcp_seed.ok_or(Unusable::Unpaired)?;
+                Ok(Self::Tcp(Box::new(Tcp::new(config.clone(), &seed))))
+            }
         }
     }
 
@@ -85,6 +93,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.confirm(now),
             Self::Wireguard(wireguard) => wireguard.prober.confirm(now),
             Self::Fastdp(fastdp) => fastdp.confirm(now),
+            Self::Tcp(tcp) => tcp.confirm(),
         }
     }
 
@@ -95,6 +104,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.hand_over(&mut out),
             Self::Wireguard(wireguard) => wireguard.hand_over(&mut out),
             Self::Fastdp(fastdp) => fastdp.hand_over(&mut out),
+            Self::Tcp(_) => {}
         }
         out
     }
@@ -105,6 +115,10 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.resume(&mut from, now),
             Self::Wireguard(wireguard) => wireguard.resume(&mut from, now),
             Self::Fastdp(fastdp) => fastdp.resume(&mut from, now),
+            Self::Tcp(tcp) => {
+                tcp.resume(now);
+                Some(())
+            }
         }
     }
 
@@ -114,6 +128,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.handle_control(tag, body, now),
             Self::Wireguard(wireguard) => wireguard.handle_control(tag, body, now),
             Self::Fastdp(fastdp) => fastdp.handle_control(tag, body, now),
+            Self::Tcp(tcp) => tcp.handle_control(tag, body, now),
         }
     }
 
@@ -125,7 +140,8 @@ impl Machine {
             (Self::Wireguard(wireguard), LaneEvent::Wireguard(event)) => {
                 wireguard.prober.handle_event(event, now);
             }
-            (Self::Sleeve(_) | Self::Fastdp(_) | Self::Wireguard(_), _) => {}
+            (Self::Tcp(tcp), LaneEvent::Tcp(event)) => tcp.handle_event(event, now),
+            (Self::Sleeve(_) | Self::Fastdp(_) | Self::Wireguard(_) | Self::Tcp(_), _) => {}
         }
     }
 
@@ -135,6 +151,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.handle_busy(now),
             Self::Wireguard(wireguard) => wireguard.prober.handle_busy(now),
             Self::Fastdp(fastdp) => fastdp.handle_busy(now),
+            Self::Tcp(_) => {}
         }
     }
 
@@ -144,6 +161,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.send_small_probe(next_tick, now),
             Self::Wireguard(wireguard) => wireguard.prober.send_small_probe(next_tick, now),
             Self::Fastdp(fastdp) => fastdp.send_small_probe(now),
+            Self::Tcp(tcp) => tcp.send_small_probe(now),
         }
     }
 
@@ -153,6 +171,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.suspect(now),
             Self::Wireguard(wireguard) => wireguard.prober.suspect(now),
             Self::Fastdp(fastdp) => fastdp.suspect(now),
+            Self::Tcp(_) => {}
         }
     }
 
@@ -162,6 +181,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.postpone_verdicts(now),
             Self::Wireguard(wireguard) => wireguard.prober.postpone_verdicts(now),
             Self::Fastdp(fastdp) => fastdp.postpone_verdicts(now),
+            Self::Tcp(_) => {}
         }
     }
 
@@ -171,6 +191,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.test(now),
             Self::Wireguard(wireguard) => wireguard.prober.test(now),
             Self::Fastdp(fastdp) => fastdp.test(now),
+            Self::Tcp(tcp) => tcp.test(now),
         }
     }
 
@@ -179,6 +200,7 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => sleeve.rekey(protection.clone()),
             Self::Wireguard(wireguard) => wireguard.prober.rekey(protection.clone()),
+            Self::Tcp(tcp) => tcp.rekey(protection.clone()),
             // The keys of IPsec stay.
             Self::Fastdp(_) => {}
         }
@@ -190,13 +212,34 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.pulse(),
             Self::Wireguard(wireguard) => wireguard.prober.pulse(),
             Self::Fastdp(fastdp) => fastdp.pulse(),
+            Self::Tcp(tcp) => tcp.pulse(),
+        }
+    }
+
+    /// Whether it is the last resort, which exists only while all others are blocked.
+    pub const fn is_last_resort(&self) -> bool {
+        matches!(self, Self::Tcp(_))
+    }
+
+    /// Tells the last resort whether all others are blocked.
+    pub fn set_needed(&mut self, is_needed: bool, now: Instant) {
+        if let Self::Tcp(tcp) = self {
+            tcp.set_needed(is_needed, now);
+        }
+    }
+
+    /// Where the far end's sleeve datagrams come from, if it is sleeve and knows.
+    pub fn sleeve_address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Sleeve(sleeve) => sleeve.remote_address(),
+            Self::Wireguard(_) | Self::Fastdp(_) | Self::Tcp(_) => None,
         }
     }
 
     /// Whether it cannot tell that a path which worked is lost.
     pub fn is_blind(&self) -> bool {
         match self {
-            Self::Sleeve(_) | Self::Wireguard(_) => false,
+            Self::Sleeve(_) | Self::Wireguard(_) | Self::Tcp(_) => false,
             Self::Fastdp(fastdp) => fastdp.is_blind(),
         }
     }
@@ -206,14 +249,14 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => sleeve.path_mtu_bytes(),
             Self::Wireguard(wireguard) => wireguard.prober.path_mtu_bytes(),
-            Self::Fastdp(_) => None,
+            Self::Fastdp(_) | Self::Tcp(_) => None,
         }
     }
 
     /// The longest that it sends, bytes, if that is given.
     pub fn packet_bytes(&self) -> Option<usize> {
         match self {
-            Self::Sleeve(_) | Self::Wireguard(_) => None,
+            Self::Sleeve(_) | Self::Wireguard(_) | Self::Tcp(_) => None,
             Self::Fastdp(fastdp) => Some(fastdp.packet_bytes()),
         }
     }
@@ -224,6 +267,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.handle_timeout(now),
             Self::Wireguard(wireguard) => wireguard.prober.handle_timeout(now),
             Self::Fastdp(fastdp) => fastdp.handle_timeout(now),
+            Self::Tcp(tcp) => tcp.handle_timeout(now),
         }
     }
 
@@ -233,6 +277,7 @@ impl Machine {
             Self::Sleeve(sleeve) => sleeve.poll_timeout(),
             Self::Wireguard(wireguard) => wireguard.prober.poll_timeout(),
             Self::Fastdp(fastdp) => fastdp.poll_timeout(),
+            Self::Tcp(tcp) => tcp.poll_timeout(),
         }
     }
 
@@ -251,6 +296,7 @@ impl Machine {
                 let output = fastdp.poll_output()?;
                 Some(output.map_probe(LaneProbe::Fastdp))
             }
+            Self::Tcp(tcp) => Some(tcp.poll_output()?.map_probe(LaneProbe::Tcp)),
         }
     }
 
@@ -259,7 +305,7 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => sleeve.refuses_batches(),
             Self::Wireguard(wireguard) => wireguard.prober.refuses_batches(),
-            Self::Fastdp(_) => false,
+            Self::Fastdp(_) | Self::Tcp(_) => false,
         }
     }
 
@@ -269,6 +315,7 @@ impl Machine {
             Self::Sleeve(sleeve) => Lane::Sleeve(sleeve.lane()),
             Self::Fastdp(fastdp) => Lane::Fastdp(fastdp.lane()),
             Self::Wireguard(wireguard) => Lane::Wireguard(wireguard.lane()),
+            Self::Tcp(tcp) => Lane::Tcp(tcp.lane()),
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::starvation::Starvation;
 use crate::switch::{KEYS_INDEX, Reason, Switch, SwitchError, SwitchOutput};
 use crate::table::Neighbour;
 use crate::ticks::Ticks;
-use crate::tunnel::{Local, TunnelConfig};
+use crate::tunnel::{Local, StreamRequest, TunnelConfig};
 
 /// What the overlay needs to know about a connection.
 #[derive(Clone)]
@@ -52,6 +52,8 @@ pub struct ConnectionParams {
     pub offer: Option<Offer>,
     /// Overlay names the other end announced; `None` for compatibility mode.
     pub overlays: Option<Vec<String>>,
+    /// Its sleeve port, if the link is a simultaneous open through NAT.
+    pub punched: Option<u16>,
 }
 
 /// How keys are renewed here.
@@ -109,6 +111,13 @@ pub enum OverlayOutput {
     },
     /// Have a special frame sent, after publishing earlier changes.
     Probe(Probe),
+    /// Have this done about the connection of a TCP tunnel.
+    Stream {
+        /// The connection that the tunnel belongs to.
+        link: LinkId,
+        /// What to do.
+        request: StreamRequest,
+    },
     /// [`Overlay::neighbours`] changed.
     NeighboursChanged,
 }
@@ -296,7 +305,14 @@ impl Overlay {
             (None, None) => Protection::Clear,
         };
         let ticks = *self.ticks.get_or_insert_with(|| Ticks::new(now));
+        let theirs = params.overlays.as_deref();
+        let theirs = theirs.filter(|_| !self.kinds.is_empty());
+        // Nobody can dial the router port behind a simultaneous open.
+        let has_tcp =
+            common.contains(Capability::TcpTunnel) && theirs.is_some() && params.punched.is_none();
         let config = TunnelConfig {
+            punched: params.punched,
+            tcp_seed: has_tcp.then(|| *self.keying.entropy.draw()),
             quiet: common.contains(Capability::Quiet).then_some(ticks),
             remote_label: params.remote_label,
             remote_address: params.remote_address,
@@ -309,8 +325,6 @@ impl Overlay {
             capabilities: common,
             terms,
         };
-        let theirs = params.overlays.as_deref();
-        let theirs = theirs.filter(|_| !self.kinds.is_empty());
         Ok(Connection {
             serial: self.serials + 1,
             remote: params.remote,
@@ -471,6 +485,11 @@ impl Overlay {
         connection.is_some_and(|connection| self.registered.get(&connection.remote) == Some(&link))
     }
 
+    /// Where the sleeve datagrams of a connection come from.
+    pub fn sleeve_address(&self, link: LinkId) -> Option<SocketAddr> {
+        self.connections.get(&link)?.switch.sleeve_address()
+    }
+
     /// Number of connections.
     pub fn len(&self) -> usize {
         self.connections.len()
@@ -527,7 +546,12 @@ impl Overlay {
                     OverlayOutput::Probe(Probe { link, probe })
                 }
                 SwitchOutput::Changed if registered => OverlayOutput::NeighboursChanged,
-                SwitchOutput::Probe(_) | SwitchOutput::Changed => continue,
+                SwitchOutput::Stream(request) if registered => {
+                    OverlayOutput::Stream { link, request }
+                }
+                SwitchOutput::Probe(_) | SwitchOutput::Changed | SwitchOutput::Stream(_) => {
+                    continue;
+                }
                 SwitchOutput::Established => OverlayOutput::Established { link },
                 SwitchOutput::Blocked => OverlayOutput::Blocked { link },
                 SwitchOutput::Failed(error) => OverlayOutput::Failed { link, error },

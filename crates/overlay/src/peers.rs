@@ -166,7 +166,10 @@ impl Peers {
             link,
             key,
             // Who was dialled waits to be called: only then a way back through a NAT is open.
-            endpoint: (before.is_none() && lane.path.outbound && !self.are_handed_over)
+            // Between two NATs, each end opens its own.
+            endpoint: (before.is_none()
+                && (lane.path.outbound || lane.is_punched)
+                && !self.are_handed_over)
                 .then_some(lane.endpoint),
             preshared: before
                 .is_none_or(|told| told.number != number)

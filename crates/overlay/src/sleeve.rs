@@ -154,10 +154,13 @@ impl Sleeve {
     /// The same for datagrams of any kind, which this search knows.
     pub(crate) fn searching(config: TunnelConfig, pmtu: PathMtu, overlay: &'static str) -> Self {
         let remote = canonical(config.remote_address);
+        let punched = config
+            .punched
+            .map(|port| SocketAddr::new(remote.ip(), port));
         Self {
             overlay,
             state: State::Prepared,
-            address: config.outbound.then_some(remote),
+            address: punched.or_else(|| config.outbound.then_some(remote)),
             directions: Directions::default(),
             was_acknowledged: false,
             stack_frag: false,
@@ -357,7 +360,7 @@ impl Sleeve {
             return;
         }
         if self.dead_at.take_if(|at| *at <= now).is_some() {
-            if self.config.terms.is_none() {
+            if self.config.terms.is_none() && self.config.tcp_seed.is_none() {
                 return self.fail(SleeveError::HeartbeatTimeout);
             }
             self.hold();

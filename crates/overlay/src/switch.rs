@@ -9,6 +9,7 @@ mod idle;
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
@@ -19,7 +20,7 @@ use crate::machine::{Machine, MachineOutput, Ranking};
 use crate::protection::Protection;
 use crate::pulse::Pulse;
 use crate::renewal::RenewalError;
-use crate::tunnel::{Direction, TunnelConfig};
+use crate::tunnel::{Direction, StreamRequest, TunnelConfig};
 use idle::IdleWatch;
 
 /// The index of control messages that are about the keys of all tunnels.
@@ -143,8 +144,8 @@ pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reaso
     let Some(chosen) = chosen else {
         return Reason::NoWorkingTunnel;
     };
-    if !health[chosen].established {
-        // The last resort tells directions apart best.
+    if !health[chosen].established || kinds[chosen] == Kind::Tcp {
+        // Sleeve, the last kind over UDP, tells directions apart best.
         return match health.iter().rev().find_map(|health| health.blocked) {
             None => Reason::NotEstablished,
             Some(Direction::Outward) => Reason::BlockedOut,
@@ -152,7 +153,10 @@ pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reaso
             Some(Direction::Both) => Reason::Blocked,
         };
     }
-    match (kinds.len(), chosen) {
+    match (
+        kinds.iter().filter(|kind| **kind != Kind::Tcp).count(),
+        chosen,
+    ) {
         (1, _) => Reason::OnlyCommon,
         (_, 0) => Reason::Preferred,
         _ => why_not(kinds[0], health[0]),
@@ -179,6 +183,8 @@ pub enum SwitchOutput {
     ControlLater(OverlayControl),
     /// Send this over the lane of its kind.
     Probe(LaneProbe),
+    /// Have this done about the connection of the TCP tunnel.
+    Stream(StreamRequest),
     /// A tunnel works, and none did before.
     Established,
     /// The last tunnel that worked does not get datagrams through for now.
@@ -235,10 +241,11 @@ impl Switch {
         theirs: Option<&[String]>,
         config: &TunnelConfig,
     ) -> Result<Self, SwitchError> {
-        let kinds = match theirs {
+        let mut kinds = match theirs {
             Some(theirs) => common_kinds(ours, theirs)?,
             None => vec![Kind::COMPATIBLE],
         };
+        kinds.extend(config.tcp_seed.map(|_| Kind::Tcp));
         let ranking = Ranking::new(&kinds, config);
         let entry = |kind: &Kind| {
             let place = kinds.iter().position(|common| common == kind);
@@ -413,6 +420,11 @@ impl Switch {
         self.chosen().is_some_and(Machine::refuses_batches)
     }
 
+    /// Where the far end's sleeve datagrams come from.
+    pub fn sleeve_address(&self) -> Option<SocketAddr> {
+        self.machines().find_map(Machine::sleeve_address)
+    }
+
     /// The kind that carries traffic, or would if routes led here.
     pub fn best(&self) -> Option<Kind> {
         self.best.map(|best| self.entries[best].kind)
@@ -455,7 +467,8 @@ impl Switch {
         let judge = |entry: &Entry| {
             let health = Health {
                 on_hold: entry.health.on_hold || entry.is_in_reserve,
-                on_probation: entry.trusted_at.is_some(),
+                // Any other tunnel that works is better than the last resort, even on probation.
+                on_probation: entry.trusted_at.is_some() || entry.is_last_resort(),
                 ..entry.health
             };
             let Some(machine) = entry.machine.as_ref().filter(|machine| machine.is_blind()) else {
@@ -498,9 +511,22 @@ impl Switch {
             if self.entries[index].is_in_reserve && self.entries[..index].iter().all(is_out) {
                 self.entries[index].begin(now);
             }
+            if self.entries[index].is_last_resort() {
+                self.tell_last_resort(index, now);
+            }
             while let Some(output) = self.entries[index].next_output() {
                 self.follow(index, output, now);
             }
+        }
+    }
+
+    /// It is needed once a tunnel has been found blocked and none works.
+    fn tell_last_resort(&mut self, index: usize, now: Instant) {
+        let others = || self.entries[..index].iter().map(|entry| entry.health);
+        let is_needed = others().any(|it| it.blocked.is_some())
+            && !others().any(|it| it.established && !it.on_hold);
+        if let Some(machine) = &mut self.entries[index].machine {
+            machine.set_needed(is_needed, now);
         }
     }
 
@@ -524,6 +550,7 @@ impl Switch {
                 self.outputs.push_back(SwitchOutput::ControlLater(control));
             }
             MachineOutput::Probe(probe) => self.outputs.push_back(SwitchOutput::Probe(probe)),
+            MachineOutput::Stream(request) => self.outputs.push_back(SwitchOutput::Stream(request)),
             MachineOutput::Changed => {
                 self.outputs.push_back(SwitchOutput::Changed);
                 self.choose_again();
@@ -561,9 +588,11 @@ impl Switch {
             .iter_mut()
             .for_each(|entry| entry.is_heard = false);
         let entry = &mut self.entries[index];
-        (entry.health.established, entry.health.blocked) = (false, Some(direction));
-        entry.trusted_at = None;
-        warn_blocked(&self.remote_label, entry.kind, direction);
+        (entry.health.established, entry.trusted_at) = (false, None);
+        if !entry.is_last_resort() {
+            entry.health.blocked = Some(direction);
+            warn_blocked(&self.remote_label, entry.kind, direction);
+        }
         self.choose_again();
         self.say_whether_established();
     }
@@ -628,6 +657,10 @@ impl Switch {
 }
 
 impl Entry {
+    fn is_last_resort(&self) -> bool {
+        self.machine.as_ref().is_some_and(Machine::is_last_resort)
+    }
+
     fn begin(&mut self, now: Instant) {
         self.is_in_reserve = false;
         if let Some(machine) = &mut self.machine {

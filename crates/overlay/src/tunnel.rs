@@ -45,6 +45,24 @@ pub struct TunnelConfig {
     pub terms: Option<Terms>,
     /// The daemon's ticks, if both ends keep idle tunnels quiet.
     pub quiet: Option<Ticks>,
+    /// The remote's sleeve port, if the link is a simultaneous open through NAT. Both ends then send first.
+    pub punched: Option<u16>,
+    /// The seed of its tokens, if the connection may have a TCP tunnel.
+    pub tcp_seed: Option<[u8; 32]>,
+}
+
+/// The random bytes by which the acceptor recognises the connection of a TCP tunnel. Each is used once.
+pub type Token = [u8; 16];
+
+/// What the shell is to do about the connection of a TCP tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamRequest {
+    /// Give the data plane the next connection that presents this token, in place of any earlier token.
+    Expect(Token),
+    /// Connect to this address, present the token, and give the connection to the data plane.
+    Dial(SocketAddr, Token),
+    /// End the connection, without an event.
+    Close,
 }
 
 /// One of the two ways between the ends of a tunnel, as we see it.
@@ -76,6 +94,8 @@ pub enum TunnelOutput<P> {
     },
     /// Send this over the lane.
     Probe(P),
+    /// Have this done about its TCP connection.
+    Stream(StreamRequest),
     /// It works in both directions, for the first time or again.
     Established,
     /// It does not, or not any more: datagrams of this direction do not get through.
@@ -99,6 +119,7 @@ impl<P> TunnelOutput<P> {
             Self::Control { tag, body } => TunnelOutput::Control { tag, body },
             Self::ControlLater { tag } => TunnelOutput::ControlLater { tag },
             Self::Probe(probe) => TunnelOutput::Probe(map(probe)),
+            Self::Stream(request) => TunnelOutput::Stream(request),
             Self::Established => TunnelOutput::Established,
             Self::Blocked(direction) => TunnelOutput::Blocked(direction),
             Self::Heard => TunnelOutput::Heard,
@@ -122,6 +143,9 @@ pub enum Unusable {
     /// The kind uses one port for all peers.
     #[error("the peer uses port {0}, which differs from this host's")]
     OtherPort(u16),
+    /// The kind does not pass NAT.
+    #[error("the connection passes through NAT")]
+    Punched,
     /// The kind needs IPv4.
     #[error("IP address {0} is not IPv4")]
     NotIpv4(IpAddr),

@@ -55,6 +55,8 @@ pub struct WireguardLane {
     pub endpoint: SocketAddr,
     /// Whether the kernel's programs can send all that the bridge takes. If not the threads do, which cut, clamp and answer.
     pub is_for_programs: bool,
+    /// Whether both ends are behind NAT, so that both must send first.
+    pub is_punched: bool,
     /// How often nothing got through for a minute.
     pub holds: u32,
 }
@@ -86,6 +88,7 @@ pub struct Wireguard {
     /// Largest IP packet of the bridge, bytes, if the kernel's programs reach the neighbour's VXLAN port.
     programs_mtu_bytes: Option<usize>,
     stage: Stage,
+    is_punched: bool,
     holds: u32,
     /// Whether the last of them is not published yet.
     owes_change: bool,
@@ -112,11 +115,13 @@ impl Wireguard {
         } else {
             (pairing.port, Stage::Owing)
         };
-        endpoint.set_port(port(router_port));
+        // The port of a simultaneous open says nothing about the others.
+        endpoint.set_port(port(config.punched.map_or(router_port, |_| pairing.port)));
         let pmtu = PathMtu::with_overhead(endpoint.ip(), overhead_bytes(endpoint.ip()));
         let has_programs = pairing.is_kernel && pairing.port == config.local.port;
         let of_path = TunnelConfig {
             remote_address: endpoint,
+            punched: config.punched.map(|_| endpoint.port()),
             ..config.clone()
         };
         Ok(Self {
@@ -126,6 +131,7 @@ impl Wireguard {
             endpoint,
             programs_mtu_bytes: has_programs.then_some(config.local.mtu_bytes),
             stage,
+            is_punched: config.punched.is_some(),
             holds: 0,
             owes_change: false,
         })
@@ -182,6 +188,7 @@ impl Wireguard {
         let fits = |bytes: usize| bytes <= path.mtu_bytes;
         WireguardLane {
             is_for_programs: self.programs_mtu_bytes.is_some_and(fits),
+            is_punched: self.is_punched,
             holds: self.holds,
             path,
             uid: self.uid,

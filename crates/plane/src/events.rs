@@ -81,6 +81,15 @@ impl Sender {
         true
     }
 
+    /// Queues an event that must not be lost, even beyond the limit. Each connection of a TCP tunnel causes two.
+    pub(crate) fn insist(&self, event: TunnelEvent) {
+        let mut state = lock(&self.0);
+        if state.ended.is_none() {
+            state.waiting.push_back(event);
+            wake_reader(state);
+        }
+    }
+
     /// Notes that an address was learned; of several at one peer the first stands for all.
     pub(crate) fn learned(&self, sighting: Sighting) {
         let mut state = lock(&self.0);

@@ -22,6 +22,7 @@ mod probes;
 mod proxy_arp_check;
 mod shared;
 mod sockets;
+mod streams;
 mod threads;
 mod wireguard;
 

@@ -21,6 +21,7 @@ use overlay::kind::{Kind, LaneEvent, TunnelEvent};
 use overlay::mac::Sighting;
 use overlay::sleeve::lane::{SleeveEvent, SpecialKind};
 use overlay::sleeve::pmtu::underlay_header_bytes;
+use overlay::tcp::TcpEvent;
 use overlay::wireguard::framing::{Sealer, WireguardTunnel};
 use wire::{LinkId, PeerName};
 
@@ -28,6 +29,7 @@ use crate::clock;
 use crate::events::Sender;
 use crate::frame_metadata::{self, FrameMetadata, What};
 use crate::sockets::Sockets;
+use crate::streams::Streams;
 use crate::wireguard::Wireguard;
 
 /// A tunnel's too-big reports are at least this far apart, each costing some system calls; the
@@ -46,6 +48,7 @@ pub(crate) struct Port {
     /// Those of sleeve.
     pub(crate) sockets: Arc<Sockets>,
     pub(crate) wireguard: Option<Arc<Wireguard>>,
+    pub(crate) streams: Arc<Streams>,
     pub(crate) counters: Arc<Counters>,
     /// Whether the kernel's programs take what is written to the TAP.
     is_labelled: bool,
@@ -58,7 +61,7 @@ pub(crate) struct Port {
 impl Port {
     pub(crate) fn new(
         tap: Arc<Tap>,
-        (sockets, wireguard): (Arc<Sockets>, Option<Arc<Wireguard>>),
+        (sockets, wireguard, streams): (Arc<Sockets>, Option<Arc<Wireguard>>, Arc<Streams>),
         events: Sender,
         counters: Arc<Counters>,
         is_labelled: bool,
@@ -68,6 +71,7 @@ impl Port {
             tap,
             sockets,
             wireguard,
+            streams,
             counters,
             is_labelled,
             events,
@@ -89,6 +93,16 @@ impl Port {
         let event = match kind {
             Kind::Wireguard => LaneEvent::Wireguard(event),
             Kind::Sleeve | Kind::Fastdp => LaneEvent::Sleeve(event),
+            Kind::Tcp => {
+                let SleeveEvent::Special {
+                    kind: SpecialKind::MtuTest { frame_bytes },
+                    ..
+                } = event
+                else {
+                    return;
+                };
+                LaneEvent::Tcp(TcpEvent::Probe(frame_bytes))
+            }
         };
         self.tell(event.on(link));
     }
@@ -124,6 +138,12 @@ impl Port {
     ) {
         let count = bytes.len().div_ceil(size.max(1)) as u64;
         let of = (path.link, tunnel.kind());
+        if of.1 == Kind::Tcp {
+            return match self.streams.send(path.link, bytes, size) {
+                Ok(()) => self.counters.sent(count, bytes.len()),
+                Err(reason) => self.counters.count_all(reason, count),
+            };
+        }
         let Some((sockets, path)) = &self.exit(tunnel, path, bytes.len()) else {
             return self.counters.count_all(DropReason::AwaitingContact, count);
         };
@@ -333,7 +353,7 @@ impl Outlet<Framings> for Port {
 
     fn exhausted(&mut self, link: LinkId, tunnel: &Tunnel) {
         // WireGuard makes its next session by itself.
-        if tunnel.kind() == Kind::Sleeve {
+        if tunnel.kind() != Kind::Wireguard {
             self.tell(SleeveEvent::CounterExhausted.on(link));
         }
     }

@@ -57,6 +57,7 @@ use crate::outlet::Port;
 use crate::probes::Probes;
 use crate::shared::Shared;
 use crate::sockets::Sockets;
+use crate::streams::Streams;
 use crate::wireguard::{Adopted, Session, Wireguard, WireguardConfig};
 use crate::{bpf_events, clock, threads};
 
@@ -115,6 +116,7 @@ pub struct Plane {
     shared: Arc<Shared>,
     taps: Vec<Arc<Tap>>,
     sockets: Arc<Sockets>,
+    streams: Arc<Streams>,
     compiler: Mutex<Compiler>,
     probes: Mutex<Probes>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -137,6 +139,7 @@ struct Parts {
 /// What the threads take that do not run yet.
 struct Work {
     ports: Vec<Port>,
+    of_streams: Port,
     news: Option<(News, Port)>,
     inbox: Option<Inbox>,
 }
@@ -220,10 +223,8 @@ impl Plane {
             troubles,
         } = parts;
         let ((kernel, news), (wireguard, inbox)) = (kernel.unzip(), wireguard.unzip());
-        let (taps, sockets) = (
-            Vec::from_iter(taps.into_iter().map(Arc::new)),
-            Arc::new(sockets),
-        );
+        let taps = Vec::from_iter(taps.into_iter().map(Arc::new));
+        let sockets = Arc::new(sockets);
         let (sender, events) = events::queue(EVENTS_MAX);
         let table = ForwardingTable {
             us: config.name,
@@ -236,16 +237,17 @@ impl Plane {
             wireguard,
             macs: RwLock::new(MacTable::new()),
             stopped: AtomicBool::new(false),
-            wakers: (0..2 * taps.len() + usize::from(news.is_some()))
+            wakers: (0..2 * taps.len() + 1 + usize::from(news.is_some()))
                 .map(|_| waker())
                 .collect::<io::Result<_>>()?,
             started: clock::now(),
             bridge_mtu_bytes: config.bridge_mtu_bytes,
             events: sender.clone(),
         });
+        let streams = Arc::new(Streams::new(sender.clone())?);
         let port = |tap: &Arc<Tap>| {
             let (counters, is_labelled) = (Arc::<Counters>::default(), shared.kernel.is_some());
-            let exits = (sockets.clone(), shared.wireguard.clone());
+            let exits = (sockets.clone(), shared.wireguard.clone(), streams.clone());
             let (tap, events) = (tap.clone(), sender.clone());
             let port = Port::new(tap, exits, events, counters.clone(), is_labelled);
             (port, counters)
@@ -253,11 +255,17 @@ impl Plane {
         let (probe_port, probe_counters) = port(&taps[0]);
         let ends = taps.iter().flat_map(|tap| [port(tap), port(tap)]);
         let (ports, mut thread_counters): (Vec<_>, Vec<_>) = ends.unzip();
-        let news = news.map(|news| {
+        let mut another = || {
             let (port, counters) = port(&taps[0]);
             thread_counters.push(counters);
-            (news, port)
-        });
+            port
+        };
+        let work = Work {
+            ports,
+            of_streams: another(),
+            news: news.map(|news| (news, another())),
+            inbox: inbox.flatten(),
+        };
         let plane = Self {
             port_name,
             hairpin: HairpinWatch::new(port_name),
@@ -267,6 +275,7 @@ impl Plane {
             shared,
             taps,
             sockets,
+            streams,
             compiler: Mutex::new(compiler),
             probes: Mutex::new(Probes::new(probe_port)),
             threads: Mutex::default(),
@@ -274,14 +283,24 @@ impl Plane {
             thread_counters,
             is_renewing: Arc::default(),
         };
-        let inbox = inbox.flatten();
-        Ok((plane, events, Work { ports, news, inbox }))
+        Ok((plane, events, work))
     }
 
     /// Starts the threads; that of handshakes is the last.
-    fn run(&self, Work { ports, news, inbox }: Work) -> io::Result<()> {
-        let mut threads = lock(&self.threads);
+    fn run(&self, work: Work) -> io::Result<()> {
+        let Work {
+            ports,
+            of_streams,
+            news,
+            inbox,
+        } = work;
+        let (mut threads, next_waker) = (lock(&self.threads), ports.len());
         *threads = threads::spawn_all(&self.shared, ports)?;
+        threads.push(threads::spawn_streams(
+            &self.shared,
+            next_waker,
+            of_streams,
+        )?);
         if let Some((news, port)) = news {
             threads.push(bpf_events::spawn(&self.shared, news, port)?);
         }
@@ -363,6 +382,7 @@ impl Plane {
             None => compiler.compile(table),
         };
         drop(compiler);
+        self.streams.retain(|link| plan.link(link).is_some());
         self.shared.plan.store(Arc::new(plan));
         let mut lanes = table
             .neighbours
@@ -420,11 +440,20 @@ impl Plane {
     pub fn probe(&self, probe: Probe) {
         let Probe { link, probe } = probe;
         match probe {
-            LaneProbe::Sleeve(what) | LaneProbe::Wireguard(what) => {
+            LaneProbe::Sleeve(what) | LaneProbe::Wireguard(what) | LaneProbe::Tcp(what) => {
                 let plan = self.shared.plan.load();
                 lock(&self.probes).send(&plan, (link, probe.kind()), what);
             }
             LaneProbe::Fastdp(what) => self.probe_fastdp(link, what),
+        }
+    }
+
+    /// Gives a link's TCP tunnel this non-blocking connection, or ends the one that it has.
+    pub fn set_stream(&self, link: LinkId, socket: Option<std::net::TcpStream>) {
+        self.streams.retain(|other| other != link);
+        let socket = socket.filter(|_| self.shared.plan.load().link(link).is_some());
+        if let Some(Err(error)) = socket.map(|socket| self.streams.add(link, socket)) {
+            tracing::warn!(%error, "cannot use the connection of a TCP tunnel");
         }
     }
 

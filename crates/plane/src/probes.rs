@@ -123,7 +123,7 @@ impl Probes {
 /// A test of a size is that long on the wire.
 fn unpadded(tunnel: &Arc<Tunnel>) -> Arc<Tunnel> {
     match &**tunnel {
-        Tunnel::Sleeve(_) => Arc::clone(tunnel),
+        Tunnel::Sleeve(_) | Tunnel::Tcp(_) => Arc::clone(tunnel),
         Tunnel::Wireguard(tunnel) => Arc::new(Tunnel::Wireguard(WireguardTunnel {
             room_bytes: 0,
             ..tunnel.clone()

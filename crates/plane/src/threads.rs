@@ -6,6 +6,7 @@
 //! until the descriptor is empty, and then waits for the poller.
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,6 +32,7 @@ use crate::outlet::Port;
 use crate::poller::{Poller, SOCKETS, Source, Wait};
 use crate::shared::Shared;
 use crate::sockets::Sockets;
+use crate::streams::Stream;
 
 /// Frames read from the TAP before their datagrams leave.
 const CAPTURE_FRAMES_MAX: usize = 64;
@@ -104,6 +106,43 @@ pub(crate) fn spawn_handshakes(shared: &Arc<Shared>, inbox: Inbox) -> io::Result
                 own.stop(why)
             }
         }
+    });
+    spawned.inspect_err(|_| shared.stop(Ended::Stopped))
+}
+
+/// Starts the thread that reads the TCP tunnels, with the waker of this index.
+pub(crate) fn spawn_streams(
+    shared: &Arc<Shared>,
+    waker: usize,
+    mut port: Port,
+) -> io::Result<JoinHandle<()>> {
+    const NAME: &str = "weft-tcp";
+    let own = Arc::clone(shared);
+    let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
+        let (counters, streams) = (Arc::clone(&port.counters), Arc::clone(&port.streams));
+        let mut path = ReceivePath::new(port.tap.takes_udp_super_frames())
+            .with_bridge_mtu(own.bridge_mtu_bytes);
+        let take = |stream: &Stream, arena: &mut [u8], records: &[(Range<usize>, usize)]| {
+            let plan = own.plan.load();
+            let scene = Scene {
+                plan: &plan,
+                macs: own.macs(),
+                now_millis: own.millis(clock::now()),
+                counters: &counters,
+            };
+            let opening = &mut SleeveOpening::of_stream(&plan, stream.remote, stream.link);
+            for (range, size) in records {
+                counters
+                    .datagrams_in
+                    .fetch_add(range.len().div_ceil(*size) as u64, Relaxed);
+                counters.bytes_in.fetch_add(range.len() as u64, Relaxed);
+                path.handle_datagrams(scene, opening, arena, range.clone(), *size, &mut port);
+            }
+            path.flush(scene, arena, &mut port);
+        };
+        own.stop(run_to_its_end(NAME, || {
+            streams.serve(&own.wakers[waker], || own.is_stopped(), take)
+        }));
     });
     spawned.inspect_err(|_| shared.stop(Ended::Stopped))
 }

@@ -7,6 +7,7 @@
 pub mod health;
 pub mod ping;
 pub mod policy;
+mod relays;
 pub mod status;
 pub mod table;
 pub mod template;

@@ -20,6 +20,9 @@ pub fn text(ping: &Ping) -> String {
             format!("{relay}; the link and tunnel lines refer to this relay"),
         );
     }
+    if let Some(word) = &ping.relay_reason {
+        line("why", format!("{word}: {}", crate::relays::explain(word)));
+    }
     if let Some(link) = &ping.link {
         let [least, smoothed] = [link.rtt_min_us, link.rtt_smoothed_us].map(millis);
         let (address, mtu) = (&link.address, link.mtu_bytes);

@@ -27,6 +27,10 @@ const STATES: [&str; 6] = [
 pub fn summary(report: &Report) -> String {
     let mut text = troubles(&report.troubles);
     text.push_str(&services(report));
+    for (index, sentence) in crate::relays::summary(&report.router).iter().enumerate() {
+        text.extend((index == 0).then_some('\n'));
+        line(&mut text, "Relayed", sentence);
+    }
     if let Some(change) = &report.passphrase_change {
         text.push('\n');
         line(&mut text, "Passphrase", &stages(change));
@@ -207,7 +211,11 @@ fn connection_line(connection: &Connection) -> String {
     if let Some(attrs) = &connection.attrs {
         text.push_str(&attributes(attrs));
     }
-    for (key, value) in [("peer", &connection.peer), ("relay", &connection.relay)] {
+    for (key, value) in [
+        ("peer", &connection.peer),
+        ("relay", &connection.relay),
+        ("why", &connection.relay_reason),
+    ] {
         if let Some(value) = value {
             let blank = if text.ends_with(' ') { "" } else { " " };
             let _ = write!(text, "{blank}{key}={value}");

@@ -17,6 +17,7 @@ pub mod forwarder;
 pub mod host;
 pub mod many;
 mod memory;
+pub mod nat;
 pub mod network;
 pub mod plan;
 pub mod queue;
@@ -270,7 +271,11 @@ fn deliver_frames(
 
 /// Each site broadcasts a frame: everybody else in its component gets it exactly once. Then each
 /// sends one to the next site: only that one gets it.
-fn frames_arrive_once(world: &mut World, components: &[Component]) -> Result<(), Violation> {
+///
+/// # Errors
+///
+/// The first frame that is missing or arrives twice.
+pub fn frames_arrive_once(world: &mut World, components: &[Component]) -> Result<(), Violation> {
     let mut expected = Vec::new();
     let senders: Vec<_> = components
         .iter()

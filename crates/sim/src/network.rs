@@ -146,6 +146,8 @@ pub struct End {
     pub link: LinkId,
     /// Its TCP address.
     pub address: SocketAddr,
+    /// The same as the other end sees it.
+    pub public: SocketAddr,
     /// Whether the router has it open.
     pub is_open: bool,
     /// Whether the router closed it, perhaps before it was open.

@@ -72,6 +72,10 @@ pub struct Site {
     pub trusted: Vec<Cidr>,
     /// Whether nobody can open connections to it (firewall or NAT).
     pub hidden: bool,
+    /// The router that it is behind. Its own address is then a private one.
+    pub nat: Option<crate::nat::Nat>,
+    /// Whether a firewall drops all its datagrams.
+    pub blocks_udp: bool,
     /// Whether it announces itself as a Weft.
     pub weft: bool,
     /// Connection limit; 0 means none.
@@ -252,6 +256,8 @@ impl Plan {
             discovery: true,
             trusted: Vec::new(),
             hidden: false,
+            nat: None,
+            blocks_udp: false,
             weft: true,
             conn_limit: CONN_LIMIT_DEFAULT,
             tunnels: vec![Kind::COMPATIBLE],
@@ -546,6 +552,8 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
         discovery: discovery && rng.random_bool(0.95),
         trusted: draw_trust(rng, trusting, ipv6),
         hidden: hiding && n > 0 && rng.random_bool(0.4),
+        nat: None,
+        blocks_udp: false,
         weft: rng.random_bool(0.7),
         conn_limit: CONN_LIMIT_DEFAULT,
         // By the name, which is drawn already.

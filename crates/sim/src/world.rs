@@ -2,6 +2,7 @@
 
 mod hostile;
 mod naming;
+mod reach;
 pub mod requests;
 mod tcp;
 mod udp;
@@ -115,6 +116,7 @@ pub struct World {
     /// The addresses all sites share, if they allocate any.
     universe: Option<Subnet>,
     streams: Streams,
+    reach: reach::Reach,
     sites_by_ip: BTreeMap<IpAddr, usize>,
     /// The first site of each name.
     sites_by_name: BTreeMap<PeerName, usize>,
@@ -145,6 +147,7 @@ impl World {
             universe: plan.universe,
             sites_by_name: by_name(plan),
             streams: Streams::default(),
+            reach: reach::Reach::default(),
             queue: Queue::new(),
             rng: StdRng::seed_from_u64(setting.seed ^ 0x5eed_0f0f_5eed_0f0f),
             base: clock::base(),
@@ -345,6 +348,7 @@ impl World {
         self.hosts[site].start(self.universe, seed, now)?;
         self.drain(site)?;
         self.add_names_again(site)?;
+        self.command(site, Command::SetAddresses(vec![self.hosts[site].site.ip]))?;
         let texts = self.hosts[site].persisted.clone();
         let launch = &self.hosts[site].site.launch_peers;
         let is_wanted = |n: usize, ip: IpAddr| match &texts {
@@ -532,6 +536,13 @@ impl World {
     fn output(&mut self, site: usize, output: Output) -> Result<(), Violation> {
         match output {
             Output::Dial { link, remote } => self.dial(site, link, remote),
+            Output::DialDirect {
+                link: Some(link),
+                port: 0,
+                remote,
+            } => self.dial(site, link, remote),
+            Output::DialDirect { link, port, remote } => self.punch(site, link, port, remote),
+            Output::Stream { link, request } => self.request_stream(site, link, request),
             Output::Send { link, bytes } => {
                 if !self.tell_liar(site, link, &bytes) {
                     self.send(site, link, &bytes)?;

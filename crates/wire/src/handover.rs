@@ -139,6 +139,16 @@ impl Field for u32 {
     }
 }
 
+impl Field for u16 {
+    fn write(&self, out: &mut Writer) {
+        out.put(&u64::from(*self));
+    }
+
+    fn read(from: &mut Reader<'_>) -> Option<Self> {
+        from.take::<u64>()?.try_into().ok()
+    }
+}
+
 impl Field for u8 {
     fn write(&self, out: &mut Writer) {
         out.raw(&[*self]);

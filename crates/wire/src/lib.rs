@@ -30,6 +30,7 @@ pub mod nameserver;
 pub mod passphrase;
 pub mod quote;
 mod range;
+pub mod reach;
 pub mod sleeve;
 pub mod topology;
 

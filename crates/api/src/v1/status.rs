@@ -100,6 +100,9 @@ pub struct Connection {
     pub retry_in_secs: Option<u64>,
     /// The neighbour that relays frames to this peer.
     pub relay: Option<ping::Peer>,
+    /// Why there is no direct path, as a word such as `no-direct-path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay_reason: Option<String>,
     /// The fields of the report, such as `Address`. Daemons of release 0.1.0 lack them.
     #[serde(flatten)]
     pub deprecated: Option<report::Connection>,

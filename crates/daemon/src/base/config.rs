@@ -123,6 +123,8 @@ pub struct MeshOptions {
     pub trusted_subnets: Vec<Cidr>,
     /// Whether to dial peers learned from others.
     pub discovery: bool,
+    /// Whether frames travel over TCP where UDP is blocked.
+    pub tcp_fallback: bool,
     /// The maximum number of connections; 0 means no limit.
     pub conn_limit: usize,
     /// Whether to use only the stored peers.

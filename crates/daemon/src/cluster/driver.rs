@@ -29,6 +29,7 @@ use names::Change;
 use node::{Input, Node, NodeCounts, NodeSnapshot, Output, Record, Reply, RequestId};
 use overlay::kind::TunnelEvent;
 use overlay::table::PlaneEvent;
+use overlay::tunnel::StreamRequest;
 use plane::Ended;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -329,6 +330,22 @@ impl Driver {
     fn handle_link(&mut self, event: LinkEvent) {
         let input = match event {
             LinkEvent::Accepted(stream, remote) => {
+                let link = self.links.sort(stream, remote);
+                return link
+                    .into_iter()
+                    .for_each(|it| self.handle_link(LinkEvent::Inbound(it, remote)));
+            }
+            LinkEvent::StreamAccepted(token, stream) => {
+                let link = self.links.redeem(&token);
+                return link
+                    .into_iter()
+                    .zip(stream.into_std())
+                    .for_each(|(link, it)| self.plane.set_stream(link, Some(it)));
+            }
+            LinkEvent::StreamDialled(link, stream) => {
+                return self.plane.set_stream(link, stream.into_std().ok());
+            }
+            LinkEvent::Inbound(stream, remote) => {
                 // If there is no local address, the connection is already closed.
                 let (Ok(local), Ok(seed)) = (stream.local_addr(), random::link_seed()) else {
                     return;
@@ -343,24 +360,7 @@ impl Driver {
                 }
             }
             LinkEvent::Dialled(link, _) if !self.links.contains(link) => return,
-            LinkEvent::Dialled(link, Ok(stream)) => match start_of(&stream) {
-                Ok((local, remote, seed)) => {
-                    self.links.run(link, stream);
-                    Input::LinkConnected {
-                        link,
-                        local,
-                        remote,
-                        seed,
-                    }
-                }
-                Err(error) => {
-                    self.links.close(link);
-                    Input::DialFailed {
-                        link,
-                        error: crate::cluster::links::words(&error),
-                    }
-                }
-            },
+            LinkEvent::Dialled(link, Ok(stream)) => self.start_link(link, stream),
             LinkEvent::Dialled(link, Err(error)) => {
                 self.links.fail(link, &error);
                 Input::DialFailed { link, error }
@@ -386,6 +386,27 @@ impl Driver {
             LinkEvent::Bytes(..) | LinkEvent::Ended(..) | LinkEvent::Stale(..) => return,
         };
         self.feed(input);
+    }
+
+    fn start_link(&mut self, link: LinkId, stream: TcpStream) -> Input {
+        match start_of(&stream) {
+            Ok((local, remote, seed)) => {
+                self.links.run(link, stream);
+                Input::LinkConnected {
+                    link,
+                    local,
+                    remote,
+                    seed,
+                }
+            }
+            Err(error) => {
+                self.links.close(link);
+                Input::DialFailed {
+                    link,
+                    error: crate::cluster::links::words(&error),
+                }
+            }
+        }
     }
 
     fn feed(&mut self, input: Input) {
@@ -460,6 +481,13 @@ impl Driver {
     fn carry_out_one(&mut self, output: Output) -> Option<LinkId> {
         match output {
             Output::Dial { link, remote } => self.links.dial(link, remote),
+            Output::DialDirect { link, port, remote } => self.links.dial_direct(link, port, remote),
+            Output::Stream { link, request } => {
+                if request == StreamRequest::Close {
+                    self.plane.set_stream(link, None);
+                }
+                self.links.request_stream(link, request);
+            }
             Output::Send { link, bytes } => {
                 return self.links.send(link, bytes).is_err().then_some(link);
             }

@@ -98,6 +98,14 @@ fn condition(cause: Cause, peer: &str, error: &str) -> Condition {
             Kind::PassphraseOneSided,
             format!("{peer} has a passphrase, but this host has none"),
         ),
+        Cause::FullHere => (
+            Kind::ConnLimit,
+            format!("{peer} has no connection, because this host has reached its connection limit"),
+        ),
+        Cause::FullThere => (
+            Kind::ConnLimit,
+            format!("{peer} has reached its connection limit"),
+        ),
         Cause::Refused => (
             Kind::PeerNotListening,
             format!("{peer} refused the TCP connection, so Weft is probably not running there"),

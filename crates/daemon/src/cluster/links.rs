@@ -7,6 +7,7 @@
 
 mod accept_queue;
 mod stale;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -23,6 +24,7 @@ use linux::inherited;
 use linux::path::TcpPath;
 use mesh::TokenBucket;
 use mesh::status::no_answer;
+use overlay::tunnel::Token;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -98,8 +100,14 @@ impl Descriptors {
 /// An event on a link or a listener.
 #[derive(Debug)]
 pub enum LinkEvent {
-    /// A listener accepted a connection; hand it to `Links::adopt`.
+    /// A listener accepted a connection; hand it to `Links::sort`.
     Accepted(TcpStream, SocketAddr),
+    /// A connection is a link of which this host is the acceptor; hand it to `Links::adopt`.
+    Inbound(TcpStream, SocketAddr),
+    /// A connection has presented the token of a TCP tunnel.
+    StreamAccepted(Token, TcpStream),
+    /// The connection of a link's TCP tunnel stands.
+    StreamDialled(LinkId, TcpStream),
     /// A dial succeeded or failed.
     Dialled(LinkId, Result<TcpStream, String>),
     /// Bytes arrived.
@@ -122,6 +130,7 @@ pub struct Links {
     accepted: u64,
     /// The addresses that have not responded since they were last dialled.
     unanswered: BTreeSet<SocketAddr>,
+    streams: streams::Awaited,
 }
 
 /// The state of one link. It has no queue while it is being dialled.
@@ -158,6 +167,7 @@ impl Links {
                 tasks,
                 accepted: 0,
                 unanswered: BTreeSet::new(),
+                streams: streams::Awaited::default(),
             },
             receiver,
         )
@@ -170,16 +180,34 @@ impl Links {
 
     /// Starts dialling.
     pub fn dial(&mut self, link: LinkId, remote: SocketAddr) {
-        let events = self.events.clone();
-        let bind = self.bind;
         let is_first = self.unanswered.len() < UNANSWERED_MAX && self.unanswered.insert(remote);
         let timeout = if is_first {
             FIRST_DIAL_TIMEOUT
         } else {
             DIAL_TIMEOUT
         };
+        self.start_dial(link, remote, 0, timeout);
+    }
+
+    /// Starts dialling an address from an introduction, from `port` unless that is 0. Without a link, this host is the
+    /// acceptor of a simultaneous open.
+    pub fn dial_direct(&mut self, link: Option<LinkId>, port: u16, remote: SocketAddr) {
+        if let Some(link) = link {
+            return self.start_dial(link, remote, port, FIRST_DIAL_TIMEOUT);
+        }
+        let (events, from) = (self.events.clone(), (self.bind, port));
+        self.tasks.detach("simultaneous open", async move {
+            match dial(remote, from, FIRST_DIAL_TIMEOUT).await {
+                Ok(stream) => drop(events.send(LinkEvent::Inbound(stream, remote)).await),
+                Err(error) => tracing::debug!(error, "simultaneous open failed"),
+            }
+        });
+    }
+
+    fn start_dial(&mut self, link: LinkId, remote: SocketAddr, port: u16, timeout: Duration) {
+        let (events, from) = (self.events.clone(), (self.bind, port));
         let task = self.tasks.spawn("dial", async move {
-            let result = dial(remote, bind, timeout).await;
+            let result = dial(remote, from, timeout).await;
             let _ = events.send(LinkEvent::Dialled(link, result)).await;
         });
         self.entries.insert(link, Entry::dialling(remote, task));
@@ -309,6 +337,7 @@ impl Links {
 
     /// Closes a link gracefully: queued messages are still sent if the peer reads them in time.
     pub fn part(&mut self, link: LinkId) {
+        self.streams.forget(link);
         let entry = self.entries.remove(&link);
         // Dropping the queue makes the writer finish.
         if let Some(writer) = entry.and_then(|entry| entry.writer) {
@@ -321,6 +350,7 @@ impl Links {
 
     /// Closes a link immediately.
     pub fn close(&mut self, link: LinkId) {
+        self.streams.forget(link);
         self.entries.remove(&link);
     }
 }
@@ -342,7 +372,7 @@ impl Entry {
 
 async fn dial(
     remote: SocketAddr,
-    bind: Option<IpAddr>,
+    (bind, port): (Option<IpAddr>, u16),
     timeout: Duration,
 ) -> Result<TcpStream, String> {
     let connect = async {
@@ -355,8 +385,14 @@ async fn dial(
             return Err(Errno::MFILE.into());
         }
         SockRef::from(&socket).set_tcp_mss(segment_bytes(remote))?;
-        if let Some(ip) = bind.filter(|ip| ip.is_ipv4() == remote.is_ipv4()) {
-            socket.bind(SocketAddr::new(ip, 0))?;
+        let any = if remote.is_ipv4() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
+        let ip = bind.filter(|ip| ip.is_ipv4() == remote.is_ipv4());
+        if ip.is_some() || port != 0 {
+            socket.bind(SocketAddr::new(ip.unwrap_or(any), port))?;
         }
         let stream = socket.connect(remote).await?;
         configure(&stream)?;
@@ -366,7 +402,7 @@ async fn dial(
     match tokio::time::timeout(timeout, connect).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(format!(
-            "dial tcp {from}:0->{remote}: connect: {}",
+            "dial tcp {from}:{port}->{remote}: connect: {}",
             words(&error)
         )),
         Err(_) => Err(no_answer(remote)),

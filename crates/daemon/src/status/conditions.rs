@@ -172,6 +172,11 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
         } else {
             format!("{what} on ports {first}-{last}")
         };
+        let what = if tunnel.name == overlay::kind::Kind::Tcp.name() && connection.established {
+            format!("{what}, so container traffic takes the slow path over TCP")
+        } else {
+            what
+        };
         Some((name, Condition::new(Kind::UdpBlocked, what)))
     })
 }

@@ -59,6 +59,8 @@ pub(crate) struct Peer {
     pub(crate) nickname: String,
     /// The neighbour that relays frames to this peer, if it is not reached directly.
     pub(crate) relay: Option<PeerName>,
+    /// Why it is not, as a stable word.
+    pub(crate) relay_reason: Option<&'static str>,
 }
 
 /// An address that this peer dials and is not connected to.
@@ -95,7 +97,17 @@ impl Connections {
             .chain(topology.relayed());
         let peers = names.map(|name| {
             let (nickname, relay) = (topology.nickname(name).to_owned(), topology.relay(name));
-            (name, Peer { nickname, relay })
+            let relay_reason = relay
+                .and_then(|_| mesh.relay_reasons.get(&name))
+                .map(|it| it.word());
+            (
+                name,
+                Peer {
+                    nickname,
+                    relay,
+                    relay_reason,
+                },
+            )
         });
         let targets = mesh.targets.iter().map(|target| Target {
             status: target.clone(),
@@ -130,6 +142,11 @@ impl Connections {
     /// Returns a peer's nickname, which is empty if the peer is unknown.
     pub(crate) fn nickname(&self, peer: PeerName) -> &str {
         self.peers.get(&peer).map_or("", |peer| &peer.nickname)
+    }
+
+    /// Returns why frames to a peer are relayed.
+    pub(crate) fn relay_reason(&self, peer: PeerName) -> Option<String> {
+        self.peers.get(&peer)?.relay_reason.map(str::to_owned)
     }
 
     /// Returns the neighbour that relays frames to a peer.

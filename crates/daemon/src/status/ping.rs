@@ -128,6 +128,10 @@ impl Means<'_> {
             peer: Some(topology.named(peer)),
             local: peer == mesh.name,
             relay: topology.relay(peer).map(|relay| topology.named(relay)),
+            relay_reason: topology
+                .relay(peer)
+                .and_then(|_| mesh.relay_reasons.get(&peer))
+                .map(|it| it.word().to_owned()),
             container,
             ..Ping::default()
         };

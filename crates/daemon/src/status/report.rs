@@ -165,6 +165,7 @@ pub(super) fn link(status: &Status, link: &Link) -> Connection {
         attrs: Some(attributes(link)),
         peer: None,
         relay: relay_label(status, name),
+        relay_reason: status.connections.relay_reason(name),
     }
 }
 
@@ -221,6 +222,9 @@ pub(super) fn target(status: &Status, target: &Target) -> Connection {
         relay: target
             .relayed_peer
             .and_then(|peer| relay_label(status, peer)),
+        relay_reason: target
+            .relayed_peer
+            .and_then(|peer| status.connections.relay_reason(peer)),
     }
 }
 
@@ -231,6 +235,7 @@ pub(super) fn relayed(status: &Status, peer: PeerName) -> Connection {
         state: "relayed".to_owned(),
         peer: Some(label(status, peer)),
         relay: relay_label(status, peer),
+        relay_reason: status.connections.relay_reason(peer),
         ..Connection::default()
     }
 }

@@ -48,6 +48,7 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
     let no_route = "dial tcp :0->192.168.70.9:6783: connect: no route to host";
     NodeStatus {
         mesh: MeshStatus {
+            relay_reasons: BTreeMap::new(),
             name: one,
             nickname: "host1".to_owned(),
             uid: 7,

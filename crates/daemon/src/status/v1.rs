@@ -93,6 +93,7 @@ fn link(status: &Status, link: &Link) -> Connection {
         error: None,
         retry_in_secs: None,
         relay: relay(status, connection.remote),
+        relay_reason: status.connections.relay_reason(connection.remote),
         deprecated: Some(weave::link(status, link)),
     }
 }
@@ -124,6 +125,7 @@ fn relayed(status: &Status, peer: PeerName) -> Connection {
         name: Some(peer.to_string()),
         nickname: Some(status.connections.nickname(peer).to_owned()),
         relay: relay(status, peer),
+        relay_reason: status.connections.relay_reason(peer),
         deprecated: Some(weave::relayed(status, peer)),
         ..Connection::default()
     }

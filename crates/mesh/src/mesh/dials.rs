@@ -1,16 +1,17 @@
 //! TCP connections the shell was asked for, and whom to ask for next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use tracing::info;
-use wire::LinkId;
+use wire::{LinkId, PeerName};
 
 use super::outputs::Outputs;
 use crate::failure::Rejections;
 use crate::maker::{Attempt, Maker};
+use crate::search::Searches;
 use crate::status::{no_answer, with_next_try};
 use crate::{DirectPeer, MeshOutput};
 
@@ -27,6 +28,9 @@ pub(super) struct Dials {
     /// Handshakes that ended because the other end has another passphrase, whoever dialled.
     pub(super) wrong_passphrases: u64,
     pub(super) rejections: Rejections,
+    pub(super) searches: Searches,
+    /// The newcomers that were turned away at the connection limit, the latest first.
+    pub(super) visitors: VecDeque<PeerName>,
     /// Number of the next link we dial.
     next: u64,
     pending: BTreeMap<LinkId, Dial>,
@@ -45,11 +49,13 @@ struct Dial {
 }
 
 impl Dials {
-    pub(super) fn new(maker: Maker) -> Self {
+    pub(super) fn new(maker: Maker, now: Instant) -> Self {
         Self {
             maker,
             wrong_passphrases: 0,
             rejections: Rejections::default(),
+            searches: Searches::new(now),
+            visitors: VecDeque::new(),
             next: 0,
             pending: BTreeMap::new(),
             mute: BTreeMap::new(),
@@ -120,6 +126,19 @@ impl Dials {
             .is_some_and(|dial| dial.with_secondary)
     }
 
+    /// Numbers a dial to an address from an introduction. The caller asks the shell for it.
+    pub(super) fn expect(&mut self, attempt: Attempt, now: Instant) -> LinkId {
+        self.add(attempt, false, now)
+    }
+
+    /// Returns how many such dials are under way.
+    pub(super) fn introduced_count(&self) -> usize {
+        let pending = self.pending.values();
+        pending
+            .filter(|dial| dial.attempt.welcome.is_introduced())
+            .count()
+    }
+
     fn dial(
         &mut self,
         attempt: Attempt,
@@ -127,21 +146,22 @@ impl Dials {
         now: Instant,
         outputs: &mut Outputs,
     ) {
-        let link = LinkId::outbound(self.next);
-        self.next += 1;
-        let since = now;
-        self.pending.insert(
-            link,
-            Dial {
-                attempt,
-                with_secondary,
-                since,
-            },
-        );
         outputs.push(MeshOutput::Dial {
-            link,
+            link: self.add(attempt, with_secondary, now),
             remote: attempt.address,
         });
+    }
+
+    fn add(&mut self, attempt: Attempt, with_secondary: bool, since: Instant) -> LinkId {
+        let link = LinkId::outbound(self.next);
+        self.next += 1;
+        let dial = Dial {
+            attempt,
+            with_secondary,
+            since,
+        };
+        self.pending.insert(link, dial);
+        link
     }
 
     /// There is such a link already: no dial gets its number.
@@ -156,8 +176,12 @@ impl Dials {
 
     /// A dial failed.
     pub(super) fn fail(&mut self, link: LinkId, error: &str, now: Instant, rng: &mut StdRng) {
-        if let Some(attempt) = self.take(link) {
-            self.note_failure(attempt.address, error, now, rng);
+        match self.take(link) {
+            Some(Attempt { address, welcome }) if welcome.is_introduced() => {
+                info!(conn = %format!("->[{address}]"), error, "no direct path at this address");
+            }
+            Some(attempt) => self.note_failure(attempt.address, error, now, rng),
+            None => {}
         }
     }
 
@@ -244,8 +268,8 @@ impl Dials {
         outputs: &mut Outputs,
     ) {
         for link in links {
-            if let Some(attempt) = self.take(link) {
-                self.note_failure(attempt.address, &error(attempt.address), now, rng);
+            if let Some(address) = self.pending.get(&link).map(|dial| dial.attempt.address) {
+                self.fail(link, &error(address), now, rng);
                 outputs.push(MeshOutput::Close { link });
             }
         }
@@ -267,7 +291,7 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX));
+        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX), base());
         let peers = (1..=1001_u32).map(|n| {
             DirectPeer::new(
                 n.to_string(),
@@ -277,7 +301,7 @@ mod tests {
         });
         dials.maker.connect(peers.collect(), false, start);
         let living = SocketAddr::from(([10, 99, 3, 233], 6783));
-        let known = PeerTable::new(wire::PeerName::from_u64(1), "us", 1, 1);
+        let known = PeerTable::new(PeerName::from_u64(1), "us", 1, 1);
         let mut now = start;
         loop {
             for attempt in dials.maker.choose(&known, now) {
@@ -299,9 +323,9 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX));
+        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX), base());
         let peers = || vec![DirectPeer::new("10.0.0.1", [10, 0, 0, 1].into(), None)];
-        let known = PeerTable::new(wire::PeerName::from_u64(1), "us", 1, 1);
+        let known = PeerTable::new(PeerName::from_u64(1), "us", 1, 1);
         let mut started = 0;
         for (seconds, is_begun) in [(0, true), (1, false), (16, true), (17, false)] {
             let now = start + Duration::from_secs(seconds);
@@ -323,7 +347,7 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX));
+        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX), base());
         let addresses = ["10.0.0.1:0", "[fd00::1]:0", "10.0.0.2:0"];
         let addresses = addresses.map(|text| text.parse().expect("an address"));
         let text = "name".to_owned();
@@ -333,7 +357,7 @@ mod tests {
         };
         let other = DirectPeer::new("10.0.0.3", [10, 0, 0, 3].into(), None);
         dials.maker.connect(vec![peer, other], false, start);
-        let known = PeerTable::new(wire::PeerName::from_u64(1), "us", 1, 1);
+        let known = PeerTable::new(PeerName::from_u64(1), "us", 1, 1);
         let later = start + Duration::from_secs(1);
         for now in [start, later] {
             for attempt in dials.maker.choose(&known, now) {
@@ -362,7 +386,7 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, 1));
+        let mut dials = Dials::new(Maker::new(6783, true, 1), base());
         for n in 1..=2 {
             let attempt = Attempt {
                 address: SocketAddr::from(([10, 0, 0, n], 6783)),

@@ -11,6 +11,7 @@ use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{BYTES_MAX, ITEMS_MAX};
 use crate::maker::{DISCOVERED_MAX, URGENT_MAX};
 use crate::peers::{ADJACENCIES_MAX, PEERS_MAX};
+use crate::search::DIALS_BURST;
 use crate::status::Footprint;
 use wire::handshake::FEATURES_BYTES_MAX;
 use wire::message::{FRAME_BYTES_MAX, FRAME_PREFIX_BYTES};
@@ -50,7 +51,7 @@ impl Mesh {
             limit => limit,
         };
         // An outbound link is an attempt until its introduction is over.
-        let attempts = self.config.attempts_max + URGENT_MAX;
+        let attempts = self.config.attempts_max + URGENT_MAX + DIALS_BURST as usize;
         let handshakes = INBOUND_HANDSHAKES_MAX + attempts;
         let peers = PEERS_MAX.saturating_add(connections);
         Footprint {

@@ -159,6 +159,11 @@ impl Gossip<'_> {
         }
     }
 
+    /// Sends the whole topology to a newcomer that cannot stay.
+    pub(super) fn tell_of_all(&mut self, id: LinkId) {
+        self.send_item(id, Topic::Neighbour(TOPOLOGY.into()), Item::State);
+    }
+
     /// Tag 4, from a link that is parting. Whoever is connected to us by the name of its other end
     /// hears what came; usually nobody is told his own news.
     pub(super) fn receive_last(

@@ -21,7 +21,7 @@ use crate::{Connection, MeshConfig};
 
 /// Capabilities that a link can lose without the peer knowing. They are recorded apart from the others, so that a
 /// successor without them, such as release 0.1.0, still takes the link over.
-const OPTIONAL: [&str; 1] = ["quiet"];
+const OPTIONAL: [&str; 3] = ["quiet", wire::reach::CAPABILITY, "tcp-tunnel"];
 
 impl Mesh {
     /// The links of our connections.
@@ -72,7 +72,8 @@ impl Mesh {
             .put(&introduced.uses_control_index)
             .put(&is_established)
             .put(&link.passphrase.as_deref().map(str::to_owned))
-            .put(&optional);
+            .put(&optional)
+            .put(&introduced.punched);
         Some(out)
     }
 
@@ -107,21 +108,22 @@ impl Mesh {
             // The last may have been almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
             blocked_at: None,
+            udp_address: None,
+            punched: None,
+            reached_limit: None,
         };
         let is_established = from.take()?;
         let passphrase = from.take::<Option<String>>().unwrap_or_else(|| {
             let own = || self.config.password.as_ref().map(|it| it.id.to_string());
             self.config.former_passphrase.clone().or_else(own)
         });
+        let optional = from.take::<Vec<String>>().unwrap_or_default();
         if let Some(weft) = &mut Arc::make_mut(&mut introduced.features).weft {
-            let (optional, ours) = (from.take::<Vec<String>>(), announced_words(&self.config));
-            weft.capabilities.extend(
-                optional
-                    .into_iter()
-                    .flatten()
-                    .filter(|word| ours.contains(word)),
-            );
+            let ours = announced_words(&self.config);
+            weft.capabilities
+                .extend(optional.into_iter().filter(|word| ours.contains(word)));
         }
+        introduced.punched = from.take().flatten();
         if introduced.is_sealed != self.config.password.is_some() {
             return None;
         }
@@ -152,7 +154,7 @@ impl Mesh {
         let outdated = self.links().end_outdated(now);
         self.topology.announce_soon(now);
         self.topology.collect_soon(now);
-        self.calculate_routes();
+        self.calculate_routes(now);
         for link in self.connections() {
             self.gossip().welcome(link, true);
         }

@@ -17,7 +17,7 @@ use super::duplicates::{Superseded, Survivor};
 use super::outputs::Outputs;
 use super::table::LinkTable;
 use super::topology::Topology;
-use crate::failure::Cause;
+use crate::failure::{Cause, FULL_THERE};
 use crate::keys::{KeySource, LinkSeed};
 use crate::link::handshake::{Handshake, Introduction, Offer, VERSION_3};
 use crate::link::{DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE};
@@ -62,6 +62,8 @@ pub(super) enum Progress {
     },
     /// It is refused, and stays a moment to be told who has its name.
     Parting,
+    /// It is refused at the connection limit, and stays a moment to be told of the other peers.
+    Visiting,
 }
 
 /// Why a connection did not become one of ours.
@@ -140,6 +142,9 @@ impl Links<'_> {
         let Some(link) = self.table.get(id) else {
             return;
         };
+        if let Some(limit) = link.introduced().and_then(|it| it.reached_limit) {
+            return self.forget(id, &format!("{FULL_THERE} ({limit})"), Ending::Full, now);
+        }
         let (error, ending) = match &link.farewell {
             Some(farewell) => (farewell.error.clone(), farewell.ending),
             None if self.clones.namesake().is_some() => {
@@ -257,6 +262,7 @@ impl Links<'_> {
         let Some(link) = self.table.get_mut(id) else {
             return Progress::Awaited;
         };
+        let welcome = link.welcome;
         let handshake = match &mut link.phase {
             Phase::Introduced(introduced) => {
                 introduced.session.push(bytes);
@@ -280,7 +286,9 @@ impl Links<'_> {
             Ok(None) => Progress::Awaited,
             Ok(Some(introduction)) => self.introduce(id, introduction, now),
             Err(error) => {
-                self.dials.wrong_passphrases += u64::from(error.is_wrong_passphrase());
+                // A stranger at a private address says nothing about this network's passphrase.
+                let is_wrong = error.is_wrong_passphrase() && !welcome.is_introduced();
+                self.dials.wrong_passphrases += u64::from(is_wrong);
                 let remedy = error.remedy().map(|remedy| format!(": {remedy}"));
                 let error = format!("{error}{}", remedy.unwrap_or_default());
                 self.end(id, &error, Ending::Ordinary, now);
@@ -381,6 +389,13 @@ impl Links<'_> {
         let link = link.expect("the caller has just used it");
         self.dials.rejections.forget(link.remote);
         let name = introduction.features.name;
+        if let Welcome::Exactly(meant) = link.welcome
+            && meant != name
+        {
+            let error = format!("expected {meant} at this address, but found {name}");
+            self.end(id, &error, Ending::Ordinary, now);
+            return Progress::Awaited;
+        }
         let known = self.topology.peers.get(name);
         if known.is_none() && !link.welcome.is_for(name) {
             let error = format!("Found unknown remote name: {name} at {}", link.remote);
@@ -391,7 +406,9 @@ impl Links<'_> {
         let version = introduction.version;
         self.topology.peers.hold(&introduction.features);
         link.deadline = now + READ_DEADLINE;
-        link.phase = Phase::Introduced(Box::new(Introduced::new(introduction, now)));
+        let mut introduced = Introduced::new(introduction, now);
+        introduced.punched = self.dials.searches.punched(name, link.remote);
+        link.phase = Phase::Introduced(Box::new(introduced));
         let conn = link.label();
         if let Err(refused) = self.check_identity(id) {
             if refused.is_clone {
@@ -416,7 +433,7 @@ impl Links<'_> {
         }
     }
 
-    /// Ends a link; that of a clone in a moment.
+    /// Ends a link; that of a clone or of a newcomer at the connection limit in a moment.
     fn refuse(&mut self, id: LinkId, refused: Refused, now: Instant) -> Progress {
         let Refused {
             ending,
@@ -425,7 +442,11 @@ impl Links<'_> {
         } = refused;
         let is_leaving = |(_, link): &(LinkId, &Link)| link.farewell.is_some();
         let has_room = self.table.iter().filter(is_leaving).count() < FAREWELLS_MAX;
-        if !is_clone || !has_room {
+        let is_visitor = ending == Ending::Full && self.is_newcomer(id);
+        if is_visitor {
+            self.note_visit(id, now);
+        }
+        if !(is_clone || is_visitor) || !has_room {
             self.end(id, &error, ending, now);
             return Progress::Awaited;
         }
@@ -437,7 +458,11 @@ impl Links<'_> {
         link.deadline = now + FAREWELL;
         let due = link.due();
         self.table.due_at(due);
-        Progress::Parting
+        if is_visitor {
+            Progress::Visiting
+        } else {
+            Progress::Parting
+        }
     }
 
     /// Ends a link, and if it leads to ourselves its other end too: else whichever end is told of a
@@ -514,7 +539,7 @@ impl Links<'_> {
         let name = self.table.introduced(id).remote();
         match self.table.connection_to(name) {
             Some(old) => self.settle_duplicate(old, id, now)?,
-            None => self.check_limit()?,
+            None => self.find_room(id, now)?,
         }
         let connection = Box::new(self.join(id, now));
         self.outputs.push(MeshOutput::ConnectionAdded(connection));
@@ -566,13 +591,26 @@ impl Links<'_> {
         }
     }
 
-    /// Whether our peer entry has room for one more connection; the error text if not.
-    fn check_limit(&self) -> Result<(), String> {
-        let limit = self.config.conn_limit;
-        if limit != 0 && self.table.connection_count() >= limit {
-            return Err(format!("Connection limit reached ({limit})"));
+    /// Refuses a link beyond the connection limit, unless it is worth another.
+    fn find_room(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
+        let Err(error) = self.check_limit() else {
+            return Ok(());
+        };
+        if !self
+            .table
+            .introduced(id)
+            .understands(wire::reach::CAPABILITY)
+        {
+            return Err(error.into());
         }
-        Ok(())
+        if self.evict_for(id, now) {
+            return Ok(());
+        }
+        self.say_full(id);
+        Err(Refused {
+            ending: Ending::Full,
+            ..error.into()
+        })
     }
 
     fn check_overlays(&self, id: LinkId) -> Result<(), Refused> {
@@ -601,6 +639,7 @@ impl Links<'_> {
             data_key: key.filter(|_| introduced.encrypts_data()),
             link_encrypted: introduced.is_sealed,
             features: Features::clone(&introduced.features),
+            punched: introduced.punched,
         }
     }
 
@@ -678,6 +717,13 @@ impl Links<'_> {
         if !id.is_outbound() && link.introduced().is_none() {
             self.dials.rejections.record(link.remote, error, now);
         }
+        if let (Welcome::Exactly(peer), None) = (link.welcome, link.introduced()) {
+            // It is no target. A simultaneous open can fail for other reasons than a stranger.
+            if self.dials.searches.punched(peer, link.remote).is_none() {
+                self.dials.searches.note_wrong(peer, link.remote.ip());
+            }
+            return link;
+        }
         let maker = &mut self.dials.maker;
         maker.connection_ended(id, link.remote, ending, error, now, self.rng);
         link
@@ -687,7 +733,7 @@ impl Links<'_> {
 /// The capability words of our introductions, in order.
 pub(super) fn announced_words(config: &MeshConfig) -> Vec<String> {
     let mut words = config.weft_capabilities.clone();
-    words.push(DELTA.to_owned());
+    words.extend([DELTA, wire::reach::CAPABILITY].map(str::to_owned));
     words.extend((config.versions().max == 3).then(|| VERSION_3.to_owned()));
     words.sort_unstable();
     words

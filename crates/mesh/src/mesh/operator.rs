@@ -156,6 +156,7 @@ impl Mesh {
             rejections: self.dials.rejections.clone(),
             unresolved: self.dials.maker.unresolved(),
             termination_count: self.dials.maker.termination_count(),
+            relay_reasons: self.dials.searches.reasons().collect(),
             trusted_subnets: config.trusted_subnets.clone(),
         }
     }

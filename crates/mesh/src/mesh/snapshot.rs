@@ -15,7 +15,7 @@ use wire::{Cidr, LinkId, PeerName};
 use crate::failure::Rejections;
 use crate::maker::Target;
 use crate::peers::Peer;
-use crate::status::{ConnectionStatus, MeshStatus, TargetStatus};
+use crate::status::{ConnectionStatus, MeshStatus, RelayReason, TargetStatus};
 
 /// The state of a mesh at one moment.
 #[derive(Debug, Clone)]
@@ -38,6 +38,7 @@ pub struct MeshSnapshot {
     pub(crate) unresolved: Vec<String>,
     pub(crate) termination_count: u64,
     pub(crate) trusted_subnets: Vec<Cidr>,
+    pub(crate) relay_reasons: Vec<(PeerName, RelayReason)>,
 }
 
 /// One live connection.
@@ -113,12 +114,22 @@ impl MeshSnapshot {
             rejected: self.rejections.recent(now),
             unresolved: self.unresolved.clone(),
             termination_count: self.termination_count,
+            relay_reasons: self.relay_reasons(own),
             trusted_subnets: self
                 .trusted_subnets
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
         }
+    }
+
+    fn relay_reasons(&self, own: &Peer) -> BTreeMap<PeerName, RelayReason> {
+        let shown = |(peer, reason): &(PeerName, RelayReason)| match own.adjacencies.get(peer) {
+            Some(_) => (*peer, RelayReason::NoTunnel),
+            None if self.discovery => (*peer, *reason),
+            None => (*peer, RelayReason::NoDiscovery),
+        };
+        self.relay_reasons.iter().map(shown).collect()
     }
 
     fn own(&self) -> &Peer {

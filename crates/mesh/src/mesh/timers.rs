@@ -44,13 +44,15 @@ pub(super) enum Duty {
     Gossip,
     /// Addresses to be dialled.
     Targets,
+    /// Introductions to peers that are reached only through others.
+    Searches,
     /// Comparisons and reports during a change of the passphrase.
     Change,
 }
 
 impl Duty {
     /// All of them, in the order in which they are done.
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Links,
         Self::RollCall,
         Self::Dials,
@@ -61,6 +63,7 @@ impl Duty {
         Self::News,
         Self::Gossip,
         Self::Targets,
+        Self::Searches,
         Self::Change,
     ];
 
@@ -77,6 +80,7 @@ impl Duty {
             Self::News => "topology news",
             Self::Gossip => "gossip",
             Self::Targets => "dial",
+            Self::Searches => "search for a direct path",
             Self::Change => "change of the passphrase",
         }
     }
@@ -108,6 +112,7 @@ impl Timers<'_> {
             Duty::News => self.gossip.news_due(),
             Duty::Gossip => Some(self.gossip.round_due()),
             Duty::Targets => self.dials.maker.next_due(),
+            Duty::Searches => self.dials.searches.due(),
             Duty::Change => self.change.due(),
         }
     }

@@ -73,6 +73,7 @@ fn drain(mesh: &mut Mesh, heard: &mut Heard) {
             MeshOutput::Gossip { channel, .. } => heard.channels.push(channel),
             MeshOutput::Close { .. } => heard.closed = true,
             MeshOutput::Dial { .. }
+            | MeshOutput::DialDirect { .. }
             | MeshOutput::Send { .. }
             | MeshOutput::ConnectionRemoved { .. }
             | MeshOutput::ChannelStateWanted { .. }

@@ -114,6 +114,7 @@ impl End {
                     self.mesh.connection_established(self.link, now);
                 }
                 MeshOutput::Dial { .. }
+                | MeshOutput::DialDirect { .. }
                 | MeshOutput::ConnectionRemoved { .. }
                 | MeshOutput::OverlayControl { .. }
                 | MeshOutput::Gossip { .. }

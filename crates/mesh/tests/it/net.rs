@@ -89,6 +89,8 @@ pub(crate) struct Seen {
     pub(crate) routes_changed: usize,
     pub(crate) short_ids_changed: usize,
     pub(crate) dials: usize,
+    /// The addresses from introductions that it dialled.
+    pub(crate) introduced: Vec<SocketAddr>,
     pub(crate) states_wanted: usize,
 }
 
@@ -370,6 +372,10 @@ impl Net {
             MeshOutput::Dial { link, remote } => {
                 seen.dials += 1;
                 self.dial(n, link, remote);
+            }
+            MeshOutput::DialDirect { link, remote, .. } => {
+                seen.introduced.push(remote);
+                link.into_iter().for_each(|link| self.dial(n, link, remote));
             }
             MeshOutput::Send { link, bytes } => self.send(n, link, &bytes),
             MeshOutput::Close { link } => {

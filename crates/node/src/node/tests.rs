@@ -168,6 +168,9 @@ impl Pair {
                 self.nodes[0].handle_input(connected, now);
                 self.nodes[1].handle_input(accepted, now);
             }
+            Output::DialDirect { .. } | Output::Stream { .. } => {
+                panic!("two peers with UDP need neither")
+            }
             Output::Send { link, bytes } => {
                 assert_eq!(link, self.links[n]);
                 let link = self.links[1 - n];
@@ -466,6 +469,8 @@ fn a_closed_link_takes_its_tunnel_along() {
         .filter_map(|output| match output {
             Output::Program(table) => Some(table),
             Output::Dial { .. }
+            | Output::DialDirect { .. }
+            | Output::Stream { .. }
             | Output::Send { .. }
             | Output::Close { .. }
             | Output::Correct(_)
@@ -507,6 +512,8 @@ fn addresses_at_a_peer_that_is_gone_are_forgotten_also_when_learned_late() {
         let corrections = outputs.into_iter().filter_map(|output| match output {
             Output::Correct(correction) => Some(correction.gone),
             Output::Dial { .. }
+            | Output::DialDirect { .. }
+            | Output::Stream { .. }
             | Output::Send { .. }
             | Output::Close { .. }
             | Output::Program(_)

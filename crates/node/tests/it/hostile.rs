@@ -279,6 +279,8 @@ impl Pair {
                 }
             }
             Output::Program(_)
+            | Output::DialDirect { .. }
+            | Output::Stream { .. }
             | Output::Correct(_)
             | Output::Probe(_)
             | Output::Names(_)

@@ -170,7 +170,12 @@ impl Pair {
                     self.nodes[1 - n].handle_input(input, now);
                 }
             }
-            Output::Dial { .. } | Output::Correct(_) | Output::Names(_) | Output::Reply { .. } => {}
+            Output::Dial { .. }
+            | Output::DialDirect { .. }
+            | Output::Stream { .. }
+            | Output::Correct(_)
+            | Output::Names(_)
+            | Output::Reply { .. } => {}
         }
     }
 

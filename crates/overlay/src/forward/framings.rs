@@ -21,6 +21,8 @@ pub enum Tunnel {
     Sleeve(Arc<SleeveTunnel>),
     /// Of WireGuard.
     Wireguard(WireguardTunnel),
+    /// Of the TCP tunnel, which shares sleeve's keys and numbers.
+    Tcp(Arc<SleeveTunnel>),
 }
 
 impl Tunnel {
@@ -29,6 +31,7 @@ impl Tunnel {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
             Self::Wireguard(_) => Kind::Wireguard,
+            Self::Tcp(_) => Kind::Tcp,
         }
     }
 }
@@ -36,7 +39,7 @@ impl Tunnel {
 impl Hop<Framings> {
     /// The neighbour's tunnel of this kind.
     pub fn by(&self, kind: Kind) -> Option<&Self> {
-        self.both().find(|hop| hop.tunnel.kind() == kind)
+        self.all().find(|hop| hop.tunnel.kind() == kind)
     }
 }
 
@@ -56,7 +59,7 @@ impl Framing for Framings {
     #[inline]
     fn can_name(&self, tunnel: &Tunnel, envelope: Envelope) -> bool {
         match tunnel {
-            Tunnel::Sleeve(tunnel) => self.sleeve.can_name(tunnel, envelope),
+            Tunnel::Sleeve(tunnel) | Tunnel::Tcp(tunnel) => self.sleeve.can_name(tunnel, envelope),
             Tunnel::Wireguard(tunnel) => self.wireguard.can_name(tunnel, envelope),
         }
     }
@@ -64,7 +67,7 @@ impl Framing for Framings {
     #[inline]
     fn layout(tunnel: &Tunnel) -> Layout {
         match tunnel {
-            Tunnel::Sleeve(tunnel) => SleeveFraming::layout(tunnel),
+            Tunnel::Sleeve(tunnel) | Tunnel::Tcp(tunnel) => SleeveFraming::layout(tunnel),
             Tunnel::Wireguard(tunnel) => WireguardFraming::layout(tunnel),
         }
     }
@@ -72,7 +75,9 @@ impl Framing for Framings {
     #[inline]
     fn tail_bytes(tunnel: &Tunnel, body_bytes: usize) -> usize {
         match tunnel {
-            Tunnel::Sleeve(tunnel) => SleeveFraming::tail_bytes(tunnel, body_bytes),
+            Tunnel::Sleeve(tunnel) | Tunnel::Tcp(tunnel) => {
+                SleeveFraming::tail_bytes(tunnel, body_bytes)
+            }
             Tunnel::Wireguard(tunnel) => WireguardFraming::tail_bytes(tunnel, body_bytes),
         }
     }
@@ -86,7 +91,9 @@ impl Framing for Framings {
         frame: Placed<'_>,
     ) {
         match tunnel {
-            Tunnel::Sleeve(of) => self.sleeve.write_frame_head(of, envelope, head, frame),
+            Tunnel::Sleeve(of) | Tunnel::Tcp(of) => {
+                self.sleeve.write_frame_head(of, envelope, head, frame)
+            }
             Tunnel::Wireguard(of) => self.wireguard.write_frame_head(of, envelope, head, frame),
         }
     }
@@ -95,6 +102,8 @@ impl Framing for Framings {
     fn seal(&self, tunnel: &Tunnel, is_df: bool, datagram: &mut [u8]) -> bool {
         match tunnel {
             Tunnel::Sleeve(tunnel) => self.sleeve.seal(tunnel, is_df, datagram),
+            // UDP probes overtake what queues in the stream. In their sequence space, that would count as replayed.
+            Tunnel::Tcp(tunnel) => self.sleeve.seal(tunnel, false, datagram),
             Tunnel::Wireguard(tunnel) => self.wireguard.seal(tunnel, is_df, datagram),
         }
     }

@@ -8,6 +8,7 @@ use ::wireguard::keys::PublicKey;
 use ::wireguard::lane::{Endpoint, Event};
 use ::wireguard::message::{self, kind};
 use ::wireguard::session::Refused;
+use wire::LinkId;
 use wire::sleeve::{DatagramError, parse_datagram};
 
 use super::framings::{Framings, Tunnel};
@@ -18,18 +19,34 @@ use crate::frame::plan::{Hop, Plan};
 use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
 use crate::wireguard::framing::{BadPacket, WireguardTunnel};
 
-/// Of what came to sleeve's port.
+/// Of what came to sleeve's port, or through a TCP tunnel.
 pub struct SleeveOpening<'p> {
     plan: &'p Plan<Framings>,
     from: SocketAddr,
+    /// The link whose TCP tunnel they came through.
+    stream: Option<LinkId>,
     last: Option<(&'p Hop<Framings>, &'p SleeveTunnel)>,
 }
 
 impl<'p> SleeveOpening<'p> {
     /// For datagrams from this address.
     pub const fn new(plan: &'p Plan<Framings>, from: SocketAddr) -> Self {
-        let last = None;
-        Self { plan, from, last }
+        Self {
+            plan,
+            from,
+            stream: None,
+            last: None,
+        }
+    }
+
+    /// The same through the TCP tunnel of a link, whose neighbour alone can have sent them.
+    pub const fn of_stream(plan: &'p Plan<Framings>, from: SocketAddr, link: LinkId) -> Self {
+        Self {
+            plan,
+            from,
+            stream: Some(link),
+            last: None,
+        }
     }
 }
 
@@ -46,10 +63,11 @@ impl<'p> Opening<'p, Framings> for SleeveOpening<'p> {
             return Opened::Nobodys(DropReason::ShortDatagram);
         };
         if self.last.is_none_or(|(hop, _)| hop.remote != sender) {
-            let mut hops = self.plan.neighbour(sender).into_iter().flat_map(Hop::both);
+            let mut hops = self.plan.neighbour(sender).into_iter().flat_map(Hop::all);
             self.last = hops.find_map(|hop| match &*hop.tunnel {
-                Tunnel::Sleeve(tunnel) => Some((hop, &**tunnel)),
-                Tunnel::Wireguard(_) => None,
+                Tunnel::Sleeve(tunnel) if self.stream.is_none() => Some((hop, &**tunnel)),
+                Tunnel::Tcp(tunnel) if self.stream == Some(hop.link) => Some((hop, &**tunnel)),
+                Tunnel::Sleeve(_) | Tunnel::Tcp(_) | Tunnel::Wireguard(_) => None,
             });
         }
         let Some((hop, tunnel)) = self.last else {
@@ -130,9 +148,9 @@ impl<'p, 'e, H: Handshakes> WireguardOpening<'p, 'e, H> {
         let key = self.inbound.peer()?;
         if self.last.is_none_or(|(last, ..)| last != key) {
             let neighbour = self.plan.neighbour(*self.plan.framing.names.get(&key)?)?;
-            self.last = neighbour.both().find_map(|hop| match &*hop.tunnel {
+            self.last = neighbour.all().find_map(|hop| match &*hop.tunnel {
                 Tunnel::Wireguard(tunnel) => Some((key, hop, tunnel)),
-                Tunnel::Sleeve(_) => None,
+                Tunnel::Sleeve(_) | Tunnel::Tcp(_) => None,
             });
         }
         self.last.map(|(_, hop, _)| hop)

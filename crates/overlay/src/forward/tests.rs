@@ -327,7 +327,7 @@ fn published(remote: u64, link: u64, serial: u64) -> (PeerName, Arc<Neighbour>) 
 fn tunnel(plan: &ThreadPlan, remote: u64) -> Option<Arc<SleeveTunnel>> {
     match &*plan.neighbour(name(remote))?.tunnel {
         Tunnel::Sleeve(tunnel) => Some(Arc::clone(tunnel)),
-        Tunnel::Wireguard(_) => None,
+        Tunnel::Wireguard(_) | Tunnel::Tcp(_) => None,
     }
 }
 

@@ -53,11 +53,13 @@ pub enum DropReason {
     CounterExhausted,
     /// An event for the control plane found its queue full.
     EventQueueFull,
+    /// The send queue of a TCP tunnel is full.
+    TcpQueueFull,
 }
 
 impl DropReason {
     /// All reasons, in the order of their numbers.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::MalformedFrame,
         Self::SpanningTree,
         Self::LocalDestination,
@@ -82,6 +84,7 @@ impl DropReason {
         Self::InjectFailed,
         Self::CounterExhausted,
         Self::EventQueueFull,
+        Self::TcpQueueFull,
     ];
 
     /// What its counter is called in metrics and reports.
@@ -116,6 +119,7 @@ impl DropReason {
             Self::InjectFailed => "inject-failed",
             Self::CounterExhausted => "counter-exhausted",
             Self::EventQueueFull => "event-queue-full",
+            Self::TcpQueueFull => "tcp-queue-full",
         }
     }
 }

@@ -47,14 +47,14 @@ pub struct Hop<F: Framing> {
     pub traffic: Traffic,
     /// How many did, for as long as the connection lives.
     pub tally: Arc<Tally>,
-    /// The neighbour's other tunnel, if the threads have two to it. It takes the frames that this one cannot name.
+    /// The neighbour's next tunnel, if the threads have more to it. It takes the frames that this one cannot name.
     pub other: Option<Box<Self>>,
 }
 
 impl<F: Framing> Hop<F> {
-    /// This one and the other.
-    pub fn both(&self) -> impl Iterator<Item = &Self> {
-        std::iter::once(self).chain(self.other.as_deref())
+    /// This one and the neighbour's others.
+    pub fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |hop| hop.other.as_deref())
     }
 }
 

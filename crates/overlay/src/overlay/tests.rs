@@ -14,6 +14,7 @@ fn params(id: u64, overlays: Option<&str>) -> ConnectionParams {
     ConnectionParams {
         ipsec_as: None,
         offer: None,
+        punched: None,
         link: LinkId::outbound(id),
         remote: BRAVO,
         remote_label: "bravo".into(),

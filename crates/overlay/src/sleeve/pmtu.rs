@@ -78,7 +78,7 @@ const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// Sizes tested together while refining.
 const REFINE_SIZES: usize = 7;
 /// Frame of a test that says nothing about sizes: whoever receives anything answers it.
-pub(super) const LIFE_TEST_BYTES: usize = HEARTBEAT_BYTES + 1;
+pub(crate) const LIFE_TEST_BYTES: usize = HEARTBEAT_BYTES + 1;
 
 const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > LIFE_TEST_BYTES);
 

@@ -39,6 +39,8 @@ fn sleeve(outbound: bool, encrypted: bool) -> Sleeve {
         protection: protection(encrypted),
         ipsec_as: None,
         terms: None,
+        punched: None,
+        tcp_seed: None,
         quiet: None,
         local: Local {
             port: 6783,
@@ -470,6 +472,7 @@ fn said_until(
                 | SleeveOutput::Released
                 | SleeveOutput::Changed
                 | SleeveOutput::Heard
+                | SleeveOutput::Stream(_)
                 | SleeveOutput::Failed(_) => {}
             }
         }

@@ -18,8 +18,10 @@ const BLOCKED: [Option<Direction>; 4] = [
 
 impl Switch {
     pub(crate) fn hand_over(&self, out: &mut Writer) {
-        out.put(&self.established).put(&self.entries.len());
-        for entry in &self.entries {
+        // The connection of the last resort is not handed over, and release 0.1.0 does not know the kind.
+        let entries = || self.entries.iter().filter(|entry| !entry.is_last_resort());
+        out.put(&self.established).put(&entries().count());
+        for entry in entries() {
             let health = entry.health;
             let blocked = BLOCKED.iter().position(|of| *of == health.blocked);
             out.bytes(entry.kind.name().as_bytes())
@@ -34,9 +36,16 @@ impl Switch {
     /// In place of [`Self::confirm`]. `None` if its tunnels are others, or in another order.
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         self.established = from.take()?;
+        let (last_resort, others): (Vec<_>, Vec<_>) = self
+            .entries
+            .iter_mut()
+            .partition(|entry| entry.is_last_resort());
+        for entry in last_resort {
+            entry.machine.as_mut()?.resume(Reader::new(&[]), now)?;
+        }
         from.take::<usize>()
-            .filter(|count| *count == self.entries.len())?;
-        for entry in &mut self.entries {
+            .filter(|count| *count == others.len())?;
+        for entry in others {
             from.bytes()
                 .filter(|name| *name == entry.kind.name().as_bytes())?;
             let (blocked, is_on_probation): (usize, bool);

@@ -61,6 +61,8 @@ fn switch(ours: &[Kind], theirs: Option<&str>) -> Result<Switch, SwitchError> {
         protection: Protection::Clear,
         ipsec_as: None,
         terms: None,
+        punched: None,
+        tcp_seed: None,
         quiet: None,
         local: Local {
             port: 6783,
@@ -103,6 +105,7 @@ fn controls_after_heartbeat(switch: &mut Switch) -> Vec<OverlayControl> {
         | SwitchOutput::Established
         | SwitchOutput::Blocked
         | SwitchOutput::Changed
+        | SwitchOutput::Stream(_)
         | SwitchOutput::Failed(_) => None,
     };
     drain(switch).into_iter().filter_map(control).collect()
@@ -277,6 +280,7 @@ fn wire_bytes(theirs: Option<&str>, ours: &[Kind], kind: SpecialKind) -> Vec<u8>
             | SwitchOutput::Established
             | SwitchOutput::Blocked
             | SwitchOutput::Changed
+            | SwitchOutput::Stream(_)
             | SwitchOutput::Failed(_) => None,
         })
         .unwrap()

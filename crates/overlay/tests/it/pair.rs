@@ -115,6 +115,7 @@ impl Pair {
                 ipsec_as: has_ipsec.then(|| name(n)),
                 capabilities: capabilities(),
                 offer: Some(offer),
+                punched: None,
                 overlays: Some(Overlay::announced(Kind::ALL)),
             };
             end.handle_connection_added(params, now);
@@ -162,6 +163,7 @@ impl Pair {
             | OverlayOutput::SendControlLater { control, .. } => {
                 self.ends[far].handle_control(LINKS[far], &control, now);
             }
+            OverlayOutput::Stream { .. } => panic!("the pair does not offer the TCP tunnel"),
             OverlayOutput::Probe(probe) => {
                 let (probe, kind) = (probe.probe, probe.probe.kind());
                 *self.probes.entry(kind).or_default() += 1;

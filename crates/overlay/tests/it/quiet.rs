@@ -27,7 +27,7 @@ const SMALL_BYTES_MAX: usize = 100;
 fn unstarted(chosen: Kind, common: &[Capability]) -> Pair {
     let path = match chosen {
         Kind::Wireguard => EncryptedPath::Wireguard,
-        Kind::Sleeve | Kind::Fastdp => EncryptedPath::Sleeve,
+        Kind::Sleeve | Kind::Fastdp | Kind::Tcp => EncryptedPath::Sleeve,
     };
     let key = (chosen != Kind::Fastdp).then(|| Arc::new(SessionKey::from_bytes([7; 32])));
     Pair::unstarted(offer(path), false, key, common)

@@ -56,7 +56,17 @@ fn connection_row(connection: &Connection) -> Vec<String> {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let (name, error) = (text(&connection.name), text(&connection.error));
     let path = match (&connection.relay, &connection.tunnel) {
-        (Some(relay), _) => format!("via {}", label(&relay.nickname, &relay.name)),
+        (Some(relay), _) => {
+            let why = connection
+                .relay_reason
+                .as_ref()
+                .map(|word| format!(", {word}"));
+            format!(
+                "via {}{}",
+                label(&relay.nickname, &relay.name),
+                why.unwrap_or_default()
+            )
+        }
         (None, Some(tunnel)) if connection.state == "established" => {
             let secrecy = if tunnel.encrypted {
                 "encrypted"

@@ -167,6 +167,7 @@ impl World {
                     // It is not worth another try.
                     MeshOutput::Close { .. } => liar.is_closed = true,
                     MeshOutput::Dial { .. }
+                    | MeshOutput::DialDirect { .. }
                     | MeshOutput::ConnectionAdded(_)
                     | MeshOutput::ConnectionRemoved { .. }
                     | MeshOutput::OverlayControl { .. }

@@ -29,7 +29,7 @@ const RETRANSMIT: Duration = Duration::from_millis(500);
 impl World {
     pub(super) fn dial(&mut self, site: usize, link: LinkId, remote: SocketAddr) {
         self.trace(|| format!("site {site} dials {remote}"));
-        let run = self.hosts[site].run;
+        let (run, to) = (self.hosts[site].run, self.routed(site, remote));
         let mut fail = |error, after| {
             let event = Event::DialFailed {
                 site,
@@ -39,7 +39,7 @@ impl World {
             };
             self.queue.push(self.now + after, event);
         };
-        let Some(&to) = self.sites_by_ip.get(&remote.ip()) else {
+        let Some(to) = to else {
             return fail("connection timed out", CONNECT_TIMEOUT);
         };
         let is_filtered = self.hosts[to].site.hidden && to != site;
@@ -51,13 +51,27 @@ impl World {
             return fail("connection refused", 2 * delay);
         }
         let local = self.hosts[site].ephemeral_address();
+        let public = self.translate(site, (local, remote), true);
+        self.open_stream((site, link), [local, public], to, [remote; 2]);
+    }
+
+    /// Opens a connection. Each end has its own address, and the one at which the other sees it.
+    pub(super) fn open_stream(
+        &mut self,
+        (site, link): (usize, LinkId),
+        local: [SocketAddr; 2],
+        to: usize,
+        remote: [SocketAddr; 2],
+    ) {
+        let (run, delay) = (self.hosts[site].run, self.network.delay(site, to));
         let accepted = self.next_inbound(to);
         let acceptor_run = self.hosts[to].run;
-        let end = |site, run, link, address| End {
+        let end = |site, run, link, [address, public]: [SocketAddr; 2]| End {
             site,
             run,
             link,
             address,
+            public,
             is_open: false,
             is_done: false,
             incoming: VecDeque::new(),
@@ -84,7 +98,7 @@ impl World {
             return Ok(());
         };
         let [dialler, acceptor] = &mut stream.ends;
-        let (link, local, remote) = (acceptor.link, acceptor.address, dialler.address);
+        let (link, local, remote) = (acceptor.link, acceptor.address, dialler.public);
         let (site, run) = (acceptor.site, acceptor.run);
         acceptor.is_open = self.hosts[site].run == run && self.hosts[site].node.is_some();
         self.accepted((site, run), link, (local, remote))
@@ -130,7 +144,7 @@ impl World {
             return self.input(site, run, Input::DialFailed { link, error });
         };
         let [dialler, acceptor] = &mut stream.ends;
-        let (local, remote) = (dialler.address, acceptor.address);
+        let (local, remote) = (dialler.address, acceptor.public);
         let is_running = self.hosts[site].run == run && self.hosts[site].node.is_some();
         dialler.is_open = is_running && !dialler.is_done;
         if !dialler.is_open {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use node::Input;
-use overlay::kind::LaneEvent;
+use overlay::kind::{Kind, LaneEvent};
 use overlay::tunnel::Signal;
 use wire::ethernet::ETHERNET_HEADER_BYTES;
 
@@ -20,8 +20,20 @@ impl World {
         }
     }
 
-    fn transmit(&mut self, site: usize, datagram: Datagram) {
-        let Some(&to) = self.sites_by_ip.get(&datagram.to.ip()) else {
+    fn transmit(&mut self, site: usize, mut datagram: Datagram) {
+        if datagram.kind == Kind::Tcp {
+            return self.transmit_in_stream(site, datagram);
+        }
+        let host = &self.hosts[site];
+        let own = SocketAddr::new(host.site.ip, datagram.kind.port(host.udp_port));
+        let from = self.translate(site, (own, datagram.to), false);
+        // Where it would arrive matters for the MTU, even if a NAT does not let it in.
+        let behind =
+            |host: &crate::host::Host| host.site.nat.is_some_and(|nat| nat.ip == datagram.to.ip());
+        let inside = self.reach.udp.receive(from, datagram.to, self.now);
+        let to = inside.and_then(|it| self.sites_by_ip.get(&it.ip()).copied());
+        let to = to.or_else(|| self.routed(site, datagram.to));
+        let Some(to) = to.or_else(|| self.hosts.iter().position(behind)) else {
             return;
         };
         let host = &self.hosts[site];
@@ -54,7 +66,11 @@ impl World {
             }
             return;
         }
-        let from = SocketAddr::new(host.site.ip, datagram.kind.port(host.udp_port));
+        datagram.to = inside.unwrap_or(datagram.to);
+        let ends = [site, to].map(|end| &self.hosts[end].site);
+        if datagram.to.ip() != ends[1].ip || ends.iter().any(|end| end.blocks_udp) {
+            return;
+        }
         for delay in self.network.copies(&mut self.rng, site, to) {
             let datagram = Box::new(datagram.clone());
             let event = Event::Datagram {
@@ -66,6 +82,22 @@ impl World {
         }
     }
 
+    fn transmit_in_stream(&mut self, site: usize, datagram: Datagram) {
+        if let Some(to) = self.through_tunnel(site, datagram.link) {
+            self.sent[site].wire_bytes += datagram.packet_bytes as u64;
+            let (from, datagram) = (self.hosts[site].listen_address(), Box::new(datagram));
+            let at = self.now + self.network.delay(site, to);
+            self.queue.push(
+                at,
+                Event::Datagram {
+                    from,
+                    datagram,
+                    site: to,
+                },
+            );
+        }
+    }
+
     pub(super) fn datagram(
         &mut self,
         from: SocketAddr,
@@ -74,7 +106,8 @@ impl World {
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[site];
         let port = datagram.kind.port(host.udp_port);
-        if host.power != Power::Running || datagram.to.port() != port {
+        let is_misdirected = datagram.kind != Kind::Tcp && datagram.to.port() != port;
+        if host.power != Power::Running || is_misdirected {
             return Ok(());
         }
         match host.forwarder.receive(datagram, from) {

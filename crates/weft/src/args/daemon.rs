@@ -95,6 +95,9 @@ pub(crate) struct MeshFlags {
     /// Connect only to the peers that are given, not to those learned from other peers.
     #[arg(long)]
     pub(crate) no_discovery: bool,
+    /// Do not carry container traffic over TCP where UDP is blocked; a third host then relays it, if one can.
+    #[arg(long)]
+    pub(crate) no_tcp_fallback: bool,
     /// Maximum number of peer connections; 0 for no limit.
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) conn_limit: u32,

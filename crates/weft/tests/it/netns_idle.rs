@@ -47,7 +47,6 @@ fn idle_traffic_is_as_simulated(lab: &Lab, encrypted: bool) {
         .steady
         .mean_bytes;
     let figures = format!("{real:.0} B/s real, {simulated:.0} B/s simulated, on two links");
-    println!("{figures}");
     assert!(real <= 2.0 * 250.0, "{figures}");
     assert!((simulated - real).abs() <= real / 5.0, "{figures}");
 }

@@ -147,6 +147,8 @@ impl DataPlane for FakePlane {
 
     fn correct(&mut self, _: &MacCorrection) {}
 
+    fn set_stream(&mut self, _: LinkId, _: Option<std::net::TcpStream>) {}
+
     fn probe(&mut self, probe: Probe) {
         self.journal.note(Deed::Probe(probe.link));
         let Some(remote) = self

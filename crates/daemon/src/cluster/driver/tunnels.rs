@@ -1,5 +1,6 @@
 //! The driver's interface to the data plane, which lets tests substitute a fake.
 
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -7,6 +8,7 @@ use overlay::kind::Probe;
 use overlay::mac::MacCorrection;
 use overlay::table::{ForwardingTable, PlaneEvent};
 use plane::{Ended, Events, Plane};
+use wire::LinkId;
 
 use crate::base::restart::WeaveNeighbours;
 
@@ -20,6 +22,9 @@ pub trait DataPlane: Send {
 
     /// Sends a probe frame using the latest forwarding table.
     fn probe(&mut self, probe: Probe);
+
+    /// Gives a link's TCP tunnel this connection, or ends the one that it has.
+    fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>);
 
     /// Returns the next pending event, if any. Fails once the data plane has stopped and all events are drained.
     fn try_event(&mut self) -> Result<Option<PlaneEvent>, Ended>;
@@ -50,6 +55,10 @@ impl DataPlane for HostPlane {
 
     fn probe(&mut self, probe: Probe) {
         self.plane.probe(probe);
+    }
+
+    fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>) {
+        self.plane.set_stream(link, stream);
     }
 
     fn try_event(&mut self) -> Result<Option<PlaneEvent>, Ended> {

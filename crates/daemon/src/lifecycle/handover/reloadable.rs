@@ -104,6 +104,7 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         renewal_interval,
         trusted_subnets,
         discovery,
+        tcp_fallback,
         conn_limit,
         resume,
         peers,
@@ -115,6 +116,7 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         sleeve_cipher,
         renewal_interval,
         discovery,
+        tcp_fallback,
         conn_limit,
         resume,
         peers

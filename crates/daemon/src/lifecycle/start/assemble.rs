@@ -125,13 +125,9 @@ pub(super) async fn run(
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners.mesh, link_events, peers_now, tasks);
     let _resolver = peers::connect(taken.peers, &config.mesh, &handle, &store, tasks).await?;
-    host::follow(
-        host.clone(),
-        handle.clone(),
-        runtimes.for_firewall(),
-        known_peers,
-        tasks,
-    );
+    let _addresses = crate::cluster::own_addresses::follow(config, handle.clone(), tasks);
+    let firewall = runtimes.for_firewall();
+    host::follow(host.clone(), handle.clone(), firewall, known_peers, tasks);
     let core = Core {
         name,
         driver: handle,

@@ -40,7 +40,8 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     let mut config = node::Config::new(config);
     let offered = mesh.sleeve_cipher.offers_aes_gcm();
     let offered = offered.then_some(Capability::AesGcm).into_iter();
-    config.capabilities = offered.collect();
+    let tcp = mesh.tcp_fallback.then_some(Capability::TcpTunnel);
+    config.capabilities = offered.chain(tcp).collect();
     config.renewal_interval = mesh.renewal_interval.unwrap_or(config.renewal_interval);
     config
 }

@@ -30,6 +30,7 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
         renewal_interval: None,
         trusted_subnets: Vec::new(),
         discovery: true,
+        tcp_fallback: true,
         conn_limit: 0,
         resume,
         peers: peers.iter().map(|&peer| peer.to_owned()).collect(),

@@ -79,6 +79,7 @@ pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardLane)) -> Forwar
         let mut lane = WireguardLane {
             uid: 7,
             holds: 0,
+            is_punched: false,
             path: SleeveLane {
                 protection: keys(0, 0),
                 mtu_bytes: 1390,

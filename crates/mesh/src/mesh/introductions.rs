@@ -1,0 +1,305 @@
+//! Introductions: two peers without a connection exchange their addresses through a common neighbour, and dial each
+//! other there. If one is behind NAT, they also try a TCP simultaneous open (docs/internals/mesh.md).
+//!
+//! ```text
+//!   A ── offer ──► introducer ── introduction ──► B   dials A's addresses, and punches as the acceptor
+//!   A ◄── introduction ── introducer ◄── reply ── B   A dials B's addresses, and punches as the dialler
+//! ```
+
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+use std::time::Instant;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tracing::{debug, info};
+use wire::reach::{ADDRESSES_MAX, CAPABILITY, Message, Observed, Offer};
+use wire::{LinkId, PeerName};
+
+use super::links::Links;
+use crate::MeshOutput;
+use crate::link::CONGESTED_BYTES;
+use crate::maker::{Attempt, Welcome};
+use crate::search::{DIALS_BURST, is_routable};
+use crate::status::RelayReason;
+
+/// The source ports of simultaneous opens: below Kubernetes' NodePorts and the kernel's ephemeral ports.
+const PUNCH_PORTS: Range<u16> = 20_000..30_000;
+
+impl Links<'_> {
+    /// Keeps a search for each peer to which we have no established connection.
+    pub(super) fn follow_unconnected(&mut self, now: Instant) {
+        let (peers, us) = (&self.topology.peers, self.config.name);
+        let own = &peers.own().adjacencies;
+        let is_wanted =
+            |peer: &PeerName| *peer != us && own.get(peer).is_none_or(|it| !it.established);
+        self.dials
+            .searches
+            .follow(us, peers.names().filter(is_wanted), now);
+    }
+
+    /// Asks for the introductions that are due.
+    pub(super) fn search(&mut self, now: Instant) {
+        for peer in self.dials.searches.take_due(self.config.name, now) {
+            if self.table.connection_to(peer).is_none()
+                && let Err(reason) = self.send_offer(peer)
+            {
+                self.note_reason(peer, reason);
+            }
+        }
+    }
+
+    /// A message of the channel `weft-reach` arrived.
+    pub(super) fn receive_reach(&mut self, id: LinkId, payload: &[u8], now: Instant) {
+        let sender = self
+            .table
+            .find_introduced(id)
+            .filter(|it| it.understands(CAPABILITY));
+        let Some(sender) = sender.map(|it| it.remote()) else {
+            return;
+        };
+        match Message::decode(payload) {
+            Ok(Message::Offer(peer, offer)) => self.introduce_to(peer, (id, sender), offer),
+            Ok(Message::Introduction(peer, offer, observed)) => {
+                self.follow_introduction(id, peer, &offer, observed, now);
+            }
+            Ok(Message::Decline(peer)) => {
+                if let Some(link) = self.able_link_to(peer) {
+                    self.send_reach(link, &Message::Declined(sender));
+                }
+            }
+            Ok(Message::Declined(peer)) => self.note_reason(peer, RelayReason::PeerDeclines),
+            Ok(Message::Full(limit)) => self.note_full(id, limit),
+            Err(error) => debug!(%sender, %error, "ignoring an introduction message"),
+        }
+    }
+
+    fn send_offer(&mut self, peer: PeerName) -> Result<(), RelayReason> {
+        self.check_willing()?;
+        let attempts = self
+            .dials
+            .searches
+            .get_mut(peer)
+            .map_or(0, |it| it.attempts);
+        let introducer = self.choose_introducer(peer, attempts);
+        let introducer = introducer.ok_or(RelayReason::NoIntroducer)?;
+        let offer = self.offer_by(introducer, false, attempts > 1);
+        if let Some(search) = self.dials.searches.get_mut(peer) {
+            search.offered = Some(offer.punch_port);
+        }
+        self.send_reach(introducer, &Message::Offer(peer, offer));
+        Ok(())
+    }
+
+    fn check_willing(&self) -> Result<(), RelayReason> {
+        if !self.config.discovery {
+            return Err(RelayReason::NoDiscovery);
+        }
+        self.check_limit().map_err(|_| RelayReason::ConnLimit)
+    }
+
+    /// Chooses a common neighbour at random. Every other attempt prefers those that see both peers at public addresses.
+    fn choose_introducer(&mut self, peer: PeerName, attempts: u32) -> Option<LinkId> {
+        let candidate = |(name, id): (PeerName, LinkId)| {
+            let theirs = self.topology.peers.get(name)?.adjacencies.get(&peer)?;
+            let ends = [theirs.remote_address.parsed()?, self.table.get(id)?.remote];
+            let is_inside = ends.iter().any(|address| is_private(address.ip()));
+            self.able_link_to(name)
+                .map(|id| (is_inside && attempts % 2 == 1, id))
+        };
+        let mut candidates: Vec<_> = self.table.connections().filter_map(candidate).collect();
+        let best = candidates.iter().map(|(rank, _)| *rank).min()?;
+        candidates.retain(|(rank, _)| *rank == best);
+        candidates.choose(self.rng).map(|(_, id)| *id)
+    }
+
+    /// Our offer, in which the address of our link to the introducer comes first.
+    fn offer_by(&mut self, introducer: LinkId, is_reply: bool, is_retry: bool) -> Offer {
+        let local = self.table.get(introducer).map(|link| link.local.ip());
+        let mut addresses = self.dials.searches.addresses.clone();
+        addresses.sort_by_key(|ip| Some(*ip) != local);
+        addresses.truncate(ADDRESSES_MAX);
+        Offer {
+            is_reply,
+            is_retry,
+            port: self.config.port,
+            punch_port: self.rng.random_range(PUNCH_PORTS),
+            addresses,
+        }
+    }
+
+    /// Passes an offer on to `peer`, with the addresses at which we see both.
+    fn introduce_to(&mut self, peer: PeerName, (id, sender): (LinkId, PeerName), offer: Offer) {
+        let onward = self
+            .able_link_to(peer)
+            .filter(|link| self.config.discovery && *link != id);
+        let ends =
+            onward.and_then(|onward| Some((onward, self.table.get(id)?, self.table.get(onward)?)));
+        let Some((onward, from, to)) = ends else {
+            return self.send_reach(id, &Message::Declined(peer));
+        };
+        let theirs = from.remote.ip();
+        let udp = self
+            .table
+            .introduced(id)
+            .udp_address
+            .filter(|udp| udp.ip() == theirs);
+        let observed = Observed {
+            theirs,
+            udp_port: udp.map_or(0, |udp| udp.port()),
+            yours: to.remote.ip(),
+        };
+        self.send_reach(onward, &Message::Introduction(sender, offer, observed));
+    }
+
+    fn follow_introduction(
+        &mut self,
+        introducer: LinkId,
+        peer: PeerName,
+        offer: &Offer,
+        observed: Observed,
+        now: Instant,
+    ) {
+        if self.table.connection_to(peer).is_some() {
+            return;
+        }
+        if self.check_willing().is_err() || self.dials.searches.addresses.is_empty() {
+            return self.send_reach(introducer, &Message::Decline(peer));
+        }
+        let searches = &mut self.dials.searches;
+        let punch_port = if offer.is_reply {
+            searches.get_mut(peer).and_then(|it| it.offered.take())
+        } else if searches.admit_offer(self.config.name, peer, now) {
+            let reply = self.offer_by(introducer, true, offer.is_retry);
+            let punch_port = reply.punch_port;
+            self.send_reach(introducer, &Message::Offer(peer, reply));
+            Some(punch_port)
+        } else {
+            None
+        };
+        if let Some(punch_port) = punch_port {
+            self.punch(peer, offer, observed, punch_port, now);
+            self.dial_addresses(peer, offer, observed, now);
+        }
+    }
+
+    /// Dials the peer's public address from a port that it dials too.
+    fn punch(
+        &mut self,
+        peer: PeerName,
+        offer: &Offer,
+        observed: Observed,
+        port: u16,
+        now: Instant,
+    ) {
+        let Observed {
+            theirs,
+            yours,
+            udp_port,
+        } = observed;
+        // Without NAT, whatever blocks the router port is a firewall that somebody wants.
+        let has_nat =
+            !offer.addresses.contains(&theirs) || !self.dials.searches.addresses.contains(&yours);
+        // Behind the same NAT, the LAN has the first try.
+        let is_useful =
+            has_nat && theirs.is_ipv4() == yours.is_ipv4() && (theirs != yours || offer.is_retry);
+        if !is_useful
+            || !is_routable(theirs)
+            || !PUNCH_PORTS.contains(&offer.punch_port)
+            || !self.may_dial(now)
+        {
+            return;
+        }
+        let remote = SocketAddr::new(theirs, offer.punch_port);
+        if let Some(search) = self.dials.searches.get_mut(peer) {
+            search.punched = Some((remote, if udp_port == 0 { offer.port } else { udp_port }));
+        }
+        info!(conn = %format!("->[{remote}]"), %peer, "attempting connection through NAT");
+        let link = offer
+            .is_reply
+            .then(|| self.dials.expect(attempt(peer, remote), now));
+        self.outputs
+            .push(MeshOutput::DialDirect { link, port, remote });
+    }
+
+    /// Dials the peer's own addresses, but not the one at which it is seen: discovery dials that.
+    fn dial_addresses(&mut self, peer: PeerName, offer: &Offer, observed: Observed, now: Instant) {
+        for &ip in &offer.addresses {
+            let searches = &mut self.dials.searches;
+            // A private address can be that of the peer at its site, and that of another host at ours.
+            let is_another = searches.addresses.contains(&ip)
+                || searches
+                    .get_mut(peer)
+                    .is_some_and(|it| it.wrong.contains(&ip))
+                || self.table.iter().any(|(_, link)| link.remote.ip() == ip);
+            if ip == observed.theirs
+                || is_another
+                || !is_routable(ip)
+                || offer.port == 0
+                || !self.may_dial(now)
+            {
+                continue;
+            }
+            let remote = SocketAddr::new(ip, offer.port);
+            info!(conn = %format!("->[{remote}]"), %peer, "attempting connection to an address of the peer");
+            let link = Some(self.dials.expect(attempt(peer, remote), now));
+            self.outputs.push(MeshOutput::DialDirect {
+                link,
+                port: 0,
+                remote,
+            });
+        }
+    }
+
+    fn may_dial(&mut self, now: Instant) -> bool {
+        let shaking = self
+            .table
+            .iter()
+            .filter(|(_, link)| link.welcome.is_introduced() && link.introduced().is_none());
+        shaking.count() + self.dials.introduced_count() < DIALS_BURST as usize
+            && self.dials.searches.may_dial(now)
+    }
+
+    fn note_reason(&mut self, peer: PeerName, reason: RelayReason) {
+        if let Some(search) = self.dials.searches.get_mut(peer) {
+            search.reason = reason;
+        }
+    }
+
+    /// Returns our connection to a peer, if that understands the channel.
+    pub(super) fn able_link_to(&self, peer: PeerName) -> Option<LinkId> {
+        let link = self.table.connection_to(peer);
+        link.filter(|id| self.table.introduced(*id).understands(CAPABILITY))
+    }
+
+    pub(super) fn send_reach(&mut self, id: LinkId, message: &Message) {
+        if self
+            .table
+            .get(id)
+            .is_none_or(|link| link.unflushed_bytes > CONGESTED_BYTES)
+        {
+            return;
+        }
+        let message = wire::message::Message::GossipUnicast {
+            channel: wire::reach::CHANNEL.to_owned(),
+            source: self.config.name,
+            destination: self.table.introduced(id).remote(),
+            payload: message.encode(),
+        };
+        self.table.send_message(id, &message, self.outputs);
+    }
+}
+
+const fn attempt(peer: PeerName, address: SocketAddr) -> Attempt {
+    Attempt {
+        address,
+        welcome: Welcome::Exactly(peer),
+    }
+}
+
+fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_private(),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    }
+}

@@ -1,0 +1,105 @@
+//! What a peer at its connection limit does with one more Weft that dials it.
+//!
+//! A peer that is in the network already is told why it is turned away. A newcomer also gets the topology, and a moment
+//! to dial others. If it comes back and is still outside, all others are full too, and a redundant connection makes room.
+
+use std::time::Instant;
+
+use tracing::info;
+use wire::reach::Message;
+use wire::{LinkId, PeerName};
+
+use super::links::Links;
+use crate::failure::{Cause, FULL_HERE};
+use crate::maker::Ending;
+
+impl Links<'_> {
+    /// Whether our peer entry has room for one more connection; the error text if not.
+    pub(super) fn check_limit(&self) -> Result<(), String> {
+        let limit = self.config.conn_limit;
+        if limit != 0 && self.table.connection_count() >= limit {
+            return Err(format!("{FULL_HERE} ({limit})"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether gossip cannot reach the peer of a new link in any other way.
+    pub(super) fn is_newcomer(&mut self, id: LinkId) -> bool {
+        let name = self.table.introduced(id).remote();
+        !self.topology.gossip_unicast().contains_key(&name)
+    }
+
+    /// Ends a redundant connection for a newcomer that has visited before. Returns whether it did.
+    pub(super) fn evict_for(&mut self, id: LinkId, now: Instant) -> bool {
+        let name = self.table.introduced(id).remote();
+        let has_visited = self.dials.visitors.contains(&name);
+        let victim = (has_visited && self.is_newcomer(id)).then(|| self.most_redundant());
+        let Some(victim) = victim.flatten() else {
+            return false;
+        };
+        self.dials.visitors.retain(|visitor| *visitor != name);
+        info!(conn = %self.table.label(victim), "closing a redundant connection to make room for a new peer");
+        self.say_full(victim);
+        let error = format!("{FULL_HERE} ({})", self.config.conn_limit);
+        self.end(victim, &error, Ending::Full, now);
+        true
+    }
+
+    /// Remembers a newcomer that is let in for a moment only.
+    pub(super) fn note_visit(&mut self, id: LinkId, now: Instant) {
+        const VISITORS_MAX: usize = 256;
+        let (name, visitors) = (self.table.introduced(id).remote(), &mut self.dials.visitors);
+        visitors.retain(|visitor| *visitor != name);
+        visitors.truncate(VISITORS_MAX - 1);
+        visitors.push_front(name);
+        if let Some(link) = self.table.get(id) {
+            self.dials
+                .rejections
+                .insert(link.remote, Cause::FullHere, now);
+        }
+    }
+
+    pub(super) fn say_full(&mut self, id: LinkId) {
+        let limit = u32::try_from(self.config.conn_limit).unwrap_or(u32::MAX);
+        self.send_reach(id, &Message::Full(limit));
+    }
+
+    /// The other end of a link is about to close it for this limit.
+    pub(super) fn note_full(&mut self, id: LinkId, limit: u32) {
+        if let Some(introduced) = self
+            .table
+            .get_mut(id)
+            .and_then(|link| link.introduced_mut())
+        {
+            introduced.reached_limit = Some(limit);
+        }
+    }
+
+    /// Returns the connection to the Weft that has the most established connections to our other neighbours, if any has
+    /// one. Peers that the operator named are kept.
+    fn most_redundant(&self) -> Option<LinkId> {
+        let (peers, named) = (&self.topology.peers, self.dials.maker.direct_addresses());
+        let works = |from: PeerName, to: PeerName| {
+            let adjacency = peers.get(from).and_then(|peer| peer.adjacencies.get(&to));
+            adjacency.is_some_and(|it| it.established)
+        };
+        let detours = |name: PeerName| {
+            let others = self.table.connections().map(|(other, _)| other);
+            others
+                .filter(|other| {
+                    works(peers.us(), *other) && works(*other, name) && works(name, *other)
+                })
+                .count()
+        };
+        let candidates = self.table.connections().filter_map(|(name, id)| {
+            let ip = self.table.get(id)?.remote.ip();
+            let is_named = named.iter().any(|address| address.ip() == ip);
+            let link = self.able_link_to(name).filter(|_| !is_named)?;
+            Some((detours(name), link))
+        });
+        candidates
+            .max()
+            .filter(|(detours, _)| *detours > 0)
+            .map(|(_, link)| link)
+    }
+}

@@ -1,0 +1,184 @@
+//! The search for a direct path to each peer that is reached only through others: when it is next tried, and how it went.
+//! `mesh::introductions` sends and receives the messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use wire::PeerName;
+
+use crate::TokenBucket;
+use crate::status::RelayReason;
+
+/// How long ordinary dials have before the peer with the lower name asks for an introduction.
+const FIRST_WAIT: Duration = Duration::from_millis(1500);
+/// How much longer the other peer waits, so that the two do not ask at once.
+const STAGGER: Duration = Duration::from_secs(2);
+/// The bounds of the interval between attempts, which doubles. The first outlasts the dials of an attempt.
+const INTERVAL_MIN: Duration = Duration::from_secs(5);
+const INTERVAL_MAX: Duration = Duration::from_mins(6);
+/// The shortest interval at which one peer's offers are followed.
+const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// How many addresses from introductions are dialled at once, and the time in which one more is allowed.
+pub(crate) const DIALS_BURST: u32 = 64;
+const DIAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The most addresses remembered for a peer at which somebody else answered.
+const WRONG_MAX: usize = 16;
+
+/// All searches.
+#[derive(Debug)]
+pub(crate) struct Searches {
+    /// This host's addresses. Without any, nothing is searched.
+    pub(crate) addresses: Vec<IpAddr>,
+    by_peer: BTreeMap<PeerName, Search>,
+    /// No search is due before this.
+    due: Option<Instant>,
+    budget: TokenBucket,
+}
+
+/// The search for one peer.
+#[derive(Debug, Clone)]
+pub(crate) struct Search {
+    due: Instant,
+    /// The attempts so far, whichever peer began them.
+    pub(crate) attempts: u32,
+    followed_at: Option<Instant>,
+    /// The punch port of our offer that awaits its reply.
+    pub(crate) offered: Option<u16>,
+    /// The remote address of the last simultaneous open, and the peer's UDP port behind it.
+    pub(crate) punched: Option<(SocketAddr, u16)>,
+    /// Addresses at which somebody else answered.
+    pub(crate) wrong: BTreeSet<IpAddr>,
+    pub(crate) reason: RelayReason,
+}
+
+impl Searches {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            addresses: Vec::new(),
+            by_peer: BTreeMap::new(),
+            due: None,
+            budget: TokenBucket::with_rate(DIALS_BURST, DIAL_INTERVAL, now),
+        }
+    }
+
+    /// Keeps a search for exactly these peers, to which we have no established connection.
+    pub(crate) fn follow(
+        &mut self,
+        us: PeerName,
+        peers: impl Iterator<Item = PeerName>,
+        now: Instant,
+    ) {
+        let mut before = std::mem::take(&mut self.by_peer);
+        let search = |peer| {
+            let new = || Search::new(now + FIRST_WAIT + stagger(us, peer));
+            (peer, before.remove(&peer).unwrap_or_else(new))
+        };
+        self.by_peer = peers.map(search).collect();
+        self.reschedule();
+    }
+
+    pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut Search> {
+        self.by_peer.get_mut(&peer)
+    }
+
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.due.filter(|_| !self.addresses.is_empty())
+    }
+
+    /// Returns the peers whose attempt is due, and schedules their next one.
+    pub(crate) fn take_due(&mut self, us: PeerName, now: Instant) -> Vec<PeerName> {
+        let due = self
+            .by_peer
+            .iter_mut()
+            .filter(|(_, search)| search.due <= now);
+        let due = due.map(|(peer, search)| {
+            search.count_attempt(stagger(us, *peer), now);
+            *peer
+        });
+        let due = due.collect();
+        self.reschedule();
+        due
+    }
+
+    /// A peer has begun an attempt. Returns whether to take part; that counts as an attempt of ours.
+    pub(crate) fn admit_offer(&mut self, us: PeerName, peer: PeerName, now: Instant) -> bool {
+        let search = self.by_peer.get_mut(&peer);
+        let is_rested = |search: &&mut Search| {
+            search
+                .followed_at
+                .is_none_or(|at| now >= at + OFFER_INTERVAL_MIN)
+        };
+        let Some(search) = search.filter(is_rested) else {
+            return false;
+        };
+        search.followed_at = Some(now);
+        search.count_attempt(stagger(us, peer), now);
+        self.reschedule();
+        true
+    }
+
+    /// Returns whether one more address may be dialled.
+    pub(crate) fn may_dial(&mut self, now: Instant) -> bool {
+        self.budget.take(now).is_ok()
+    }
+
+    /// Somebody other than `peer` has answered at this address.
+    pub(crate) fn note_wrong(&mut self, peer: PeerName, ip: IpAddr) {
+        if let Some(search) = self.get_mut(peer).filter(|it| it.wrong.len() < WRONG_MAX) {
+            search.wrong.insert(ip);
+        }
+    }
+
+    /// Returns the UDP port of a peer, if a link to this address of it is a simultaneous open.
+    pub(crate) fn punched(&self, peer: PeerName, remote: SocketAddr) -> Option<u16> {
+        let (address, udp_port) = self.by_peer.get(&peer)?.punched?;
+        (address == remote).then_some(udp_port)
+    }
+
+    pub(crate) fn reasons(&self) -> impl Iterator<Item = (PeerName, RelayReason)> {
+        self.by_peer.iter().map(|(peer, it)| (*peer, it.reason))
+    }
+
+    fn reschedule(&mut self) {
+        self.due = self.by_peer.values().map(|search| search.due).min();
+    }
+}
+
+impl Search {
+    fn new(due: Instant) -> Self {
+        Self {
+            due,
+            attempts: 0,
+            followed_at: None,
+            offered: None,
+            punched: None,
+            wrong: BTreeSet::new(),
+            reason: RelayReason::Searching,
+        }
+    }
+
+    fn count_attempt(&mut self, stagger: Duration, now: Instant) {
+        let interval = (INTERVAL_MIN * (1 << self.attempts.min(8))).min(INTERVAL_MAX);
+        self.due = now + interval + stagger;
+        self.reason = if self.attempts == 0 {
+            RelayReason::Searching
+        } else {
+            RelayReason::NoDirectPath
+        };
+        self.attempts = self.attempts.saturating_add(1);
+    }
+}
+
+fn stagger(us: PeerName, peer: PeerName) -> Duration {
+    if us < peer { Duration::ZERO } else { STAGGER }
+}
+
+/// Returns whether an address can be that of another host. Link-local ones include the metadata services of clouds.
+pub fn is_routable(ip: IpAddr) -> bool {
+    let is_special = match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.is_unspecified(),
+    };
+    !is_special && !ip.is_loopback() && !ip.is_multicast()
+}

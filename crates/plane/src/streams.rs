@@ -1,0 +1,295 @@
+//! The connections of TCP tunnels. Any thread writes to them without waiting, and the thread `weft-tcp` reads them all.
+//!
+//! ```text
+//! record   length (2) | datagram length (2) | sleeve datagrams, each that long but the last
+//! ```
+//!
+//! The kernel's send buffer is the queue. A record that finds it full is dropped, as a router would drop it.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, IoSlice, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex};
+
+use arc_swap::ArcSwap;
+use overlay::frame::counters::DropReason;
+use overlay::frame::train::RUN_DATAGRAMS_MAX;
+use overlay::kind::LaneEvent;
+use overlay::tcp::TcpEvent;
+use rustix::event::{Timespec, epoll};
+use rustix::io::Errno;
+use wire::LinkId;
+
+use crate::events::{Sender, lock};
+
+const HEAD_BYTES: usize = 4;
+/// The most that is read from one connection before the next has its turn.
+const ARENA_BYTES: usize = 256 << 10;
+/// The epoll token of the waker. Connections are numbered from 1.
+const WAKER: u64 = 0;
+
+/// One connection.
+pub(crate) struct Stream {
+    pub(crate) link: LinkId,
+    pub(crate) remote: SocketAddr,
+    token: u64,
+    socket: TcpStream,
+    /// The rest of a record that the kernel took in part.
+    unsent: Mutex<Vec<u8>>,
+    /// The start of a record that has arrived in part.
+    unread: Mutex<Vec<u8>>,
+}
+
+/// All connections.
+pub(crate) struct Streams {
+    by_link: ArcSwap<BTreeMap<LinkId, Arc<Stream>>>,
+    /// The last token. Its lock orders all changes, and the events that tell of them.
+    changes: Mutex<u64>,
+    epoll: OwnedFd,
+    events: Sender,
+}
+
+impl Streams {
+    pub(crate) fn new(events: Sender) -> io::Result<Self> {
+        Ok(Self {
+            by_link: ArcSwap::default(),
+            changes: Mutex::new(WAKER),
+            epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+            events,
+        })
+    }
+
+    /// Takes a non-blocking connection, in place of any that the link has.
+    pub(crate) fn add(&self, link: LinkId, socket: TcpStream) -> io::Result<()> {
+        linux::path::prepare_tunnel(&socket)?;
+        let mut token = lock(&self.changes);
+        *token += 1;
+        let stream = Arc::new(Stream {
+            link,
+            remote: wire::canonical(socket.peer_addr()?),
+            token: *token,
+            socket,
+            unsent: Mutex::default(),
+            unread: Mutex::default(),
+        });
+        let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
+        epoll::add(
+            &self.epoll,
+            &stream.socket,
+            epoll::EventData::new_u64(*token),
+            flags,
+        )?;
+        let mut all = BTreeMap::clone(&self.by_link.load());
+        all.insert(link, stream);
+        self.by_link.store(Arc::new(all));
+        self.events
+            .insist(LaneEvent::Tcp(TcpEvent::Opened).on(link));
+        Ok(())
+    }
+
+    /// Ends the connections of all other links, without an event.
+    pub(crate) fn retain(&self, stays: impl Fn(LinkId) -> bool) {
+        let _changing = lock(&self.changes);
+        if !self.by_link.load().keys().all(|link| stays(*link)) {
+            let mut all = BTreeMap::clone(&self.by_link.load());
+            all.retain(|link, _| stays(*link));
+            self.by_link.store(Arc::new(all));
+        }
+    }
+
+    /// Sends a run of datagrams as one record.
+    pub(crate) fn send(
+        &self,
+        link: LinkId,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    ) -> Result<(), DropReason> {
+        let all = self.by_link.load();
+        let stream = all.get(&link).ok_or(DropReason::NoTunnel)?;
+        let lengths = [bytes.len(), datagram_bytes].map(u16::try_from);
+        let [Ok(length), Ok(each)] = lengths.map(|length| length.map(u16::to_be_bytes)) else {
+            return Err(DropReason::TooBigDatagram);
+        };
+        let parts = [&length[..], &each, bytes];
+        let mut unsent = lock(&stream.unsent);
+        let written = stream
+            .flush(&mut unsent)
+            .and_then(|()| (&stream.socket).write_vectored(&parts.map(IoSlice::new)));
+        match written {
+            Ok(mut written) => {
+                for part in parts {
+                    let taken = written.min(part.len());
+                    unsent.extend_from_slice(&part[taken..]);
+                    written -= taken;
+                }
+                Ok(())
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(DropReason::TcpQueueFull),
+            // The reader sees the end too.
+            Err(_) => Err(DropReason::SendFailed),
+        }
+    }
+
+    /// Ends a connection that has failed, unless it was replaced already.
+    fn fail(&self, stream: &Stream, error: &io::Error) {
+        let _changing = lock(&self.changes);
+        let mut all = BTreeMap::clone(&self.by_link.load());
+        if all
+            .remove(&stream.link)
+            .is_some_and(|it| it.token == stream.token)
+        {
+            tracing::info!(address = %stream.remote, %error, "TCP tunnel closed");
+            self.by_link.store(Arc::new(all));
+            self.events
+                .insist(LaneEvent::Tcp(TcpEvent::Closed).on(stream.link));
+        }
+    }
+
+    /// Serves all connections until `is_stopped`, which is asked whenever `waker` is readable. `take` gets the whole records of
+    /// one read: where each is in the arena, and the length of its datagrams.
+    pub(crate) fn serve(
+        &self,
+        waker: &OwnedFd,
+        is_stopped: impl Fn() -> bool,
+        mut take: impl FnMut(&Stream, &mut [u8], &[(Range<usize>, usize)]),
+    ) -> io::Result<()> {
+        epoll::add(
+            &self.epoll,
+            waker,
+            epoll::EventData::new_u64(WAKER),
+            epoll::EventFlags::IN,
+        )?;
+        let (mut arena, mut records) = (vec![0; ARENA_BYTES], Vec::new());
+        let (mut events, mut ready) = (
+            Vec::<epoll::Event>::with_capacity(64),
+            Vec::<Arc<Stream>>::new(),
+        );
+        while !is_stopped() {
+            let timeout = (!ready.is_empty()).then(Timespec::default);
+            match epoll::wait(
+                &self.epoll,
+                rustix::buffer::spare_capacity(&mut events),
+                timeout.as_ref(),
+            ) {
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+            for token in events.drain(..).map(|event| event.data.u64()) {
+                // A connection is published just after it is registered.
+                let _changing = lock(&self.changes);
+                let is_meant = |stream: &&Arc<Stream>| stream.token == token;
+                if ready.iter().find(is_meant).is_none() {
+                    ready.extend(self.by_link.load().values().find(is_meant).cloned());
+                }
+            }
+            ready.retain(|stream| {
+                // If it fails for good, so does the read.
+                let _ = stream.flush(&mut lock(&stream.unsent));
+                let read = stream.read(&mut arena, &mut records);
+                match &read {
+                    Ok(()) => take(stream, &mut arena, &records),
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    Err(error) => self.fail(stream, error),
+                }
+                read.is_ok()
+            });
+        }
+        Ok(())
+    }
+}
+
+impl Stream {
+    fn flush(&self, unsent: &mut Vec<u8>) -> io::Result<()> {
+        while !unsent.is_empty() {
+            let written = (&self.socket).write(unsent)?;
+            unsent.drain(..written);
+        }
+        Ok(())
+    }
+
+    /// Reads once, and lists the records that are whole.
+    fn read(&self, arena: &mut [u8], records: &mut Vec<(Range<usize>, usize)>) -> io::Result<()> {
+        let mut unread = lock(&self.unread);
+        let read = (&self.socket).read(&mut arena[unread.len()..])?;
+        if read == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        arena[..unread.len()].copy_from_slice(&unread);
+        let filled = &arena[..unread.len() + read];
+        let rest = split_records(filled, records)?;
+        unread.clear();
+        unread.extend_from_slice(&filled[rest..]);
+        Ok(())
+    }
+}
+
+/// Lists the whole records at the start of `bytes`, and returns where the rest begins.
+fn split_records(bytes: &[u8], records: &mut Vec<(Range<usize>, usize)>) -> io::Result<usize> {
+    records.clear();
+    let mut at = 0;
+    while let Some(&[a, b, c, d]) = bytes[at..].first_chunk() {
+        let [length, each] = [[a, b], [c, d]].map(|field| usize::from(u16::from_be_bytes(field)));
+        if length == 0 || length > each * RUN_DATAGRAMS_MAX {
+            return Err(io::Error::new(ErrorKind::InvalidData, "malformed record"));
+        }
+        let record = at + HEAD_BYTES..at + HEAD_BYTES + length;
+        if record.end > bytes.len() {
+            break;
+        }
+        at = record.end;
+        records.push((record, each));
+    }
+    Ok(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn records_are_found_however_the_stream_is_cut() {
+        let bytes = [0, 3, 0, 2, 7, 7, 7, 0, 1, 0, 1, 9];
+        let mut records = Vec::new();
+        for (end, whole, rest) in [(3, 0, 0), (6, 0, 0), (7, 1, 7), (11, 1, 7), (12, 2, 12)] {
+            assert_eq!(split_records(&bytes[..end], &mut records).ok(), Some(rest));
+            assert_eq!(records, [(4..7, 2), (11..12, 1)][..whole]);
+        }
+        for head in [[0, 0, 0, 1], [0, 1, 0, 0], [0, 65, 0, 1]] {
+            assert!(split_records(&head, &mut records).is_err(), "{head:?}");
+        }
+    }
+
+    #[test]
+    fn a_full_queue_drops_whole_records() -> io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let near = TcpStream::connect(listener.local_addr()?)?;
+        let (mut far, link) = (listener.accept()?.0, LinkId::outbound(1));
+        near.set_nonblocking(true)?;
+        let streams = Streams::new(crate::events::queue(1).0)?;
+        streams.add(link, near)?;
+        let taken = (0..1000)
+            .take_while(|_| streams.send(link, &[1; 60_001], 1400).is_ok())
+            .count();
+        assert!(taken * 60_001 < 2 << 20, "{taken} records are queued");
+        assert_eq!(
+            streams.send(link, &[1; 10], 10),
+            Err(DropReason::TcpQueueFull)
+        );
+
+        let (mut bytes, mut records) = (vec![0; (taken - 1) * 60_005], Vec::new());
+        far.read_exact(&mut bytes)?;
+        while streams.send(link, &[2; 10], 10).is_err() {
+            std::thread::yield_now();
+        }
+        let mut rest = vec![0; 60_005 + 14];
+        streams.by_link.load()[&link].flush(&mut lock(&streams.by_link.load()[&link].unsent))?;
+        far.read_exact(&mut rest)?;
+        assert_eq!(split_records(&rest, &mut records)?, rest.len());
+        assert_eq!(records, [(4..60_005, 1400), (60_009..60_019, 10)]);
+        Ok(())
+    }
+}

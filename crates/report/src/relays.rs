@@ -1,0 +1,44 @@
+//! The texts that say why traffic to a peer is relayed.
+
+use std::collections::BTreeMap;
+
+use api::report::Router;
+
+/// Returns the sentence for a reason's word. A word of a later release stands for itself.
+pub(crate) fn explain(word: &str) -> &str {
+    match word {
+        "searching" => "a direct path is being tried",
+        "no-direct-path" => {
+            "no direct path was found; a NAT changes ports, or a firewall blocks it"
+        }
+        "no-introducer" => "no common peer can introduce the two hosts",
+        "peer-declines" => {
+            "the peer or the introducer has discovery off, is full or runs an older release"
+        }
+        "no-discovery" => "this host runs with --no-discovery",
+        "conn-limit" => "this host has reached --conn-limit",
+        "no-tunnel" => "the hosts are connected, but no tunnel works between them",
+        other => other,
+    }
+}
+
+/// Returns a sentence for each reason, with the number of its peers.
+pub(crate) fn summary(router: &Router) -> Vec<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let all = router.connections.iter().chain(&router.relayed);
+    // A peer can have several targets.
+    let by_peer = all.filter_map(|it| {
+        Some((
+            it.peer.as_ref().unwrap_or(&it.address),
+            it.relay_reason.as_deref()?,
+        ))
+    });
+    for word in BTreeMap::from_iter(by_peer).into_values() {
+        *counts.entry(word).or_default() += 1;
+    }
+    let sentence = |(word, count)| {
+        let peers = if count == 1 { "peer" } else { "peers" };
+        format!("{count} {peers}: {}", explain(word))
+    };
+    counts.into_iter().map(sentence).collect()
+}

@@ -1,0 +1,188 @@
+//! The messages by which a common neighbour introduces two peers, and by which a full peer says so
+//! (docs/protocol/extensions.md).
+
+use std::net::IpAddr;
+
+use crate::compact::Reader;
+use crate::{CompactError, PeerName};
+
+/// The gossip channel. Its messages are unicasts to a neighbour.
+pub const CHANNEL: &str = "weft-reach";
+/// The capability of peers that understand them.
+pub const CAPABILITY: &str = "reach";
+/// The most addresses that a peer announces.
+pub const ADDRESSES_MAX: usize = 8;
+
+/// A message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Message {
+    /// Asks the receiver to pass an offer on to its neighbour of this name.
+    Offer(PeerName, Offer),
+    /// The offer of the sender's neighbour of this name.
+    Introduction(PeerName, Offer, Observed),
+    /// Asks the receiver to tell its neighbour of this name that the sender does not take part.
+    Decline(PeerName),
+    /// The peer of this name does not take part.
+    Declined(PeerName),
+    /// The sender has reached this connection limit, and will close the link.
+    Full(u32),
+}
+
+/// How a peer can be reached, in its own words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Offer {
+    /// Whether it answers an offer of the other peer.
+    pub is_reply: bool,
+    /// Whether an earlier attempt has failed.
+    pub is_retry: bool,
+    /// Its router port.
+    pub port: u16,
+    /// The TCP port from which it dials for a simultaneous open.
+    pub punch_port: u16,
+    /// Its own addresses.
+    pub addresses: Vec<IpAddr>,
+}
+
+/// What the introducer sees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Observed {
+    /// The address of the introduced peer.
+    pub theirs: IpAddr,
+    /// The source port of that peer's sleeve datagrams, or 0.
+    pub udp_port: u16,
+    /// The address of the message's receiver.
+    pub yours: IpAddr,
+}
+
+impl Message {
+    /// Encodes it.
+    pub fn encode(&self) -> Vec<u8> {
+        let start = |kind: u8, peer: &PeerName| [&[kind][..], &peer.to_bytes()].concat();
+        match self {
+            Self::Offer(peer, offer) => offer.append_to(start(0, peer)),
+            Self::Introduction(peer, offer, observed) => {
+                let mut out = offer.append_to(start(1, peer));
+                put_ip(&mut out, observed.theirs);
+                out.extend(observed.udp_port.to_be_bytes());
+                put_ip(&mut out, observed.yours);
+                out
+            }
+            Self::Decline(peer) => start(2, peer),
+            Self::Declined(peer) => start(3, peer),
+            Self::Full(limit) => [&[4][..], &limit.to_be_bytes()].concat(),
+        }
+    }
+
+    /// Decodes one.
+    ///
+    /// # Errors
+    ///
+    /// If the payload is malformed or of an unknown kind.
+    pub fn decode(payload: &[u8]) -> Result<Self, CompactError> {
+        let mut from = Reader::new(payload);
+        let message = match from.byte()? {
+            0 => Self::Offer(from.name()?, Offer::read(&mut from)?),
+            1 => Self::Introduction(
+                from.name()?,
+                Offer::read(&mut from)?,
+                Observed {
+                    theirs: read_ip(&mut from)?,
+                    udp_port: u16::from_be_bytes(from.array()?),
+                    yours: read_ip(&mut from)?,
+                },
+            ),
+            2 => Self::Decline(from.name()?),
+            3 => Self::Declined(from.name()?),
+            4 => Self::Full(u32::from_be_bytes(from.array()?)),
+            kind => return Err(CompactError::UnknownKind(kind)),
+        };
+        from.finish(message)
+    }
+}
+
+impl Offer {
+    fn append_to(&self, mut out: Vec<u8>) -> Vec<u8> {
+        let addresses = &self.addresses[..self.addresses.len().min(ADDRESSES_MAX)];
+        out.push(u8::from(self.is_reply) | u8::from(self.is_retry) << 1);
+        out.extend(self.port.to_be_bytes());
+        out.extend(self.punch_port.to_be_bytes());
+        out.push(addresses.len() as u8);
+        addresses.iter().for_each(|ip| put_ip(&mut out, *ip));
+        out
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Self, CompactError> {
+        let flags = from.byte()?;
+        let port = u16::from_be_bytes(from.array()?);
+        let punch_port = u16::from_be_bytes(from.array()?);
+        let count = usize::from(from.byte()?);
+        if count > ADDRESSES_MAX {
+            return Err(CompactError::TooLarge);
+        }
+        Ok(Self {
+            is_reply: flags & 1 != 0,
+            is_retry: flags & 2 != 0,
+            port,
+            punch_port,
+            addresses: (0..count)
+                .map(|_| read_ip(from))
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+/// Writes 16 bytes, with IPv4 mapped.
+fn put_ip(out: &mut Vec<u8>, ip: IpAddr) {
+    out.extend(match ip {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    });
+}
+
+fn read_ip(from: &mut Reader<'_>) -> Result<IpAddr, CompactError> {
+    Ok(IpAddr::from(from.array::<16>()?).to_canonical())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn offer(addresses: usize) -> Offer {
+        Offer {
+            is_reply: false,
+            is_retry: true,
+            port: 6783,
+            punch_port: 20_001,
+            addresses: vec![[192, 168, 1, 2].into(); addresses],
+        }
+    }
+
+    #[test]
+    fn every_message_is_read_back_and_no_truncation_of_it() {
+        let peer = PeerName::from_u64(7);
+        let observed = Observed {
+            theirs: [198, 51, 100, 1].into(),
+            udp_port: 1024,
+            yours: "2001:db8::1".parse().unwrap(),
+        };
+        for message in [
+            Message::Offer(peer, offer(0)),
+            Message::Introduction(peer, offer(ADDRESSES_MAX), observed),
+            Message::Decline(peer),
+            Message::Declined(peer),
+            Message::Full(200),
+        ] {
+            let bytes = message.encode();
+            assert!((0..bytes.len()).all(|end| Message::decode(&bytes[..end]).is_err()));
+            assert_eq!(Message::decode(&bytes), Ok(message));
+        }
+    }
+
+    #[test]
+    fn an_offer_with_too_many_addresses_is_refused() {
+        let mut bytes = Message::Offer(PeerName::from_u64(7), offer(ADDRESSES_MAX)).encode();
+        bytes[12] += 1;
+        bytes.extend([1; 16]);
+        assert_eq!(Message::decode(&bytes), Err(CompactError::TooLarge));
+    }
+}
