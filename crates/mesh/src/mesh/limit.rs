@@ -3,6 +3,7 @@
 //! A peer that is in the network already is told why it is turned away. A newcomer also gets the topology, and a moment
 //! to dial others. If it comes back and is still outside, all others are full too, and a redundant connection makes room.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use tracing::info;
@@ -46,13 +47,17 @@ impl Links<'_> {
     }
 
     /// Remembers a newcomer that is let in for a moment only.
-    pub(super) fn note_visit(&mut self, id: LinkId, now: Instant) {
+    pub(super) fn note_visit(&mut self, id: LinkId) {
         const VISITORS_MAX: usize = 256;
         let (name, visitors) = (self.table.introduced(id).remote(), &mut self.dials.visitors);
         visitors.retain(|visitor| *visitor != name);
         visitors.truncate(VISITORS_MAX - 1);
         visitors.push_front(name);
-        if let Some(link) = self.table.get(id) {
+    }
+
+    /// Remembers for the status that a host which dialled us is turned away.
+    pub(super) fn note_turned_away(&mut self, id: LinkId, now: Instant) {
+        if let Some(link) = self.table.get(id).filter(|_| !id.is_outbound()) {
             self.dials
                 .rejections
                 .insert(link.remote, Cause::FullHere, now);
@@ -75,21 +80,42 @@ impl Links<'_> {
         }
     }
 
-    /// Returns the connection to the Weft that has the most established connections to our other neighbours, if any has
-    /// one. Peers that the operator named are kept.
+    /// Returns a connection to a Weft that other neighbours lead to as well, and of those the one that most of them are
+    /// connected to. Peers that the operator named are kept.
     fn most_redundant(&self) -> Option<LinkId> {
         let (peers, named) = (&self.topology.peers, self.dials.maker.direct_addresses());
         let works = |from: PeerName, to: PeerName| {
             let adjacency = peers.get(from).and_then(|peer| peer.adjacencies.get(&to));
             adjacency.is_some_and(|it| it.established)
         };
+        let neighbours: Vec<PeerName> = self
+            .table
+            .connections()
+            .map(|(name, _)| name)
+            .filter(|name| works(peers.us(), *name))
+            .collect();
+        // The parts into which the network would fall without this peer, each named after one neighbour.
+        let mut parts = BTreeMap::new();
+        for &first in &neighbours {
+            let mut open = vec![first];
+            while let Some(name) = open.pop() {
+                if name != peers.us() && !parts.contains_key(&name) {
+                    parts.insert(name, first);
+                    let next = peers
+                        .get(name)
+                        .into_iter()
+                        .flat_map(|peer| peer.adjacencies.keys());
+                    open.extend(next.filter(|other| works(name, **other) && works(**other, name)));
+                }
+            }
+        }
         let detours = |name: PeerName| {
-            let others = self.table.connections().map(|(other, _)| other);
+            let others = neighbours
+                .iter()
+                .filter(|other| **other != name && parts.get(other) == parts.get(&name));
             others
-                .filter(|other| {
-                    works(peers.us(), *other) && works(*other, name) && works(name, *other)
-                })
-                .count()
+                .map(|other| 1 + usize::from(works(*other, name)))
+                .sum::<usize>()
         };
         let candidates = self.table.connections().filter_map(|(name, id)| {
             let ip = self.table.get(id)?.remote.ip();

@@ -444,7 +444,7 @@ impl Links<'_> {
         let has_room = self.table.iter().filter(is_leaving).count() < FAREWELLS_MAX;
         let is_visitor = ending == Ending::Full && self.is_newcomer(id);
         if is_visitor {
-            self.note_visit(id, now);
+            self.note_visit(id);
         }
         if !(is_clone || is_visitor) || !has_room {
             self.end(id, &error, ending, now);
@@ -596,15 +596,16 @@ impl Links<'_> {
         let Err(error) = self.check_limit() else {
             return Ok(());
         };
-        if !self
+        let is_able = self
             .table
             .introduced(id)
-            .understands(wire::reach::CAPABILITY)
-        {
-            return Err(error.into());
-        }
-        if self.evict_for(id, now) {
+            .understands(wire::reach::CAPABILITY);
+        if is_able && self.evict_for(id, now) {
             return Ok(());
+        }
+        self.note_turned_away(id, now);
+        if !is_able {
+            return Err(error.into());
         }
         self.say_full(id);
         Err(Refused {

@@ -7,6 +7,7 @@ mod cluster;
 mod deltas;
 mod floods;
 mod gossip;
+mod introductions;
 mod liars;
 mod links;
 mod mutations;

@@ -6,5 +6,6 @@ mod budgets;
 mod clocks;
 mod histories;
 mod names;
+mod reach;
 mod second_kind;
 mod seeds;

@@ -72,6 +72,7 @@ mod netns_peer_name;
 mod netns_ping;
 mod netns_policy;
 mod netns_ports;
+mod netns_reach;
 mod netns_real_hosts;
 mod netns_released;
 mod netns_security;

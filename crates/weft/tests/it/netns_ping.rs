@@ -125,7 +125,10 @@ fn an_original_answers_and_relays_and_has_no_complaint() {
 #[test]
 fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
     let Some(lab) = Lab::encrypted() else { return };
-    let [a, b] = pair(&lab);
+    let [a, b] = lab.hosts(["a", "b"]);
+    a.launch(&["--no-tcp-fallback"]);
+    b.join(&[&a]);
+    a.wait_established(1);
     measured(&a, "b", |_| true);
     let rules = "add table inet t; add chain inet t in { type filter hook input priority 0; }; \
                  add rule inet t in udp dport 6783-6785 drop";

@@ -227,7 +227,7 @@ fn every_command_of_the_guide_says_what_the_guide_says_and_the_last_finds_all_we
     let hosts = lab.hosts(["a", "b"]);
     let rules = "table inet filter { chain input { type filter hook input priority 0; udp dport 1024-65535 drop; }; }";
     hosts[1].namespace.run("nft", &[rules]);
-    hosts[0].launch(&[]);
+    hosts[0].launch(&["--no-tcp-fallback"]);
     hosts[1].join(&[&hosts[0]]);
     let web = lab.attached(&hosts[0], "web", &["10.32.0.1/12"]);
     let db = lab.attached(&hosts[1], "db", &["10.40.0.1/12"]);

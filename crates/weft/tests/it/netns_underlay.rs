@@ -234,7 +234,7 @@ fn a_side_of_a_triangle_without_udp_in_one_direction_is_named_and_gone_around() 
 /// Of three hosts, one stops hearing another.
 fn go_around_a_side(lab: &Lab, deaf: usize, other: usize) {
     let hosts = lab.hosts(["a", "b", "c"]);
-    hosts[0].launch(&[]);
+    hosts[0].launch(&["--no-tcp-fallback"]);
     hosts[1].join(&[&hosts[0]]);
     hosts[2].join(&[&hosts[0], &hosts[1]]);
     hosts.iter().for_each(|host| host.wait_established(2));
