@@ -1,7 +1,7 @@
 //! The search for a direct path to each peer that is reached only through others: when it is next tried, and how it went.
 //! `mesh::introductions` sends and receives the messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,9 @@ const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// How many addresses from introductions are dialled at once, and the time in which one more is allowed.
 pub(crate) const DIALS_BURST: u32 = 64;
 const DIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The most addresses remembered for a peer at which somebody else answered.
-const WRONG_MAX: usize = 16;
+/// The most addresses that are dialled for one peer, until they are forgotten after this time.
+const TRIED_MAX: usize = 32;
+const TRIED_MEMORY: Duration = Duration::from_hours(24);
 
 /// All searches.
 #[derive(Debug)]
@@ -47,8 +48,9 @@ pub(crate) struct Search {
     pub(crate) offered: Option<u16>,
     /// The remote address of the last simultaneous open, and the peer's UDP port behind it.
     pub(crate) punched: Option<(SocketAddr, u16)>,
-    /// Addresses at which somebody else answered.
-    pub(crate) wrong: BTreeSet<IpAddr>,
+    /// The addresses that were dialled, and whether somebody else answered there.
+    tried: BTreeMap<IpAddr, bool>,
+    forget_at: Instant,
     pub(crate) reason: RelayReason,
 }
 
@@ -86,17 +88,22 @@ impl Searches {
         self.due.filter(|_| !self.addresses.is_empty())
     }
 
-    /// Returns the peers whose attempt is due, and schedules their next one.
-    pub(crate) fn take_due(&mut self, us: PeerName, now: Instant) -> Vec<PeerName> {
-        let due = self
-            .by_peer
-            .iter_mut()
-            .filter(|(_, search)| search.due <= now);
-        let due = due.map(|(peer, search)| {
-            search.count_attempt(stagger(us, *peer), now);
-            *peer
-        });
-        let due = due.collect();
+    /// Returns the peers whose attempt is due, and schedules their next one. For those that `must_wait`, only time passes.
+    pub(crate) fn take_due(
+        &mut self,
+        us: PeerName,
+        must_wait: impl Fn(PeerName) -> bool,
+        now: Instant,
+    ) -> Vec<PeerName> {
+        let mut due = Vec::new();
+        for (peer, search) in self.by_peer.iter_mut().filter(|(_, it)| it.due <= now) {
+            if must_wait(*peer) {
+                search.due = now + INTERVAL_MIN + stagger(us, *peer);
+            } else {
+                search.count_attempt(stagger(us, *peer), now);
+                due.push(*peer);
+            }
+        }
         self.reschedule();
         due
     }
@@ -118,15 +125,27 @@ impl Searches {
         true
     }
 
-    /// Returns whether one more address may be dialled.
-    pub(crate) fn may_dial(&mut self, now: Instant) -> bool {
-        self.budget.take(now).is_ok()
+    /// Returns whether this address may be dialled for a peer, and counts it if so.
+    pub(crate) fn may_dial(&mut self, peer: PeerName, ip: IpAddr, now: Instant) -> bool {
+        let Some(search) = self.by_peer.get_mut(&peer) else {
+            return false;
+        };
+        if search.forget_at <= now {
+            (search.tried, search.forget_at) = (BTreeMap::new(), now + TRIED_MEMORY);
+        }
+        let has_room = search.tried.len() < TRIED_MAX;
+        let is_allowed = search.tried.get(&ip).map_or(has_room, |is_wrong| !is_wrong)
+            && self.budget.take(now).is_ok();
+        if is_allowed {
+            search.tried.insert(ip, false);
+        }
+        is_allowed
     }
 
     /// Somebody other than `peer` has answered at this address.
     pub(crate) fn note_wrong(&mut self, peer: PeerName, ip: IpAddr) {
-        if let Some(search) = self.get_mut(peer).filter(|it| it.wrong.len() < WRONG_MAX) {
-            search.wrong.insert(ip);
+        if let Some(is_wrong) = self.get_mut(peer).and_then(|it| it.tried.get_mut(&ip)) {
+            *is_wrong = true;
         }
     }
 
@@ -153,7 +172,8 @@ impl Search {
             followed_at: None,
             offered: None,
             punched: None,
-            wrong: BTreeSet::new(),
+            tried: BTreeMap::new(),
+            forget_at: due + TRIED_MEMORY,
             reason: RelayReason::Searching,
         }
     }

@@ -26,6 +26,8 @@ pub enum Message {
     Declined(PeerName),
     /// The sender has reached this connection limit, and will close the link.
     Full(u32),
+    /// The sender has the capability, although it did not announce it in the handshake.
+    Hello,
 }
 
 /// How a peer can be reached, in its own words.
@@ -69,6 +71,7 @@ impl Message {
             }
             Self::Decline(peer) => start(2, peer),
             Self::Declined(peer) => start(3, peer),
+            Self::Hello => vec![5],
             Self::Full(limit) => [&[4][..], &limit.to_be_bytes()].concat(),
         }
     }
@@ -94,6 +97,7 @@ impl Message {
             2 => Self::Decline(from.name()?),
             3 => Self::Declined(from.name()?),
             4 => Self::Full(u32::from_be_bytes(from.array()?)),
+            5 => Self::Hello,
             kind => return Err(CompactError::UnknownKind(kind)),
         };
         from.finish(message)
@@ -171,6 +175,7 @@ mod tests {
             Message::Decline(peer),
             Message::Declined(peer),
             Message::Full(200),
+            Message::Hello,
         ] {
             let bytes = message.encode();
             assert!((0..bytes.len()).all(|end| Message::decode(&bytes[..end]).is_err()));

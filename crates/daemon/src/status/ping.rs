@@ -143,9 +143,14 @@ impl Means<'_> {
             ping.link = self.link(connection).await;
         }
         let is_tested = ping.tunnel.as_ref().is_some_and(|tunnel| tunnel.answered);
+        let is_tcp = ping
+            .tunnel
+            .as_ref()
+            .is_some_and(|it| it.kind == overlay::kind::Kind::Tcp.name());
         let has_route = topology.hop(peer).is_some();
         ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
         ping.error = (!ping.answered).then(|| match (reason, topology.label(hop)) {
+            (Some(_), hop) if !is_tested && is_tcp => format!("no response from {hop} over the TCP tunnel: check that it is running"),
             (Some(reason), hop) if !is_tested => format!(
                 "no response from {hop} over UDP ({reason}): check that it is running and that its UDP ports (6783-6785 by default) are open"
             ),

@@ -158,6 +158,7 @@ impl Mesh {
         for link in self.connections() {
             self.gossip().welcome(link, true);
         }
+        self.links().greet_after_upgrade();
         self.change().resume(now);
         self.settle(now);
         outdated.into_iter().map(|(link, _)| link).collect()

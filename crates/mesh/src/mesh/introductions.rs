@@ -8,6 +8,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 use rand::RngExt;
@@ -19,7 +20,7 @@ use wire::{LinkId, PeerName};
 use super::links::Links;
 use crate::MeshOutput;
 use crate::link::CONGESTED_BYTES;
-use crate::maker::{Attempt, Welcome};
+use crate::maker::{Attempt, Ending, Welcome};
 use crate::search::{DIALS_BURST, is_routable};
 use crate::status::RelayReason;
 
@@ -40,17 +41,52 @@ impl Links<'_> {
 
     /// Asks for the introductions that are due.
     pub(super) fn search(&mut self, now: Instant) {
-        for peer in self.dials.searches.take_due(self.config.name, now) {
-            if self.table.connection_to(peer).is_none()
-                && let Err(reason) = self.send_offer(peer)
-            {
+        // A simultaneous open whose tunnels have stopped working has probably lost its mappings, and only a new one helps.
+        let table = &*self.table;
+        let must_wait = |peer| {
+            let link = table.connection_to(peer).map(|id| table.introduced(id));
+            link.is_some_and(|it| it.punched.is_none() || it.blocked_at.is_none())
+        };
+        for peer in self
+            .dials
+            .searches
+            .take_due(self.config.name, must_wait, now)
+        {
+            if let Err(reason) = self.send_offer(peer) {
                 self.note_reason(peer, reason);
             }
         }
     }
 
+    /// Tells the Wefts whose links come from a release without introductions that we have them now.
+    pub(super) fn greet_after_upgrade(&mut self) {
+        let links: Vec<LinkId> = self.table.connections().map(|(_, id)| id).collect();
+        for id in links {
+            let link = self.table.introduced(id);
+            if link.between_wefts && !link.understands(CAPABILITY) {
+                self.send_reach(id, &Message::Hello);
+            }
+        }
+    }
+
+    fn receive_hello(&mut self, id: LinkId) {
+        let link = self
+            .table
+            .get_mut(id)
+            .and_then(|link| link.introduced_mut());
+        let link = link.filter(|it| it.between_wefts && !it.understands(CAPABILITY));
+        if let Some(weft) = link.and_then(|it| Arc::make_mut(&mut it.features).weft.as_mut()) {
+            weft.capabilities.push(CAPABILITY.to_owned());
+            self.send_reach(id, &Message::Hello);
+        }
+    }
+
     /// A message of the channel `weft-reach` arrived.
     pub(super) fn receive_reach(&mut self, id: LinkId, payload: &[u8], now: Instant) {
+        let message = Message::decode(payload);
+        if message == Ok(Message::Hello) {
+            self.receive_hello(id);
+        }
         let sender = self
             .table
             .find_introduced(id)
@@ -58,7 +94,8 @@ impl Links<'_> {
         let Some(sender) = sender.map(|it| it.remote()) else {
             return;
         };
-        match Message::decode(payload) {
+        match message {
+            Ok(Message::Hello) => {}
             Ok(Message::Offer(peer, offer)) => self.introduce_to(peer, (id, sender), offer),
             Ok(Message::Introduction(peer, offer, observed)) => {
                 self.follow_introduction(id, peer, &offer, observed, now);
@@ -160,8 +197,17 @@ impl Links<'_> {
         observed: Observed,
         now: Instant,
     ) {
-        if self.table.connection_to(peer).is_some() {
-            return;
+        if let Some(id) = self.table.connection_to(peer) {
+            let link = self.table.introduced(id);
+            if link.punched.is_none() || link.blocked_at.is_none() {
+                return;
+            }
+            self.end(
+                id,
+                "the path through NAT has stopped working",
+                Ending::Ordinary,
+                now,
+            );
         }
         if self.check_willing().is_err() || self.dials.searches.addresses.is_empty() {
             return self.send_reach(introducer, &Message::Decline(peer));
@@ -206,7 +252,7 @@ impl Links<'_> {
         if !is_useful
             || !is_routable(theirs)
             || !PUNCH_PORTS.contains(&offer.punch_port)
-            || !self.may_dial(now)
+            || !self.may_dial(peer, theirs, now)
         {
             return;
         }
@@ -224,19 +270,22 @@ impl Links<'_> {
 
     /// Dials the peer's own addresses, but not the one at which it is seen: discovery dials that.
     fn dial_addresses(&mut self, peer: PeerName, offer: &Offer, observed: Observed, now: Instant) {
-        for &ip in &offer.addresses {
-            let searches = &mut self.dials.searches;
+        // Behind another NAT they are probably those of strangers at our site, so the simultaneous open has the first try.
+        let is_elsewhere =
+            !offer.addresses.contains(&observed.theirs) && observed.theirs != observed.yours;
+        for &ip in offer
+            .addresses
+            .iter()
+            .filter(|_| !is_elsewhere || offer.is_retry)
+        {
             // A private address can be that of the peer at its site, and that of another host at ours.
-            let is_another = searches.addresses.contains(&ip)
-                || searches
-                    .get_mut(peer)
-                    .is_some_and(|it| it.wrong.contains(&ip))
+            let is_another = self.dials.searches.addresses.contains(&ip)
                 || self.table.iter().any(|(_, link)| link.remote.ip() == ip);
             if ip == observed.theirs
                 || is_another
                 || !is_routable(ip)
                 || offer.port == 0
-                || !self.may_dial(now)
+                || !self.may_dial(peer, ip, now)
             {
                 continue;
             }
@@ -251,13 +300,13 @@ impl Links<'_> {
         }
     }
 
-    fn may_dial(&mut self, now: Instant) -> bool {
+    fn may_dial(&mut self, peer: PeerName, ip: IpAddr, now: Instant) -> bool {
         let shaking = self
             .table
             .iter()
             .filter(|(_, link)| link.welcome.is_introduced() && link.introduced().is_none());
         shaking.count() + self.dials.introduced_count() < DIALS_BURST as usize
-            && self.dials.searches.may_dial(now)
+            && self.dials.searches.may_dial(peer, ip, now)
     }
 
     fn note_reason(&mut self, peer: PeerName, reason: RelayReason) {

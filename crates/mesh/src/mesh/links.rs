@@ -550,7 +550,9 @@ impl Links<'_> {
     pub(super) fn join(&mut self, id: LinkId, now: Instant) -> Connection {
         let name = self.table.introduced(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
-        let adjacency = Adjacency::new(link.remote, id.is_outbound());
+        // Others would dial the remote port of an outbound link, and after a simultaneous open nobody listens there.
+        let is_dialled = id.is_outbound() && self.table.introduced(id).punched.is_none();
+        let adjacency = Adjacency::new(link.remote, is_dialled);
         self.dials.maker.connection_created(id, link.remote, now);
         let own = self.topology.peers.change_own();
         own.set_adjacency(name, adjacency);

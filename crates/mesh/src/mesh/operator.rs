@@ -140,10 +140,9 @@ impl Mesh {
                 .secondary
                 .as_ref()
                 .map(|it| it.is_swapped || self.change.is_swapped()),
-            is_replaced: config
-                .former_passphrase
-                .as_ref()
-                .is_some_and(|id| config.is_secondary(id) != Some(false)),
+            is_replaced: config.former_passphrase.as_ref().is_some_and(|id| {
+                config.password.is_some() && config.is_secondary(id) != Some(false)
+            }),
             reports: Arc::clone(&self.change.reports),
             discovery: config.discovery,
             peers: self.topology.peers.snapshot(),
@@ -191,7 +190,7 @@ impl Mesh {
         let connected = self.table.connections().filter_map(|(_, id)| {
             let remote = self.table.get(id)?.remote;
             // Who dialled us did so from any port.
-            let port = if id.is_outbound() {
+            let port = if id.is_outbound() && self.table.introduced(id).punched.is_none() {
                 remote.port()
             } else {
                 self.config.port

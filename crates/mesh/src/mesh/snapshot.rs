@@ -149,7 +149,7 @@ impl SharedConnection {
             remote: features.name,
             remote_nickname: printable(&features.nickname),
             remote_address: self.remote_address,
-            outbound: self.link.is_outbound(),
+            outbound: adjacency.map_or_else(|| self.link.is_outbound(), |it| it.outbound),
             established: adjacency.is_some_and(|adjacency| adjacency.established),
             data_encrypted: self.data_encrypted,
             protocol_version: self.protocol_version,

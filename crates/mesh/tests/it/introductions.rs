@@ -33,7 +33,7 @@ fn line(discovery: bool) -> (Net, Stranger) {
 fn announce(net: &mut Net, liar: &Stranger, addresses: Vec<IpAddr>) {
     let offer = Offer {
         is_reply: false,
-        is_retry: false,
+        is_retry: true,
         port: PORT,
         punch_port: 0,
         addresses,
@@ -53,7 +53,7 @@ fn announce(net: &mut Net, liar: &Stranger, addresses: Vec<IpAddr>) {
 }
 
 #[test]
-fn a_lying_member_makes_a_peer_dial_one_address_a_second_after_a_burst() {
+fn a_lying_member_makes_a_peer_dial_no_more_than_32_addresses_for_another() {
     let (mut net, liar) = line(true);
     for second in 0..200 {
         for round in 0..10 {
@@ -65,8 +65,7 @@ fn a_lying_member_makes_a_peer_dial_one_address_a_second_after_a_burst() {
         }
         net.run(secs(1));
     }
-    let dialled = net.seen[0].introduced.len();
-    assert!((64..=64 + 200).contains(&dialled), "{dialled} dials");
+    assert_eq!(net.seen[0].introduced.len(), 32);
     net.assert_bounded(0);
 }
 

@@ -126,7 +126,7 @@ catalogue! {
         "run 'weft launch' on that host and check its port and firewall, or remove the peer with 'weft forget'";
     /// This host or a configured peer has reached its connection limit.
     ConnLimit, "conn-limit", Warning,
-        "raise --conn-limit on the full host; until then, other hosts relay the traffic of the peers that it turns away";
+        "raise --conn-limit on the full host, or give the other host another peer";
     /// The passphrase has characters that an editor or a shell probably added.
     PassphraseSuspect, "passphrase-suspect", Warning,
         "if peers do not connect, remove the extra characters and reload; all hosts need the same bytes";

@@ -193,11 +193,7 @@ fn through_two_nats(lab: &Lab, path: &str) {
     let first = ping(&pair[1].namespace, A, 3, &["-s", "1300"]);
     assert_eq!(first.received, 3, "{}", first.text);
     wait_direct(&a, &b, " 198.51.100.3:");
-    assert!(
-        !a.log().contains("connection deleted: conn=->[198.51.100.3"),
-        "{}",
-        a.log()
-    );
+    assert!(!a.log().contains("(b)]: connection deleted"), "{}", a.log());
 
     // The router gets another public address, and with it loses its mappings.
     internet.hub.launch(&["--encrypted-path", path]);
@@ -205,6 +201,11 @@ fn through_two_nats(lab: &Lab, path: &str) {
     router.ip(&["address", "flush", "dev", "eth0"]);
     router.ip(&["address", "add", "198.51.100.9/24", "dev", "eth0"]);
     wait_direct(&a, &b, " 198.51.100.9:");
+    let log = a.log() + &b.log();
+    assert!(
+        log.contains("the path through NAT has stopped working"),
+        "{log}"
+    );
     internet.hub.weft(&["stop"]).ok();
     assert_traffic(&pair);
 }
@@ -223,6 +224,28 @@ fn hosts_behind_two_nats_find_keep_and_find_again_a_direct_path() {
             });
         }
     });
+}
+
+#[test]
+fn links_that_the_previous_release_made_carry_introductions_after_an_upgrade() {
+    let Some(previous) = lab::require::given("WEFT_PREVIOUS") else {
+        return;
+    };
+    let Some(lab) = Lab::encrypted() else { return };
+    let internet = Internet::new(&lab);
+    let [a, b] = internet.two_offices(&lab, ["masquerade"; 2]);
+    let hosts = [&internet.hub, &a, &b];
+    for (host, peers) in hosts.into_iter().zip([&[][..], &[HUB], &[HUB]]) {
+        host.set_program(&previous);
+        host.launch(peers);
+    }
+    internet.hub.wait_established(2);
+    for host in hosts {
+        host.set_program(&lab::host::built_weft());
+        host.weft(&["upgrade"]).ok();
+    }
+    wait_direct(&a, &b, " 198.51.100.3:");
+    assert!(!internet.hub.log().contains("connection deleted"));
 }
 
 #[test]
@@ -279,7 +302,8 @@ fn without_udp(lab: &Lab, is_encrypted: bool) {
         Load::LIGHT,
         || {
             for host in [&a, &b] {
-                host.weft(&["reload"]).ok();
+                let said = host.weft(&["reload"]).ok();
+                assert!(!said.contains("passphrase"), "{said}");
                 wait_ping(&pair[0].namespace, B);
             }
             nft(&b, "delete table inet wall");
