@@ -139,6 +139,8 @@ pub struct Sleeve {
     dead_at: Option<Instant>,
     fragmentation_test_at: Option<Instant>,
     fragments_tested_at: Option<Instant>,
+    /// The fragmentation tests since the last one that was answered.
+    unanswered_fragment_tests: u32,
     stopwatch: Stopwatch,
     outputs: VecDeque<SleeveOutput>,
 }
@@ -177,6 +179,7 @@ impl Sleeve {
             dead_at: None,
             fragmentation_test_at: None,
             fragments_tested_at: None,
+            unanswered_fragment_tests: 0,
             stopwatch: Stopwatch::default(),
             outputs: VecDeque::new(),
             config,
@@ -272,6 +275,7 @@ impl Sleeve {
             TAG_ESTABLISHED => self.handle_established(now),
             TAG_FRAGMENTATION_RECEIVED => {
                 self.handle_answer(now);
+                self.note_fragments_arrived();
                 if !self.stack_frag {
                     self.stack_frag = true;
                     self.outputs.push_back(SleeveOutput::Changed);
@@ -388,8 +392,9 @@ impl Sleeve {
         }
         if let Some(at) = self.fragmentation_test_at.filter(|at| *at <= now) {
             self.send_fragmentation_test(now);
-            let next = next_tick(at, FRAGMENTATION_TEST_INTERVAL, now);
-            self.fragmentation_test_at = (!self.is_quiet()).then_some(next);
+            if !self.is_quiet() {
+                self.fragmentation_test_at = Some(next_tick(at, FRAGMENTATION_TEST_INTERVAL, now));
+            }
         }
         if self.tests_batches() {
             self.handle_batch_timeout(now);
@@ -739,6 +744,7 @@ impl Sleeve {
 
     fn send_fragmentation_test(&mut self, now: Instant) {
         self.fragments_tested_at = Some(now);
+        self.expect_fragments(now);
         if self.stack_frag {
             self.stack_frag = false;
             self.outputs.push_back(SleeveOutput::Changed);

@@ -212,9 +212,9 @@ fn connection_line(connection: &Connection) -> String {
         text.push_str(&attributes(attrs));
     }
     for (key, value) in [
+        ("why", &connection.relay_reason),
         ("peer", &connection.peer),
         ("relay", &connection.relay),
-        ("why", &connection.relay_reason),
     ] {
         if let Some(value) = value {
             let blank = if text.ends_with(' ') { "" } else { " " };

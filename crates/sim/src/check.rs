@@ -294,7 +294,9 @@ impl<'w> Observer<'w> {
                 let is_quiet = [site, other]
                     .iter()
                     .all(|of| self.plan.sites[*of].is_weft());
-                let is_tested = !is_quiet || mtu < node::MTU_BYTES;
+                // WireGuard never relies on fragments.
+                let is_tested = published.kind() != overlay::kind::Kind::Wireguard
+                    && (!is_quiet || mtu < node::MTU_BYTES);
                 if is_exact && is_known && is_tested && !published.may_be_fragmented() {
                     return Err(format!("site {site} distrusts fragmentation to {other}"));
                 }

@@ -116,7 +116,7 @@ pub struct World {
     /// The addresses all sites share, if they allocate any.
     universe: Option<Subnet>,
     streams: Streams,
-    reach: reach::Reach,
+    reach: crate::crossings::Crossings,
     sites_by_ip: BTreeMap<IpAddr, usize>,
     /// The first site of each name.
     sites_by_name: BTreeMap<PeerName, usize>,
@@ -147,7 +147,7 @@ impl World {
             universe: plan.universe,
             sites_by_name: by_name(plan),
             streams: Streams::default(),
-            reach: reach::Reach::default(),
+            reach: crate::crossings::Crossings::default(),
             queue: Queue::new(),
             rng: StdRng::seed_from_u64(setting.seed ^ 0x5eed_0f0f_5eed_0f0f),
             base: clock::base(),

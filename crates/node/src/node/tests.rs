@@ -289,7 +289,8 @@ fn two_nodes_establish_a_tunnel_with_a_verified_mtu() {
     pair.run_for(Duration::from_secs(3));
     for n in 0..2 {
         let lane = pair.lane(n).unwrap();
-        assert!(lane.protection.cipher().is_none() && lane.stack_frag);
+        // A quiet tunnel that is wider than the bridge never tests fragments.
+        assert!(lane.protection.cipher().is_none() && !lane.stack_frag);
         assert_eq!((lane.mtu_bytes, lane.outbound), (1438, n == 0));
         assert!(pair.neighbour(n).unwrap().carrier().is_some());
         let other = pair.nodes[1 - n].name();

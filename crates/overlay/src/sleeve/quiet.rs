@@ -9,6 +9,9 @@ use super::{FRAGMENTATION_TEST_INTERVAL, Sleeve, pmtu};
 /// The delay from a first frame to a repeated fragmentation test, which suspends the use of fragments for a round trip.
 const FRAGMENTATION_TEST_DELAY: Duration = Duration::from_secs(1);
 
+/// The delay until an unanswered one is repeated on an idle link. It doubles, because each test has 60 kB.
+const FRAGMENTATION_RETRY: Duration = Duration::from_mins(1);
+
 impl Sleeve {
     /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
     pub fn send_small_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
@@ -65,13 +68,29 @@ impl Sleeve {
         }
     }
 
+    /// A fragmentation test is sent, and may be lost by chance.
+    pub(super) fn expect_fragments(&mut self, now: Instant) {
+        if self.is_quiet() {
+            self.fragmentation_test_at =
+                Some(now + FRAGMENTATION_RETRY * (1 << self.unanswered_fragment_tests.min(10)));
+            self.unanswered_fragment_tests = self.unanswered_fragment_tests.saturating_add(1);
+        }
+    }
+
+    pub(super) const fn note_fragments_arrived(&mut self) {
+        if self.is_quiet() {
+            (self.fragmentation_test_at, self.unanswered_fragment_tests) = (None, 0);
+        }
+    }
+
     /// Frames are sent, so a result of the fragmentation test that is in use must not get old.
     pub(super) fn schedule_fragmentation_test(&mut self, now: Instant) {
         if let Some(tested_at) = self.fragments_tested_at
             && (self.stack_frag || self.is_narrow())
         {
             let at = (tested_at + FRAGMENTATION_TEST_INTERVAL).max(now + FRAGMENTATION_TEST_DELAY);
-            self.fragmentation_test_at.get_or_insert(at);
+            self.fragmentation_test_at =
+                Some(self.fragmentation_test_at.map_or(at, |due| due.min(at)));
         }
     }
 

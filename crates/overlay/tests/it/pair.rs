@@ -94,7 +94,13 @@ impl Pair {
         common: &[Capability],
     ) -> Self {
         let now = Instant::now();
-        let capabilities = || common.iter().copied().collect::<Capabilities>();
+        let capabilities = || {
+            common
+                .iter()
+                .copied()
+                .filter(|it| *it != Capability::TcpTunnel)
+                .collect::<Capabilities>()
+        };
         let ends = [0, 1].map(|n| {
             let local = Local {
                 port: PORT,
@@ -163,7 +169,7 @@ impl Pair {
             | OverlayOutput::SendControlLater { control, .. } => {
                 self.ends[far].handle_control(LINKS[far], &control, now);
             }
-            OverlayOutput::Stream { .. } => panic!("the pair does not offer the TCP tunnel"),
+            OverlayOutput::Stream { .. } => unreachable!("the pair does not offer the TCP tunnel"),
             OverlayOutput::Probe(probe) => {
                 let (probe, kind) = (probe.probe, probe.probe.kind());
                 *self.probes.entry(kind).or_default() += 1;

@@ -1,45 +1,18 @@
 //! What stands between sites: address translation, simultaneous opens, and the connections of TCP tunnels.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay::kind::LaneEvent;
 use overlay::tcp::TcpEvent;
-use overlay::tunnel::{StreamRequest, Token};
+use overlay::tunnel::StreamRequest;
 use wire::LinkId;
 
 use super::{Event, World};
-use crate::nat::Mappings;
+use crate::crossings::{Place, Punch};
 
 /// How long the shell tries a simultaneous open.
 const PUNCH_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A link of one run of a site.
-type Place = (usize, u32, LinkId);
-
-/// The state of all that.
-#[derive(Default)]
-pub(super) struct Reach {
-    pub(super) udp: Mappings,
-    pub(super) tcp: Mappings,
-    /// Simultaneous opens that wait for their counterpart, by their public source and destination.
-    punches: BTreeMap<(SocketAddr, SocketAddr), Punch>,
-    tokens: BTreeMap<Place, Token>,
-    /// The other end of each end of a TCP tunnel.
-    tunnels: BTreeMap<Place, Place>,
-}
-
-/// One half of a simultaneous open.
-#[derive(Clone, Copy)]
-pub(super) struct Punch {
-    pub(super) site: usize,
-    pub(super) run: u32,
-    pub(super) link: Option<LinkId>,
-    pub(super) local: SocketAddr,
-    pub(super) public: SocketAddr,
-    until: Duration,
-}
 
 impl World {
     /// Returns whether two sites are behind the same NAT, or both behind none.

@@ -73,7 +73,8 @@ fn a_path_too_narrow_for_it_puts_it_on_hold_until_the_path_is_wide_again() {
     let kinds: &[Kind] = &[Kind::Fastdp, Kind::Sleeve];
     let mut world = pair([kinds, kinds]);
     world.befall(&Fault::ShrinkPath(0, 1, NARROW)).unwrap();
-    run_for(&mut world, HOLD);
+    // An idle link sends a full-size probe every five minutes.
+    run_for(&mut world, Duration::from_mins(5) + HOLD);
     assert_eq!(tunnels(&world), both("sleeve", "fastdp-on-hold"));
     exchange_frames(&mut world);
     // However long it takes.

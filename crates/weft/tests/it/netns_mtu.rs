@@ -271,6 +271,8 @@ impl Path {
         let fits = CONTAINERS.parse().is_ok_and(|bytes| self.mtu() >= bytes);
         for host in &self.hosts {
             host.wait_status("connections", |status| {
+                // An idle tunnel looks for a wider path only every five minutes.
+                ping(one, ADDRESSES[1], 1, &[]);
                 status.contains(&mtu) || fits && status.contains(" fastdp ")
             });
         }
