@@ -26,6 +26,7 @@ pub const FOR_DEMO: &[Program] = &[
     program("ip", "iproute2"),
     program("ping", "iputils-ping"),
     program("tcpdump", "tcpdump"),
+    program("ncat", "ncat"),
 ];
 
 /// What `bench throughput` drives.
@@ -79,6 +80,8 @@ pub const FOR_TEST: &[Program] = &[
     program("clang-14", "clang-14"),
     program("script", "bsdutils"),
     program("groff", "groff-base"),
+    program("chromedriver", "chromium-driver"),
+    program("prometheus", "prometheus"),
     program("zsh", "zsh"),
     program("fish", "fish"),
     program("/lib/systemd/systemd-networkd", "systemd"),

@@ -97,11 +97,28 @@ fn tunnels(text: &mut String, status: &Status) {
             "MTU to each directly connected peer, with the tunnel type and the reason it was chosen.",
         );
     }
-    for tunnel in tunnels {
+    for tunnel in &tunnels {
         let (peer, kind, reason, mtu_bytes) =
             (tunnel.remote, tunnel.name, &tunnel.reason, tunnel.mtu_bytes);
         let labels = format!("peer=\"{peer}\",reason=\"{reason}\",type=\"{kind}\"");
         let _ = writeln!(text, "{name}{{{labels}}} {mtu_bytes}");
+    }
+    let name = "weft_peer_rtt_seconds";
+    let rtts = Vec::from_iter(
+        tunnels
+            .iter()
+            .filter_map(|it| Some((it.remote, it.pulse.rtt?))),
+    );
+    if !rtts.is_empty() {
+        head(
+            text,
+            name,
+            "gauge",
+            "Round-trip time of the last probe of the tunnel to each directly connected peer.",
+        );
+    }
+    for (peer, rtt) in rtts {
+        let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {}", rtt.as_secs_f64());
     }
 }
 

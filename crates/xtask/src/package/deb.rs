@@ -10,7 +10,7 @@ use lab::Outcome;
 use lab::cargo::workspace_root;
 
 /// Files of `packaging/`, and where they go.
-const FILES: [(&str, &str); 11] = [
+const FILES: [(&str, &str); 13] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     (
         "weft-plugin.socket",
@@ -26,6 +26,14 @@ const FILES: [(&str, &str); 11] = [
         "usr/share/lintian/overrides/weft",
     ),
     ("firewalld.xml", "usr/lib/firewalld/services/weft.xml"),
+    (
+        "monitoring/alerts.yml",
+        "usr/share/weft/prometheus-alerts.yml",
+    ),
+    (
+        "monitoring/dashboard.json",
+        "usr/share/weft/grafana-dashboard.json",
+    ),
     ("ufw.profile", "etc/ufw/applications.d/weft"),
     ("debian/conffiles", "DEBIAN/conffiles"),
     ("debian/postinst", "DEBIAN/postinst"),
