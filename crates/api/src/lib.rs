@@ -5,6 +5,7 @@
 //! over a Unix socket or loopback TCP. Nothing here knows the node.
 
 pub mod client;
+pub mod doctor;
 pub mod json;
 pub mod passphrase;
 pub mod ping;

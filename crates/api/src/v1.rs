@@ -6,7 +6,10 @@
 //! An error response is a `Failure` with a 4xx or 5xx status.
 
 pub mod endpoint;
+pub mod explain;
+pub mod overview;
 pub mod policy;
+pub mod query;
 pub mod status;
 
 use serde::{Deserialize, Serialize};

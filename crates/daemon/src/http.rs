@@ -20,6 +20,7 @@ mod saved;
 mod state;
 mod status;
 mod text;
+mod ui;
 mod v1;
 mod write_timeout;
 
@@ -67,7 +68,7 @@ pub(crate) fn control(api: Arc<Api>, runtime_routes: Router) -> Router {
 
 /// Returns the routes of the status listener, which any user of this host may read.
 pub(crate) fn status_only(api: Arc<Api>) -> Router {
-    finish(status::routes(), api)
+    finish(status::routes().merge(ui::routes()), api)
 }
 
 /// Returns the routes of the metrics listener.

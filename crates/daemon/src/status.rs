@@ -9,15 +9,19 @@
 pub(crate) mod collector;
 pub mod conditions;
 mod connections;
+pub(crate) mod explain;
 pub(crate) mod metrics;
 pub(crate) mod model;
+pub(crate) mod overview;
 mod passphrase;
 pub(crate) mod ping;
 mod process;
 pub(crate) mod report;
+pub(crate) mod responder;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topology;
+mod traces;
 mod tripwire;
 pub mod v1;
 pub(crate) mod verification;

@@ -118,6 +118,28 @@ pub fn remove_rules() -> Result<(), FirewallError> {
     errors.pop().map_or(Ok(()), Err)
 }
 
+/// Returns whether this host's firewall drops a packet that arrives on an interface from `source` for `destination`. The
+/// packet is real, but reaches no program and does not leave the host.
+pub fn drops_input(
+    index: u32,
+    source: wire::Cidr,
+    destination: std::net::SocketAddr,
+    is_udp: bool,
+) -> bool {
+    let path = traffic::DnsPath {
+        bridge: String::new(),
+        index,
+        subnet: source,
+        server: destination,
+    };
+    let transport = if is_udp {
+        traffic::Transport::Udp
+    } else {
+        traffic::Transport::Tcp
+    };
+    exists() && matches!(probe::reaches_server(&path, transport), Ok(false))
+}
+
 /// Returns whether any other program has a firewall table.
 fn exists() -> bool {
     !nftables::foreign_tables().is_empty()

@@ -55,6 +55,8 @@ mod steering;
 pub mod sysctl;
 pub mod systemd;
 pub mod tap;
+pub mod trace;
+pub mod trial;
 pub mod udp;
 pub mod uts;
 pub mod weave;

@@ -25,7 +25,7 @@ impl TokenBucket {
     }
 
     /// A full bucket that gains one token in each `refill`.
-    pub(crate) fn with_rate(capacity: u32, refill: Duration, now: Instant) -> Self {
+    pub fn with_rate(capacity: u32, refill: Duration, now: Instant) -> Self {
         Self {
             capacity,
             refill,

@@ -7,7 +7,14 @@ pub(crate) enum Owner {
     Allocation(AllocationChannel),
     /// Names, by one of their channels.
     Names(NamesChannel),
+    /// The shell, which exchanges diagnostic queries with other peers.
+    Queries,
 }
+
+/// The channel of those queries.
+pub(crate) const QUERIES: &str = "weft-query";
+/// The largest message of that channel that is given to the shell.
+pub(crate) const QUERY_BYTES_MAX: usize = 256 << 10;
 
 /// A channel of names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +67,7 @@ impl Owner {
         let allocation = allocation.map(|own| (own.name(), Self::Allocation(own)));
         let names = NamesChannel::ALL.into_iter();
         let names = names.map(|own| (own.name(), Self::Names(own)));
-        let mut all = allocation.chain(names);
+        let mut all = allocation.chain(names).chain([(QUERIES, Self::Queries)]);
         all.find_map(|(name, owner)| (name == channel).then_some(owner))
     }
 }

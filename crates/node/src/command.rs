@@ -49,6 +49,10 @@ pub struct Readdress(pub Vec<DirectPeer>);
 #[derive(Debug)]
 pub struct SetAddresses(pub Vec<std::net::IpAddr>);
 
+/// Sends a diagnostic query or its reply to a peer. The reply says whether a Weft neighbour leads there.
+#[derive(Debug)]
+pub struct SendQuery(pub PeerName, pub Vec<u8>);
+
 /// Something about addresses. The reply may come much later, or not be wanted any more: see
 /// `Input::Cancelled`.
 #[derive(Debug)]
@@ -99,6 +103,8 @@ pub enum Command {
     Readdress(Vec<DirectPeer>),
     /// See [`SetAddresses`].
     SetAddresses(Vec<std::net::IpAddr>),
+    /// See [`SendQuery`].
+    SendQuery(SendQuery),
     /// See [`Addresses`].
     Ipam(ipam::Request),
     /// See [`Container`].
@@ -135,6 +141,8 @@ pub enum Reply {
     },
     /// Reply to [`SetPassphrases`].
     Disconnected(Vec<PeerName>),
+    /// Reply to [`SendQuery`].
+    Sent(bool),
     /// Reply to [`Addresses`].
     Ipam(Outcome),
     /// How many names were registered or deleted.
@@ -183,6 +191,21 @@ impl Ask for Readdress {
 
     fn read(reply: Reply) -> Option<()> {
         reply.done()
+    }
+}
+
+impl Ask for SendQuery {
+    type Reply = bool;
+
+    fn command(self) -> Command {
+        Command::SendQuery(self)
+    }
+
+    fn read(reply: Reply) -> Option<bool> {
+        let Reply::Sent(is_sent) = reply else {
+            return None;
+        };
+        Some(is_sent)
     }
 }
 

@@ -22,7 +22,7 @@ mod turn;
 
 pub use command::{
     Addresses, Ask, Command, Connect, Container, Forget, Readdress, Register, Reply, RequestId,
-    RotateKeys, Running, SetAddresses, SetPassphrases, TestTunnel,
+    RotateKeys, Running, SendQuery, SetAddresses, SetPassphrases, TestTunnel,
 };
 pub use input::Input;
 pub use node::{Config, MTU_BYTES, Node, Resumed};

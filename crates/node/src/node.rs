@@ -21,7 +21,7 @@ use wire::PeerName;
 use wire::message::Delivery;
 
 use crate::allocation::Allocation;
-use crate::channels::Owner;
+use crate::channels::{Owner, QUERIES, QUERY_BYTES_MAX};
 use crate::command::{Command, Connect, Container, Forget, Reply, RequestId, SetPassphrases};
 use crate::forwarding::Forwarding;
 use crate::input::Input;
@@ -160,6 +160,7 @@ impl Node {
             &mesh_config,
         );
         let mut mesh = Mesh::new(mesh_config, seed, now);
+        mesh.register_channel(QUERIES);
         let allocation = ipam.map(|ipam| Allocation::new(ipam, &mut mesh));
         let names = names.map(|config| Names::new(config, &mut mesh, now));
         Self {
@@ -385,6 +386,10 @@ impl Node {
                 self.mesh.set_addresses(addresses);
                 Some(Reply::Done)
             }
+            Command::SendQuery(query) => {
+                let sent = self.mesh.gossip_unicast(QUERIES, query.0, query.1, now);
+                Some(Reply::Sent(sent.is_ok()))
+            }
             Command::Ipam(request) => match &mut self.allocation {
                 Some(allocation) => allocation.ask(&mut self.mesh, id, request, now),
                 None => Some(Reply::Ipam(Err(Refusal::Disabled))),
@@ -547,6 +552,12 @@ impl Node {
                     names.receive(channel, delivery, payload, now);
                 }
             }
+            Some(Owner::Queries) => {
+                if matches!(delivery, Delivery::Unicast(_)) && payload.len() <= QUERY_BYTES_MAX {
+                    self.turn
+                        .push(Output::Query(delivery.sender(), payload.to_vec()));
+                }
+            }
             None => debug!(channel, "gossip channel without an owner"),
         }
     }
@@ -561,7 +572,7 @@ impl Node {
             (Some(Owner::Allocation(channel)), _, Some(allocation)) => {
                 allocation.want_state(channel)
             }
-            (Some(Owner::Names(_) | Owner::Allocation(_)) | None, ..) => {
+            (Some(Owner::Names(_) | Owner::Allocation(_) | Owner::Queries) | None, ..) => {
                 mesh.provide_channel_state(channel, None, now)
             }
         }

@@ -9,7 +9,7 @@ use overlay::kind::Probe;
 use overlay::mac::MacCorrection;
 use overlay::table::ForwardingTable;
 use overlay::tunnel::StreamRequest;
-use wire::LinkId;
+use wire::{LinkId, PeerName};
 
 use crate::command::{Reply, RequestId};
 
@@ -59,6 +59,8 @@ pub enum Output {
     Probe(Probe),
     /// Names came or went: whoever answers questions wants to know.
     Names(Vec<Change>),
+    /// A diagnostic query, or the reply to one, has come from this peer.
+    Query(PeerName, Vec<u8>),
     /// Answer a command.
     Reply {
         /// Correlation.

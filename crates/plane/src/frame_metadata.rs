@@ -17,7 +17,7 @@ use overlay::frame::segment::VnetHeader;
 use wire::PeerName;
 
 /// The size of the metadata in bytes.
-pub(crate) const LABEL_BYTES: usize = 52;
+pub const LABEL_BYTES: usize = 52;
 /// The IPv4 EtherType, under which the eBPF programs can strip the metadata from any frame.
 const IPV4: [u8; 2] = [8, 0];
 const IPV6: [u8; 2] = [0x86, 0xdd];

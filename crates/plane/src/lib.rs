@@ -29,5 +29,6 @@ mod wireguard;
 pub use bridge_port::{BridgePort, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name};
 pub use costs::measure_costs;
 pub use events::{Ended, Events};
+pub use frame_metadata::LABEL_BYTES;
 pub use plane::{Config, FastdpConfig, Plane, StartError, Successor, Traffic, remove_leftovers};
 pub use wireguard::{Session, WireguardConfig, usual_socket};

@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod doctor;
+pub mod explain;
 pub mod health;
 pub mod ping;
 pub mod policy;

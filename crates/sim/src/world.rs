@@ -542,6 +542,8 @@ impl World {
                 remote,
             } => self.dial(site, link, remote),
             Output::DialDirect { link, port, remote } => self.punch(site, link, port, remote),
+            // Only a daemon answers queries.
+            Output::Query(..) => {}
             Output::Stream { link, request } => self.request_stream(site, link, request),
             Output::Send { link, bytes } => {
                 if !self.tell_liar(site, link, &bytes) {

@@ -6,6 +6,7 @@
 
 pub(crate) mod absent;
 pub(crate) mod daemon;
+mod diagnosis;
 mod ignored;
 pub(crate) mod kube;
 pub(crate) mod parse;
@@ -16,6 +17,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
 
 pub(crate) use daemon::{DaemonArgs, LaunchArgs};
+pub(crate) use diagnosis::{DoctorArgs, ExplainArgs};
 
 use crate::argv0::CalledAs;
 use crate::help_footer::{List, lists};
@@ -268,6 +270,12 @@ pub(crate) enum Verb {
     /// Print the daemon's full state as JSON, or through a Go template.
     #[command(after_help = REPORT_EXAMPLES)]
     Report(ReportArgs),
+    /// Check this host, and say what is wrong and how to fix it.
+    #[command(after_help = diagnosis::DOCTOR)]
+    Doctor(DoctorArgs),
+    /// Show the path between two containers, and where packets stop.
+    #[command(after_help = diagnosis::EXPLAIN)]
+    Explain(ExplainArgs),
     /// Measure latency and path MTU to a peer or a container.
     #[command(after_help = PING_EXAMPLES)]
     Ping(PingArgs),

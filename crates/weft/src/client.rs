@@ -30,7 +30,7 @@ const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Sends a request to an address the user names; else to the daemon's socket and, if that is not to be had, to its usual
 /// TCP address.
-fn send(
+pub(crate) fn send(
     request: impl Fn(Endpoint) -> Result<Response, RequestError>,
 ) -> Result<Response, RequestError> {
     if let Some(address) = variables::read(HTTP_ADDR) {

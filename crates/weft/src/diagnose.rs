@@ -70,19 +70,28 @@ pub(crate) fn not_listening(program: CalledAs) -> String {
         return elsewhere;
     }
     let is_watched = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
-    let log = fs::read(run_dir().join(LOG_NAME)).unwrap_or_default();
-    let log = String::from_utf8_lossy(&log);
-    let mut since_it_ran = log
-        .lines()
-        .rev()
-        .take_while(|line| !line.contains("Our name is"));
-    match since_it_ran.find_map(|line| message(line).filter(|_| line.starts_with("FATA"))) {
+    match last_fatal_error() {
         Some(words) if is_watched => {
             let hint = hints::line(&format!("see '{program} log'"));
             format!("{program}: the daemon has died and is being restarted: {words}\n{hint}")
         }
         Some(_) | None => hints::not_running(program).to_owned(),
     }
+}
+
+/// Returns the error with which a daemon has ended, unless one has started since.
+pub(crate) fn last_fatal_error() -> Option<String> {
+    let log = fs::read(run_dir().join(LOG_NAME)).ok()?;
+    let log = String::from_utf8_lossy(&log);
+    let mut since_it_ran = log
+        .lines()
+        .rev()
+        .take_while(|line| !line.contains("Our name is"));
+    since_it_ran.find_map(|line| {
+        message(line)
+            .filter(|_| line.starts_with("FATA"))
+            .map(str::to_owned)
+    })
 }
 
 /// Returns the text of a log line after the level, date and time.

@@ -40,6 +40,9 @@ pub(crate) enum Failure {
     /// The reason has already been printed: exit status 1.
     #[error("the command failed")]
     Printed,
+    /// The result has already been printed, and has this exit status.
+    #[error("the command failed")]
+    Status(u8),
     /// Anything else: exit status 1.
     #[error(transparent)]
     Other(#[from] anyhow::Error),

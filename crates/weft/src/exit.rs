@@ -44,6 +44,7 @@ fn report_with(
             )
         }
         Failure::Partly { done, rest } => return report_with(client, verb, *rest, done),
+        Failure::Status(status) => return status.into(),
         Failure::Printed => return ExitCode::FAILURE,
         Failure::Other(error) if is_broken_pipe(&error) => return ExitCode::SUCCESS,
         Failure::Other(error) => (in_words(program, &format!("{error:#}"), None), 1),

@@ -65,10 +65,11 @@ fn exit_statuses() -> List {
         ("3", "launch: a daemon is already running"),
         ("4", "not found, or the feature is disabled"),
         ("7", "the daemon cannot be reached"),
+        ("1, 2", "doctor: there are warnings, or the host is broken"),
         ("125", "launch, daemon: unknown or malformed flag"),
         (
             "claim log ping man ...",
-            "these and completion, reload, rotate-keys, takeover, upgrade, verify-encryption: 1 failed or not found, 2 invalid arguments, 3 the daemon cannot be reached",
+            "these and completion, explain, reload, rotate-keys, takeover, upgrade, verify-encryption: 1 failed or not found, 2 invalid arguments, 3 the daemon cannot be reached",
         ),
     ];
     List {

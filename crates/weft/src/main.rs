@@ -19,10 +19,12 @@ mod client;
 mod config;
 mod diagnose;
 mod docker_host;
+mod doctor;
 mod encoding;
 mod encryption;
 mod error;
 mod exit;
+mod explain;
 mod generate;
 mod handover;
 mod help;
@@ -153,6 +155,8 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Wg(args) => wireguard::wg(&client, &args),
         Verb::Status(args) => verbs::status(&client, &args),
         Verb::Report(args) => verbs::report(&client, &args),
+        Verb::Doctor(args) => doctor::doctor(&client, &args),
+        Verb::Explain(args) => explain::explain(&client, args),
         Verb::Ping(args) => ping::ping(&client, args),
         Verb::Log(args) => log::log(&client, &args),
         Verb::Passphrase => passphrase::passphrase(&client),

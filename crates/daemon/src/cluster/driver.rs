@@ -12,6 +12,7 @@
 pub(crate) mod fake;
 mod handle;
 mod published;
+mod queries;
 #[cfg(test)]
 mod tests;
 mod tunnels;
@@ -495,6 +496,7 @@ impl Driver {
             Output::Program(table) => self.plane.program(table),
             Output::Correct(correction) => self.plane.correct(&correction),
             Output::Probe(probe) => self.plane.probe(probe),
+            Output::Query(peer, bytes) => self.shared.queries.receive(peer, &bytes),
             Output::Names(changes) => (self.names)(changes),
             Output::Reply { id, reply } => {
                 let name = self.written_ahead.remove(&id);

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::response_budget::budgeted;
 use crate::base::admin_group::AdminGroup;
 
-/// The routes that any client may `GET`. None changes anything, opens a file that the caller names, or renders the
+/// The routes that any client may `GET`, besides those of the status page. None changes anything, opens a file that the caller names, or renders the
 /// caller's input.
 const OPEN: [&str; 19] = [
     "/status",
@@ -109,6 +109,9 @@ async fn counted(answer: Response) -> Response {
 }
 
 fn is_open(request: &Request) -> bool {
+    if request.method() == Method::GET && request.uri().path().split('/').nth(1) == Some("ui") {
+        return true;
+    }
     let path = request.extensions().get::<MatchedPath>();
     let path = path.map_or("", MatchedPath::as_str);
     let is_template = path == REPORT && request.uri().query().is_some();

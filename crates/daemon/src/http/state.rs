@@ -13,6 +13,8 @@ use crate::cluster::driver::Handle;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 use crate::status::collector::Collector;
+use crate::status::overview::Summaries;
+use crate::status::responder::Responder;
 
 /// The services behind the HTTP API.
 pub(crate) struct Api {
@@ -20,6 +22,8 @@ pub(crate) struct Api {
     pub(crate) plane: Arc<Plane>,
     pub(crate) endpoints: Endpoints,
     pub(crate) status: Arc<Collector>,
+    pub(crate) peers: Arc<Responder>,
+    pub(crate) summaries: Arc<Summaries>,
     pub(crate) store: Arc<Store>,
     /// Absent with `--no-dns`.
     pub(crate) dns: Option<Dns>,

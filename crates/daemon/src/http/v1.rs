@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::ping::{Ping, PingRequest};
+use api::v1::explain::{Explanation, Ports, PortsRequest, Request};
 use api::v1::{PassphraseFound, PassphraseProof, Pulse, Rotation, Status};
 use api::verification::Verification;
 use axum::extract::{Query, State};
@@ -14,6 +15,7 @@ use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::base::{clock, task};
 use crate::status::conditions::why_addresses_wait;
+use crate::status::explain::{self, ExplainError};
 use crate::status::ping::Means;
 
 /// Returns the routes, relative to `/v1`.
@@ -26,6 +28,8 @@ pub(super) fn routes() -> Router<Arc<Api>> {
             get(async |State(app): Shared| Json(app.settings.clone())),
         )
         .route("/ping", post(ping))
+        .route("/explain", post(explain))
+        .route("/probe-ports", post(probe_ports))
         .route("/rotate-keys", post(rotate_keys))
         .route("/verify-encryption", post(verify_encryption))
         .route("/passphrase", get(compare_passphrase))
@@ -70,13 +74,32 @@ async fn verify_encryption(State(app): Shared) -> Answer<Verification> {
 
 async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {
     let Json(request) = body?;
-    let means = Means {
+    Ok(Json(means(&app).ping(&request.target).await?))
+}
+
+async fn explain(State(app): Shared, body: Body<Request>) -> Answer<Explanation> {
+    let Json(request) = body?;
+    match explain::explain(&app.peers, &means(&app), &request).await {
+        Ok(explanation) => Ok(Json(explanation)),
+        Err(ExplainError::Stopped(error)) => Err(Refusal::stopping(&error)),
+        Err(error @ (ExplainError::Unknown(_) | ExplainError::Same(_))) => {
+            Err(Refusal::bad(error.to_string()))
+        }
+    }
+}
+
+async fn probe_ports(State(app): Shared, body: Body<PortsRequest>) -> Answer<Ports> {
+    let arrived = explain::probe_ports(&app.peers, body?.address).await;
+    Ok(Json(Ports { arrived }))
+}
+
+fn means(app: &Api) -> Means<'_> {
+    Means {
         driver: &app.driver,
         plane: &app.plane,
         bridge: &app.bridge,
         endpoints: &app.endpoints,
-    };
-    Ok(Json(means.ping(&request.target).await?))
+    }
 }
 
 async fn compare_passphrase(

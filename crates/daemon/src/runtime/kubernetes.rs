@@ -12,11 +12,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use api::v1::policy::Explanation;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
+use futures_util::future::BoxFuture;
 use ipam::WaitPolicy;
 use kube::node::Nodes;
 use report::health::{Condition, Kind};
@@ -185,6 +187,15 @@ impl Kubernetes {
 impl RuntimeSource for Kubernetes {
     fn describe(&self, status: &mut RuntimeStatus) {
         status.policy = self.policies.as_ref().map(|it| it.counters());
+    }
+
+    fn explain_policy(
+        &self,
+        ends: [String; 2],
+        port: Option<String>,
+    ) -> Option<BoxFuture<'static, Option<Explanation>>> {
+        let explained = policies::routes::explanation(self.policies.clone()?, ends, port);
+        Some(Box::pin(async { Some(explained.await.ok()?.0) }))
     }
 
     fn conditions(&self) -> Vec<Condition> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::v1::policy::Explanation;
 use names::NamesSnapshot;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -83,6 +84,31 @@ impl Collector {
             format(status)
         });
         Ok(formatted.await)
+    }
+
+    /// Reads the status without the topology, and formats it with `format`.
+    pub(crate) async fn own<T: Send + 'static>(
+        self: &Arc<Self>,
+        format: impl FnOnce(Status) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        let (turn, this) = (permit(&self.readers).await, Arc::clone(self));
+        let snapshot = self.sources.driver.snapshot().await?;
+        Ok(blocking(turn, move || {
+            format(this.sources.read(snapshot.own_status(clock::now()), &[]))
+        })
+        .await)
+    }
+
+    /// Returns what the NetworkPolicies say about a connection, if they are enforced and know both ends.
+    pub(crate) async fn explain_policy(
+        &self,
+        ends: [&str; 2],
+        port: Option<String>,
+    ) -> Option<Explanation> {
+        let mut runtimes = self.sources.runtimes.iter();
+        runtimes
+            .find_map(|it| it.explain_policy(ends.map(str::to_owned), port.clone()))?
+            .await
     }
 
     /// Reads the status without the topology, and formats it as metrics.

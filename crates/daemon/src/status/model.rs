@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use api::v1::policy::Explanation;
+use futures_util::future::BoxFuture;
 use ipam::snapshot::IpamCounts;
 use mesh::status::TargetCounts;
 use node::{ConnectionClass, NodeCounts, NodeStatus};
@@ -139,6 +141,15 @@ pub(crate) trait RuntimeSource: Send + Sync {
 
     /// Returns the runtime's health conditions.
     fn conditions(&self) -> Vec<Condition>;
+
+    /// Asks the runtime's network policies, if it has any, about a connection between two pods or addresses.
+    fn explain_policy(
+        &self,
+        _ends: [String; 2],
+        _port: Option<String>,
+    ) -> Option<BoxFuture<'static, Option<Explanation>>> {
+        None
+    }
 }
 
 /// The facts that do not change while a daemon runs.
@@ -224,7 +235,7 @@ impl Sources {
         runtimes
     }
 
-    fn read(&self, node: NodeStatus, traffic: &[Traffic]) -> Status {
+    pub(super) fn read(&self, node: NodeStatus, traffic: &[Traffic]) -> Status {
         Status {
             conditions: self.conditions(&node),
             daemon: self.daemon(),

@@ -139,7 +139,9 @@ impl Means<'_> {
         let mut connections = mesh.connections.iter();
         let mut reason = None;
         if let Some(connection) = connections.find(|connection| connection.remote == hop) {
-            (ping.tunnel, reason) = self.test(connection.link, end).await?.unzip();
+            (ping.tunnel, reason) = test_tunnel(self.driver, connection.link, end)
+                .await?
+                .unzip();
             ping.link = self.link(connection).await;
         }
         let is_tested = ping.tunnel.as_ref().is_some_and(|tunnel| tunnel.answered);
@@ -161,7 +163,11 @@ impl Means<'_> {
     }
 
     /// Returns the address of a name in DNS, or else of a container or namespace on this host.
-    async fn address_of(&self, word: &str, names: Option<NamesSnapshot>) -> Option<Ipv4Addr> {
+    pub(super) async fn address_of(
+        &self,
+        word: &str,
+        names: Option<NamesSnapshot>,
+    ) -> Option<Ipv4Addr> {
         let name = word.trim_end_matches('.').to_owned();
         let look_up = move || {
             let names = names?;
@@ -230,28 +236,6 @@ impl Means<'_> {
         task::aside(find).await
     }
 
-    /// Probes a tunnel until its RTT is measured or `end` passes. Returns the tunnel and why it was chosen, or `None`
-    /// if it is gone.
-    async fn test(&self, link: LinkId, end: Instant) -> Result<Option<(Tunnel, String)>, Stopped> {
-        let start = clock::now();
-        let mut due = start;
-        loop {
-            if due <= clock::now() {
-                self.driver.ask(TestTunnel(link)).await?;
-                due = clock::now() + GIVEN_UP_AFTER;
-            }
-            tokio::time::sleep(LOOK_PAUSE).await;
-            let counts = self.driver.counts().await?;
-            let Some(status) = counts.tunnels.iter().find(|tunnel| tunnel.link == link) else {
-                return Ok(None);
-            };
-            let tunnel = tested_since(status, start);
-            if tunnel.test.is_some() || clock::now() >= end {
-                return Ok(Some((tunnel, status.reason.to_string())));
-            }
-        }
-    }
-
     async fn link(&self, connection: &ConnectionStatus) -> Option<Link> {
         let path = self.driver.path(connection.link).await?;
         Some(Link {
@@ -260,6 +244,32 @@ impl Means<'_> {
             rtt_smoothed_us: micros(path.smoothed),
             mtu_bytes: path.mtu_bytes,
         })
+    }
+}
+
+/// Probes a tunnel until its RTT is measured or `end` passes. Returns the tunnel and why it was chosen, or `None`
+/// if it is gone.
+pub(super) async fn test_tunnel(
+    driver: &Handle,
+    link: LinkId,
+    end: Instant,
+) -> Result<Option<(Tunnel, String)>, Stopped> {
+    let start = clock::now();
+    let mut due = start;
+    loop {
+        if due <= clock::now() {
+            driver.ask(TestTunnel(link)).await?;
+            due = clock::now() + GIVEN_UP_AFTER;
+        }
+        tokio::time::sleep(LOOK_PAUSE).await;
+        let counts = driver.counts().await?;
+        let Some(status) = counts.tunnels.iter().find(|tunnel| tunnel.link == link) else {
+            return Ok(None);
+        };
+        let tunnel = tested_since(status, start);
+        if tunnel.test.is_some() || clock::now() >= end {
+            return Ok(Some((tunnel, status.reason.to_string())));
+        }
     }
 }
 

@@ -151,7 +151,7 @@ fn crosses(port: &Tap, transport: Transport, (from, to): (IpAddr, IpAddr)) -> io
 /// The kernel routes a raw packet by the address that it is sent to, whatever its header says. For a multicast address it
 /// loops a copy back as input of the chosen interface, and with a TTL of 0 it transmits nothing. A raw socket gets that
 /// copy only after the input hook has accepted it, and neither TCP nor the DNS server responds.
-fn reaches_server(path: &DnsPath, transport: Transport) -> io::Result<bool> {
+pub(super) fn reaches_server(path: &DnsPath, transport: Transport) -> io::Result<bool> {
     let socket = Socket::new(
         Domain::IPV4,
         libc::SOCK_RAW.into(),

@@ -168,7 +168,7 @@ impl Pair {
                 self.nodes[0].handle_input(connected, now);
                 self.nodes[1].handle_input(accepted, now);
             }
-            Output::DialDirect { .. } | Output::Stream { .. } => {
+            Output::DialDirect { .. } | Output::Stream { .. } | Output::Query(..) => {
                 panic!("two peers with UDP need neither")
             }
             Output::Send { link, bytes } => {
@@ -472,6 +472,7 @@ fn a_closed_link_takes_its_tunnel_along() {
             Output::Dial { .. }
             | Output::DialDirect { .. }
             | Output::Stream { .. }
+            | Output::Query(..)
             | Output::Send { .. }
             | Output::Close { .. }
             | Output::Correct(_)
@@ -515,6 +516,7 @@ fn addresses_at_a_peer_that_is_gone_are_forgotten_also_when_learned_late() {
             Output::Dial { .. }
             | Output::DialDirect { .. }
             | Output::Stream { .. }
+            | Output::Query(..)
             | Output::Send { .. }
             | Output::Close { .. }
             | Output::Program(_)

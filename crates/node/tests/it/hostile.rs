@@ -281,6 +281,7 @@ impl Pair {
             Output::Program(_)
             | Output::DialDirect { .. }
             | Output::Stream { .. }
+            | Output::Query(..)
             | Output::Correct(_)
             | Output::Probe(_)
             | Output::Names(_)

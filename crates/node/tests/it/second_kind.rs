@@ -173,6 +173,7 @@ impl Pair {
             Output::Dial { .. }
             | Output::DialDirect { .. }
             | Output::Stream { .. }
+            | Output::Query(..)
             | Output::Correct(_)
             | Output::Names(_)
             | Output::Reply { .. } => {}

@@ -9,7 +9,9 @@ pub enum Severity {
     Critical,
     /// Something else does not work as it should. Status, log and metrics report it while it lasts.
     Warning,
-    /// A command or a start fails. Only its caller is told.
+    /// Something may not work as it should. Only `weft doctor` reports it.
+    Notice,
+    /// A command or a start fails. Only its caller and `weft doctor` report it.
     Error,
 }
 
@@ -18,7 +20,7 @@ impl Severity {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Critical => "critical",
-            Self::Warning => "warning",
+            Self::Warning | Self::Notice => "warning",
             Self::Error => "error",
         }
     }
@@ -151,6 +153,42 @@ catalogue! {
     /// The fast datapath does not work as it should.
     FastdpHindered, "fastdp-hindered", Warning,
         "fix the cause, or launch with WEFT_FASTDP=off to turn the fast datapath off";
+    /// The daemon is not running.
+    DaemonStopped, "daemon-stopped", Notice,
+        "run 'weft launch', or 'systemctl start weft'";
+    /// The daemon has ended with an error.
+    DaemonCrashed, "daemon-crashed", Error,
+        "fix the cause; 'weft log' has the details";
+    /// The daemon does not respond.
+    DaemonHangs, "daemon-hangs", Error,
+        "resume it with 'kill -CONT' if it is stopped; otherwise check the disk and 'dmesg', and restart it";
+    /// The settings or the passphrase cannot be used.
+    SettingsInvalid, "settings-invalid", Error,
+        "correct it; 'weft config check' tests the settings file";
+    /// The kernel lacks something that Weft needs.
+    KernelFeatureMissing, "kernel-feature-missing", Error,
+        "load the kernel module or install the program that is named; in a container, add NET_ADMIN, SYS_ADMIN and /dev/net/tun";
+    /// The firewall drops packets for the router port.
+    PortFiltered, "port-filtered", Notice,
+        "allow TCP port 6783 and UDP ports 6783-6785 (with --port, that port and the next two), unless this host only dials out";
+    /// A route of the host leads into the allocation range.
+    RouteOverlap, "route-overlap", Error,
+        "remove the route, or launch all hosts with another --ipalloc-range";
+    /// The CNI configuration or plugins are not usable.
+    CniMisconfigured, "cni-misconfigured", Notice,
+        "fix the cause, and run 'weft setup-cni'";
+    /// Parts of Weave Net are on this host.
+    WeaveLeftovers, "weave-leftovers", Notice,
+        "migrate with 'weft takeover', or remove them with Weave Net's 'weave reset' or a reboot";
+    /// The disk of the state is nearly full.
+    DiskNearlyFull, "disk-nearly-full", Notice,
+        "free space on that file system";
+    /// The state file cannot be opened.
+    StateDamaged, "state-damaged", Error,
+        "restore the file from a backup, or discard it with 'weft reset --force'";
+    /// A table of the kernel is nearly full.
+    KernelTableNearlyFull, "kernel-table-nearly-full", Notice,
+        "raise the limit that is named, or run fewer containers on this host";
     /// Several peers have the nickname that `rmpeer` was given.
     PeerAmbiguous, "ambiguous-peer", Error,
         "use the peer name instead of the nickname";
@@ -220,7 +258,7 @@ impl Kind {
     /// Returns the kinds that status, log and metrics report.
     pub fn monitored() -> impl Iterator<Item = Self> {
         let all = Self::ALL.iter().copied();
-        all.filter(|kind| kind.severity() != Severity::Error)
+        all.filter(|kind| matches!(kind.severity(), Severity::Critical | Severity::Warning))
     }
 
     /// Returns the remedy with its placeholders replaced by these values.

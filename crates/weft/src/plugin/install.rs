@@ -158,6 +158,34 @@ fn preferred_file(directory: &Path) -> Option<PathBuf> {
     (!is_weft).then_some(first)
 }
 
+/// Returns what is wrong with an installation, or `None` if there is none.
+pub(crate) fn problems(bin_dir: &Path, conf_dir: &Path) -> Option<Vec<String>> {
+    let path = conf_dir.join(CONFLIST);
+    let is_damaged = !conflist::uses_weft(&read(&path).ok()?);
+    let damaged =
+        is_damaged.then(|| format!("{} is damaged or does not use {WEAVE_NET}", path.display()));
+    let hidden = preferred_file(conf_dir).map(|first| {
+        format!(
+            "most runtimes use only the first configuration, which is {}",
+            first.display()
+        )
+    });
+    let is_missing = |plugin: &PathBuf| {
+        !fs::metadata(plugin).is_ok_and(|it| it.permissions().mode() & 0o100 != 0)
+    };
+    let missing = [WEAVE_NET, WEAVE_IPAM]
+        .map(|name| bin_dir.join(name))
+        .into_iter()
+        .filter(is_missing);
+    let missing = missing.map(|plugin| {
+        format!(
+            "the plugin {} is missing or not executable",
+            plugin.display()
+        )
+    });
+    Some(damaged.into_iter().chain(hidden).chain(missing).collect())
+}
+
 /// Replaces a file by what `create` makes at a temporary path.
 fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();

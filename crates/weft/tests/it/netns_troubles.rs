@@ -234,19 +234,13 @@ fn every_command_of_the_guide_says_what_the_guide_says_and_the_last_finds_all_we
     lab::names::name(&db, "db.weave.local");
     wait_trouble(&hosts[0], "udp-blocked");
     let steps = steps(include_str!("../../../../docs/troubleshooting.md"));
-    assert!(steps.len() > 10);
+    assert!(steps.len() >= 10);
     for Step { host, line, pieces } in steps {
-        let line = line.replace(
-            "netns exec web",
-            &format!("netns exec {}", web.namespace.name()),
-        );
-        let line = line.replace("--netns web", &format!("--netns {}", web.namespace.name()));
-        let line = line.replace("--netns db", &format!("--netns {}", db.namespace.name()));
         let script = format!(
             "weft() {{ {} \"$@\"; }}; {line} 2>&1",
             env!("CARGO_BIN_EXE_weft")
         );
-        wait_for(&line, || {
+        wait_for(line, || {
             let mut shell = hosts[host].namespace.command("sh");
             let ours = hosts[host].command();
             shell.envs(

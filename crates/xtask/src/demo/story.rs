@@ -79,6 +79,8 @@ fn leave(wish: &Wish, testbed: &Testbed, shell: &Shell) -> Outcome<()> {
          To launch the daemons yourself, stop them first:",
     );
     show_command("for host in a b c; do on $host weft stop; done");
+    say("To see the status page of host a, run this and open http://127.0.0.1:16782/ui:");
+    show_command("ncat -lk 127.0.0.1 16782 -c 'on a ncat 127.0.0.1 6782'");
     say("To remove it all:");
     show_command(&wish.removal());
     Ok(())

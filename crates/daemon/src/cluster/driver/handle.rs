@@ -5,15 +5,18 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use api::v1::query::{Message, Query};
 use ipam::Refusal;
 use linux::path::TcpPath;
-use node::{Addresses, Ask, Command, NodeCounts, NodeSnapshot, Reply, RequestId};
+use node::{Addresses, Ask, Command, NodeCounts, NodeSnapshot, Reply, RequestId, SendQuery};
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
-use wire::LinkId;
 use wire::handover::Writer;
+use wire::{LinkId, PeerName};
 
 use super::published::Reader;
+use super::queries::{Incoming, Queries};
 
 /// A request to the driver.
 pub(super) enum Request {
@@ -71,6 +74,7 @@ pub(super) struct Shared {
     changes: AtomicU64,
     /// Signalled when a reader needs a newer view of the node.
     view_wanted: Notify,
+    pub(super) queries: Queries,
 }
 
 /// The driver has exited because the daemon is stopping. A reason is present if the daemon stopped by itself.
@@ -222,6 +226,25 @@ impl Handle {
         };
         waiting.answered = true;
         answer.map_err(|_| self.shared.stopped())
+    }
+
+    /// Sends a query to another peer and waits for its reply, which may never come. `None` if no Weft leads there.
+    pub(crate) async fn query(&self, peer: PeerName, query: Query) -> Option<Value> {
+        let (number, reply) = self.shared.queries.expect(peer)?;
+        self.send_query(peer, &Message::Query(number, query))
+            .await?;
+        reply.await.ok()
+    }
+
+    /// Sends a query or a reply.
+    pub(crate) async fn send_query(&self, peer: PeerName, message: &Message) -> Option<()> {
+        let bytes = serde_json::to_vec(message).ok()?;
+        self.ask(SendQuery(peer, bytes)).await.ok()?.then_some(())
+    }
+
+    /// Returns the queries of other peers, to the first caller.
+    pub(crate) fn take_queries(&self) -> Option<mpsc::Receiver<Incoming>> {
+        self.shared.queries.take_incoming()
     }
 
     /// Returns the kernel's TCP measurements of a link, or `None` if the link or the driver is gone.

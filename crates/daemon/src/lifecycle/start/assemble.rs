@@ -41,6 +41,7 @@ use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
 use crate::status::conditions::BlockedPeers;
 use crate::status::model::{DaemonInfo, Sources};
+use crate::status::responder::Responder;
 
 /// The resources that a daemon acquires before it serves requests.
 pub(super) struct Resources {
@@ -142,6 +143,7 @@ pub(super) async fn run(
         kubernetes: runtimes.kubernetes.clone(),
     };
     let (api, _front_ends) = core.serve(config, listeners.http, runtimes, tasks).await?;
+    let _queries = tasks.spawn("queries", Arc::clone(&api.peers).serve());
     host::watch(host, Arc::clone(&plane), tasks)?;
     let state = HandoverState {
         settings,
@@ -230,6 +232,8 @@ impl Core {
             ledger: std::sync::Mutex::default(),
         });
         let api = Arc::new(Api {
+            peers: Responder::new(name, &driver, &status, &config.host.bridge, tasks),
+            summaries: Arc::default(),
             driver,
             plane,
             endpoints: endpoints.clone(),

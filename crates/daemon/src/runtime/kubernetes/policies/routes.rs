@@ -78,6 +78,15 @@ async fn explain(
     let policies = enforced(shared)?;
     let Query(Question { from, to, port }) =
         question.map_err(|error| Refusal::bad(error.body_text()))?;
+    explanation(policies, [from, to], port).await
+}
+
+/// Returns what the policies say about a connection between two pods or addresses.
+pub(crate) async fn explanation(
+    policies: Arc<Policies>,
+    [from, to]: [String; 2],
+    port: Option<String>,
+) -> Result<Json<v1::Explanation>, Refusal> {
     let answer = policies.turn(move |enforcer| {
         let explain = || enforcer.compiler.explain(&from, &to, port.as_deref());
         enforcer.view().is_compiled.then(explain)

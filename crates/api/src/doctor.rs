@@ -1,0 +1,25 @@
+//! What `weft doctor --json` prints.
+
+use serde::{Deserialize, Serialize};
+
+use crate::v1::status::Trouble;
+
+/// The result of all checks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Diagnosis {
+    /// `healthy`, `warnings` or `broken`.
+    pub result: String,
+    /// The checks in the order in which they are shown.
+    pub checks: Vec<Check>,
+}
+
+/// One area that was checked.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    /// Its name.
+    pub name: String,
+    /// What was checked, or why nothing was.
+    pub note: String,
+    /// What is wrong. The severity `critical` means broken.
+    pub findings: Vec<Trouble>,
+}

@@ -1,0 +1,180 @@
+//! The queries that peers send each other for `explain`, `doctor --peer` and the status page, and their replies
+//! (docs/protocol/extensions.md).
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use super::explain::Port;
+use super::status::Trouble;
+use crate::ping;
+
+/// One message of the channel.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Message {
+    /// A query with its number.
+    Query(u64, Query),
+    /// The reply to the query of that number, whose type depends on the query.
+    Reply(u64, serde_json::Value),
+}
+
+/// What a peer is asked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Query {
+    /// Which of these two addresses are on that host. The reply is [`Located`].
+    Locate([Ipv4Addr; 2]),
+    /// Its next hop to the peer of this name. The reply is a [`Hop`], or null without a route.
+    Route(String),
+    /// Probe the tunnel to the neighbour of this name. The reply is a [`ping::Tunnel`], or null without one.
+    Test(String),
+    /// Begin to record the probes of a flow, whose `to` is on that host. The reply is true.
+    Watch(Flow),
+    /// Begin to record the UDP datagrams that hold this token and pass its firewall. The reply is true.
+    Listen(u16),
+    /// End the recording with this token. The reply is [`Recorded`].
+    Collect(u16),
+    /// Send and record the probes of a flow, whose `from` is on that host. The reply is [`Probed`], or null.
+    Probe(Flow),
+    /// Its [`Summary`].
+    Summary,
+}
+
+/// The probes of one explanation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flow {
+    /// The source.
+    pub from: Ipv4Addr,
+    /// The destination.
+    pub to: Ipv4Addr,
+    /// The port that is tried besides ICMP echo.
+    pub port: Option<Port>,
+    /// The echo identifier, and the first of four source ports.
+    pub token: u16,
+}
+
+/// What a host has of two addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Located {
+    /// The interfaces that have each address.
+    pub interfaces: [Vec<Interface>; 2],
+    /// The host's health conditions, if it has any such interface.
+    pub troubles: Vec<Trouble>,
+}
+
+/// The interface of a container, or the bridge of an exposed host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interface {
+    /// Its name.
+    pub name: String,
+    /// Its MAC address.
+    pub mac: String,
+    /// The address with its prefix length.
+    pub cidr: String,
+    /// Its MTU.
+    pub mtu_bytes: u32,
+    /// Whether it and its bridge port are up.
+    pub is_up: bool,
+    /// Where packets for the other address go.
+    pub route: Route,
+}
+
+/// The result of a route lookup in a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Route {
+    /// Through this interface, into one of its subnets.
+    Direct,
+    /// Through this interface, to an address outside its subnets.
+    Routed,
+    /// Through another interface.
+    Elsewhere,
+    /// Nowhere.
+    Missing,
+}
+
+/// A connection to a neighbour, as `status connections` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hop {
+    /// The neighbour.
+    pub peer: ping::Peer,
+    /// The kind of tunnel.
+    pub tunnel: String,
+    /// Why that kind is in use.
+    pub reason: String,
+    /// Whether it is encrypted.
+    pub encrypted: bool,
+    /// Its MTU, once known.
+    pub mtu_bytes: Option<usize>,
+    /// Why the neighbour is a relay, if it is one.
+    pub relay_reason: Option<String>,
+}
+
+/// The probes that a host has seen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recorded {
+    /// The different sightings of a flow.
+    pub sightings: Vec<Sighting>,
+    /// The UDP ports at which datagrams arrived.
+    pub ports: Vec<u16>,
+}
+
+/// One kind of packet at one place.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Sighting {
+    /// Where.
+    pub place: Place,
+    /// What.
+    pub packet: Packet,
+    /// Whether it came from the destination.
+    pub is_reply: bool,
+    /// Its destination MAC address.
+    pub to_mac: String,
+}
+
+/// A place on a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Place {
+    /// The container's interface, outside the container's firewall.
+    Container,
+    /// Between the bridge and the tunnels.
+    Tunnels,
+}
+
+/// A kind of probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Packet {
+    /// The ARP exchange that the other probes cause.
+    Arp,
+    /// A small ICMP echo.
+    Echo,
+    /// One as large as the MTU.
+    Large,
+    /// A TCP SYN or a UDP datagram.
+    Port,
+}
+
+/// What the source has observed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probed {
+    /// The probes whose reply reached its sockets.
+    pub answered: Vec<Packet>,
+    /// Whether the reply for the port was a refusal.
+    pub is_refused: bool,
+    /// The probes on its host.
+    pub recorded: Recorded,
+}
+
+/// What the status page shows of another peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// The number of its attached containers.
+    pub attachments: usize,
+    /// Its health conditions.
+    pub troubles: Vec<Trouble>,
+    /// The names of its neighbours, each with the kind of tunnel.
+    pub tunnels: Vec<(String, String)>,
+}

@@ -1,0 +1,141 @@
+//! The exchange of diagnostic queries with other peers: numbers, timeouts and the rate limit.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::v1::query::{Message, Query};
+use mesh::TokenBucket;
+use serde_json::Value;
+use tokio::sync::{mpsc, oneshot};
+use wire::PeerName;
+
+use crate::base::{clock, random};
+
+/// How many queries of all other peers are admitted at once, and the time in which one more is.
+const BURST: u32 = 40;
+const INTERVAL: Duration = Duration::from_millis(50);
+/// The largest message that is parsed without being an awaited reply.
+const QUERY_BYTES_MAX: usize = 1024;
+
+/// A query of another peer, with its number.
+pub(crate) type Incoming = (PeerName, u64, Query);
+
+/// The queries in both directions.
+#[derive(Debug)]
+pub(crate) struct Queries {
+    awaited: Mutex<BTreeMap<(PeerName, u64), oneshot::Sender<Value>>>,
+    budget: Mutex<TokenBucket>,
+    admitted: mpsc::Sender<Incoming>,
+    incoming: Mutex<Option<mpsc::Receiver<Incoming>>>,
+}
+
+impl Default for Queries {
+    fn default() -> Self {
+        let (admitted, incoming) = mpsc::channel(BURST as usize);
+        Self {
+            awaited: Mutex::default(),
+            budget: Mutex::new(TokenBucket::with_rate(BURST, INTERVAL, clock::now())),
+            admitted,
+            incoming: Mutex::new(Some(incoming)),
+        }
+    }
+}
+
+impl Queries {
+    /// Returns the queries that are admitted, to the first caller.
+    pub(crate) fn take_incoming(&self) -> Option<mpsc::Receiver<Incoming>> {
+        lock(&self.incoming).take()
+    }
+
+    /// Returns a number for a query to a peer, and the receiver of its reply.
+    pub(super) fn expect(&self, peer: PeerName) -> Option<(u64, oneshot::Receiver<Value>)> {
+        let number = u64::from_be_bytes(random::bytes().ok()?);
+        let (sender, receiver) = oneshot::channel();
+        let mut awaited = lock(&self.awaited);
+        awaited.retain(|_, sender| !sender.is_closed());
+        awaited.insert((peer, number), sender);
+        Some((number, receiver))
+    }
+
+    /// Takes a message of a peer. One that is malformed, unasked for or over the limit is dropped.
+    pub(super) fn receive(&self, peer: PeerName, bytes: &[u8]) {
+        let mut awaited = lock(&self.awaited);
+        awaited.retain(|_, sender| !sender.is_closed());
+        if bytes.len() > QUERY_BYTES_MAX
+            && awaited.range((peer, 0)..=(peer, u64::MAX)).next().is_none()
+        {
+            return;
+        }
+        match serde_json::from_slice(bytes) {
+            Ok(Message::Reply(number, value)) => {
+                let _ = awaited
+                    .remove(&(peer, number))
+                    .map(|it| it.send(printable(value)));
+            }
+            Ok(Message::Query(number, query)) => {
+                if lock(&self.budget).take(clock::now()).is_ok() {
+                    let _ = self.admitted.try_send((peer, number, query));
+                }
+            }
+            Err(_) => tracing::debug!(%peer, "ignoring a malformed query"),
+        }
+    }
+}
+
+/// Makes every text of a reply safe for a terminal.
+fn printable(value: Value) -> Value {
+    match value {
+        Value::String(text) => text.replace(char::is_control, " ").into(),
+        Value::Array(values) => values.into_iter().map(printable).collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, it)| (name, printable(it)))
+            .collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(message: &Message) -> Vec<u8> {
+        serde_json::to_vec(message).expect("it is serialisable")
+    }
+
+    #[test]
+    fn a_flood_of_queries_is_cut_to_the_burst() {
+        let queries = Queries::default();
+        let mut incoming = queries.take_incoming().expect("nobody has taken them");
+        let (start, mut admitted) = (clock::now(), 0);
+        for number in 0..1000 {
+            queries.receive(
+                PeerName::from_u64(number % 7),
+                &encoded(&Message::Query(number, Query::Summary)),
+            );
+            admitted += u128::from(incoming.try_recv().is_ok());
+        }
+        let refilled = (clock::now() - start).as_millis() / INTERVAL.as_millis() + 1;
+        assert!((40..=40 + refilled).contains(&admitted), "{admitted}");
+    }
+
+    #[test]
+    fn only_the_peer_that_was_asked_can_reply_and_it_cannot_drive_a_terminal() {
+        let (queries, asked) = (Queries::default(), PeerName::from_u64(1));
+        let (number, mut reply) = queries.expect(asked).expect("the system has random bytes");
+        let message = encoded(&Message::Reply(
+            number,
+            serde_json::json!({"a": ["\u{1b}[2J\n"]}),
+        ));
+        queries.receive(PeerName::from_u64(2), &message);
+        queries.receive(asked, b"{\"reply\":");
+        assert!(reply.try_recv().is_err());
+        queries.receive(asked, &message);
+        assert_eq!(reply.try_recv(), Ok(serde_json::json!({"a": [" [2J "]})));
+    }
+}

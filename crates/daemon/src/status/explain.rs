@@ -1,0 +1,302 @@
+//! Gathers the evidence for `POST /v1/explain` from the peers on the path. `report::explain` draws the conclusions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use api::v1::explain::{Explanation, Request};
+use api::v1::query::{Flow, Hop, Located, Query, Recorded};
+use futures_util::future::join_all;
+use node::NodeStatus;
+use report::explain::{End, Evidence, Leg, Next, judge};
+use wire::PeerName;
+use wire::quote::printable;
+
+use super::ping::Means;
+use super::responder::Responder;
+use super::topology::Topology;
+use crate::base::{clock, random, task};
+use crate::cluster::driver::Stopped;
+
+/// How long a peer may take to reply, and how long if it sends probes first.
+const TIMEOUT: Duration = Duration::from_millis(700);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1700);
+/// The most peers that are asked for an address, besides those that should have it.
+const ASKED_MAX: usize = 64;
+const HOPS_MAX: usize = 8;
+
+/// Why there is no explanation.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExplainError {
+    #[error(
+        "unknown container {0}: give an IPv4 address, a DNS name, NAMESPACE/POD, or a container or namespace of this host"
+    )]
+    Unknown(String),
+    #[error("both ends have the address {0}")]
+    Same(Ipv4Addr),
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+}
+
+/// The replies of the peers that were asked for the two addresses.
+type Replies = BTreeMap<PeerName, Option<Located>>;
+
+/// Explains the path between two containers.
+pub(crate) async fn explain(
+    peers: &Responder,
+    means: &Means<'_>,
+    request: &Request,
+) -> Result<Explanation, ExplainError> {
+    let snapshot = peers.driver.snapshot().await?;
+    let node = task::aside(move || snapshot.status(clock::now())).await;
+    let (from, to) = tokio::try_join!(
+        resolve(peers, means, &node, &request.from),
+        resolve(peers, means, &node, &request.to)
+    )?;
+    if from == to {
+        return Err(ExplainError::Same(from));
+    }
+    let expected = [from, to].map(|address| expected_host(&node, address));
+    let others = node.mesh.peers.iter().map(|peer| peer.name).take(ASKED_MAX);
+    let asked: BTreeSet<PeerName> = others
+        .chain([peers.us])
+        .chain(expected.iter().flatten().map(|it| it.0))
+        .collect();
+    let locate = |peer| async move {
+        (
+            peer,
+            peers.ask(peer, Query::Locate([from, to]), TIMEOUT).await,
+        )
+    };
+    let replies: Replies = join_all(asked.into_iter().map(locate))
+        .await
+        .into_iter()
+        .collect();
+    let [(source, mut first), (destination, mut second)] = [(0, from), (1, to)]
+        .map(|(index, address)| end(&node, &replies, (index, address), expected[index].clone()));
+
+    let flow = Flow {
+        from,
+        to,
+        port: request.port,
+        token: token(),
+    };
+    let has = |end: &End, host: Option<PeerName>| host.filter(|_| end.interface.is_some());
+    let (sender, receiver) = (has(&first, source), has(&second, destination));
+    let texts = [from, to].map(|it| it.to_string());
+    let ((probed, recorded), there, back, policy) = tokio::join!(
+        trace(peers, flow, sender, receiver),
+        walk(peers, &node, &replies, source.zip(destination)),
+        walk(peers, &node, &replies, destination.zip(source)),
+        peers
+            .status
+            .explain_policy([&texts[0], &texts[1]], request.port.map(String::from)),
+    );
+    first.recorded = probed.as_ref().map(|it| it.recorded.clone());
+    second.recorded = recorded;
+    Ok(judge(&Evidence {
+        ends: [first, second],
+        is_local: source.is_some() && source == destination,
+        legs: [there, back],
+        port: request.port,
+        policy,
+        probed,
+    }))
+}
+
+async fn resolve(
+    peers: &Responder,
+    means: &Means<'_>,
+    node: &NodeStatus,
+    word: &str,
+) -> Result<Ipv4Addr, ExplainError> {
+    let with_prefix = || Some(word.parse::<wire::Cidr>().ok()?.ipv4()?.address());
+    if let Some(address) = word.parse().ok().or_else(with_prefix) {
+        return Ok(address);
+    }
+    let found = match means.address_of(word, node.names.clone()).await {
+        None => peers
+            .status
+            .explain_policy([word; 2], None)
+            .await
+            .and_then(|it| it.from.address.parse().ok()),
+        found => found,
+    };
+    found.ok_or_else(|| ExplainError::Unknown(printable(word)))
+}
+
+/// Returns the peer that should have an address, with its nickname: the one that registered a name for it, or else the owner of
+/// its range.
+fn expected_host(node: &NodeStatus, address: Ipv4Addr) -> Option<(PeerName, String)> {
+    let entries = node
+        .names
+        .as_ref()
+        .map(names::NamesSnapshot::entries)
+        .unwrap_or_default();
+    let named = entries
+        .iter()
+        .find(|it| it.tombstone == 0 && it.address == address);
+    let mut ring = node
+        .ipam
+        .iter()
+        .flat_map(|ipam| ipam.entries.iter().flatten());
+    let owner = ring.find(|entry| address.to_bits().wrapping_sub(entry.token) < entry.size);
+    named
+        .map(|it| (it.origin, String::new()))
+        .or_else(|| owner.map(|it| (it.peer, printable(&it.nickname))))
+}
+
+fn label(node: &NodeStatus, peer: PeerName, otherwise: &str) -> String {
+    let known = node
+        .mesh
+        .peers
+        .iter()
+        .find(|it| it.name == peer)
+        .map(|it| it.nickname.as_str());
+    let mut nicknames = known.into_iter().chain([otherwise]);
+    nicknames
+        .find(|it| !it.is_empty())
+        .map_or_else(|| peer.to_string(), str::to_owned)
+}
+
+/// Describes one end, and returns the peer that has it or is the only one that can.
+fn end(
+    node: &NodeStatus,
+    replies: &Replies,
+    (index, address): (usize, Ipv4Addr),
+    expected: Option<(PeerName, String)>,
+) -> (Option<PeerName>, End) {
+    let located = replies
+        .iter()
+        .filter_map(|(peer, it)| Some((*peer, it.as_ref()?)));
+    let mut found = located.flat_map(|(peer, it)| {
+        it.interfaces[index]
+            .iter()
+            .map(move |interface| (peer, interface, &it.troubles))
+    });
+    let mut end = End {
+        address: address.to_string(),
+        ..End::default()
+    };
+    if let Some((peer, interface, troubles)) = found.next() {
+        end.host = Some(label(node, peer, ""));
+        (end.interface, end.troubles) = (Some(interface.clone()), troubles.clone());
+        end.duplicate_on = found.next().map(|(other, ..)| label(node, other, ""));
+        return (Some(peer), end);
+    }
+    let has_replied = |peer: &PeerName| replies.get(peer).is_some_and(Option::is_some);
+    let silent = expected.filter(|(peer, _)| !has_replied(peer));
+    end.is_absent = silent.is_none() && node.mesh.peers.iter().all(|peer| has_replied(&peer.name));
+    end.host = silent
+        .as_ref()
+        .map(|(peer, nickname)| label(node, *peer, nickname));
+    (silent.map(|(peer, _)| peer), end)
+}
+
+/// Sends the probes while the destination records them.
+async fn trace(
+    peers: &Responder,
+    flow: Flow,
+    source: Option<PeerName>,
+    destination: Option<PeerName>,
+) -> (Option<api::v1::query::Probed>, Option<Recorded>) {
+    let Some(source) = source else {
+        return (None, None);
+    };
+    let mut watcher = None;
+    if let Some(peer) = destination {
+        watcher = peers
+            .ask::<bool>(peer, Query::Watch(flow), TIMEOUT)
+            .await
+            .map(|_| peer);
+    }
+    let probed = peers.ask(source, Query::Probe(flow), PROBE_TIMEOUT).await;
+    match watcher {
+        Some(peer) => (
+            probed,
+            peers.ask(peer, Query::Collect(flow.token), TIMEOUT).await,
+        ),
+        None => (probed, None),
+    }
+}
+
+/// Follows the route between two peers, and has each tunnel on it probed.
+async fn walk(
+    peers: &Responder,
+    node: &NodeStatus,
+    replies: &Replies,
+    ends: Option<(PeerName, PeerName)>,
+) -> Vec<Leg> {
+    let Some((mut at, to)) = ends else {
+        return Vec::new();
+    };
+    let mut hops = Vec::new();
+    while at != to && hops.len() < HOPS_MAX {
+        let reply: Option<Option<Hop>> = match replies.get(&at) {
+            Some(None) => None,
+            Some(Some(_)) | None => peers.ask(at, Query::Route(to.to_string()), TIMEOUT).await,
+        };
+        let next = reply
+            .iter()
+            .flatten()
+            .find_map(|hop| hop.peer.name.parse().ok());
+        hops.push((at, reply));
+        let Some(next) = next else { break };
+        at = next;
+    }
+    let test = |(at, reply): (PeerName, Option<Option<Hop>>)| async move {
+        let next = match reply {
+            None => Next::Unknown,
+            Some(None) => Next::NoRoute,
+            Some(Some(hop)) => {
+                let tested = peers
+                    .ask(at, Query::Test(hop.peer.name.clone()), PROBE_TIMEOUT)
+                    .await;
+                Next::Tunnel(Box::new(hop), tested)
+            }
+        };
+        Leg {
+            host: label(node, at, ""),
+            next,
+        }
+    };
+    join_all(hops.into_iter().map(test)).await
+}
+
+/// Sends datagrams to the three UDP ports of the peer at an address, and returns the ports at which that peer got them.
+pub(crate) async fn probe_ports(peers: &Responder, address: SocketAddr) -> Option<Vec<u16>> {
+    let listener = peers
+        .status
+        .full(move |status| Topology::new(&status.node.mesh).listener(address));
+    let (peer, token) = (listener.await.ok()??, token());
+    peers
+        .ask::<bool>(peer, Query::Listen(token), TIMEOUT)
+        .await?;
+    let any = if address.is_ipv4() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let socket = tokio::net::UdpSocket::bind((any, 0)).await.ok()?;
+    for _ in 0..3 {
+        for port in address.port()..=address.port().saturating_add(2) {
+            // One that cannot be sent does not arrive.
+            let _ = socket
+                .send_to(&token.to_be_bytes(), (address.ip(), port))
+                .await;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Some(
+        peers
+            .ask::<Recorded>(peer, Query::Collect(token), TIMEOUT)
+            .await?
+            .ports,
+    )
+}
+
+/// Returns a token whose ports are above the kernel's usual ephemeral ones.
+fn token() -> u16 {
+    let bits = u16::from_be_bytes(random::bytes().unwrap_or_default());
+    (bits | 0xf000) & linux::trace::TOKEN_MASK
+}

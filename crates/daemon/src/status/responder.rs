@@ -1,0 +1,220 @@
+//! Answers diagnostic queries, those of other peers and this host's own, and asks them of any peer (`api::v1::query`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::v1::query::{Hop, Located, Message, Query, Recorded, Summary};
+use futures_util::StreamExt as _;
+use linux::trace::Listener;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use wire::PeerName;
+
+use super::collector::Collector;
+use super::model::Status;
+use super::ping::test_tunnel;
+use super::topology::Topology;
+use super::traces::{self, Recording};
+use crate::base::clock;
+use crate::base::task::{self, Tasks};
+use crate::cluster::driver::Handle;
+
+/// How many queries of other peers are answered at once.
+const CONCURRENT_MAX: usize = 8;
+/// How many recordings may wait to be collected, and for how long.
+const RECORDINGS_MAX: usize = 16;
+const RECORDING_TIME: Duration = Duration::from_secs(5);
+/// How long a probe of a tunnel is waited for.
+const TEST_TIME: Duration = Duration::from_millis(900);
+
+enum Pending {
+    Flow(Recording),
+    Ports(Listener),
+}
+
+/// Answers queries.
+pub(crate) struct Responder {
+    pub(crate) us: PeerName,
+    pub(crate) driver: Handle,
+    pub(crate) status: Arc<Collector>,
+    bridge: String,
+    tasks: Tasks,
+    recordings: Arc<Mutex<BTreeMap<(PeerName, u16), Pending>>>,
+}
+
+impl Responder {
+    pub(crate) fn new(
+        us: PeerName,
+        driver: &Handle,
+        status: &Arc<Collector>,
+        bridge: &str,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            us,
+            driver: driver.clone(),
+            status: Arc::clone(status),
+            bridge: bridge.to_owned(),
+            tasks: tasks.clone(),
+            recordings: Arc::default(),
+        })
+    }
+
+    /// Answers the queries of other peers.
+    pub(crate) async fn serve(self: Arc<Self>) {
+        let Some(mut incoming) = self.driver.take_queries() else {
+            return;
+        };
+        let this = &self;
+        let queries = futures_util::stream::poll_fn(|context| incoming.poll_recv(context));
+        let reply = |(peer, number, query)| async move {
+            if let Some(value) = this.answer(peer, query).await {
+                this.driver
+                    .send_query(peer, &Message::Reply(number, value))
+                    .await;
+            }
+        };
+        queries.for_each_concurrent(CONCURRENT_MAX, reply).await;
+    }
+
+    /// Returns the reply of a peer, which may be this one. `None` if there is none in time.
+    pub(crate) async fn ask<R: DeserializeOwned>(
+        &self,
+        peer: PeerName,
+        query: Query,
+        timeout: Duration,
+    ) -> Option<R> {
+        let value = if peer == self.us {
+            self.answer(peer, query).await
+        } else {
+            tokio::time::timeout(timeout, self.driver.query(peer, query))
+                .await
+                .ok()?
+        };
+        serde_json::from_value(value?).ok()
+    }
+
+    async fn answer(&self, asker: PeerName, query: Query) -> Option<Value> {
+        let bridge = self.bridge.clone();
+        let value = match query {
+            Query::Locate(addresses) => {
+                let interfaces = task::aside(move || traces::locate(&bridge, addresses))
+                    .await
+                    .ok()?;
+                let troubles = if interfaces.iter().all(Vec::is_empty) {
+                    Vec::new()
+                } else {
+                    self.status
+                        .own(|status| summary(&status))
+                        .await
+                        .ok()?
+                        .troubles
+                };
+                serde_json::to_value(Located {
+                    interfaces,
+                    troubles,
+                })
+            }
+            Query::Route(to) => {
+                let to = to.parse().ok()?;
+                serde_json::to_value(
+                    self.status
+                        .full(move |status| hop(&status, to))
+                        .await
+                        .ok()?,
+                )
+            }
+            Query::Test(to) => {
+                let (to, counts): (PeerName, _) =
+                    (to.parse().ok()?, self.driver.counts().await.ok()?);
+                let link = counts.tunnels.iter().find(|it| it.remote == to)?.link;
+                let tested = test_tunnel(&self.driver, link, clock::now() + TEST_TIME)
+                    .await
+                    .ok()?;
+                serde_json::to_value(tested.map(|(tunnel, _)| tunnel))
+            }
+            Query::Watch(flow) => {
+                let recording = task::aside(move || Recording::at_destination(&bridge, flow))
+                    .await
+                    .ok()?;
+                return self.keep((asker, flow.token), Pending::Flow(recording));
+            }
+            Query::Listen(token) => {
+                return self.keep((asker, token), Pending::Ports(Listener::open(token).ok()?));
+            }
+            Query::Collect(token) => {
+                let pending = lock(&self.recordings).remove(&(asker, token))?;
+                let collect = move || match pending {
+                    Pending::Flow(recording) => recording.collect(),
+                    Pending::Ports(listener) => Recorded {
+                        ports: listener.collect(),
+                        ..Recorded::default()
+                    },
+                };
+                serde_json::to_value(task::aside(collect).await)
+            }
+            Query::Probe(flow) => {
+                serde_json::to_value(task::aside(move || traces::probe(&bridge, flow)).await.ok())
+            }
+            Query::Summary => {
+                serde_json::to_value(self.status.own(|status| summary(&status)).await.ok()?)
+            }
+        };
+        value.ok()
+    }
+
+    /// Keeps a recording until it is collected or has expired.
+    fn keep(&self, key: (PeerName, u16), pending: Pending) -> Option<Value> {
+        let mut all = lock(&self.recordings);
+        if all.len() >= RECORDINGS_MAX {
+            return None;
+        }
+        all.insert(key, pending);
+        let recordings = Arc::clone(&self.recordings);
+        self.tasks.detach("end of a recording", async move {
+            tokio::time::sleep(RECORDING_TIME).await;
+            let expired = lock(&recordings).remove(&key);
+            // Closing a packet socket blocks.
+            task::aside(move || drop(expired)).await;
+        });
+        Some(true.into())
+    }
+}
+
+fn summary(status: &Status) -> Summary {
+    let links = status.connections.ordered_links();
+    Summary {
+        attachments: status.daemon.endpoints,
+        troubles: status.conditions.iter().map(super::v1::trouble).collect(),
+        tunnels: links
+            .map(|link| {
+                (
+                    link.connection.remote.to_string(),
+                    link.tunnel_name().to_owned(),
+                )
+            })
+            .collect(),
+    }
+}
+
+fn hop(status: &Status, to: PeerName) -> Option<Hop> {
+    let topology = Topology::new(&status.node.mesh);
+    let next = topology.hop(to)?;
+    let link = status
+        .connections
+        .ordered_links()
+        .find(|link| link.connection.remote == next)?;
+    Some(Hop {
+        peer: topology.named(next),
+        tunnel: link.tunnel_name().to_owned(),
+        reason: link.tunnel.as_ref()?.reason.to_string(),
+        encrypted: link.cipher().is_some(),
+        mtu_bytes: link.mtu_bytes(),
+        relay_reason: status.connections.relay_reason(to),
+    })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

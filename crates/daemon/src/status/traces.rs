@@ -1,0 +1,218 @@
+//! This host's part in an explanation: finds the interface of an address, and sends and records probes there. All of it blocks.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use api::v1::query::{Flow, Interface, Packet, Place, Probed, Recorded, Route, Sighting};
+use linux::attachments::find_attachments;
+use linux::netlink::{LinkKind, Netlink, cached_links};
+use linux::netns::{Netns, run_in};
+use linux::trace::{Probe, Prober, Recorder, Replies};
+use wire::Cidr;
+
+use crate::base::clock;
+
+/// Probes are sent so often, this far apart, unless all have been answered.
+const ROUNDS: usize = 3;
+const ROUND_TIME: Duration = Duration::from_millis(300);
+const LOOK_PAUSE: Duration = Duration::from_millis(5);
+
+/// An interface with a certain address.
+struct Holder {
+    netns: Netns,
+    name: String,
+    cidr: Cidr,
+    all: Vec<Cidr>,
+    is_port_up: bool,
+}
+
+/// Returns the interfaces on the bridge that have each of two addresses, the bridge itself included.
+fn holders(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<Holder>; 2]> {
+    let attachments = find_attachments(bridge).map_err(io::Error::other)?;
+    let mut netlink = Netlink::open().map_err(io::Error::other)?;
+    let exposed = netlink
+        .need_link(bridge)
+        .and_then(|link| netlink.addresses(&link));
+    let host = (
+        Netns::current().map_err(io::Error::other)?,
+        bridge.to_owned(),
+        exposed.map_err(io::Error::other)?,
+        true,
+    );
+    let all = attachments
+        .into_iter()
+        .map(|it| (it.netns, it.interface, it.addresses, it.port.up));
+    let mut found = [Vec::new(), Vec::new()];
+    for (netns, name, all, is_port_up) in all.chain([host]) {
+        let with = |end: usize| {
+            Some((
+                end,
+                *all.iter().find(|cidr| cidr.address() == addresses[end])?,
+            ))
+        };
+        if let Some((end, cidr)) = with(0).or_else(|| with(1)) {
+            found[end].push(Holder {
+                netns,
+                name,
+                cidr,
+                all,
+                is_port_up,
+            });
+        }
+    }
+    Ok(found)
+}
+
+impl Holder {
+    /// Returns the interface's index, and its description with the route to `other`.
+    fn describe(&self, other: Ipv4Addr) -> io::Result<(u32, Interface)> {
+        let read = || {
+            let mut netlink = Netlink::open()?;
+            Ok::<_, linux::netlink::LinkError>((
+                netlink.need_link(&self.name)?,
+                netlink.way_to(other.into())?,
+            ))
+        };
+        let (link, way) = run_in(&self.netns, read)
+            .map_err(io::Error::other)?
+            .map_err(io::Error::other)?;
+        let route = match way {
+            None => Route::Missing,
+            Some(index) if index != link.index => Route::Elsewhere,
+            Some(_) if self.all.iter().any(|cidr| cidr.contains(other.into())) => Route::Direct,
+            Some(_) => Route::Routed,
+        };
+        let interface = Interface {
+            name: link.name,
+            mac: link.mac.map(|mac| mac.to_string()).unwrap_or_default(),
+            cidr: self.cidr.to_string(),
+            mtu_bytes: link.mtu_bytes,
+            is_up: link.up && self.is_port_up,
+            route,
+        };
+        Ok((link.index, interface))
+    }
+}
+
+/// Describes the interfaces that have each of two addresses.
+pub(super) fn locate(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<Interface>; 2]> {
+    let found = holders(bridge, addresses)?;
+    let describe = |end: usize| {
+        found[end]
+            .iter()
+            .filter_map(|it| Some(it.describe(addresses[1 - end]).ok()?.1))
+            .collect()
+    };
+    Ok([describe(0), describe(1)])
+}
+
+/// The recording of a flow at one of its ends.
+#[derive(Debug)]
+pub(super) struct Recording {
+    to: Ipv4Addr,
+    container: (Recorder, u32),
+    /// For plain frames, and for those that the eBPF programs pass to the daemon behind their metadata.
+    host: [Recorder; 2],
+}
+
+impl Recording {
+    /// Begins to record at the destination.
+    pub(super) fn at_destination(bridge: &str, flow: Flow) -> io::Result<Self> {
+        let [_, found] = holders(bridge, [flow.from, flow.to])?;
+        let holder = found.first().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        Self::open(holder, holder.describe(flow.from)?.0, flow)
+    }
+
+    fn open(holder: &Holder, index: u32, flow: Flow) -> io::Result<Self> {
+        let open = |offset| Recorder::open([flow.from, flow.to], flow.token, offset);
+        Ok(Self {
+            to: flow.to,
+            container: (
+                run_in(&holder.netns, || open(0)).map_err(io::Error::other)??,
+                index,
+            ),
+            host: [open(0)?, open(plane::LABEL_BYTES as u8)?],
+        })
+    }
+
+    pub(super) fn collect(&self) -> Recorded {
+        let links = cached_links().unwrap_or_default().into_iter();
+        let tunnels = links.filter(|link| matches!(link.kind, LinkKind::Tun | LinkKind::Vxlan));
+        let tunnels: BTreeSet<u32> = tunnels.map(|link| link.index).collect();
+        let (container, index) = &self.container;
+        let inside = container
+            .collect()
+            .into_iter()
+            .filter(|it| it.interface == *index);
+        let outside = self
+            .host
+            .iter()
+            .flat_map(Recorder::collect)
+            .filter(|it| tunnels.contains(&it.interface));
+        let all = inside
+            .map(|it| (Place::Container, it))
+            .chain(outside.map(|it| (Place::Tunnels, it)));
+        let sightings = all.map(|(place, seen)| Sighting {
+            place,
+            packet: match seen.probe {
+                Probe::Arp => Packet::Arp,
+                Probe::Echo => Packet::Echo,
+                Probe::Large => Packet::Large,
+                Probe::Port => Packet::Port,
+            },
+            is_reply: seen.from == self.to,
+            to_mac: seen.to_mac.to_string(),
+        });
+        Recorded {
+            sightings: BTreeSet::from_iter(sightings).into_iter().collect(),
+            ports: Vec::new(),
+        }
+    }
+}
+
+/// Sends probes from the source, but only into a subnet of its interface: no peer can aim them at another network.
+pub(super) fn probe(bridge: &str, flow: Flow) -> io::Result<Probed> {
+    let [found, _] = holders(bridge, [flow.from, flow.to])?;
+    let holder = found.first().ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let (index, interface) = holder.describe(flow.to)?;
+    if interface.route != Route::Direct {
+        return Err(io::ErrorKind::NetworkUnreachable.into());
+    }
+    let recording = Recording::open(holder, index, flow)?;
+    let replies = run_in(&holder.netns, || send(flow, interface.mtu_bytes as usize))
+        .map_err(io::Error::other)??;
+    let answered = [
+        (Packet::Echo, replies.echo),
+        (Packet::Large, replies.large),
+        (Packet::Port, replies.port.is_some()),
+    ];
+    Ok(Probed {
+        answered: answered
+            .into_iter()
+            .filter_map(|(packet, is_answered)| is_answered.then_some(packet))
+            .collect(),
+        is_refused: replies.port == Some(false),
+        recorded: recording.collect(),
+    })
+}
+
+fn send(flow: Flow, mtu_bytes: usize) -> io::Result<Replies> {
+    let mut prober = Prober::open([flow.from, flow.to], flow.token)?;
+    for _ in 0..ROUNDS {
+        prober.send_echoes(mtu_bytes);
+        if let Some(port) = flow.port.filter(|_| prober.replies().port.is_none()) {
+            prober.try_port(port.number, port.is_udp)?;
+        }
+        let end = clock::now() + ROUND_TIME;
+        while clock::now() < end {
+            std::thread::sleep(LOOK_PAUSE);
+            let replies = prober.replies();
+            if replies.echo && replies.large && replies.port.is_some() == flow.port.is_some() {
+                return Ok(replies);
+            }
+        }
+    }
+    Ok(prober.replies())
+}

@@ -1,0 +1,366 @@
+//! The steps of an explained path, each with what is known about it before the probes are considered.
+
+use api::v1::explain::{Step, Verdict};
+use api::v1::query::{Packet, Route};
+
+use super::{End, Evidence, Leg, Next, SOCKET, Track};
+use crate::ping::millis;
+
+/// An observation, and a guess at its cause.
+type Finding = (String, Option<String>);
+
+/// A step that has not been judged yet.
+pub(super) struct Draft {
+    pub(super) step: Step,
+    /// The point that follows it.
+    pub(super) stretch: usize,
+    /// What was found wrong with it.
+    pub(super) fault: Option<Finding>,
+    /// Whether that fault counts even if probes pass.
+    pub(super) is_fatal: bool,
+    /// Whether it was found in order, and probes could add nothing to that.
+    pub(super) is_verified: bool,
+    /// What to say if the probes vanish in it. Without this, it cannot lose any unnoticed.
+    pub(super) loss: Option<Finding>,
+}
+
+fn draft(stretch: usize, kind: &str, at: &str, detail: String) -> Draft {
+    let step = Step {
+        back: stretch > 4,
+        kind: kind.to_owned(),
+        at: at.to_owned(),
+        result: Verdict::Unknown,
+        detail,
+        guess: None,
+    };
+    Draft {
+        step,
+        stretch,
+        fault: None,
+        is_fatal: false,
+        is_verified: false,
+        loss: None,
+    }
+}
+
+impl Draft {
+    fn failing(self, guess: Option<&str>) -> Self {
+        Self {
+            fault: Some((self.step.detail.clone(), guess.map(str::to_owned))),
+            ..self
+        }
+    }
+
+    fn verified(self) -> Self {
+        Self {
+            is_verified: true,
+            ..self
+        }
+    }
+
+    fn losing(self, observation: String, guess: String) -> Self {
+        Self {
+            loss: Some((observation, Some(guess))),
+            ..self
+        }
+    }
+}
+
+/// Returns the steps there and back.
+pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
+    let [from, to] = &evidence.ends;
+    let mut steps = vec![interface(0, from)];
+    steps.extend(subnet(0, from, to));
+    steps.push(send(evidence));
+    steps.extend(between(evidence, 0));
+    steps.push(interface(3, to));
+    steps.extend(subnet(4, to, from));
+    steps.push(answer(evidence));
+    steps.extend(between(evidence, 1));
+    let receive = draft(
+        SOCKET,
+        "receive",
+        &from.address,
+        "into the container, to the sender's socket".to_owned(),
+    );
+    let observation =
+        "the reply arrives at the interface, but not at the sender's socket".to_owned();
+    steps.push(receive.losing(
+        observation,
+        format!("a firewall inside {} drops it", from.address),
+    ));
+    steps
+}
+
+fn interface(stretch: usize, end: &End) -> Draft {
+    let step = |detail| draft(stretch, "interface", &end.address, detail);
+    let (Some(interface), Some(host)) = (&end.interface, &end.host) else {
+        return match &end.host {
+            Some(host) => step(format!(
+                "should be on {host}, which is down or does not answer queries"
+            )),
+            None if end.is_absent => step(
+                "no connected host has a container with this address".to_owned(),
+            )
+            .failing(Some(
+                "the container has stopped or is not attached, or its host is not connected",
+            )),
+            None => step("not on any host that answers queries".to_owned()),
+        };
+    };
+    let name = &interface.name;
+    match &end.duplicate_on {
+        Some(other) => Draft {
+            is_fatal: true,
+            ..step(format!(
+                "two interfaces have this address, on {host} and on {other}"
+            ))
+            .failing(None)
+        },
+        None if !interface.is_up => step(format!("{name} on {host} is down")).failing(None),
+        None => step(format!(
+            "{name} on {host}, {}, mtu {}",
+            interface.mac, interface.mtu_bytes
+        ))
+        .verified(),
+    }
+}
+
+fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
+    let interface = end.interface.as_ref()?;
+    let (other, cidr) = (&other.address, &interface.cidr);
+    let step = |detail| draft(stretch, "subnet", &end.address, detail);
+    Some(match interface.route {
+        Route::Direct => step(format!("{other} is in the subnet of {cidr}")).verified(),
+        Route::Routed => step(format!(
+            "{other} is outside the subnet of {cidr}, and explain does not follow gateways"
+        )),
+        Route::Elsewhere => step(format!(
+            "its route to {other} does not use {} ({cidr})",
+            interface.name
+        ))
+        .failing(Some(
+            "the containers are in different subnets, or another route takes precedence",
+        )),
+        Route::Missing => step(format!("it has no route to {other} from {cidr}")).failing(Some(
+            "the containers are in different subnets, which are isolated by design",
+        )),
+    })
+}
+
+/// Returns the step of an end that sends to a MAC address which the other end does not have.
+fn misdirected(evidence: &Evidence, end: usize, kind: &str) -> Option<Draft> {
+    let (wrong, other) = (evidence.wrong_mac(end)?, &evidence.ends[1 - end]);
+    let detail = format!(
+        "it sends to {wrong}, but {} has {}",
+        other.address,
+        other.interface.as_ref()?.mac
+    );
+    Some(
+        draft(4 * end, kind, &evidence.ends[end].address, detail)
+            .failing(Some("a stale entry in its ARP table (see 'ip neigh')")),
+    )
+}
+
+fn send(evidence: &Evidence) -> Draft {
+    let from = &evidence.ends[0].address;
+    misdirected(evidence, 0, "send").unwrap_or_else(|| {
+        draft(0, "send", from, "out of the container".to_owned()).losing(
+            "the probes do not leave the container".to_owned(),
+            format!("a firewall inside {from} blocks them"),
+        )
+    })
+}
+
+fn answer(evidence: &Evidence) -> Draft {
+    let to = &evidence.ends[1].address;
+    let step = draft(
+        4,
+        "receive",
+        to,
+        "into the container, and the reply out of it".to_owned(),
+    );
+    match evidence.port {
+        Some(port) if evidence.probed.as_ref().is_some_and(|it| it.is_refused) => step.losing(
+            format!("the probes arrive, and port {port} is refused"),
+            "no program listens on that port and address, or a firewall rejects it".to_owned(),
+        ),
+        _ => misdirected(evidence, 1, "receive").unwrap_or_else(|| {
+            step.losing(
+                "the probes arrive, but no reply leaves the container".to_owned(),
+                format!("a firewall inside {to} drops the probes or the reply"),
+            )
+        }),
+    }
+}
+
+/// Returns the steps from the interface of one end to that of the other.
+fn between(evidence: &Evidence, from: usize) -> Vec<Draft> {
+    let base = 4 * from;
+    let mut steps = Vec::new();
+    let policy = |stretch, side| policy(evidence, stretch, side).filter(|_| from == 0);
+    if evidence.is_local {
+        steps.extend(policy(3, 0));
+    } else {
+        steps.extend(policy(1, 0));
+        steps.extend(bridge(
+            evidence,
+            base + 1,
+            from,
+            "from the container to the tunnels",
+        ));
+        let (legs, goal) = (
+            &evidence.legs[from],
+            evidence.ends[1 - from].host.as_deref().unwrap_or_default(),
+        );
+        steps.extend(legs.iter().map(|leg| tunnel(base + 2, leg, goal)));
+    }
+    steps.extend(policy(3, 1));
+    steps.extend(bridge(evidence, base + 3, 1 - from, "to the container"));
+    steps
+}
+
+fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option<Draft> {
+    let policy = evidence.policy.as_ref()?;
+    let (end, direction) = [(&policy.from, "egress"), (&policy.to, "ingress")][side];
+    let step = |detail| Some(draft(stretch, "policy", &end.address, detail));
+    let pod = end.pod.as_ref()?;
+    let names = Vec::from_iter(end.policies.iter().map(|it| it.policy.as_str())).join(", ");
+    match end.policies.iter().find(|it| it.allows) {
+        None if end.policies.is_empty() => {
+            step(format!("no policy isolates the {direction} of {pod}")).map(Draft::verified)
+        }
+        None if !policy.current => step(format!(
+            "{names} isolated the {direction} of {pod} when the API server was last reached"
+        )),
+        None => step(format!(
+            "{names} isolates the {direction} of {pod}, and no policy allows this"
+        ))
+        .map(|it| it.failing(None)),
+        Some(it) => step(format!(
+            "{} allows {} for the {direction} of {pod}",
+            it.policy,
+            it.ports.join(", ")
+        ))
+        .map(Draft::verified),
+    }
+}
+
+fn bridge(evidence: &Evidence, stretch: usize, end: usize, way: &str) -> Option<Draft> {
+    let End { host, troubles, .. } = &evidence.ends[end];
+    let host = host.as_ref()?;
+    let mut sides = evidence.policy.iter().flat_map(|it| [&it.from, &it.to]);
+    let guess = if evidence.port.is_none() && sides.any(|side| !side.policies.is_empty()) {
+        "a NetworkPolicy allows only certain ports, and so no ICMP; use --port".to_owned()
+    } else if let Some(trouble) = troubles
+        .iter()
+        .find(|it| it.id.starts_with("firewall-") || it.id.starts_with("bridge-"))
+    {
+        format!("{host} reports [{}] {}", trouble.id, trouble.what)
+    } else {
+        format!("the firewall of {host} drops them; run 'weft doctor' there")
+    };
+    Some(draft(stretch, "bridge", host, way.to_owned()).losing(
+        format!("the probes enter the bridge, and do not get {way}"),
+        guess,
+    ))
+}
+
+fn tunnel(stretch: usize, Leg { host, next }: &Leg, goal: &str) -> Draft {
+    let step = |detail| draft(stretch, "tunnel", host, detail);
+    let (hop, tested) = match next {
+        Next::Tunnel(hop, tested) => (hop, tested),
+        Next::NoRoute => {
+            let guess = "a host on the way is down, or a firewall blocks its ports; see 'weft status connections'";
+            return step(format!("it has no working route to {goal}")).failing(Some(guess));
+        }
+        Next::Unknown => {
+            let step = step("no reply to queries; it runs Weave Net or an older Weft, is behind Weave Net, or is down".to_owned());
+            return step.losing(
+                "the probes do not get past it".to_owned(),
+                "that host or one behind it has failed".to_owned(),
+            );
+        }
+    };
+    let next = if hop.peer.nickname.is_empty() {
+        &hop.peer.name
+    } else {
+        &hop.peer.nickname
+    };
+    let rtt = tested.as_ref().and_then(|it| it.test.as_ref());
+    let words = [
+        Some(format!("to {next} by {} ({})", hop.tunnel, hop.reason)),
+        hop.encrypted.then(|| "encrypted".to_owned()),
+        hop.mtu_bytes.map(|bytes| format!("mtu {bytes}")),
+        rtt.map(|test| format!("rtt {}", millis(test.rtt_us))),
+        hop.relay_reason
+            .as_ref()
+            .map(|why| format!("a relay ({why})")),
+    ];
+    let mut step = step(Vec::from_iter(words.into_iter().flatten()).join(", "));
+    let guess = format!(
+        "{next} is down or overloaded, or a firewall between {host} and {next} drops the tunnel's packets"
+    );
+    if tested.as_ref().is_some_and(|it| !it.answered) {
+        step.fault = Some((
+            format!("{next} does not answer probes of the {} tunnel", hop.tunnel),
+            Some(guess.clone()),
+        ));
+    }
+    step.losing(
+        format!(
+            "the probes enter the {} tunnel to {next}, and do not come out",
+            hop.tunnel
+        ),
+        guess,
+    )
+}
+
+/// Returns the step for large packets, if small echoes show that they can be tested.
+pub(super) fn mtu(evidence: &Evidence) -> Option<Step> {
+    let answered = &evidence.probed.as_ref()?.answered;
+    let (from, bytes) = (
+        &evidence.ends[0].address,
+        evidence.ends[0].interface.as_ref()?.mtu_bytes,
+    );
+    let mut step = draft(
+        SOCKET,
+        "mtu",
+        from,
+        format!("packets of {bytes} bytes get there and back"),
+    )
+    .step;
+    if answered.contains(&Packet::Large) {
+        step.result = Verdict::Passed;
+    } else if answered.contains(&Packet::Echo) {
+        let seen = last_seen(evidence, &evidence.track(Packet::Large));
+        (step.result, step.detail) = (
+            Verdict::Stopped,
+            format!("small packets pass, but those of {bytes} bytes were last seen {seen}"),
+        );
+        step.guess = Some("a smaller MTU behind that point, or a firewall that drops large packets or ICMP errors".to_owned());
+    } else {
+        step.detail = "not tested, because ICMP echoes get no reply".to_owned();
+    }
+    Some(step)
+}
+
+/// Says where a probe or its reply was seen last.
+pub(super) fn last_seen(evidence: &Evidence, track: &Track) -> String {
+    let [from, to] = evidence.ends.each_ref().map(|end| &end.address);
+    let [near, far] = evidence
+        .ends
+        .each_ref()
+        .map(|end| end.host.as_deref().unwrap_or_default());
+    match track.iter().rposition(|it| *it == Some(true)) {
+        None => format!("inside {from}"),
+        Some(0) => format!("leaving {from}"),
+        Some(1) => format!("leaving {near}"),
+        Some(2) => format!("arriving at {far}"),
+        Some(3) => format!("arriving at {to}"),
+        Some(4) => format!("as a reply leaving {to}"),
+        Some(5) => format!("as a reply leaving {far}"),
+        Some(6) => format!("as a reply arriving at {near}"),
+        Some(_) => format!("as a reply arriving at {from}"),
+    }
+}

@@ -1,0 +1,325 @@
+//! The checks of the host: kernel, ports, firewall, routes, state and kernel tables.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use api::doctor::Check;
+use api::v1::status::Trouble;
+use daemon::base::store::{FILE_NAME, Store};
+use linux::netlink::{Link, LinkKind, Netlink, PORTS_MAX};
+use report::doctor::finding;
+use report::health::Kind;
+use wire::Cidr;
+
+use super::{Setup, check};
+
+/// Less free space than this is reported.
+const FREE_BYTES_MIN: u64 = 16 << 20;
+
+pub(super) fn links() -> Vec<Link> {
+    Netlink::open()
+        .and_then(|mut it| it.links())
+        .unwrap_or_default()
+}
+
+pub(super) fn kernel(setup: &Setup) -> Check {
+    // A daemon that runs reports on its own fast datapath.
+    let with_fastdp = setup.config.host.fastdp && !setup.is_running;
+    let missing = match linux::trial::run(with_fastdp) {
+        Ok(missing) => missing,
+        Err(error) => {
+            let evidence = format!("cannot create a network namespace: {error}");
+            return check(
+                "kernel",
+                "",
+                vec![finding(Kind::KernelFeatureMissing, evidence)],
+            );
+        }
+    };
+    let findings = missing.into_iter().map(|it| {
+        let kind = if it.is_needed {
+            Kind::KernelFeatureMissing
+        } else {
+            Kind::FastdpHindered
+        };
+        finding(kind, format!("cannot use {}: {}", it.feature, it.error))
+    });
+    let fastdp = if with_fastdp {
+        ", the fast datapath"
+    } else {
+        ""
+    };
+    check(
+        "kernel",
+        format!("bridges, veth pairs, TAP devices{fastdp} and nftables work"),
+        findings.collect(),
+    )
+}
+
+pub(super) fn ports(setup: &Setup) -> Check {
+    if setup.is_running {
+        return check("ports", "not checked while a daemon runs", Vec::new());
+    }
+    let config = &setup.config;
+    let router = SocketAddr::new(
+        config
+            .mesh
+            .listen
+            .unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.into()),
+        config.mesh.port,
+    );
+    // The kernel keeps the tunnels of a killed daemon, and with them their ports.
+    let has_tunnels = links().iter().any(|it| {
+        matches!(it.kind, LinkKind::Vxlan | LinkKind::Wireguard)
+            && ["vethwe", "weft-"]
+                .iter()
+                .any(|ours| it.name.starts_with(ours))
+    });
+    let last = router.port().saturating_add(if has_tunnels {
+        0
+    } else {
+        1 + u16::from(config.mesh.password.is_some())
+    });
+    let udp = (router.port()..=last).map(|port| {
+        (
+            "UDP",
+            port,
+            "another --port",
+            UdpSocket::bind((router.ip(), port)).err(),
+        )
+    });
+    let http = [
+        (&config.http.control, "another --http-addr"),
+        (&config.http.status, "another --status-addr"),
+        (&config.http.metrics, "another --metrics-addr"),
+    ];
+    let http = http
+        .into_iter()
+        .filter_map(|(address, flag)| Some((address.as_ref()?.parse().ok()?, flag)));
+    let tcp = [(router, "another --port")].into_iter().chain(http);
+    let tcp = tcp.map(|(address, flag)| {
+        (
+            "TCP",
+            address.port(),
+            flag,
+            TcpListener::bind(address).err(),
+        )
+    });
+    let taken = tcp.chain(udp).filter(|(.., error)| {
+        error
+            .as_ref()
+            .is_some_and(|it| it.kind() == ErrorKind::AddrInUse)
+    });
+    let findings = taken.map(|(protocol, port, flag, _)| Trouble {
+        remedy: Kind::PortInUse.remedy_with(&[("port", &port), ("alternative", &flag)]),
+        ..finding(Kind::PortInUse, format!("{protocol} port {port} is in use"))
+    });
+    check("ports", "the daemon's ports are free", findings.collect())
+}
+
+/// Sends packets for the router's ports through the input hook, as if they came from a peer.
+pub(super) fn firewall(setup: &Setup) -> Check {
+    let mut connections = setup
+        .daemon
+        .iter()
+        .flat_map(|(status, _)| &status.connections);
+    if connections.any(|it| it.state == "established") {
+        return check(
+            "firewall",
+            "a peer is connected, and the daemon probes the rest",
+            Vec::new(),
+        );
+    }
+    let Some((link, source, own)) = outside(setup) else {
+        return check(
+            "firewall",
+            "not checked, because no interface leads to other hosts",
+            Vec::new(),
+        );
+    };
+    let port = setup.port();
+    let [sleeve, other] = setup.udp_ports(port);
+    let all = [(port, false), (sleeve, true), (other, true)];
+    let dropped = all.into_iter().filter(|(port, is_udp)| {
+        linux::firewall::drops_input(link.index, source, (own, *port).into(), *is_udp)
+    });
+    let dropped = Vec::from_iter(
+        dropped.map(|(port, is_udp)| format!("{port}/{}", if is_udp { "udp" } else { "tcp" })),
+    );
+    let evidence = format!(
+        "this host's firewall drops {} on {}",
+        dropped.join(", "),
+        link.name
+    );
+    let findings = (!dropped.is_empty()).then(|| finding(Kind::PortFiltered, evidence));
+    check(
+        "firewall",
+        format!("the router's ports are open on {}", link.name),
+        findings.into_iter().collect(),
+    )
+}
+
+/// Returns the interface towards the first peer, or else that of the default route or any other, with a source address there
+/// and its own address.
+fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
+    let mut netlink = Netlink::open().ok()?;
+    let peer = setup.first_peer().filter(IpAddr::is_ipv4);
+    let way = netlink
+        .way_to(peer.unwrap_or_else(|| Ipv4Addr::new(192, 0, 2, 1).into()))
+        .ok()?;
+    let links = links();
+    let mut addresses = netlink
+        .all_addresses()
+        .ok()?
+        .into_iter()
+        .filter(|(_, it)| it.address().is_ipv4() && !it.address().is_loopback());
+    addresses.find_map(|(index, own)| {
+        let link = links.iter().find(|it| {
+            it.index == index && way.map_or(it.kind != LinkKind::Bridge, |way| way == index)
+        })?;
+        Some((
+            link.clone(),
+            peer.and_then(|ip| Cidr::new(ip, 32))
+                .unwrap_or_else(|| own.network()),
+            own.address(),
+        ))
+    })
+}
+
+pub(super) fn routes(setup: &Setup) -> Check {
+    let range: Option<Cidr> = match &setup.daemon {
+        Some((status, _)) => status.ipam.as_ref().and_then(|it| it.range.parse().ok()),
+        None => setup
+            .config
+            .ipam
+            .as_ref()
+            .map(|it| it.universe.cidr(it.universe.range().start).into()),
+    };
+    let Some(range) = range else {
+        return check(
+            "routes",
+            "not checked, because address allocation is off",
+            Vec::new(),
+        );
+    };
+    let routes = linux::overlap::routes_overlapping(range, setup.bridge()).unwrap_or_default();
+    let findings = routes.iter().take(3).map(|route| {
+        finding(
+            Kind::RouteOverlap,
+            format!("the route to {route} overlaps the allocation range {range}"),
+        )
+    });
+    check(
+        "routes",
+        format!("no route overlaps {range}"),
+        findings.collect(),
+    )
+}
+
+pub(super) fn state(setup: &Setup) -> Check {
+    let wanted = &setup.config.host.state_dir;
+    let directory = wanted.ancestors().find(|it| it.exists()).unwrap_or(wanted);
+    let free = rustix::fs::statvfs(directory)
+        .ok()
+        .filter(|it| it.f_blocks > 0)
+        .map(|it| it.f_bavail.saturating_mul(it.f_frsize));
+    let disk = match daemon::status::conditions::of_state(directory) {
+        Some(condition) => Some(finding(condition.kind, condition.evidence)),
+        None => free.filter(|bytes| *bytes < FREE_BYTES_MIN).map(|bytes| {
+            finding(
+                Kind::DiskNearlyFull,
+                format!(
+                    "the file system of {} has {} KiB left",
+                    directory.display(),
+                    bytes >> 10
+                ),
+            )
+        }),
+    };
+    let file = wanted.join(FILE_NAME);
+    let damage = (!setup.is_running).then(|| damage(&file)).flatten();
+    let damage = damage.map(|error| finding(Kind::StateDamaged, error));
+    check(
+        "state",
+        format!("{} is usable", wanted.display()),
+        disk.into_iter().chain(damage).collect(),
+    )
+}
+
+/// Returns why the state file does not open. Opening can repair a file, so a copy is opened.
+fn damage(file: &Path) -> Option<String> {
+    let directory = std::env::temp_dir().join(format!("weft-doctor-{}", std::process::id()));
+    fs::DirBuilder::new().mode(0o700).create(&directory).ok()?;
+    let copy = directory.join(FILE_NAME);
+    let error = fs::copy(file, &copy)
+        .ok()
+        .and_then(|_| Store::look_at(&copy).err());
+    // What stays is a copy that only root can read.
+    let _ = fs::remove_dir_all(&directory);
+    Some(
+        error?
+            .to_string()
+            .replace(&*copy.to_string_lossy(), &file.to_string_lossy()),
+    )
+}
+
+pub(super) fn tables(setup: &Setup) -> Check {
+    let sysctl = |name: &str| {
+        fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/")))
+            .ok()?
+            .trim()
+            .parse::<usize>()
+            .ok()
+    };
+    let entries = |table: &str| {
+        let text = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
+        usize::from_str_radix(text.lines().nth(1)?.split_whitespace().next()?, 16).ok()
+    };
+    let links = links();
+    let bridge = links.iter().find(|it| it.name == setup.bridge());
+    let ports = bridge.map(|bridge| {
+        links
+            .iter()
+            .filter(|it| it.master == Some(bridge.index))
+            .count()
+    });
+    let by_sysctl =
+        |what, used: Option<usize>, limit: &'static str| (what, used.zip(sysctl(limit)), limit);
+    let all = [
+        by_sysctl(
+            "the connection tracking table",
+            sysctl("net.netfilter.nf_conntrack_count"),
+            "net.netfilter.nf_conntrack_max",
+        ),
+        by_sysctl(
+            "the ARP table",
+            entries("arp_cache"),
+            "net.ipv4.neigh.default.gc_thresh3",
+        ),
+        by_sysctl(
+            "the IPv6 neighbour table",
+            entries("ndisc_cache"),
+            "net.ipv6.neigh.default.gc_thresh3",
+        ),
+        (
+            "the bridge's port table",
+            ports.map(|used| (used, PORTS_MAX)),
+            "a fixed limit",
+        ),
+    ];
+    let findings = all.into_iter().filter_map(|(what, counts, source)| {
+        let (used, limit) = counts.filter(|(used, limit)| *limit > 0 && used * 10 >= limit * 9)?;
+        Some(finding(
+            Kind::KernelTableNearlyFull,
+            format!("{what} has {used} of {limit} entries ({source})"),
+        ))
+    });
+    check(
+        "tables",
+        "connection tracking, neighbours and bridge ports are below 90% of their limits",
+        findings.collect(),
+    )
+}

@@ -1,0 +1,155 @@
+//! `weft doctor --peer`: tries the ports of another host.
+
+use std::io::{ErrorKind, Read as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::time::Duration;
+
+use api::doctor::Check;
+use api::v1::explain::{PORTS_ROUTE, Ports, PortsRequest};
+use report::doctor::finding;
+use report::health::Kind;
+use wire::quote::printable;
+
+use super::{Setup, check};
+use crate::client::Client;
+
+const TIMEOUT: Duration = Duration::from_millis(1200);
+
+/// Returns a check for the TCP port and one for each UDP port that this host uses.
+pub(super) fn ports(client: &Client, setup: &Setup, host: &str) -> Vec<Check> {
+    let Some(address) = resolve(setup, host) else {
+        let evidence = format!("cannot resolve peer {}", printable(host));
+        return vec![check(
+            "peer",
+            "",
+            vec![finding(Kind::PeersUnresolved, evidence)],
+        )];
+    };
+    std::thread::scope(|scope| {
+        let tcp = scope.spawn(|| tcp(address));
+        let asked = setup.daemon.as_ref().and_then(|_| {
+            client
+                .post_json::<_, Ports>(PORTS_ROUTE, &PortsRequest { address })
+                .ok()
+        });
+        let arrived = asked.and_then(|it| it.arrived);
+        let ports = setup.udp_ports(address.port());
+        let udp = Vec::from_iter(
+            ports.map(|port| udp(SocketAddr::new(address.ip(), port), arrived.as_deref())),
+        );
+        tcp.join().into_iter().chain(udp).collect()
+    })
+}
+
+/// Returns the address of a peer that the daemon knows by this nickname, or else of a host name or address.
+fn resolve(setup: &Setup, host: &str) -> Option<SocketAddr> {
+    let links = setup
+        .daemon
+        .iter()
+        .flat_map(|(status, _)| &status.peers)
+        .flat_map(|peer| &peer.connections);
+    let known = links
+        .filter(|it| it.nickname == host || it.name == host)
+        .max_by_key(|it| it.outbound);
+    let known = known.and_then(|it| {
+        let address: SocketAddr = it.address.parse().ok()?;
+        Some(if it.outbound {
+            address
+        } else {
+            SocketAddr::new(address.ip(), setup.port())
+        })
+    });
+    known.or_else(|| {
+        host.to_socket_addrs()
+            .or_else(|_| (host, setup.port()).to_socket_addrs())
+            .ok()?
+            .next()
+    })
+}
+
+fn tcp(address: SocketAddr) -> Check {
+    let failed = |kind, what: &str| {
+        check(
+            "peer",
+            "",
+            vec![finding(kind, format!("TCP {address} {what}"))],
+        )
+    };
+    let mut stream = match TcpStream::connect_timeout(&address, TIMEOUT) {
+        Ok(stream) => stream,
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+            return failed(Kind::PeerNotListening, "refuses the connection");
+        }
+        Err(error) => return failed(Kind::TcpBlocked, &format!("cannot be reached: {error}")),
+    };
+    let mut header = [0; 5];
+    let read = stream
+        .set_read_timeout(Some(TIMEOUT))
+        .and_then(|()| stream.read_exact(&mut header));
+    if read.is_ok() && header == *b"weave" {
+        check(
+            "peer",
+            format!("TCP {address} answers as a peer"),
+            Vec::new(),
+        )
+    } else {
+        failed(
+            Kind::PeerNotListening,
+            "accepts the connection, but does not answer as a peer",
+        )
+    }
+}
+
+/// Without the peer's help, only an ICMP error says anything about a UDP port.
+fn udp(address: SocketAddr, arrived: Option<&[u16]>) -> Check {
+    let blocked = |why: String| {
+        check(
+            "peer",
+            "",
+            vec![finding(
+                Kind::UdpBlocked,
+                format!("UDP {address} is blocked: {why}"),
+            )],
+        )
+    };
+    match arrived.map(|ports| ports.contains(&address.port())) {
+        Some(true) => check(
+            "peer",
+            format!("UDP {address} receives datagrams"),
+            Vec::new(),
+        ),
+        Some(false) => blocked("the peer has received none of three datagrams".to_owned()),
+        None => match send_one(address) {
+            Err(error)
+                if [
+                    ErrorKind::PermissionDenied,
+                    ErrorKind::HostUnreachable,
+                    ErrorKind::NetworkUnreachable,
+                ]
+                .contains(&error.kind()) =>
+            {
+                blocked(error.to_string())
+            }
+            Ok(()) | Err(_) => check(
+                "peer",
+                format!(
+                    "UDP {address} is unknown: only a connected Weft peer can confirm datagrams"
+                ),
+                Vec::new(),
+            ),
+        },
+    }
+}
+
+fn send_one(address: SocketAddr) -> std::io::Result<()> {
+    let any = if address.is_ipv4() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(address)?;
+    socket.set_read_timeout(Some(Duration::from_millis(200)))?;
+    socket.send(&[0; 2])?;
+    socket.recv(&mut [0; 1]).map(drop)
+}
