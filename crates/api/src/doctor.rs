@@ -20,6 +20,8 @@ pub struct Check {
     pub name: String,
     /// What was checked, or why nothing was.
     pub note: String,
+    /// Whether nothing was checked.
+    pub skipped: bool,
     /// What is wrong. The severity `critical` means broken.
     pub findings: Vec<Trouble>,
 }

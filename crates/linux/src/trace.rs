@@ -175,7 +175,7 @@ fn filter(ends: [Ipv4Addr; 2], token: u16, offset: u32) -> Vec<SockFilter> {
 /// The replies that have reached the sockets of a [`Prober`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Replies {
-    /// To a small echo.
+    /// To any echo.
     pub echo: bool,
     /// To a large echo.
     pub large: bool,
@@ -219,9 +219,9 @@ impl Prober {
         })
     }
 
-    /// Sends a small echo, and one that fills this MTU. A probe that cannot be sent is one that nobody records.
+    /// Sends an echo that fills this MTU, first in case echoes are rate-limited, and a small one. A probe that cannot be sent is one that nobody records.
     pub fn send_echoes(&self, mtu_bytes: usize) {
-        for bytes in [SMALL_BYTES, mtu_bytes.clamp(576, 65_000) - 20] {
+        for bytes in [mtu_bytes.clamp(576, 65_000) - 20, SMALL_BYTES] {
             let mut echo = vec![0; bytes];
             echo[0] = 8;
             echo[4..6].copy_from_slice(&self.token.to_be_bytes());
@@ -266,7 +266,7 @@ impl Prober {
             if head[12..16] == self.ends[1].octets() && head[20] == 0 {
                 let is_large = u16::from_be_bytes([head[2], head[3]]) > SMALL_BYTES_MAX;
                 self.replies.large |= is_large;
-                self.replies.echo |= !is_large;
+                self.replies.echo = true;
             }
         }
         for mut socket in &self.ports {

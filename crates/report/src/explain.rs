@@ -194,6 +194,7 @@ pub fn judge(evidence: &Evidence) -> Explanation {
         step.result = match stop {
             Some(stop) if index == stop => Verdict::Stopped,
             Some(stop) if index > stop => Verdict::NotReached,
+            _ if draft.is_unseen || draft.fault.is_some() => Verdict::Unknown,
             _ if draft.stretch < first || draft.is_verified => Verdict::Passed,
             _ => Verdict::Unknown,
         };
@@ -230,6 +231,9 @@ fn summarise(
     first: usize,
 ) -> (Verdict, String) {
     if let Some(step) = steps.iter().find(|it| it.result == Verdict::Stopped) {
+        if step.kind == "mtu" {
+            return (Verdict::Stopped, format!("Stopped: {}.", step.detail));
+        }
         return (
             Verdict::Stopped,
             format!("Stopped at {}: {}.", step.at, step.detail),
@@ -240,6 +244,8 @@ fn summarise(
     }
     let summary = if evidence.probed.is_none() {
         "Unknown: no probes could be sent from the source.".to_owned()
+    } else if evidence.probed.as_ref().is_some_and(|it| it.is_refused) {
+        format!("Unknown: the port is refused, by the destination or a firewall; the probes were last seen {}.", steps::last_seen(evidence, track))
     } else if evidence.is_silent_udp(track) {
         "Unknown: the datagrams arrive and get no reply, which is normal for many UDP services and for a firewall.".to_owned()
     } else {

@@ -4,11 +4,9 @@ mod daemon_state;
 mod host;
 mod peer;
 mod runtimes;
-
-use std::net::IpAddr;
+mod setup;
 
 use api::doctor::Check;
-use api::v1::status::Trouble;
 use daemon::base::config::Config;
 use report::doctor::finding;
 use report::health::Kind;
@@ -19,69 +17,18 @@ use crate::argv0::CalledAs;
 use crate::client::Client;
 use crate::config::Options;
 use crate::error::{Failure, Outcome};
-use crate::{privilege, settings};
-
-/// What the checks know of this host.
-struct Setup {
-    /// The settings of the next start, or the defaults if those are invalid.
-    config: Config,
-    /// The status of a daemon that responds, and the flags that it runs with.
-    daemon: Option<daemon_state::Daemon>,
-    /// Whether a daemon holds the state, even one that does not respond.
-    is_running: bool,
-}
-
-impl Setup {
-    fn flag(&self, name: &str) -> Option<&str> {
-        self.daemon.as_ref()?.1.get(name).map(String::as_str)
-    }
-
-    fn bridge(&self) -> &str {
-        self.flag("weave-bridge")
-            .unwrap_or(&self.config.host.bridge)
-    }
-
-    fn port(&self) -> u16 {
-        self.daemon
-            .as_ref()
-            .map_or(self.config.mesh.port, |(status, _)| status.port)
-    }
-
-    /// Returns the UDP ports that must be open for a router port. With a passphrase, Weft itself drops plain VXLAN.
-    fn udp_ports(&self, port: u16) -> [u16; 2] {
-        let is_encrypted = self.daemon.as_ref().map_or_else(
-            || self.config.mesh.password.is_some(),
-            |(status, _)| status.encryption,
-        );
-        [port, port.saturating_add(1 + u16::from(is_encrypted))]
-    }
-
-    fn first_peer(&self) -> Option<IpAddr> {
-        let given = self
-            .daemon
-            .as_ref()
-            .map_or(&self.config.mesh.peers, |(status, _)| &status.targets);
-        given
-            .iter()
-            .find_map(|text| text.split(':').next()?.parse().ok())
-    }
-}
-
-fn check(name: &str, note: impl Into<String>, findings: Vec<Trouble>) -> Check {
-    Check {
-        name: name.to_owned(),
-        note: note.into(),
-        findings,
-    }
-}
+use crate::{hints, privilege, settings};
+use setup::{Setup, check};
 
 /// Runs all checks at once.
 pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
-    privilege::need_root(client.program)
-        .map_err(|failure| Failure::exit(2, failure.to_string()))?;
+    if privilege::need_root(client.program).is_err() {
+return Err(Failure::exit(2, format!("{}: only root can check this host\n{}", client.program, hints::line(hints::RUN_AS_ROOT))));
+}
     let (of_daemon, daemon, is_running) = daemon_state::ask(client.program);
+    let file = args.config.as_ref().or_else(|| daemon.as_ref()?.1.get("config")).cloned();
     let (config, of_settings) =
-        match read_settings(client.program, args.config.as_deref(), daemon.is_none()) {
+        match read_settings(client.program, file.as_deref(), daemon.is_none()) {
             Ok(config) => (config, Vec::new()),
             Err(failure) => {
                 let defaults = read_settings(client.program, Some(""), false)

@@ -84,9 +84,11 @@ pub struct Interface {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Route {
-    /// Through this interface, into one of its subnets.
+    /// Nowhere, because the interface has that address too.
+    Own,
+    /// Through this interface, into the subnet of its address.
     Direct,
-    /// Through this interface, to an address outside its subnets.
+    /// Through this interface, to an address outside that subnet.
     Routed,
     /// Through another interface.
     Elsewhere,

@@ -27,7 +27,7 @@ pub fn mark_user_stop(state_dir: &Path) -> io::Result<()> {
     File::open(state_dir)?.sync_all()
 }
 
-pub(crate) fn is_stopped_by_user(state_dir: &Path) -> bool {
+pub fn is_stopped_by_user(state_dir: &Path) -> bool {
     state_dir.join(STOPPED).exists()
 }
 

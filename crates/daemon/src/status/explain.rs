@@ -53,6 +53,10 @@ pub(crate) async fn explain(
         resolve(peers, means, &node, &request.from),
         resolve(peers, means, &node, &request.to)
     )?;
+    // Of several addresses, the two with the longest common prefix are those in a common subnet.
+    let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+    let pair = pairs.min_by_key(|(from, to)| (from == to, from.to_bits() ^ to.to_bits()));
+    let (from, to) = pair.ok_or_else(|| ExplainError::Unknown(printable(&request.from)))?;
     if from == to {
         return Err(ExplainError::Same(from));
     }
@@ -74,6 +78,8 @@ pub(crate) async fn explain(
         .collect();
     let [(source, mut first), (destination, mut second)] = [(0, from), (1, to)]
         .map(|(index, address)| end(&node, &replies, (index, address), expected[index].clone()));
+
+    tokio::join!(confirm_absence(peers, means, from, &mut first), confirm_absence(peers, means, to, &mut second));
 
     let flow = Flow {
         from,
@@ -109,19 +115,20 @@ async fn resolve(
     means: &Means<'_>,
     node: &NodeStatus,
     word: &str,
-) -> Result<Ipv4Addr, ExplainError> {
+) -> Result<Vec<Ipv4Addr>, ExplainError> {
     let with_prefix = || Some(word.parse::<wire::Cidr>().ok()?.ipv4()?.address());
     if let Some(address) = word.parse().ok().or_else(with_prefix) {
-        return Ok(address);
+        return Ok(vec![address]);
     }
-    let found = match means.address_of(word, node.names.clone()).await {
+    let found = match means.addresses_of(word, node.names.clone()).await {
         None => peers
             .status
             .explain_policy([word; 2], None)
             .await
-            .and_then(|it| it.from.address.parse().ok()),
+            .and_then(|it| Some(vec![it.from.address.parse().ok()?])),
         found => found,
     };
+    let found = found.filter(|all| !all.is_empty()).map(|all| all.into_iter().take(ASKED_MAX).collect());
     found.ok_or_else(|| ExplainError::Unknown(printable(word)))
 }
 
@@ -193,6 +200,14 @@ fn end(
     (silent.map(|(peer, _)| peer), end)
 }
 
+/// An address that no container has may still be in use, as behind an attached bridge. ARP tells.
+async fn confirm_absence(peers: &Responder, means: &Means<'_>, address: Ipv4Addr, end: &mut End) {
+    if end.is_absent {
+        let found = tokio::time::timeout(TIMEOUT, means.find(address, peers.us)).await;
+        end.is_absent = !matches!(found, Ok(Ok(Some(_))));
+    }
+}
+
 /// Sends the probes while the destination records them.
 async fn trace(
     peers: &Responder,
@@ -240,6 +255,11 @@ async fn walk(
             .iter()
             .flatten()
             .find_map(|hop| hop.peer.name.parse().ok());
+        // While routes change, two hosts can each lead to the other.
+        if hops.iter().any(|(earlier, _)| Some(*earlier) == next) {
+            hops.push((at, Some(None)));
+            break;
+        }
         hops.push((at, reply));
         let Some(next) = next else { break };
         at = next;

@@ -18,6 +18,8 @@ use crate::cluster::driver::Stopped;
 const ASKED_MAX: usize = 16;
 const PERIOD: Duration = Duration::from_millis(900);
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// The most health conditions that are shown for another peer.
+const TROUBLES_MAX: usize = 16;
 
 /// The summaries of other peers.
 #[derive(Default)]
@@ -110,7 +112,7 @@ impl Summaries {
         }
         let hosts = summaries
             .iter()
-            .map(|(peer, it)| (peer.to_string(), (it.attachments, it.troubles.clone())));
+            .map(|(peer, it)| (peer.to_string(), (it.attachments, it.troubles.iter().take(TROUBLES_MAX).cloned().collect())));
         Overview {
             hosts: hosts.collect(),
             links: links

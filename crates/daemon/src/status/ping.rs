@@ -90,7 +90,7 @@ impl Means<'_> {
             }
         }
         let address = match word.parse() {
-            Err(_) if meant.is_empty() => self.address_of(word, names).await.map(IpAddr::V4),
+            Err(_) if meant.is_empty() => self.addresses_of(word, names).await.and_then(|all| Some(IpAddr::V4(*all.first()?))),
             parsed => parsed.ok(),
         };
         let meant = Vec::from_iter(meant);
@@ -162,28 +162,29 @@ impl Means<'_> {
         Ok(ping)
     }
 
-    /// Returns the address of a name in DNS, or else of a container or namespace on this host.
-    pub(super) async fn address_of(
+    /// Returns the addresses of a name in DNS, or else of a container or namespace on this host.
+    pub(super) async fn addresses_of(
         &self,
         word: &str,
         names: Option<NamesSnapshot>,
-    ) -> Option<Ipv4Addr> {
+    ) -> Option<Vec<Ipv4Addr>> {
         let name = word.trim_end_matches('.').to_owned();
         let look_up = move || {
             let names = names?;
             let forms = [format!("{name}."), format!("{name}.{}", names.domain())];
-            let mut live = names
+            let live = names
                 .entries()
                 .into_iter()
                 .filter(|entry| entry.tombstone == 0);
-            live.find(|entry| {
+            let found = live.filter(|entry| {
                 forms
                     .iter()
                     .any(|form| form.eq_ignore_ascii_case(&entry.hostname.to_string()))
-            })
+            });
+Some(Vec::from_iter(found.map(|entry| entry.address))).filter(|all| !all.is_empty())
         };
-        if let Some(entry) = task::aside(look_up).await {
-            return Some(entry.address);
+        if let Some(all) = task::aside(look_up).await {
+return Some(all);
         }
         let located = tokio::time::timeout(RUNTIME_TIME_MAX, self.endpoints.locate(word)).await;
         let target = located
@@ -198,14 +199,11 @@ impl Means<'_> {
             .ok()?
             .into_iter()
             .find(|endpoint| endpoint.netns == netns)?;
-        endpoint
-            .addresses
-            .into_iter()
-            .find_map(|cidr| Some(cidr.ipv4()?.address()))
+        Some(endpoint.addresses.into_iter().filter_map(|cidr| Some(cidr.ipv4()?.address())).collect())
     }
 
     /// Returns the peer behind which an address is, and the container that has it, unless it is this host's own.
-    async fn find(
+    pub(super) async fn find(
         &self,
         address: Ipv4Addr,
         us: PeerName,

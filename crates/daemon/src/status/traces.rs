@@ -79,9 +79,10 @@ impl Holder {
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;
         let route = match way {
+            _ if self.all.iter().any(|cidr| cidr.address() == other) => Route::Own,
             None => Route::Missing,
             Some(index) if index != link.index => Route::Elsewhere,
-            Some(_) if self.all.iter().any(|cidr| cidr.contains(other.into())) => Route::Direct,
+            Some(_) if self.cidr.contains(other.into()) => Route::Direct,
             Some(_) => Route::Routed,
         };
         let interface = Interface {

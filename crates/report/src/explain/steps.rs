@@ -20,6 +20,8 @@ pub(super) struct Draft {
     pub(super) is_fatal: bool,
     /// Whether it was found in order, and probes could add nothing to that.
     pub(super) is_verified: bool,
+    /// Whether its host could not be asked about it.
+    pub(super) is_unseen: bool,
     /// What to say if the probes vanish in it. Without this, it cannot lose any unnoticed.
     pub(super) loss: Option<Finding>,
 }
@@ -39,6 +41,7 @@ fn draft(stretch: usize, kind: &str, at: &str, detail: String) -> Draft {
         fault: None,
         is_fatal: false,
         is_verified: false,
+is_unseen: false,
         loss: None,
     }
 }
@@ -56,6 +59,10 @@ impl Draft {
             is_verified: true,
             ..self
         }
+    }
+
+    fn unseen(self) -> Self {
+        Self { is_unseen: true, ..self }
     }
 
     fn losing(self, observation: String, guess: String) -> Self {
@@ -89,6 +96,12 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
         observation,
         format!("a firewall inside {} drops it", from.address),
     ));
+    // Any answer shows that the tunnels work, whatever the daemons at their ends say.
+    if evidence.probed.as_ref().is_some_and(|it| !it.answered.is_empty()) {
+        for it in steps.iter_mut().filter(|it| it.step.kind == "tunnel") {
+            it.is_unseen |= it.fault.take().is_some();
+        }
+    }
     steps
 }
 
@@ -105,8 +118,8 @@ fn interface(stretch: usize, end: &End) -> Draft {
             .failing(Some(
                 "the container has stopped or is not attached, or its host is not connected",
             )),
-            None => step("not on any host that answers queries".to_owned()),
-        };
+            None => step("not a container of any host that answers queries".to_owned()),
+        }.unseen();
     };
     let name = &interface.name;
     match &end.duplicate_on {
@@ -132,6 +145,7 @@ fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
     let step = |detail| draft(stretch, "subnet", &end.address, detail);
     Some(match interface.route {
         Route::Direct => step(format!("{other} is in the subnet of {cidr}")).verified(),
+        Route::Own => step(format!("{other} is an address of the same interface")),
         Route::Routed => step(format!(
             "{other} is outside the subnet of {cidr}, and explain does not follow gateways"
         )),
@@ -276,7 +290,7 @@ fn tunnel(stretch: usize, Leg { host, next }: &Leg, goal: &str) -> Draft {
         }
         Next::Unknown => {
             let step = step("no reply to queries; it runs Weave Net or an older Weft, is behind Weave Net, or is down".to_owned());
-            return step.losing(
+            return step.unseen().losing(
                 "the probes do not get past it".to_owned(),
                 "that host or one behind it has failed".to_owned(),
             );

@@ -170,7 +170,7 @@ catalogue! {
         "load the kernel module or install the program that is named; in a container, add NET_ADMIN, SYS_ADMIN and /dev/net/tun";
     /// The firewall drops packets for the router port.
     PortFiltered, "port-filtered", Notice,
-        "allow TCP port 6783 and UDP ports 6783-6785 (with --port, that port and the next two), unless this host only dials out";
+        "allow TCP port 6783 and UDP ports 6783-6785 (with --port, that port and the next two), unless this host only dials out or the rules name its peers";
     /// A route of the host leads into the allocation range.
     RouteOverlap, "route-overlap", Error,
         "remove the route, or launch all hosts with another --ipalloc-range";

@@ -26,7 +26,7 @@ pub(crate) struct DoctorArgs {
     /// Also try each port of this peer: a nickname, or a host name or address with an optional port.
     #[arg(long, value_name = "HOST")]
     pub(crate) peer: Option<String>,
-    /// The settings file to check [default: /etc/weft/weft.toml].
+    /// The settings file to check [default: the daemon's, or /etc/weft/weft.toml].
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<String>,
     /// Directory in which the runtime looks for CNI plugins.

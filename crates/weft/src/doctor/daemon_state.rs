@@ -1,25 +1,22 @@
 //! The check of the daemon: its health conditions if it responds, and otherwise why it does not.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::client::RequestError;
 use api::doctor::Check;
 use api::v1::Status;
+use daemon::base::restart::is_stopped_by_user;
 use daemon::base::store::Lock;
 use report::doctor::finding;
 use report::health::Kind;
 use wire::quote::printable;
 
-use super::check;
+use super::setup::{Daemon, check};
 use crate::argv0::CalledAs;
 use crate::variables::state_dir;
 use crate::{client, diagnose};
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// A daemon's status and flags.
-pub(super) type Daemon = (Status, BTreeMap<String, String>);
 
 /// Returns the check, the daemon's status and flags, and whether a daemon runs.
 pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
@@ -48,11 +45,9 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
             true,
         );
     }
-    match (
-        Lock::holder(&state_dir()),
-        diagnose::last_fatal_error(),
-        answer,
-    ) {
+    // A successor that fails to take over logs a fatal error too, but the daemon then still listens, or was stopped later.
+    let is_gone = matches!(answer, Err(RequestError::Connect { .. })) && !is_stopped_by_user(&state_dir());
+    match (Lock::holder(&state_dir()), diagnose::last_fatal_error().filter(|_| is_gone), answer) {
         (_, Some(error), _) => failed(
             Kind::DaemonCrashed,
             format!("the daemon has ended with: {}", printable(&error)),

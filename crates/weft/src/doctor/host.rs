@@ -14,7 +14,7 @@ use report::doctor::finding;
 use report::health::Kind;
 use wire::Cidr;
 
-use super::{Setup, check};
+use super::setup::{Setup, check, skipped};
 
 /// Less free space than this is reported.
 const FREE_BYTES_MIN: u64 = 16 << 20;
@@ -61,7 +61,7 @@ pub(super) fn kernel(setup: &Setup) -> Check {
 
 pub(super) fn ports(setup: &Setup) -> Check {
     if setup.is_running {
-        return check("ports", "not checked while a daemon runs", Vec::new());
+        return skipped("ports", "a daemon runs");
     }
     let config = &setup.config;
     let router = SocketAddr::new(
@@ -127,18 +127,10 @@ pub(super) fn firewall(setup: &Setup) -> Check {
         .iter()
         .flat_map(|(status, _)| &status.connections);
     if connections.any(|it| it.state == "established") {
-        return check(
-            "firewall",
-            "a peer is connected, and the daemon probes the rest",
-            Vec::new(),
-        );
+        return skipped("firewall", "a peer is connected; 'weft doctor --peer' on another host tries the ports");
     }
     let Some((link, source, own)) = outside(setup) else {
-        return check(
-            "firewall",
-            "not checked, because no interface leads to other hosts",
-            Vec::new(),
-        );
+        return skipped("firewall", "no interface leads to other hosts");
     };
     let port = setup.port();
     let [sleeve, other] = setup.udp_ports(port);
@@ -150,9 +142,9 @@ pub(super) fn firewall(setup: &Setup) -> Check {
         dropped.map(|(port, is_udp)| format!("{port}/{}", if is_udp { "udp" } else { "tcp" })),
     );
     let evidence = format!(
-        "this host's firewall drops {} on {}",
+        "this host's firewall drops {} on {} from {}",
         dropped.join(", "),
-        link.name
+        link.name, source.address()
     );
     let findings = (!dropped.is_empty()).then(|| finding(Kind::PortFiltered, evidence));
     check(
@@ -178,7 +170,7 @@ fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
         .filter(|(_, it)| it.address().is_ipv4() && !it.address().is_loopback());
     addresses.find_map(|(index, own)| {
         let link = links.iter().find(|it| {
-            it.index == index && way.map_or(it.kind != LinkKind::Bridge, |way| way == index)
+            it.index == index && it.up && way.map_or(it.kind != LinkKind::Bridge, |way| way == index)
         })?;
         Some((
             link.clone(),
@@ -199,13 +191,12 @@ pub(super) fn routes(setup: &Setup) -> Check {
             .map(|it| it.universe.cidr(it.universe.range().start).into()),
     };
     let Some(range) = range else {
-        return check(
-            "routes",
-            "not checked, because address allocation is off",
-            Vec::new(),
-        );
+        return skipped("routes", "address allocation is off");
     };
-    let routes = linux::overlap::routes_overlapping(range, setup.bridge()).unwrap_or_default();
+    let routes = match linux::overlap::routes_overlapping(range, setup.bridge()) {
+Ok(routes) => routes,
+Err(error) => return skipped("routes", error.to_string()),
+};
     let findings = routes.iter().take(3).map(|route| {
         finding(
             Kind::RouteOverlap,

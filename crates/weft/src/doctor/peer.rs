@@ -10,7 +10,7 @@ use report::doctor::finding;
 use report::health::Kind;
 use wire::quote::printable;
 
-use super::{Setup, check};
+use super::setup::{Setup, check, skipped};
 use crate::client::Client;
 
 const TIMEOUT: Duration = Duration::from_millis(1200);
@@ -60,10 +60,10 @@ fn resolve(setup: &Setup, host: &str) -> Option<SocketAddr> {
         })
     });
     known.or_else(|| {
-        host.to_socket_addrs()
-            .or_else(|_| (host, setup.port()).to_socket_addrs())
-            .ok()?
-            .next()
+        // The resolver has no deadline of its own.
+        let ((sender, receiver), host, port) = (std::sync::mpsc::channel(), host.to_owned(), setup.port());
+        std::thread::spawn(move || sender.send(host.to_socket_addrs().or_else(|_| (host.as_str(), port).to_socket_addrs())));
+        receiver.recv_timeout(TIMEOUT).ok()?.ok()?.next()
     })
 }
 
@@ -130,13 +130,9 @@ fn udp(address: SocketAddr, arrived: Option<&[u16]>) -> Check {
             {
                 blocked(error.to_string())
             }
-            Ok(()) | Err(_) => check(
-                "peer",
-                format!(
-                    "UDP {address} is unknown: only a connected Weft peer can confirm datagrams"
-                ),
-                Vec::new(),
-            ),
+            Ok(()) | Err(_) => skipped("peer", format!(
+                    "UDP {address}: only a connected Weft peer can confirm datagrams"
+                )),
         },
     }
 }

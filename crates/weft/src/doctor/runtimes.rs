@@ -8,7 +8,7 @@ use daemon::base::config::DEFAULT_DOCKER_ADDRESS;
 use report::doctor::finding;
 use report::health::Kind;
 
-use super::{Setup, check};
+use super::setup::{Setup, check, skipped};
 use crate::args::DoctorArgs;
 use crate::plugin::install;
 
@@ -19,20 +19,16 @@ pub(super) fn docker(setup: &Setup) -> Check {
         .flag("docker-api")
         .or(setup.config.host.docker_address.as_deref());
     let Some(address) = address.filter(|it| !it.is_empty()) else {
-        return check("docker", "not used", Vec::new());
+        return skipped("docker", "not used");
     };
     let Some(path) = address
         .strip_prefix("unix://")
         .or_else(|| address.starts_with('/').then_some(address))
     else {
-        return check(
-            "docker",
-            format!("not checked, because {address} is no Unix socket"),
-            Vec::new(),
-        );
+        return skipped("docker", format!("{address} is no Unix socket"));
     };
     if address == DEFAULT_DOCKER_ADDRESS && !std::path::Path::new(path).exists() {
-        return check("docker", "not running", Vec::new());
+        return skipped("docker", "not running");
     }
     let error = match Endpoint::Unix(path.into()).probe("/_ping", TIMEOUT) {
         Ok(answer) if answer.status == 200 => None,
@@ -55,7 +51,7 @@ pub(super) fn cni(setup: &Setup, args: &DoctorArgs) -> Check {
     let [bin_dir, conf_dir] = [&args.cni_bin_dir, &args.cni_conf_dir]
         .map(|it| root.join(it.strip_prefix("/").unwrap_or(it)));
     match install::problems(&bin_dir, &conf_dir) {
-        None => check("cni", "not set up", Vec::new()),
+        None => skipped("cni", "not set up"),
         Some(problems) => {
             let findings = problems
                 .into_iter()

@@ -262,6 +262,23 @@ fn containers(lab: &Lab, net: &Network) {
     );
 }
 
+/// Set-ups that work must get no STOP.
+fn working_oddities(lab: &Lab, net: &Network) {
+    let a = &net.hosts[0];
+    let both = lab.attached(a, "both", &["10.32.5.1/24", "10.32.6.1/24"]);
+    let one = lab.attached(a, "one", &["10.32.6.2/24"]);
+    wait_for("the common subnet to be chosen", || a.try_weft(&["explain", both.namespace.name(), one.namespace.name()]));
+    with_rule(&net.db.namespace, ("inet", "input", "icmp type echo-request limit rate over 1/second burst 1 packets drop"), || {
+        net.expect_pass(&[WEB, DB, "--port", "80"]);
+    });
+    with_ip(&net.db.namespace, "address", "10.32.0.60/32 dev lo", || {
+        wait_for("an address without a container to be undecided", || {
+            let said = explain(a, &["10.32.0.60", WEB])?;
+            (said.result == Verdict::Unknown).then_some(()).ok_or(said.summary)
+        });
+    });
+}
+
 fn find_all_faults(lab: &Lab) {
     let net = Network::new(lab);
     let text = net.expect_pass(&[WEB, "db"]);
@@ -288,6 +305,7 @@ fn find_all_faults(lab: &Lab) {
         "81/udp is refused",
     );
     firewalls(&net);
+    working_oddities(lab, &net);
     containers(lab, &net);
     let [_, b, c, d, _] = &net.hosts;
     d.weft(&["stop"]).ok();

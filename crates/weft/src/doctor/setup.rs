@@ -1,0 +1,71 @@
+//! What all checks share: the facts about this host's daemon and settings.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use api::doctor::Check;
+use api::v1::Status;
+use api::v1::status::Trouble;
+use daemon::base::config::Config;
+
+/// A daemon's status and flags.
+pub(super) type Daemon = (Status, BTreeMap<String, String>);
+
+/// What the checks know of this host.
+pub(super) struct Setup {
+    /// The settings of the next start, or the defaults if those are invalid.
+    pub(super) config: Config,
+    /// The status of a daemon that responds, and the flags that it runs with.
+    pub(super) daemon: Option<Daemon>,
+    /// Whether a daemon holds the state, even one that does not respond.
+    pub(super) is_running: bool,
+}
+
+impl Setup {
+    pub(super) fn flag(&self, name: &str) -> Option<&str> {
+        self.daemon.as_ref()?.1.get(name).map(String::as_str)
+    }
+
+    pub(super) fn bridge(&self) -> &str {
+        self.flag("weave-bridge")
+            .unwrap_or(&self.config.host.bridge)
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.daemon
+            .as_ref()
+            .map_or(self.config.mesh.port, |(status, _)| status.port)
+    }
+
+    /// Returns the UDP ports that must be open for a router port. With a passphrase, Weft itself drops plain VXLAN.
+    pub(super) fn udp_ports(&self, port: u16) -> [u16; 2] {
+        let is_encrypted = self.daemon.as_ref().map_or_else(
+            || self.config.mesh.password.is_some(),
+            |(status, _)| status.encryption,
+        );
+        [port, port.saturating_add(1 + u16::from(is_encrypted))]
+    }
+
+    pub(super) fn first_peer(&self) -> Option<IpAddr> {
+        let given = self
+            .daemon
+            .as_ref()
+            .map_or(&self.config.mesh.peers, |(status, _)| &status.targets);
+        given
+            .iter()
+            .find_map(|text| text.split(':').next()?.parse().ok())
+    }
+}
+
+pub(super) fn check(name: &str, note: impl Into<String>, findings: Vec<Trouble>) -> Check {
+    Check {
+        name: name.to_owned(),
+        note: note.into(),
+skipped: false,
+        findings,
+    }
+}
+
+pub(super) fn skipped(name: &str, why: impl Into<String>) -> Check {
+    Check { skipped: true, ..check(name, why, Vec::new()) }
+}
