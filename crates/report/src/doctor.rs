@@ -56,11 +56,14 @@ pub fn text(diagnosis: &Diagnosis) -> String {
     let mut text = String::new();
     for Check {
         name,
-        note, skipped, findings } in &diagnosis.checks
+        note,
+        skipped,
+        findings,
+    } in &diagnosis.checks
     {
         if findings.is_empty() {
             let mark = if *skipped { "skipped" } else { "ok" };
-let _ = writeln!(text, "{mark:<8} {name:<9} {note}");
+            let _ = writeln!(text, "{mark:<8} {name:<9} {note}");
         }
         for it in findings {
             let mark = if level(it) == 2 { "BROKEN" } else { "WARNING" };

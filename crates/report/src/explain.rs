@@ -245,7 +245,10 @@ fn summarise(
     let summary = if evidence.probed.is_none() {
         "Unknown: no probes could be sent from the source.".to_owned()
     } else if evidence.probed.as_ref().is_some_and(|it| it.is_refused) {
-        format!("Unknown: the port is refused, by the destination or a firewall; the probes were last seen {}.", steps::last_seen(evidence, track))
+        format!(
+            "Unknown: the port is refused, by the destination or a firewall; the probes were last seen {}.",
+            steps::last_seen(evidence, track)
+        )
     } else if evidence.is_silent_udp(track) {
         "Unknown: the datagrams arrive and get no reply, which is normal for many UDP services and for a firewall.".to_owned()
     } else {

@@ -23,10 +23,21 @@ use setup::{Setup, check};
 /// Runs all checks at once.
 pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
     if privilege::need_root(client.program).is_err() {
-return Err(Failure::exit(2, format!("{}: only root can check this host\n{}", client.program, hints::line(hints::RUN_AS_ROOT))));
-}
+        return Err(Failure::exit(
+            2,
+            format!(
+                "{}: only root can check this host\n{}",
+                client.program,
+                hints::line(hints::RUN_AS_ROOT)
+            ),
+        ));
+    }
     let (of_daemon, daemon, is_running) = daemon_state::ask(client.program);
-    let file = args.config.as_ref().or_else(|| daemon.as_ref()?.1.get("config")).cloned();
+    let file = args
+        .config
+        .as_ref()
+        .or_else(|| daemon.as_ref()?.1.get("config"))
+        .cloned();
     let (config, of_settings) =
         match read_settings(client.program, file.as_deref(), daemon.is_none()) {
             Ok(config) => (config, Vec::new()),

@@ -27,6 +27,7 @@ pub fn mark_user_stop(state_dir: &Path) -> io::Result<()> {
     File::open(state_dir)?.sync_all()
 }
 
+/// Returns whether the last daemon was stopped by `weft stop`.
 pub fn is_stopped_by_user(state_dir: &Path) -> bool {
     state_dir.join(STOPPED).exists()
 }

@@ -54,7 +54,9 @@ pub(crate) async fn explain(
         resolve(peers, means, &node, &request.to)
     )?;
     // Of several addresses, the two with the longest common prefix are those in a common subnet.
-    let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+    let pairs = from
+        .iter()
+        .flat_map(|from| to.iter().map(move |to| (*from, *to)));
     let pair = pairs.min_by_key(|(from, to)| (from == to, from.to_bits() ^ to.to_bits()));
     let (from, to) = pair.ok_or_else(|| ExplainError::Unknown(printable(&request.from)))?;
     if from == to {
@@ -79,7 +81,10 @@ pub(crate) async fn explain(
     let [(source, mut first), (destination, mut second)] = [(0, from), (1, to)]
         .map(|(index, address)| end(&node, &replies, (index, address), expected[index].clone()));
 
-    tokio::join!(confirm_absence(peers, means, from, &mut first), confirm_absence(peers, means, to, &mut second));
+    tokio::join!(
+        confirm_absence(peers, means, from, &mut first),
+        confirm_absence(peers, means, to, &mut second)
+    );
 
     let flow = Flow {
         from,
@@ -128,7 +133,9 @@ async fn resolve(
             .and_then(|it| Some(vec![it.from.address.parse().ok()?])),
         found => found,
     };
-    let found = found.filter(|all| !all.is_empty()).map(|all| all.into_iter().take(ASKED_MAX).collect());
+    let found = found
+        .filter(|all| !all.is_empty())
+        .map(|all| all.into_iter().take(ASKED_MAX).collect());
     found.ok_or_else(|| ExplainError::Unknown(printable(word)))
 }
 

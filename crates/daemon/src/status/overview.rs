@@ -110,9 +110,15 @@ impl Summaries {
                 link.1 = Some(kind.chars().take(16).collect());
             }
         }
-        let hosts = summaries
-            .iter()
-            .map(|(peer, it)| (peer.to_string(), (it.attachments, it.troubles.iter().take(TROUBLES_MAX).cloned().collect())));
+        let hosts = summaries.iter().map(|(peer, it)| {
+            (
+                peer.to_string(),
+                (
+                    it.attachments,
+                    it.troubles.iter().take(TROUBLES_MAX).cloned().collect(),
+                ),
+            )
+        });
         Overview {
             hosts: hosts.collect(),
             links: links

@@ -90,7 +90,10 @@ impl Means<'_> {
             }
         }
         let address = match word.parse() {
-            Err(_) if meant.is_empty() => self.addresses_of(word, names).await.and_then(|all| Some(IpAddr::V4(*all.first()?))),
+            Err(_) if meant.is_empty() => self
+                .addresses_of(word, names)
+                .await
+                .and_then(|all| Some(IpAddr::V4(*all.first()?))),
             parsed => parsed.ok(),
         };
         let meant = Vec::from_iter(meant);
@@ -181,10 +184,10 @@ impl Means<'_> {
                     .iter()
                     .any(|form| form.eq_ignore_ascii_case(&entry.hostname.to_string()))
             });
-Some(Vec::from_iter(found.map(|entry| entry.address))).filter(|all| !all.is_empty())
+            Some(Vec::from_iter(found.map(|entry| entry.address))).filter(|all| !all.is_empty())
         };
         if let Some(all) = task::aside(look_up).await {
-return Some(all);
+            return Some(all);
         }
         let located = tokio::time::timeout(RUNTIME_TIME_MAX, self.endpoints.locate(word)).await;
         let target = located
@@ -199,7 +202,13 @@ return Some(all);
             .ok()?
             .into_iter()
             .find(|endpoint| endpoint.netns == netns)?;
-        Some(endpoint.addresses.into_iter().filter_map(|cidr| Some(cidr.ipv4()?.address())).collect())
+        Some(
+            endpoint
+                .addresses
+                .into_iter()
+                .filter_map(|cidr| Some(cidr.ipv4()?.address()))
+                .collect(),
+        )
     }
 
     /// Returns the peer behind which an address is, and the container that has it, unless it is this host's own.

@@ -41,7 +41,7 @@ fn draft(stretch: usize, kind: &str, at: &str, detail: String) -> Draft {
         fault: None,
         is_fatal: false,
         is_verified: false,
-is_unseen: false,
+        is_unseen: false,
         loss: None,
     }
 }
@@ -62,7 +62,10 @@ impl Draft {
     }
 
     fn unseen(self) -> Self {
-        Self { is_unseen: true, ..self }
+        Self {
+            is_unseen: true,
+            ..self
+        }
     }
 
     fn losing(self, observation: String, guess: String) -> Self {
@@ -97,7 +100,11 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
         format!("a firewall inside {} drops it", from.address),
     ));
     // Any answer shows that the tunnels work, whatever the daemons at their ends say.
-    if evidence.probed.as_ref().is_some_and(|it| !it.answered.is_empty()) {
+    if evidence
+        .probed
+        .as_ref()
+        .is_some_and(|it| !it.answered.is_empty())
+    {
         for it in steps.iter_mut().filter(|it| it.step.kind == "tunnel") {
             it.is_unseen |= it.fault.take().is_some();
         }
@@ -119,7 +126,8 @@ fn interface(stretch: usize, end: &End) -> Draft {
                 "the container has stopped or is not attached, or its host is not connected",
             )),
             None => step("not a container of any host that answers queries".to_owned()),
-        }.unseen();
+        }
+        .unseen();
     };
     let name = &interface.name;
     match &end.duplicate_on {

@@ -46,8 +46,13 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
         );
     }
     // A successor that fails to take over logs a fatal error too, but the daemon then still listens, or was stopped later.
-    let is_gone = matches!(answer, Err(RequestError::Connect { .. })) && !is_stopped_by_user(&state_dir());
-    match (Lock::holder(&state_dir()), diagnose::last_fatal_error().filter(|_| is_gone), answer) {
+    let is_gone =
+        matches!(answer, Err(RequestError::Connect { .. })) && !is_stopped_by_user(&state_dir());
+    match (
+        Lock::holder(&state_dir()),
+        diagnose::last_fatal_error().filter(|_| is_gone),
+        answer,
+    ) {
         (_, Some(error), _) => failed(
             Kind::DaemonCrashed,
             format!("the daemon has ended with: {}", printable(&error)),

@@ -127,7 +127,10 @@ pub(super) fn firewall(setup: &Setup) -> Check {
         .iter()
         .flat_map(|(status, _)| &status.connections);
     if connections.any(|it| it.state == "established") {
-        return skipped("firewall", "a peer is connected; 'weft doctor --peer' on another host tries the ports");
+        return skipped(
+            "firewall",
+            "a peer is connected; 'weft doctor --peer' on another host tries the ports",
+        );
     }
     let Some((link, source, own)) = outside(setup) else {
         return skipped("firewall", "no interface leads to other hosts");
@@ -144,7 +147,8 @@ pub(super) fn firewall(setup: &Setup) -> Check {
     let evidence = format!(
         "this host's firewall drops {} on {} from {}",
         dropped.join(", "),
-        link.name, source.address()
+        link.name,
+        source.address()
     );
     let findings = (!dropped.is_empty()).then(|| finding(Kind::PortFiltered, evidence));
     check(
@@ -170,7 +174,9 @@ fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
         .filter(|(_, it)| it.address().is_ipv4() && !it.address().is_loopback());
     addresses.find_map(|(index, own)| {
         let link = links.iter().find(|it| {
-            it.index == index && it.up && way.map_or(it.kind != LinkKind::Bridge, |way| way == index)
+            it.index == index
+                && it.up
+                && way.map_or(it.kind != LinkKind::Bridge, |way| way == index)
         })?;
         Some((
             link.clone(),
@@ -194,9 +200,9 @@ pub(super) fn routes(setup: &Setup) -> Check {
         return skipped("routes", "address allocation is off");
     };
     let routes = match linux::overlap::routes_overlapping(range, setup.bridge()) {
-Ok(routes) => routes,
-Err(error) => return skipped("routes", error.to_string()),
-};
+        Ok(routes) => routes,
+        Err(error) => return skipped("routes", error.to_string()),
+    };
     let findings = routes.iter().take(3).map(|route| {
         finding(
             Kind::RouteOverlap,

@@ -61,8 +61,14 @@ fn resolve(setup: &Setup, host: &str) -> Option<SocketAddr> {
     });
     known.or_else(|| {
         // The resolver has no deadline of its own.
-        let ((sender, receiver), host, port) = (std::sync::mpsc::channel(), host.to_owned(), setup.port());
-        std::thread::spawn(move || sender.send(host.to_socket_addrs().or_else(|_| (host.as_str(), port).to_socket_addrs())));
+        let ((sender, receiver), host, port) =
+            (std::sync::mpsc::channel(), host.to_owned(), setup.port());
+        std::thread::spawn(move || {
+            sender.send(
+                host.to_socket_addrs()
+                    .or_else(|_| (host.as_str(), port).to_socket_addrs()),
+            )
+        });
         receiver.recv_timeout(TIMEOUT).ok()?.ok()?.next()
     })
 }
@@ -130,9 +136,10 @@ fn udp(address: SocketAddr, arrived: Option<&[u16]>) -> Check {
             {
                 blocked(error.to_string())
             }
-            Ok(()) | Err(_) => skipped("peer", format!(
-                    "UDP {address}: only a connected Weft peer can confirm datagrams"
-                )),
+            Ok(()) | Err(_) => skipped(
+                "peer",
+                format!("UDP {address}: only a connected Weft peer can confirm datagrams"),
+            ),
         },
     }
 }

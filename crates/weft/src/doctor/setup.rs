@@ -61,11 +61,14 @@ pub(super) fn check(name: &str, note: impl Into<String>, findings: Vec<Trouble>)
     Check {
         name: name.to_owned(),
         note: note.into(),
-skipped: false,
+        skipped: false,
         findings,
     }
 }
 
 pub(super) fn skipped(name: &str, why: impl Into<String>) -> Check {
-    Check { skipped: true, ..check(name, why, Vec::new()) }
+    Check {
+        skipped: true,
+        ..check(name, why, Vec::new())
+    }
 }

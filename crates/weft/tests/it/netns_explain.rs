@@ -267,14 +267,26 @@ fn working_oddities(lab: &Lab, net: &Network) {
     let a = &net.hosts[0];
     let both = lab.attached(a, "both", &["10.32.5.1/24", "10.32.6.1/24"]);
     let one = lab.attached(a, "one", &["10.32.6.2/24"]);
-    wait_for("the common subnet to be chosen", || a.try_weft(&["explain", both.namespace.name(), one.namespace.name()]));
-    with_rule(&net.db.namespace, ("inet", "input", "icmp type echo-request limit rate over 1/second burst 1 packets drop"), || {
-        net.expect_pass(&[WEB, DB, "--port", "80"]);
+    wait_for("the common subnet to be chosen", || {
+        a.try_weft(&["explain", both.namespace.name(), one.namespace.name()])
     });
+    with_rule(
+        &net.db.namespace,
+        (
+            "inet",
+            "input",
+            "icmp type echo-request limit rate over 1/second burst 1 packets drop",
+        ),
+        || {
+            net.expect_pass(&[WEB, DB, "--port", "80"]);
+        },
+    );
     with_ip(&net.db.namespace, "address", "10.32.0.60/32 dev lo", || {
         wait_for("an address without a container to be undecided", || {
             let said = explain(a, &["10.32.0.60", WEB])?;
-            (said.result == Verdict::Unknown).then_some(()).ok_or(said.summary)
+            (said.result == Verdict::Unknown)
+                .then_some(())
+                .ok_or(said.summary)
         });
     });
 }
