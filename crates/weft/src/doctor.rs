@@ -20,7 +20,7 @@ use crate::error::{Failure, Outcome};
 use crate::{hints, privilege, settings};
 use setup::{Setup, check};
 
-/// Runs all checks at once.
+/// Runs all checks, and exits with the status of the worst finding.
 pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
     if privilege::need_root(client.program).is_err() {
         return Err(Failure::exit(
@@ -58,6 +58,22 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
         daemon,
         is_running,
     };
+    let mut all = vec![
+        of_daemon,
+        check("settings", "the settings are valid", of_settings),
+    ];
+    all.extend(run_checks(client, setup, args));
+    let (diagnosis, status) = report::doctor::diagnose(all);
+    client.say(&diagnosis, &report::doctor::text(&diagnosis))?;
+    if status == 0 {
+        Ok(())
+    } else {
+        Err(Failure::Status(status))
+    }
+}
+
+/// Runs the checks that can take a while, all at once.
+fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
     let checks: [&(dyn Fn() -> Check + Sync); 9] = [
         &|| host::kernel(setup),
         &|| host::ports(setup),
@@ -69,10 +85,7 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
         &|| runtimes::cni(setup, args),
         &runtimes::weave_net,
     ];
-    let mut all = vec![
-        of_daemon,
-        check("settings", "the settings are valid", of_settings),
-    ];
+    let mut all = Vec::new();
     std::thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(check));
         let of_peer = args
@@ -86,13 +99,7 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
         }));
         all.extend(of_peer.into_iter().flatten());
     });
-    let (diagnosis, status) = report::doctor::diagnose(all);
-    client.say(&diagnosis, &report::doctor::text(&diagnosis))?;
-    if status == 0 {
-        Ok(())
-    } else {
-        Err(Failure::Status(status))
-    }
+    all
 }
 
 /// Returns the configuration that the settings file and the environment give.
