@@ -113,6 +113,30 @@ impl Shop {
         shut.wait_for(&self.site.nodes[0].namespace, &db.address);
     }
 
+    fn check_explain(&self) {
+        let listener = self
+            .db
+            .namespace
+            .within(|| std::net::TcpListener::bind(("0.0.0.0", OPEN)));
+        let _listener = listener.expect("the port is free");
+        for (from, words) in [
+            ("default/web", "The probes get there and back."),
+            (
+                "default/far",
+                "default/db isolates the ingress of default/db, and no policy allows this.",
+            ),
+        ] {
+            lab::polling::wait_for(words, || {
+                let said =
+                    self.site.nodes[0].weft(&["explain", from, "default/db", "--port", "5432"]);
+                said.out
+                    .contains(words)
+                    .then_some(())
+                    .ok_or_else(|| format!("{said:?}"))
+            });
+        }
+    }
+
     fn check_reports(&mut self) {
         let (n1, far) = (&self.site.nodes[0], &self.strangers[1]);
         let told = self.site.run(&self.guide.take("Find out why"));
@@ -282,6 +306,7 @@ fn the_guides_policy_holds_from_the_first_packet_and_cannot_be_evaded() {
     );
     assert!(shop.site.nodes[0].status("connections").contains("fastdp"));
     shop.check_reports();
+    shop.check_explain();
     shop.check();
     shop.check_first_packet();
     shop.check_policy_beyond_the_limits();
