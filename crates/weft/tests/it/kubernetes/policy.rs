@@ -126,7 +126,7 @@ impl Shop {
                 "default/db isolates the ingress of default/db, and no policy allows this.",
             ),
         ] {
-            lab::polling::wait_for(words, || {
+            wait_for(words, || {
                 let said =
                     self.site.nodes[0].weft(&["explain", from, "default/db", "--port", "5432"]);
                 said.out
