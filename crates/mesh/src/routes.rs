@@ -1,103 +1,34 @@
-//! Who to hand things to on their way to others (docs/protocol/mesh.md 12).
+//! Next hops and broadcast trees (docs/protocol/mesh.md 12).
 //!
-//! Two graphs over the peer table, each with a unicast table and broadcast trees computed from it:
-//! the established and symmetric one for the data plane, the one over all connections for gossip.
+//! Gossip uses every connection that a peer lists. Frames use those that both ends list as established.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use wire::PeerName;
 
-use crate::peers::{Adjacency, Peer, PeerTable};
+use crate::peers::{Graph, Rows};
 
-/// Which connections count as edges.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Edges {
-    /// P lists Q, in any state: gossip.
-    All,
-    /// P lists Q as established and Q lists P as established: the data plane.
-    EstablishedSymmetric,
-}
-
-/// Routes over one kind of edges, as the topology was when they were calculated.
+/// The routes of frames, as the topology was when they were calculated.
 #[derive(Debug)]
 pub(crate) struct Routes {
-    edges: Edges,
-    /// Ascending, so that an index orders like a name.
-    names: Vec<PeerName>,
-    us: usize,
-    /// Revision of the table the rows were made from.
-    revision: u64,
-    /// Whom each peer lists in a state that counts, whatever the others say.
-    listed: Matrix,
-    /// The edges.
-    neighbours: Matrix,
+    graph: Arc<Graph>,
     unicast: BTreeMap<PeerName, PeerName>,
+    /// Our neighbours in groups of 64. Each group has, by origin, a bit for each neighbour that gets its floods from us.
+    floods: Vec<(Vec<usize>, Vec<u64>)>,
 }
 
 impl Routes {
-    /// Calculates routes.
-    pub(crate) fn calculate(peers: &PeerTable, edges: Edges) -> Self {
-        let mut routes = Self {
-            edges,
-            names: Vec::new(),
-            us: 0,
-            revision: 0,
-            listed: Matrix::default(),
-            neighbours: Matrix::default(),
-            unicast: BTreeMap::new(),
-        };
-        routes.recalculate(peers);
-        routes
-    }
-
-    /// Calculates them again; looks only at entries that changed as long as nobody came or went.
-    pub(crate) fn recalculate(&mut self, peers: &PeerTable) {
-        let is_same = peers.names().eq(self.names.iter().copied());
-        if !is_same {
-            self.names = peers.names().collect();
-            let us = self.names.binary_search(&peers.us());
-            self.us = us.expect("we are in our own table");
-            self.listed = Matrix::new(self.names.len());
-            self.neighbours = Matrix::new(self.names.len());
-        }
-        let since = self.revision;
-        let changed: Vec<usize> = (0..)
-            .zip(peers.iter())
-            .filter(|(_, (_, peer))| !is_same || peer.revision > since)
-            .map(|(row, (_, peer))| {
-                self.list(row, peer);
-                row
-            })
-            .collect();
-        self.revision = peers.revision();
-        for row in changed {
-            self.connect(row);
-        }
-        self.unicast = self.find_unicast();
-    }
-
-    fn list(&mut self, row: usize, peer: &Peer) {
-        self.listed.clear(row);
-        for (remote, adjacency) in &peer.adjacencies {
-            if (self.edges == Edges::All || adjacency.established)
-                && let Ok(column) = self.names.binary_search(remote)
-            {
-                self.listed.set(row, column, true);
-            }
-        }
-    }
-
-    /// Brings the edges of a peer up to date with what is listed.
-    fn connect(&mut self, row: usize) {
-        if self.edges == Edges::All {
-            let listed = self.listed.row(row).to_vec();
-            self.neighbours.row_mut(row).copy_from_slice(&listed);
-            return;
-        }
-        for column in 0..self.names.len() {
-            let is_edge = self.listed.has(row, column) && self.listed.has(column, row);
-            self.neighbours.set(row, column, is_edge);
-            self.neighbours.set(column, row, is_edge);
+    pub(crate) fn calculate(graph: Arc<Graph>) -> Self {
+        let edges = graph.established.symmetric();
+        let neighbours = Vec::from_iter(edges.of(graph.us));
+        let floods = neighbours
+            .chunks(64)
+            .map(|group| (group.to_vec(), floods(&edges, graph.us, group)));
+        Self {
+            floods: floods.collect(),
+            unicast: next_hops(&graph, &edges, |_| true),
+            graph,
         }
     }
 
@@ -106,214 +37,126 @@ impl Routes {
         &self.unicast
     }
 
-    /// Breadth first from ourselves: level by level, ascending within a level, first finder wins.
-    fn find_unicast(&self) -> BTreeMap<PeerName, PeerName> {
-        let mut next_hops = vec![None; self.names.len()];
-        next_hops[self.us] = Some(PeerName::UNKNOWN);
-        self.search(self.us, |finder, found| {
-            let is_ours = finder == self.us;
-            next_hops[found] = if is_ours {
-                Some(self.names[found])
-            } else {
-                next_hops[finder]
-            };
-        });
-        let found = self.names.iter().zip(next_hops);
-        found
-            .filter_map(|(name, hop)| Some((*name, hop?)))
-            .collect()
-    }
-
     /// The neighbours that get a copy of what `origin` broadcasts.
     pub(crate) fn broadcast(&self, origin: PeerName) -> Vec<PeerName> {
-        let Ok(origin) = self.names.binary_search(&origin) else {
+        let Some(origin) = self.graph.index(origin) else {
             return Vec::new();
         };
-        // The search of the unicast table from the origin, stopped just before it gets to us.
-        let Some(found) = self.found_before_us(origin) else {
-            return Vec::new();
-        };
-        let ours = self.neighbours.row(self.us).iter().zip(&found);
-        let missed: Vec<u64> = ours.map(|(ours, found)| ours & !found).collect();
-        bits(&missed).map(|n| self.names[n]).collect()
-    }
-
-    /// Who had been found when the search from `origin` got to us; `None` if it never does.
-    fn found_before_us(&self, origin: usize) -> Option<Vec<u64>> {
-        let mut found = vec![0; self.neighbours.words];
-        found[origin / 64] |= 1 << (origin % 64);
-        let mut level = found.clone();
-        while level.iter().any(|word| *word != 0) {
-            let mut next_level = vec![0; level.len()];
-            for peer in bits(&level) {
-                if peer == self.us {
-                    return Some(found);
-                }
-                let row = self.neighbours.row(peer);
-                for ((row, found), next) in row.iter().zip(&mut found).zip(&mut next_level) {
-                    *next |= row & !*found;
-                    *found |= row;
-                }
+        let mut copies = Vec::new();
+        for (group, by_origin) in &self.floods {
+            let mut bits = by_origin[origin];
+            while bits != 0 {
+                copies.push(self.graph.names[group[bits.trailing_zeros() as usize]]);
+                bits &= bits - 1;
             }
-            level = next_level;
         }
-        None
-    }
-
-    /// Searches breadth first until everybody is found: `visit` gets finder and found.
-    fn search(&self, from: usize, mut visit: impl FnMut(usize, usize)) {
-        let mut found = vec![0; self.neighbours.words];
-        found[from / 64] |= 1 << (from % 64);
-        let mut missing = self.names.len() - 1;
-        let mut level = found.clone();
-        while missing > 0 && level.iter().any(|word| *word != 0) {
-            let mut next_level = vec![0; level.len()];
-            for peer in bits(&level) {
-                let row = self.neighbours.row(peer);
-                let new: Vec<u64> = row
-                    .iter()
-                    .zip(&found)
-                    .map(|(row, found)| row & !found)
-                    .collect();
-                for (at, word) in new.iter().enumerate() {
-                    found[at] |= word;
-                    next_level[at] |= word;
-                }
-                for neighbour in bits(&new) {
-                    missing -= 1;
-                    visit(peer, neighbour);
-                }
-                if missing == 0 {
-                    return;
-                }
-            }
-            level = next_level;
-        }
+        copies
     }
 }
 
-/// A square of bits.
-#[derive(Debug, Default)]
-struct Matrix {
-    words: usize,
-    rows: Vec<u64>,
+/// Sets of our neighbours, one bit each, whose shortest paths lead to some peer.
+#[derive(Clone, Copy, Default)]
+struct Paths {
+    any: u64,
+    /// Those with such a path that begins with us.
+    through_us: u64,
+    /// Those with one that begins with a peer whose name is below ours.
+    through_lower: u64,
 }
 
-impl Matrix {
-    fn new(size: usize) -> Self {
-        let words = size.div_ceil(64);
-        Self {
-            words,
-            rows: vec![0; words * size],
-        }
+/// Returns, by origin, which of up to 64 neighbours get its floods from us.
+///
+/// A peer gets a flood from the lowest-named of its neighbours that are on a shortest path to the origin. One search, outwards
+/// from all our neighbours at once, therefore settles all origins. It passes each peer at most three times, because these
+/// neighbours are at most two hops apart.
+fn floods(edges: &Rows, us: usize, neighbours: &[usize]) -> Vec<u64> {
+    let (mut reached, mut copies) = (vec![0_u64; edges.len()], vec![0; edges.len()]);
+    let mut arriving = vec![Paths::default(); edges.len()];
+    let mut level = Vec::new();
+    for (bit, &neighbour) in neighbours.iter().enumerate() {
+        reached[neighbour] = 1 << bit;
+        level.push((
+            neighbour,
+            Paths {
+                any: 1 << bit,
+                ..Paths::default()
+            },
+        ));
     }
-
-    fn row(&self, row: usize) -> &[u64] {
-        &self.rows[row * self.words..][..self.words]
-    }
-
-    fn row_mut(&mut self, row: usize) -> &mut [u64] {
-        &mut self.rows[row * self.words..][..self.words]
-    }
-
-    fn clear(&mut self, row: usize) {
-        self.row_mut(row).fill(0);
-    }
-
-    fn has(&self, row: usize, column: usize) -> bool {
-        self.row(row)[column / 64] >> (column % 64) & 1 != 0
-    }
-
-    fn set(&mut self, row: usize, column: usize, value: bool) {
-        let word = &mut self.row_mut(row)[column / 64];
-        let bit = 1 << (column % 64);
-        *word = if value { *word | bit } else { *word & !bit };
-    }
-}
-
-/// The positions of the bits set, ascending.
-fn bits(words: &[u64]) -> impl Iterator<Item = usize> + '_ {
-    words.iter().enumerate().flat_map(|(at, word)| {
-        let mut left = *word;
-        std::iter::from_fn(move || {
-            let bit = left.trailing_zeros() as usize;
-            (left != 0).then(|| {
-                left &= left - 1;
-                64 * at + bit
-            })
-        })
-    })
-}
-
-/// The unicast table over all connections. Looks no further than to the last peer found, so in a
-/// dense mesh it costs little more than reading our own entry.
-pub(crate) fn gossip_unicast(peers: &PeerTable) -> BTreeMap<PeerName, PeerName> {
-    let mut next_hops = BTreeMap::from([(peers.us(), PeerName::UNKNOWN)]);
-    walk(peers, Edges::All, |finder, found| {
-        let next_hop = if finder == peers.us() {
-            found
-        } else {
-            next_hops[&finder]
-        };
-        next_hops.insert(found, next_hop);
-        next_hops.len() < peers.len()
-    });
-    next_hops
-}
-
-/// Whether data can get to a peer over the topology as it is. Looks no further than to that peer.
-pub(crate) fn has_established_route(peers: &PeerTable, to: PeerName) -> bool {
-    let mut is_found = to == peers.us();
-    walk(peers, Edges::EstablishedSymmetric, |_, found| {
-        is_found |= found == to;
-        !is_found
-    });
-    is_found
-}
-
-/// Breadth first from ourselves: level by level, ascending within a level, first finder wins.
-/// `visit` gets finder and found, and says whether to go on.
-fn walk(peers: &PeerTable, edges: Edges, mut visit: impl FnMut(PeerName, PeerName) -> bool) {
-    let mut seen = BTreeSet::from([peers.us()]);
-    let mut level = vec![peers.us()];
+    let mut is_first_hop = true;
     while !level.is_empty() {
-        let mut next_level = Vec::new();
-        for name in level {
-            let Some(peer) = peers.get(name) else {
-                continue;
-            };
-            for (remote, adjacency) in &peer.adjacencies {
-                if counts(peers, edges, name, *remote, adjacency) && seen.insert(*remote) {
-                    next_level.push(*remote);
-                    if !visit(name, *remote) {
-                        return;
-                    }
+        let mut found = Vec::new();
+        for (from, paths) in level.drain(..) {
+            for to in edges.of(from) {
+                let (new, next) = (paths.any & !reached[to], &mut arriving[to]);
+                if new != 0 && next.any == 0 {
+                    found.push(to);
                 }
+                next.any |= new;
+                next.through_us |= new & paths.through_us;
+                next.through_lower |= new & paths.through_lower;
             }
         }
-        next_level.sort_unstable();
-        level = next_level;
-    }
-}
-
-fn counts(
-    peers: &PeerTable,
-    edges: Edges,
-    name: PeerName,
-    remote: PeerName,
-    adjacency: &Adjacency,
-) -> bool {
-    let Some(other) = peers.get(remote) else {
-        return false;
-    };
-    match edges {
-        Edges::All => true,
-        Edges::EstablishedSymmetric => {
-            let back = other.adjacencies.get(&name);
-            adjacency.established && back.is_some_and(|back| back.established)
+        for peer in found {
+            let mut paths = std::mem::take(&mut arriving[peer]);
+            if is_first_hop && peer == us {
+                paths.through_us = paths.any;
+            } else if is_first_hop && peer < us {
+                paths.through_lower = paths.any;
+            }
+            reached[peer] |= paths.any;
+            copies[peer] |= paths.through_us & !paths.through_lower;
+            level.push((peer, paths));
         }
+        is_first_hop = false;
     }
+    copies
 }
 
+/// Returns the next hop to each destination, over paths on which only the peers that `may_relay` are relays.
+pub(crate) fn next_hops(
+    graph: &Graph,
+    edges: &Rows,
+    may_relay: impl Fn(usize) -> bool,
+) -> BTreeMap<PeerName, PeerName> {
+    let mut hops = vec![None; graph.names.len()];
+    hops[graph.us] = Some(PeerName::UNKNOWN);
+    edges.search(graph.us, |finder, found| {
+        hops[found] = if finder == graph.us {
+            Some(graph.names[found])
+        } else {
+            hops[finder]
+        };
+        may_relay(found)
+    });
+    graph
+        .names
+        .iter()
+        .zip(hops)
+        .filter_map(|(name, hop)| Some((*name, hop?)))
+        .collect()
+}
+
+/// Returns the neighbours that get a copy of the gossip that `origin` broadcasts.
+pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName> {
+    let mut copies = Vec::new();
+    if let Some(origin) = graph.index(origin) {
+        graph.listed.search(origin, |finder, found| {
+            copies.extend((finder == graph.us).then(|| graph.names[found]));
+            true
+        });
+    }
+    copies
+}
+
+/// Returns whether frames can get to a peer.
+pub(crate) fn has_established_route(graph: &Graph, to: PeerName) -> bool {
+    graph
+        .index(to)
+        .is_some_and(|to| graph.established.symmetric().reached_from(graph.us)[to])
+}
+
+#[cfg(test)]
+mod oracle;
 #[cfg(test)]
 mod tests;

@@ -469,7 +469,7 @@ impl Gossip<'_> {
 
     /// Along the broadcast tree of `origin`.
     pub(super) fn queue_broadcast(&mut self, channel: &Arc<str>, origin: PeerName, item: &Item) {
-        for neighbour in self.topology.gossip_broadcast().broadcast(origin) {
+        for neighbour in self.topology.gossip_broadcast(origin) {
             if let Some(link) = self.links.connection_to(neighbour) {
                 let topic = Topic::Broadcast(Arc::clone(channel), origin);
                 self.queue(link, topic, item.clone());

@@ -11,7 +11,7 @@ use wire::PeerName;
 use super::outputs::Outputs;
 use crate::MeshOutput;
 use crate::peers::{MergedLately, PeerTable};
-use crate::routes::{Edges, Routes, gossip_unicast, has_established_route};
+use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
 /// How long after a change of ours it is announced, so that several go together.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -29,8 +29,7 @@ pub(super) struct Topology {
     /// Next hops of gossip, over all connections of the present topology; dropped when it changes,
     /// calculated for use.
     gossip_unicast: Option<BTreeMap<PeerName, PeerName>>,
-    /// Broadcast trees of gossip, likewise.
-    gossip_broadcast: Option<Routes>,
+
     /// Peers whose entries go with the next announcement of ours.
     announced: BTreeSet<PeerName>,
     due: Due,
@@ -46,13 +45,13 @@ pub(super) struct Due {
 
 impl Topology {
     /// A topology of what the table says.
-    pub(super) fn new(peers: PeerTable, rng: &mut StdRng) -> Self {
+    pub(super) fn new(mut peers: PeerTable, rng: &mut StdRng) -> Self {
         Self {
-            established: Routes::calculate(&peers, Edges::EstablishedSymmetric),
+            established: Routes::calculate(peers.graph()),
             peers,
             merged_lately: MergedLately::new(rng.random()),
             gossip_unicast: None,
-            gossip_broadcast: None,
+
             announced: BTreeSet::new(),
             due: Due::default(),
         }
@@ -66,7 +65,7 @@ impl Topology {
     /// Something that routes are made of changed.
     pub(super) fn request_routes(&mut self, now: Instant) {
         self.gossip_unicast = None;
-        self.gossip_broadcast = None;
+
         self.due.routes.get_or_insert(now + ROUTES_DELAY);
     }
 
@@ -86,7 +85,7 @@ impl Topology {
 
     pub(super) fn calculate_routes(&mut self, outputs: &mut Outputs) {
         self.due.routes = None;
-        self.established.recalculate(&self.peers);
+        self.established = Routes::calculate(self.peers.graph());
         outputs.push(MeshOutput::RoutesChanged);
     }
 
@@ -96,26 +95,25 @@ impl Topology {
     }
 
     /// Whether data can reach a peer, whatever the data plane was told last.
-    pub(super) fn has_established_route(&self, name: PeerName) -> bool {
+    pub(super) fn has_established_route(&mut self, name: PeerName) -> bool {
         if self.due.routes.is_none() {
             return self.established.unicast().contains_key(&name);
         }
-        has_established_route(&self.peers, name)
+        has_established_route(&self.peers.graph(), name)
     }
 
     /// The next hops gossip takes, over the topology as it is. The original waits for its pending
     /// calculation instead.
     pub(super) fn gossip_unicast(&mut self) -> &BTreeMap<PeerName, PeerName> {
-        let peers = &self.peers;
-        self.gossip_unicast
-            .get_or_insert_with(|| gossip_unicast(peers))
+        self.gossip_unicast.get_or_insert_with(|| {
+            let graph = self.peers.graph();
+            next_hops(&graph, &graph.listed, |_| true)
+        })
     }
 
-    /// The broadcast trees gossip takes, likewise.
-    pub(super) fn gossip_broadcast(&mut self) -> &Routes {
-        let peers = &self.peers;
-        let routes = &mut self.gossip_broadcast;
-        routes.get_or_insert_with(|| Routes::calculate(peers, Edges::All))
+    /// The neighbours that get a copy of the gossip that `origin` broadcasts, likewise.
+    pub(super) fn gossip_broadcast(&mut self, origin: PeerName) -> Vec<PeerName> {
+        gossip_broadcast(&self.peers.graph(), origin)
     }
 
     /// Our own entry changed: tell others soon.

@@ -2,7 +2,7 @@
 //!
 //! Our own entry is one of them; it changes only by what we do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::Rng;
@@ -12,6 +12,7 @@ use wire::topology::PeerSummary;
 
 use super::doubts::Doubts;
 use super::entry::{NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
+use super::graph::Graph;
 use super::shortid::{SHORT_IDS, ShortIds};
 
 /// Most entries gossip may bring us to; there are no more short ids than that. Peers connected to us
@@ -42,6 +43,8 @@ pub(crate) struct PeerTable {
     revision: u64,
     /// The greatest entry of our name that another incarnation told since last asked.
     rival: Option<Rival>,
+    /// As of when it was last asked for.
+    graph: Arc<Graph>,
 }
 
 impl PeerTable {
@@ -66,6 +69,7 @@ impl PeerTable {
             adjacency_count: 0,
             revision: 0,
             rival: None,
+            graph: Arc::default(),
         }
     }
 
@@ -264,14 +268,13 @@ impl PeerTable {
     /// Drops every entry that is neither reachable from us nor held (docs/protocol/mesh.md 8.5), and returns
     /// the names and labels of what was dropped.
     pub(crate) fn collect_garbage(&mut self) -> Vec<(PeerName, String)> {
-        let reachable = self.reachable();
-        let doomed: Vec<(PeerName, String)> = self
-            .peers
-            .iter()
-            .filter(|(name, peer)| peer.references == 0 && !reachable.contains(name))
-            .map(|(name, peer)| (*name, peer_label(*name, &peer.nickname)))
+        let graph = self.graph();
+        let all = self.peers.iter().zip(graph.listed.reached_from(graph.us));
+        let doomed: Vec<(PeerName, String)> = all
+            .filter(|((_, peer), is_reached)| !is_reached && peer.references == 0)
+            .map(|((name, peer), _)| (*name, peer_label(*name, &peer.nickname)))
             .collect();
-        self.revision += 1;
+        self.revision += u64::from(!doomed.is_empty());
         for (name, _) in &doomed {
             let entry = self.peers.remove(name).expect("was just listed");
             self.doubts.forget(*name);
@@ -283,24 +286,12 @@ impl PeerTable {
         doomed
     }
 
-    /// Everybody found by following connections outwards from us, in the direction listed.
-    fn reachable(&self) -> BTreeSet<PeerName> {
-        let mut reached = BTreeSet::from([self.us]);
-        let mut open = vec![self.us];
-        while let Some(name) = open.pop() {
-            let Some(peer) = self.peers.get(&name) else {
-                continue;
-            };
-            for remote in peer.adjacencies.keys() {
-                if self.peers.contains_key(remote) && reached.insert(*remote) {
-                    open.push(*remote);
-                }
-            }
-            if reached.len() == self.peers.len() {
-                break;
-            }
+    /// Returns the present topology in the form that searches use.
+    pub(crate) fn graph(&mut self) -> Arc<Graph> {
+        if self.graph.revision != Some(self.revision) {
+            self.graph = Arc::new(self.graph.updated(self.us, &self.peers, self.revision));
         }
-        reached
+        Arc::clone(&self.graph)
     }
 
     /// Adjacencies of all peers together.

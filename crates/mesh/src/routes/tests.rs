@@ -1,8 +1,11 @@
-//! Routes against the golden vectors.
+//! Routes against the golden vectors and the oracle.
 
+use proptest::prelude::*;
 use wire::topology::{ConnectionSummary, PeerSummary};
 
+use super::oracle::Edges;
 use super::*;
+use crate::peers::{Peer, PeerTable};
 use crate::testing::{name, names, vectors};
 
 fn table(us: PeerName, edges: &[(PeerName, PeerName, bool)]) -> PeerTable {
@@ -52,12 +55,13 @@ fn routes_are_the_golden_ones() {
                 )
             })
             .collect();
-        let table = table(us, &edges);
+        let mut table = table(us, &edges);
+        assert_like_oracle(&mut table);
         for (kind, edges) in [
             ("all", Edges::All),
             ("established_symmetric", Edges::EstablishedSymmetric),
         ] {
-            let routes = Routes::calculate(&table, edges);
+            let routes = oracle::Routes::calculate(&table, edges);
             let expect = &vector["expect"][kind];
             let unicast = expect["unicast_next_hop"].as_object().unwrap();
             let unicast: BTreeMap<PeerName, PeerName> = unicast
@@ -65,9 +69,7 @@ fn routes_are_the_golden_ones() {
                 .map(|(to, hop)| (to.parse().unwrap(), name(hop)))
                 .collect();
             assert_eq!(*routes.unicast(), unicast, "{} {kind}", vector["id"]);
-            if edges == Edges::All {
-                assert_eq!(gossip_unicast(&table), unicast);
-            }
+
             for (origin, hops) in expect["broadcast_hops_by_source"].as_object().unwrap() {
                 let broadcast = routes.broadcast(origin.parse().unwrap());
                 assert_eq!(broadcast, names(hops), "{} {kind} {origin}", vector["id"]);
@@ -79,7 +81,7 @@ fn routes_are_the_golden_ones() {
 #[test]
 fn an_unknown_origin_has_no_broadcast_route() {
     let us = PeerName::from_u64(1);
-    let routes = Routes::calculate(&table(us, &[]), Edges::All);
+    let routes = Routes::calculate(table(us, &[]).graph());
     assert!(routes.broadcast(PeerName::from_u64(99)).is_empty());
     assert_eq!(*routes.unicast(), BTreeMap::from([(us, PeerName::UNKNOWN)]));
 }
@@ -98,7 +100,7 @@ fn with_one_topology_each_peer_gets_each_broadcast_exactly_once() {
     for origin in 1..=8 {
         let mut copies: BTreeMap<PeerName, usize> = BTreeMap::new();
         for us in 1..=8 {
-            let routes = Routes::calculate(&table(peer(us), &edges), Edges::EstablishedSymmetric);
+            let routes = Routes::calculate(table(peer(us), &edges).graph());
             for hop in routes.broadcast(peer(origin)) {
                 *copies.entry(hop).or_default() += 1;
             }
@@ -108,5 +110,61 @@ fn with_one_topology_each_peer_gets_each_broadcast_exactly_once() {
             .map(|n| (peer(n), 1))
             .collect();
         assert_eq!(copies, expected, "from {origin}");
+    }
+}
+
+fn assert_like_oracle(table: &mut PeerTable) {
+    let (graph, routes) = (table.graph(), Routes::calculate(table.graph()));
+    let [gossip, frames] = [Edges::All, Edges::EstablishedSymmetric]
+        .map(|edges| oracle::Routes::calculate(table, edges));
+    assert_eq!(routes.unicast(), frames.unicast());
+    assert_eq!(
+        next_hops(&graph, &graph.listed, |_| true),
+        *gossip.unicast()
+    );
+    for origin in table.names() {
+        assert_eq!(
+            routes.broadcast(origin),
+            frames.broadcast(origin),
+            "{origin}"
+        );
+        assert_eq!(
+            gossip_broadcast(&graph, origin),
+            gossip.broadcast(origin),
+            "{origin}"
+        );
+        assert_eq!(
+            has_established_route(&graph, origin),
+            frames.unicast().contains_key(&origin)
+        );
+    }
+}
+
+proptest! {
+    #[test]
+    fn routes_are_those_of_one_search_for_each_origin(
+        size in 2..140_u64,
+        pairs in prop::collection::vec((any::<u64>(), any::<u64>(), 0..16), 0..500),
+        own_links in prop_oneof![0..4_u64, 60..100_u64],
+    ) {
+        let peer = |n: u64| PeerName::from_u64(n % size + 1);
+        let us = peer(size / 2);
+        let mut edges = Vec::new();
+        for (one, other, state) in (0..own_links).map(|n| (size / 2, n, 2)).chain(pairs) {
+            edges.push((peer(one), peer(other), state != 0));
+            edges.extend((state != 1).then_some((peer(other), peer(one), true)));
+        }
+        // The graph is updated as entries change, go and come back.
+        let mut known = table(us, &edges);
+        assert_like_oracle(&mut known);
+        for (version, kept) in [(2, edges.len() / 4), (3, edges.len())] {
+            let later = table(us, &edges[..kept]);
+            let mut update = later.summaries(&Vec::from_iter(later.names().filter(|name| *name != us)));
+            update.iter_mut().for_each(|entry| entry.version = version);
+            known.merge(&update);
+            assert_like_oracle(&mut known);
+            known.collect_garbage();
+            assert_like_oracle(&mut known);
+        }
     }
 }

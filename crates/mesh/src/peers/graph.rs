@@ -1,0 +1,163 @@
+//! The table of peers as adjacency lists of indexes, which searches walk without looking names up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use wire::PeerName;
+
+use super::entry::Peer;
+
+/// For each peer, the indexes of its neighbours in ascending order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rows {
+    ends: Vec<usize>,
+    neighbours: Vec<u32>,
+}
+
+impl Rows {
+    pub(crate) fn push(&mut self, row: impl Iterator<Item = usize>) {
+        self.neighbours.extend(row.map(|index| index as u32));
+        self.ends.push(self.neighbours.len());
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(crate) fn of(&self, peer: usize) -> impl Iterator<Item = usize> + '_ {
+        let start = peer.checked_sub(1).map_or(0, |before| self.ends[before]);
+        self.neighbours[start..self.ends[peer]]
+            .iter()
+            .map(|index| *index as usize)
+    }
+
+    /// Searches breadth first: level by level, ascending within a level, and the first finder wins. `visit` gets the finder
+    /// and the peer found, and returns whether the search continues through that peer.
+    pub(crate) fn search(&self, from: usize, mut visit: impl FnMut(usize, usize) -> bool) {
+        let mut is_found = vec![false; self.len()];
+        is_found[from] = true;
+        let (mut level, mut missing) = (vec![from], self.len() - 1);
+        while !level.is_empty() {
+            for finder in std::mem::take(&mut level) {
+                if missing == 0 {
+                    return;
+                }
+                for found in self.of(finder) {
+                    if !std::mem::replace(&mut is_found[found], true) {
+                        missing -= 1;
+                        level.extend(visit(finder, found).then_some(found));
+                    }
+                }
+            }
+            level.sort_unstable();
+        }
+    }
+
+    /// Returns for each peer whether a path leads to it.
+    pub(crate) fn reached_from(&self, from: usize) -> Vec<bool> {
+        let mut is_reached = vec![false; self.len()];
+        is_reached[from] = true;
+        self.search(from, |_, found| {
+            is_reached[found] = true;
+            true
+        });
+        is_reached
+    }
+
+    /// Returns the edges that exist in both directions.
+    pub(crate) fn symmetric(&self) -> Self {
+        let size = self.len();
+        let place =
+            |from: usize, to: usize| ((from * size + to) / 64, 1 << ((from * size + to) % 64));
+        let mut matrix = vec![0_u64; (size * size).div_ceil(64)];
+        for from in 0..size {
+            self.of(from)
+                .map(|to| place(to, from))
+                .for_each(|(word, bit)| matrix[word] |= bit);
+        }
+        let mut rows = Self::default();
+        for from in 0..size {
+            rows.push(self.of(from).filter(|to| {
+                let (word, bit) = place(from, *to);
+                matrix[word] & bit != 0
+            }));
+        }
+        rows
+    }
+}
+
+/// The topology at one revision of the table.
+#[derive(Debug, Default)]
+pub(crate) struct Graph {
+    /// Ascending, so that an index orders like a name.
+    pub(crate) names: Vec<PeerName>,
+    pub(crate) us: usize,
+    /// Whom each peer lists, in any state.
+    pub(crate) listed: Rows,
+    /// Whom each peer lists as established, whatever the other end says.
+    pub(crate) established: Rows,
+    /// Whether each peer lists only peers that have an entry.
+    is_complete: Vec<bool>,
+    pub(super) revision: Option<u64>,
+}
+
+impl Graph {
+    pub(crate) fn index(&self, name: PeerName) -> Option<usize> {
+        self.names.binary_search(&name).ok()
+    }
+
+    /// Returns the graph of a later revision. Rows of entries that have not changed are only renumbered.
+    pub(super) fn updated(
+        &self,
+        us: PeerName,
+        peers: &BTreeMap<PeerName, Arc<Peer>>,
+        revision: u64,
+    ) -> Self {
+        let names = Vec::from_iter(peers.keys().copied());
+        let (to_new, to_old) = (
+            positions(&self.names, &names),
+            positions(&names, &self.names),
+        );
+        let mut new = Self {
+            revision: Some(revision),
+            ..Self::default()
+        };
+        for (peer, old) in peers.values().zip(to_old) {
+            let start = new.listed.neighbours.len();
+            if let Some(old) =
+                old.filter(|old| self.is_complete[*old] && Some(peer.revision) <= self.revision)
+            {
+                new.listed
+                    .push(self.listed.of(old).filter_map(|it| to_new[it]));
+                new.established
+                    .push(self.established.of(old).filter_map(|it| to_new[it]));
+            } else {
+                let row = peer.adjacencies.iter();
+                let row = Vec::from_iter(row.filter_map(|(name, it)| {
+                    Some((names.binary_search(name).ok()?, it.established))
+                }));
+                new.listed.push(row.iter().map(|it| it.0));
+                new.established
+                    .push(row.iter().filter(|it| it.1).map(|it| it.0));
+            }
+            new.is_complete
+                .push(new.listed.neighbours.len() - start == peer.adjacencies.len());
+        }
+        new.us = names.binary_search(&us).expect("we are in our own table");
+        new.names = names;
+        new
+    }
+}
+
+/// Returns where each of the `names` is among the `others`. Both ascend.
+fn positions(names: &[PeerName], others: &[PeerName]) -> Vec<Option<usize>> {
+    let mut at = 0;
+    let position = |name: &PeerName| {
+        at += others[at..]
+            .iter()
+            .take_while(|other| *other < name)
+            .count();
+        (others.get(at) == Some(name)).then_some(at)
+    };
+    names.iter().map(position).collect()
+}
