@@ -1,9 +1,11 @@
 //! One TCP connection to another peer, from its first byte to its end.
 
+pub(crate) mod differences;
 pub(crate) mod handshake;
 pub(crate) mod outbox;
 pub(crate) mod session;
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +17,7 @@ use wire::message::{Message, MessageError};
 
 use crate::maker::{Ending, Welcome};
 use crate::peers::peer_label;
+use differences::Differences;
 use handshake::{Handshake, Introduction};
 use outbox::Outbox;
 use session::{Session, SessionError};
@@ -101,6 +104,7 @@ pub(crate) struct Introduced {
     pub(crate) punched: Option<u16>,
     /// The peer's connection limit, if it has said that it closes the link for it.
     pub(crate) reached_limit: Option<u32>,
+    pub(crate) differences: Differences,
 }
 
 impl Introduced {
@@ -130,6 +134,7 @@ impl Introduced {
             udp_address: None,
             punched: None,
             reached_limit: None,
+            differences: Differences::default(),
         }
     }
 
@@ -161,6 +166,28 @@ pub(crate) struct Received {
     pub(crate) message: Result<Message, MessageError>,
     /// Of a unicast, the bytes as they came: it is relayed unchanged.
     pub(crate) raw: Option<Vec<u8>>,
+    /// Whether it is of the kind that travels as a difference.
+    pub(crate) is_large_ring: bool,
+}
+
+impl Received {
+    pub(crate) fn decode(bytes: Cow<'_, [u8]>) -> Self {
+        let message = Message::decode(&bytes);
+        let is_unicast = matches!(message, Ok(Message::GossipUnicast { .. }));
+        let is_large_ring = match &message {
+            Ok(
+                Message::GossipNeighbour { channel, .. }
+                | Message::GossipUnicast { channel, .. }
+                | Message::GossipBroadcast { channel, .. },
+            ) => differences::applies(channel, bytes.len()),
+            Ok(_) | Err(_) => false,
+        };
+        Self {
+            message,
+            raw: is_unicast.then(|| bytes.into_owned()),
+            is_large_ring,
+        }
+    }
 }
 
 impl Link {
@@ -211,10 +238,7 @@ impl Link {
         if self.farewell.is_none() {
             self.deadline = now + READ_DEADLINE;
         }
-        let message = Message::decode(&bytes);
-        let is_unicast = matches!(message, Ok(Message::GossipUnicast { .. }));
-        let raw = is_unicast.then(|| bytes.into_owned());
-        Ok(Some(Received { message, raw }))
+        Ok(Some(Received::decode(bytes)))
     }
 
     /// When it has missed its deadline or needs a heartbeat, whichever comes first.

@@ -25,6 +25,7 @@ mod links;
 mod news;
 mod operator;
 mod outputs;
+mod ring;
 mod roll_call;
 mod snapshot;
 mod table;
@@ -454,7 +455,9 @@ impl Mesh {
 
     /// A message arrived.
     fn receive(&mut self, id: LinkId, received: Received, now: Instant) -> Result<(), Malformed> {
-        let Received { message, raw } = received;
+        let Some(Received { message, raw, .. }) = self.gossip().expand(id, received, now) else {
+            return Ok(());
+        };
         if let Some(remote) = self.table.parting(id) {
             return match message {
                 Ok(message) => self.gossip().receive_last(id, remote, message, now),

@@ -14,6 +14,8 @@ pub mod bolt;
 pub mod cidr;
 mod compact;
 pub mod delta;
+pub mod diff;
+pub mod digest;
 pub mod ethernet;
 pub mod fastdp;
 pub mod gob;

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use wire::message::Message as LinkMessage;
 use wire::passphrase::{CHANNEL, Message, Report};
 use wire::{LinkId, PeerName};
 
@@ -336,13 +335,9 @@ impl Change<'_> {
     }
 
     fn send(&mut self, link: LinkId, message: &Message) {
-        let message = LinkMessage::GossipUnicast {
-            channel: CHANNEL.to_owned(),
-            source: self.config.name,
-            destination: self.links.introduced(link).remote(),
-            payload: message.encode(),
-        };
-        self.links.send_message(link, &message, self.outputs);
+        let from = (self.config.name, CHANNEL);
+        self.links
+            .send_to_neighbour(link, from, message.encode(), self.outputs);
     }
 }
 

@@ -363,7 +363,7 @@ impl Gossip<'_> {
         if self.is_congested(link) {
             return Err(UnicastError::Congested(next_hop));
         }
-        self.links.send_encoded(link, message, self.outputs);
+        self.send_compactly(link, channel, message);
         Ok(())
     }
 
@@ -539,7 +539,7 @@ impl Gossip<'_> {
                 payload,
             },
         };
-        self.links.send_message(id, &message, self.outputs);
+        self.send_compactly(id, topic.channel(), &message.encode());
     }
 }
 

@@ -12,6 +12,7 @@ use wire::{LinkId, topology};
 use super::Mesh;
 use super::links::announced_words;
 use super::topology::Topology;
+use crate::link::differences::Differences;
 use crate::link::outbox::Outbox;
 use crate::link::session::Session;
 use crate::link::{HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
@@ -111,6 +112,7 @@ impl Mesh {
             udp_address: None,
             punched: None,
             reached_limit: None,
+            differences: Differences::default(),
         };
         let is_established = from.take()?;
         let passphrase = from.take::<Option<String>>().unwrap_or_else(|| {
@@ -157,6 +159,7 @@ impl Mesh {
         self.calculate_routes(now);
         for link in self.connections() {
             self.gossip().welcome(link, true);
+            self.gossip().restart_differences(link);
         }
         self.links().greet_after_upgrade();
         self.change().resume(now);

@@ -329,13 +329,9 @@ impl Links<'_> {
         {
             return;
         }
-        let message = wire::message::Message::GossipUnicast {
-            channel: wire::reach::CHANNEL.to_owned(),
-            source: self.config.name,
-            destination: self.table.introduced(id).remote(),
-            payload: message.encode(),
-        };
-        self.table.send_message(id, &message, self.outputs);
+        let from = (self.config.name, wire::reach::CHANNEL);
+        self.table
+            .send_to_neighbour(id, from, message.encode(), self.outputs);
     }
 }
 

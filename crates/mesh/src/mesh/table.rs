@@ -221,6 +221,23 @@ impl LinkTable {
         self.send_encoded(id, &message.encode(), outputs);
     }
 
+    /// Sends a unicast from `source` to the other end of a link, on a channel that is never relayed.
+    pub(super) fn send_to_neighbour(
+        &mut self,
+        id: LinkId,
+        (source, channel): (PeerName, &str),
+        payload: Vec<u8>,
+        outputs: &mut Outputs,
+    ) {
+        let message = Message::GossipUnicast {
+            channel: channel.to_owned(),
+            source,
+            destination: self.introduced(id).remote(),
+            payload,
+        };
+        self.send_message(id, &message, outputs);
+    }
+
     pub(super) fn send_encoded(&mut self, id: LinkId, message: &[u8], outputs: &mut Outputs) {
         let introduced = self.links.get_mut(&id).and_then(Link::introduced_mut);
         let Some(introduced) = introduced else {

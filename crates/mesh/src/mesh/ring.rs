@@ -1,0 +1,72 @@
+//! Sends and receives the address ring as differences. [`crate::link::differences`] has the state of each link.
+
+use std::time::Instant;
+
+use wire::LinkId;
+use wire::diff::CHANNEL;
+use wire::message::Message;
+
+use super::gossiping::Gossip;
+use crate::link::Received;
+use crate::link::differences::{Arrival, Differences, applies};
+use crate::link::outbox::{Item, Topic};
+
+impl Gossip<'_> {
+    /// Sends an encoded gossip message of a channel, as a difference where that applies.
+    pub(super) fn send_compactly(&mut self, id: LinkId, channel: &str, message: &[u8]) {
+        let differences = self
+            .differences(id)
+            .filter(|_| applies(channel, message.len()));
+        match differences.and_then(|it| it.encode(message)) {
+            Some(difference) => self.send_difference(id, difference),
+            None => self.links.send_encoded(id, message, self.outputs),
+        }
+    }
+
+    /// Returns the message that a difference stands for, and any other message as it is.
+    pub(super) fn expand(
+        &mut self,
+        id: LinkId,
+        received: Received,
+        now: Instant,
+    ) -> Option<Received> {
+        if received.is_large_ring && self.differences(id).is_some_and(Differences::suspend) {
+            self.restart_differences(id);
+        }
+        let payload = match &received.message {
+            Ok(Message::GossipUnicast {
+                channel, payload, ..
+            }) if channel == CHANNEL => payload,
+            Ok(_) | Err(_) => return Some(received),
+        };
+        match self.differences(id)?.receive(payload, now) {
+            Arrival::Message(bytes) => {
+                return Some(Received::decode(bytes.into())).filter(|it| it.is_large_ring);
+            }
+            Arrival::Unusable => self.restart_differences(id),
+            Arrival::Missed(channel) => {
+                self.queue(id, Topic::Neighbour(channel.into()), Item::State)
+            }
+            Arrival::Nothing => {}
+        }
+        None
+    }
+
+    /// Asks the other end to make its next difference from nothing.
+    pub(super) fn restart_differences(&mut self, id: LinkId) {
+        if self.differences(id).is_some() && !self.is_congested(id) {
+            self.send_difference(id, Vec::new());
+        }
+    }
+
+    fn differences(&mut self, id: LinkId) -> Option<&mut Differences> {
+        let link = self.links.get_mut(id)?.introduced_mut()?;
+        link.understands(wire::reach::CAPABILITY)
+            .then_some(&mut link.differences)
+    }
+
+    fn send_difference(&mut self, id: LinkId, payload: Vec<u8>) {
+        self.links
+            .send_to_neighbour(id, (self.us, CHANNEL), payload, self.outputs);
+    }
+}
