@@ -43,8 +43,10 @@ pub struct MeshConfig {
     pub weft_capabilities: Vec<String>,
     /// Whether to announce ourselves as a Weft at all. Tests play originals without; those seal first.
     pub announce_weft: bool,
-    /// The short id we had, if packets may still bear it; else one is drawn.
+    /// The short id we had, if packets may still bear it. It is claimed at once.
     pub short_id: Option<u16>,
+    /// The short id of the previous run. It is claimed unless another peer has taken it meanwhile.
+    pub stored_short_id: Option<u16>,
     /// Where neighbours of the process before us listen at our port. With discovery each is dialled once.
     pub former_neighbours: Vec<IpAddr>,
 }
@@ -70,6 +72,7 @@ impl MeshConfig {
             weft_capabilities: Vec::new(),
             announce_weft: true,
             short_id: None,
+            stored_short_id: None,
             former_neighbours: Vec::new(),
         }
     }

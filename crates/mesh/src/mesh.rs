@@ -93,18 +93,23 @@ impl Mesh {
         let mut first = StdRng::from_seed(seed);
         let uid = first.random_range(1..=u64::MAX);
         let drawn = first.random_range(0..SHORT_IDS);
-        let short_id = config.short_id.filter(|id| *id < SHORT_IDS);
+        let short_id = config
+            .short_id
+            .or(config.stored_short_id)
+            .filter(|id| *id < SHORT_IDS);
         let short_id = short_id.unwrap_or(drawn);
         let keys = KeySource::seeded_by(&mut first);
         let mut rng = StdRng::from_rng(&mut first);
         let peers = PeerTable::new(config.name, &config.nickname, uid, short_id);
         let mut maker = Maker::new(config.port, config.discovery, config.attempts_max);
         maker.recall(&config.former_neighbours, now);
+        let mut topology = Topology::new(peers, &mut rng);
+        topology.is_short_id_unchecked = config.announce_weft && config.short_id.is_none();
         Self {
             dials: Dials::new(maker, now),
             change: ChangeState::new(config.secondary.is_some(), now),
             config,
-            topology: Topology::new(peers, &mut rng),
+            topology,
             rng,
             keys,
             table: LinkTable::default(),
@@ -415,6 +420,7 @@ impl Mesh {
             Duty::Clone => self.clones.forget(self.config.name),
             Duty::Routes => self.calculate_routes(now),
             Duty::Collection => self.topology.collect_as_due(now, rng, outputs),
+            Duty::ShortId => self.topology.contest_short_id(now, rng),
             Duty::Announcement => self.gossip().announce(),
             Duty::News => self.gossip().tend_news(now),
             Duty::Gossip => self.gossip().spread_everything(now),

@@ -110,6 +110,7 @@ pub struct Node {
     allocation: Option<Allocation>,
     names: Option<Names>,
     forwarding: Forwarding,
+    stored_short_id: Option<u16>,
     turn: Turn,
     now: Instant,
 }
@@ -149,7 +150,7 @@ impl Node {
         mesh_config
             .weft_capabilities
             .extend(offer.iter().map(Offer::word));
-        let us = mesh_config.name;
+        let (us, stored_short_id) = (mesh_config.name, mesh_config.stored_short_id);
         let keying = Keying::new(us, renewal_interval, &seed);
         let tunnels = Tunnels::new(
             kinds,
@@ -170,6 +171,7 @@ impl Node {
             allocation,
             names,
             forwarding: Forwarding::new(us),
+            stored_short_id,
             turn: Turn::default(),
             now,
         }
@@ -525,7 +527,10 @@ impl Node {
             MeshOutput::RoutesChanged | MeshOutput::PeersRemoved(_) => {
                 self.forwarding.routes_changed();
             }
-            MeshOutput::ShortIdsChanged => self.forwarding.short_ids_changed(),
+            MeshOutput::ShortIdsChanged => {
+                self.forwarding.short_ids_changed();
+                self.store_short_id();
+            }
             MeshOutput::DirectPeersChanged(peers) => self.turn.keep(Record::DirectPeers(peers)),
             MeshOutput::Gossip {
                 channel,
@@ -536,6 +541,16 @@ impl Node {
             MeshOutput::ChannelStateWanted { channel } => self.provide_state(&channel),
         }
         true
+    }
+
+    /// Stores our short id once other peers know us by it.
+    fn store_short_id(&mut self) {
+        if let Some(id) = self.mesh.short_id(self.us)
+            && self.mesh.peers().nth(1).is_some()
+            && self.stored_short_id.replace(id) != Some(id)
+        {
+            self.turn.keep(Record::ShortId(id));
+        }
     }
 
     /// Gossip goes to who owns its channel.

@@ -75,6 +75,8 @@ pub enum Output {
 pub enum Record {
     /// The direct peers, as typed.
     DirectPeers(Vec<String>),
+    /// The short id that this peer claims.
+    ShortId(u16),
     /// Rows of address allocation; those of one record become durable together.
     Rows(Vec<RowWrite>),
     /// A name that somebody gave to an address.

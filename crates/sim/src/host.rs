@@ -64,6 +64,8 @@ pub struct Host {
     pub run: u32,
     /// Direct peers as last persisted; `None` before the first time.
     pub persisted: Option<Vec<String>>,
+    /// The short id as last persisted.
+    pub short_id: Option<u16>,
     /// The data plane.
     pub forwarder: Forwarder,
     /// Path MTUs the kernel learned, by the other site.
@@ -110,6 +112,7 @@ impl Host {
             node: None,
             run: 0,
             persisted: None,
+            short_id: None,
             forwarder: Forwarder::default(),
             learned_mtus: BTreeMap::new(),
             armed: None,
@@ -264,6 +267,7 @@ impl Host {
         mesh.trusted_subnets = site.trusted.clone();
         mesh.conn_limit = site.conn_limit;
         mesh.discovery = site.discovery;
+        mesh.stored_short_id = self.short_id;
         mesh.announce_weft = site.is_weft();
         let mut config = Config::new(mesh);
         config.tunnels = site.tunnels.clone();

@@ -526,6 +526,7 @@ impl World {
         for record in records {
             match record {
                 Record::DirectPeers(texts) => host.persisted = Some(texts),
+                Record::ShortId(id) => host.short_id = Some(id),
                 Record::Rows(writes) => host.store(writes),
                 // Nobody gives names here.
                 Record::Name { .. } => {}

@@ -50,6 +50,8 @@ pub use tunnels::{DataPlane, HostPlane};
 
 /// The store key of the direct peers.
 pub const DIRECT_PEERS: &str = "direct_peers";
+/// The store key of the short id.
+pub const SHORT_ID: &str = "short_id";
 /// The capacity of the request queue, and the maximum number of requests handled per turn.
 const REQUESTS_MAX: usize = 256;
 /// The maximum number of link events, and of tunnel events, handled per turn.
@@ -535,6 +537,7 @@ fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
     for record in records {
         match record {
             Record::DirectPeers(peers) => batch.put(DIRECT_PEERS, &peers),
+            Record::ShortId(id) => batch.put(SHORT_ID, &id),
             Record::Rows(writes) => batch.apply(writes),
             Record::Name { name, is_live } => given_names::keep(&mut batch, &name, is_live),
         }

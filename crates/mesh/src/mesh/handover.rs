@@ -34,7 +34,11 @@ impl Mesh {
     pub fn hand_over(&self, out: &mut Writer) {
         let peers = &self.topology.peers;
         let names: Vec<_> = peers.names().collect();
-        out.bytes(&topology::encode(&peers.summaries(&names)));
+        let mut entries = peers.summaries(&names);
+        for own in entries.iter_mut().filter(|entry| entry.name == peers.us()) {
+            own.short_id = peers.own_short_id();
+        }
+        out.bytes(&topology::encode(&entries));
     }
 
     /// Takes that over, before anything else happens. Then come the [links](Self::resume_link), then

@@ -371,7 +371,7 @@ impl Links<'_> {
                 nickname: own.nickname.clone(),
                 uid: own.uid,
                 conn_id,
-                short_id: own.short_id,
+                short_id: self.topology.peers.own_short_id(),
                 trusted: config.trusts(remote.ip()),
                 overlays: (!config.overlays.is_empty()).then(|| config.overlays.clone()),
                 public_key: None,
@@ -554,6 +554,7 @@ impl Links<'_> {
         let is_dialled = id.is_outbound() && self.table.introduced(id).punched.is_none();
         let adjacency = Adjacency::new(link.remote, is_dialled);
         self.dials.maker.connection_created(id, link.remote, now);
+        self.topology.withhold_short_id(now);
         let own = self.topology.peers.change_own();
         own.set_adjacency(name, adjacency);
         self.table.join(name, id);

@@ -36,6 +36,8 @@ pub(super) enum Duty {
     Routes,
     /// Peers that cannot be reached.
     Collection,
+    /// A short id that is withheld.
+    ShortId,
     /// What changed in our own entry.
     Announcement,
     /// Topology news for those who understand them.
@@ -52,13 +54,14 @@ pub(super) enum Duty {
 
 impl Duty {
     /// All of them, in the order in which they are done.
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Links,
         Self::RollCall,
         Self::Dials,
         Self::Clone,
         Self::Routes,
         Self::Collection,
+        Self::ShortId,
         Self::Announcement,
         Self::News,
         Self::Gossip,
@@ -76,6 +79,7 @@ impl Duty {
             Self::Clone => "a clone that is gone",
             Self::Routes => "route calculation",
             Self::Collection => "garbage collection",
+            Self::ShortId => "claim of a short id",
             Self::Announcement => "topology announcement",
             Self::News => "topology news",
             Self::Gossip => "gossip",
@@ -108,6 +112,7 @@ impl Timers<'_> {
             Duty::Clone => self.clones.due(self.links.connection_count() == 0),
             Duty::Routes => topology.routes,
             Duty::Collection => topology.collection,
+            Duty::ShortId => topology.short_id,
             Duty::Announcement => topology.announcement,
             Duty::News => self.gossip.news_due(),
             Duty::Gossip => Some(self.gossip.round_due()),

@@ -20,6 +20,9 @@ const COLLECT_DELAY: Duration = Duration::from_secs(1);
 /// How long after a change the data plane's routes are recalculated.
 const ROUTES_DELAY: Duration = Duration::from_millis(100);
 
+/// How long after its first connection a peer waits for the whole table before it claims a short id anyway.
+const CLAIM_DELAY_MAX: Duration = Duration::from_secs(3);
+
 /// What we know of the mesh, and what is to be done about it when.
 pub(super) struct Topology {
     pub(super) peers: PeerTable,
@@ -32,6 +35,8 @@ pub(super) struct Topology {
 
     /// Peers whose entries go with the next announcement of ours.
     announced: BTreeSet<PeerName>,
+    /// Whether another peer may have our short id without our knowing.
+    pub(super) is_short_id_unchecked: bool,
     due: Due,
 }
 
@@ -41,6 +46,7 @@ pub(super) struct Due {
     pub(super) announcement: Option<Instant>,
     pub(super) collection: Option<Instant>,
     pub(super) routes: Option<Instant>,
+    pub(super) short_id: Option<Instant>,
 }
 
 impl Topology {
@@ -53,6 +59,7 @@ impl Topology {
             gossip_unicast: None,
 
             announced: BTreeSet::new(),
+            is_short_id_unchecked: false,
             due: Due::default(),
         }
     }
@@ -161,8 +168,24 @@ impl Topology {
         self.request_routes(now);
     }
 
-    /// Takes another short id if a lower-named peer claims ours.
+    /// Before the first connection, withholds our short id. With the lower name we would take it from a peer that uses it.
+    pub(super) fn withhold_short_id(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_short_id_unchecked) {
+            self.peers.withhold_short_id();
+            self.due.short_id = Some(now + CLAIM_DELAY_MAX);
+        }
+    }
+
+    /// Claims a withheld short id once the whole table is here, and takes another if a lower-named peer claims ours.
     pub(super) fn contest_short_id(&mut self, now: Instant, rng: &mut StdRng) {
+        if let Some(deadline) = self.due.short_id {
+            let is_alone = self.peers.len() == 1;
+            if is_alone || deadline <= now || self.peers.iter().all(|(_, peer)| peer.version > 0) {
+                self.peers.claim_short_id(rng);
+                self.is_short_id_unchecked = is_alone;
+                (self.due.short_id, self.due.announcement) = (None, Some(now));
+            }
+        }
         if self.peers.contest_short_id(rng) {
             self.announce_soon(now);
         }

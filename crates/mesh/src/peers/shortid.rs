@@ -16,6 +16,8 @@ const RANDOM_TRIES: usize = 10;
 #[derive(Debug, Default)]
 pub(crate) struct ShortIds {
     claimants: BTreeMap<u16, BTreeSet<PeerName>>,
+    /// Ids that this peer or a neighbour intends to claim. They count only while nobody claims them.
+    tentative: BTreeMap<PeerName, u16>,
     changed: bool,
 }
 
@@ -23,6 +25,7 @@ impl ShortIds {
     /// A peer claims an id.
     pub(crate) fn add(&mut self, id: u16, peer: PeerName) {
         debug_assert!(id < SHORT_IDS, "ids are checked when they arrive");
+        self.set_tentative(peer, None);
         let claimants = self.claimants.entry(id).or_default();
         let owner = claimants.first().copied();
         claimants.insert(peer);
@@ -42,17 +45,40 @@ impl ShortIds {
         }
     }
 
+    /// Sets the id that a peer intends to claim.
+    pub(crate) fn set_tentative(&mut self, peer: PeerName, id: Option<u16>) {
+        self.changed |= self.tentative.remove(&peer) != id;
+        self.tentative.extend(id.map(|id| (peer, id)));
+    }
+
+    /// Returns that id.
+    pub(crate) fn tentative(&self, peer: PeerName) -> Option<u16> {
+        self.tentative.get(&peer).copied()
+    }
+
     /// Every id in use and the peer that owns it.
     pub(crate) fn owners(&self) -> BTreeMap<u16, PeerName> {
         let owner = |(id, claimants): (&u16, &BTreeSet<PeerName>)| Some((*id, *claimants.first()?));
-        self.claimants.iter().filter_map(owner).collect()
+        let mut owners: BTreeMap<_, _> = self.claimants.iter().filter_map(owner).collect();
+        for (peer, id) in &self.tentative {
+            owners.entry(*id).or_insert(*peer);
+        }
+        owners
     }
 
     /// The peer that owns an id.
     pub(crate) fn owner(&self, id: u16) -> Option<PeerName> {
+        let tentative = || {
+            self.tentative
+                .iter()
+                .find(|(_, it)| **it == id)
+                .map(|(peer, _)| peer)
+        };
         self.claimants
             .get(&id)
-            .and_then(|claimants| claimants.first().copied())
+            .and_then(BTreeSet::first)
+            .or_else(tentative)
+            .copied()
     }
 
     /// Whether an id got another owner, its first or none since this was last asked.

@@ -166,11 +166,14 @@ impl PeerTable {
     /// Holds a peer's entry for the life of a connection, made from the introduction if there is
     /// none (docs/protocol/mesh.md 3.5 step 2).
     pub(crate) fn hold(&mut self, features: &Features) {
+        // A Weft peer claims its id by its entry, once it has seen that the id is free.
+        let short_id = features.short_id.filter(|id| *id < SHORT_IDS);
+        let is_weft = features.weft.is_some();
         if !self.peers.contains_key(&features.name) {
             let entry = Peer {
                 nickname: truncated(&features.nickname, NICKNAME_BYTES_MAX),
                 uid: features.uid,
-                short_id: features.short_id.filter(|id| *id < SHORT_IDS),
+                short_id: short_id.filter(|_| !is_weft),
                 ..Peer::placeholder()
             };
             self.put(features.name, entry);
@@ -178,6 +181,9 @@ impl PeerTable {
         let entry = self.peers.get_mut(&features.name);
         let entry = Arc::make_mut(entry.expect("was there or was put there"));
         entry.references += 1;
+        if is_weft && entry.short_id.is_none() && features.name != self.us {
+            self.short_ids.set_tentative(features.name, short_id);
+        }
     }
 
     /// Ends a hold.
@@ -203,6 +209,9 @@ impl PeerTable {
             entry.references = old.references;
             if let Some(id) = old.short_id.filter(|id| Some(*id) != entry.short_id) {
                 self.short_ids.remove(id, name);
+                // A neighbour that has restarted will most likely claim the same id again.
+                self.short_ids
+                    .set_tentative(name, old.is_held().then_some(id));
             }
         }
         if let Some(id) = entry.short_id {
@@ -250,9 +259,41 @@ impl PeerTable {
         }
     }
 
+    /// Returns the short id that we claim, or intend to.
+    pub(crate) fn own_short_id(&self) -> Option<u16> {
+        self.own()
+            .short_id
+            .or_else(|| self.short_ids.tentative(self.us))
+    }
+
+    /// Takes our short id out of our entry, which nobody may have seen yet.
+    pub(crate) fn withhold_short_id(&mut self) {
+        let own = self.peers.get_mut(&self.us).map(Arc::make_mut);
+        if let Some(id) = own.and_then(|own| own.short_id.take()) {
+            self.short_ids.remove(id, self.us);
+            self.short_ids.set_tentative(self.us, Some(id));
+        }
+    }
+
+    /// Claims the withheld short id, or a free one if another peer has it.
+    pub(crate) fn claim_short_id(&mut self, rng: &mut impl Rng) {
+        let Some(intended) = self.short_ids.tentative(self.us) else {
+            return;
+        };
+        let is_taken = self.short_ids.owner(intended) != Some(self.us);
+        let id = is_taken
+            .then(|| self.short_ids.choose_free(rng))
+            .flatten()
+            .unwrap_or(intended);
+        self.short_ids.add(id, self.us);
+        self.change_own().short_id = Some(id);
+    }
+
     /// Takes another short id if a lower-named peer claims ours. Whether our entry changed.
     pub(crate) fn contest_short_id(&mut self, rng: &mut impl Rng) -> bool {
-        let ours = self.own().short_id.expect("we always have a short id");
+        let Some(ours) = self.own().short_id else {
+            return false;
+        };
         if self.short_ids.owner(ours) == Some(self.us) {
             return false;
         }
@@ -278,6 +319,7 @@ impl PeerTable {
         for (name, _) in &doomed {
             let entry = self.peers.remove(name).expect("was just listed");
             self.doubts.forget(*name);
+            self.short_ids.set_tentative(*name, None);
             self.adjacency_count -= entry.adjacencies.len();
             if let Some(id) = entry.short_id {
                 self.short_ids.remove(id, *name);

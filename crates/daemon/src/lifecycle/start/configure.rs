@@ -12,6 +12,7 @@ use super::listeners::guarded_ports;
 use crate::base::config::{Config, IpamOptions, MeshOptions};
 use crate::base::store::Store;
 use crate::base::{clock, random};
+use crate::cluster::driver::SHORT_ID;
 use crate::cluster::links::Descriptors;
 use crate::cluster::{data_plane, passphrases};
 use crate::host::HostConfig;
@@ -61,6 +62,7 @@ pub(super) fn add_services(
         .secondary
         .iter_mut()
         .for_each(|it| it.is_swapped = is_swapped);
+    node.mesh.stored_short_id = store.get(SHORT_ID)?;
     let restore = |options| restore_ipam(options, node.mesh.name, &config.mesh.nickname, store);
     node.ipam = config.ipam.as_ref().map(restore).transpose()?;
     node.names = config.dns.as_ref().map(|dns| NamesConfig {
