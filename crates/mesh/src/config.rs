@@ -35,6 +35,8 @@ pub struct MeshConfig {
     pub conn_limit: usize,
     /// Whether to dial peers learned from the topology.
     pub discovery: bool,
+    /// Whether to dial every peer even in a large network.
+    pub full_mesh: bool,
     /// Most connections that are being made at once, 512 at most. Each takes a descriptor.
     pub attempts_max: usize,
     /// Our overlays in order of preference; empty means compatibility mode.
@@ -67,6 +69,7 @@ impl MeshConfig {
             trusted_subnets: Vec::new(),
             conn_limit: 200,
             discovery: true,
+            full_mesh: false,
             attempts_max: ATTEMPTS_MAX,
             overlays: vec!["sleeve".to_owned()],
             weft_capabilities: Vec::new(),
@@ -75,6 +78,11 @@ impl MeshConfig {
             stored_short_id: None,
             former_neighbours: Vec::new(),
         }
+    }
+
+    /// Whether this peer takes part in the backbone of a large network.
+    pub(crate) const fn may_be_sparse(&self) -> bool {
+        self.announce_weft && self.discovery && !self.full_mesh
     }
 
     /// The protocol versions that we offer.

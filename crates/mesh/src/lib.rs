@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backbone;
 mod bucket;
 mod config;
 pub mod failure;
@@ -18,6 +19,7 @@ mod peers;
 pub mod progress;
 mod routes;
 mod search;
+mod sparse;
 pub mod status;
 
 pub use bucket::TokenBucket;

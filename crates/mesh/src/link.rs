@@ -2,6 +2,7 @@
 
 pub(crate) mod differences;
 pub(crate) mod handshake;
+pub(crate) mod listing;
 pub(crate) mod outbox;
 pub(crate) mod session;
 
@@ -19,6 +20,7 @@ use crate::maker::{Ending, Welcome};
 use crate::peers::peer_label;
 use differences::Differences;
 use handshake::{Handshake, Introduction};
+use listing::Listing;
 use outbox::Outbox;
 use session::{Session, SessionError};
 
@@ -93,8 +95,11 @@ pub(crate) struct Introduced {
     pub(crate) between_wefts: bool,
     /// Whether overlay control has an index (tag 7), or is of compatibility mode (tags 1 to 3).
     pub(crate) uses_control_index: bool,
-    /// Whether it is one of the connections of our peer entry.
+    /// Whether it is one of the connections that we keep.
     pub(crate) added: bool,
+    pub(crate) listing: Listing,
+    /// Whether the overlay says that its path works.
+    pub(crate) is_established: bool,
     pub(crate) heartbeat_at: Instant,
     /// When the overlay said that its path, which had worked, carries nothing any more.
     pub(crate) blocked_at: Option<Instant>,
@@ -127,6 +132,8 @@ impl Introduced {
             mutually_trusted: our_features.trusted && features.trusted,
             between_wefts: our_features.weft.is_some() && features.weft.is_some(),
             uses_control_index: our_features.overlays.is_some() && features.overlays.is_some(),
+            listing: Listing::initial(&our_features, &features),
+            is_established: false,
             features: Arc::new(features),
             added: false,
             heartbeat_at: now + HEARTBEAT_INTERVAL,

@@ -82,6 +82,8 @@ pub(crate) enum Ending {
     Outdated(PeerName),
     /// One end has reached its connection limit, so the link is not worth dialling again soon.
     Full,
+    /// Neither end needs it, which is no failure.
+    Unused,
     /// The other end is ourselves.
     SelfConnection,
     /// The other end has our name and is not us.
@@ -202,6 +204,15 @@ impl Target {
     }
 }
 
+/// What a large network leaves of the addresses to dial.
+#[derive(Debug, Default)]
+pub(crate) struct Restriction {
+    /// The addresses that take the place of all those in the topology.
+    pub(crate) discovered: Option<Vec<SocketAddr>>,
+    /// Named addresses that are dialled only right after the operator has named them.
+    pub(crate) spared: BTreeSet<SocketAddr>,
+}
+
 /// Direct peers, targets and current connections.
 #[derive(Debug)]
 pub(crate) struct Maker {
@@ -217,6 +228,7 @@ pub(crate) struct Maker {
     /// With whom, and since when.
     connections: BTreeMap<LinkId, (SocketAddr, Instant)>,
     terminations: u64,
+    pub(crate) restriction: Restriction,
     /// When we looked at all targets last.
     looked_at: Option<Instant>,
 }
@@ -233,6 +245,7 @@ impl Maker {
             targets: BTreeMap::new(),
             connections: BTreeMap::new(),
             terminations: 0,
+            restriction: Restriction::default(),
             looked_at: None,
         }
     }
@@ -244,7 +257,8 @@ impl Maker {
         }
     }
 
-    fn recall_at(&mut self, address: SocketAddr, welcome: Welcome, now: Instant) {
+    /// Has one address dialled once, likewise.
+    pub(crate) fn recall_at(&mut self, address: SocketAddr, welcome: Welcome, now: Instant) {
         let address = canonical(address);
         if !self.discovery || self.is_ourselves(address) {
             return;
@@ -362,7 +376,7 @@ impl Maker {
         } else {
             ending
         };
-        if ending != Ending::SelfConnection {
+        if !matches!(ending, Ending::SelfConnection | Ending::Unused) {
             self.terminations += 1;
         }
         if !link.is_outbound() {
@@ -393,6 +407,7 @@ impl Maker {
         target.error = Some(error.into());
         match ending {
             Ending::SelfConnection => target.due = None,
+            Ending::Unused => *target = Target::new(now),
             Ending::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
             Ending::Stale(name) | Ending::Outdated(name) => {
                 target.retry_now(now);
@@ -632,12 +647,21 @@ impl Maker {
             if addresses.iter().any(has_come) {
                 continue;
             }
-            valid.extend(addresses.iter().map(|address| self.complete(*address)));
+            let is_urgent =
+                |address: &SocketAddr| self.targets.get(address).is_some_and(|it| it.is_urgent);
+            let addresses = addresses.iter().map(|address| self.complete(*address));
+            valid.extend(
+                addresses.filter(|it| !self.restriction.spared.contains(it) || is_urgent(it)),
+            );
         }
-        if self.discovery {
+        if let Some(addresses) = &self.restriction.discovered {
+            valid.extend(addresses.iter().take(DISCOVERED_MAX));
+        } else if self.discovery {
             let mut room = DISCOVERED_MAX;
             for address in self.discovered(peers) {
-                if room > 0 && !direct.contains(&address) && valid.insert(address) {
+                let is_direct =
+                    direct.contains(&address) && !self.restriction.spared.contains(&address);
+                if room > 0 && !is_direct && valid.insert(address) {
                     room -= 1;
                 }
             }
@@ -669,17 +693,7 @@ impl Maker {
                 };
                 found
             })
-            .filter_map(|adjacency| {
-                let address = canonical(adjacency.remote_address.parsed()?);
-                // The port of an inbound connection is an ephemeral one.
-                let port = if adjacency.outbound {
-                    address.port()
-                } else {
-                    self.port
-                };
-                Some(SocketAddr::new(address.ip(), port))
-            })
-            .filter(|address| is_dialable(*address))
+            .filter_map(|adjacency| adjacency.listener(self.port))
     }
 
     /// Forgets targets nobody wants. Those that failed are kept until they would be due: two ends that refuse each
@@ -755,13 +769,6 @@ const fn room(attempts_max: usize, target: &Target) -> usize {
         URGENT_MAX
     };
     attempts_max + if target.is_urgent { urgent_max } else { 0 }
-}
-
-/// Whether an address from gossip can be one peer's listener.
-fn is_dialable(address: SocketAddr) -> bool {
-    let ip = address.ip();
-    let is_broadcast = ip == IpAddr::V4(std::net::Ipv4Addr::BROADCAST);
-    address.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && !is_broadcast
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ mod handover;
 mod introductions;
 mod limit;
 mod links;
+mod listing;
 mod news;
 mod operator;
 mod outputs;
@@ -257,6 +258,13 @@ impl Mesh {
         outdated.into_iter().map(|(_, peer)| peer).collect()
     }
 
+    /// Containers of this host have sent unicast IP frames to a peer. In a sparse mesh that makes and keeps a link to it.
+    pub fn note_traffic(&mut self, peer: PeerName, now: Instant) {
+        if peer != self.config.name && self.topology.peers.get(peer).is_some() {
+            self.dials.sparse.note_traffic(peer, now);
+        }
+    }
+
     /// Sets the addresses of this host that other peers are told in introductions.
     pub fn set_addresses(&mut self, addresses: Vec<IpAddr>) {
         self.dials.searches.addresses = addresses;
@@ -305,7 +313,7 @@ impl Mesh {
 
     /// How many neighbours may get gossip of a channel.
     pub fn listeners(&self, channel: &str) -> usize {
-        let connections = self.table.connections();
+        let connections = self.table.listed();
         let hear = connections.filter(|(_, id)| self.table.may_hear(*id, channel));
         hear.count()
     }
@@ -424,6 +432,7 @@ impl Mesh {
             Duty::Announcement => self.gossip().announce(),
             Duty::News => self.gossip().tend_news(now),
             Duty::Gossip => self.gossip().spread_everything(now),
+            Duty::Review => self.review(now),
             Duty::Targets => self.dials.look_again(),
             Duty::Searches => self.links().search(now),
             Duty::Change => self.change().tend(now),
@@ -438,10 +447,15 @@ impl Mesh {
     }
 
     fn calculate_routes(&mut self, now: Instant) {
-        self.topology.calculate_routes(&mut self.outputs);
-        // Whoever is new in the topology may be worth a connection.
-        self.dials.look_again();
-        self.links().follow_unconnected(now);
+        self.topology
+            .calculate_routes(self.table.confirmed(), &mut self.outputs);
+        self.review(now);
+    }
+
+    fn review(&mut self, now: Instant) {
+        for (link, is_news) in self.links().review(now) {
+            self.gossip().welcome(link, is_news);
+        }
     }
 
     /// Takes every message that is complete from a link.

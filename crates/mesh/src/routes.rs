@@ -32,6 +32,13 @@ impl Routes {
         }
     }
 
+    /// Sends frames for a known peer straight to it. A link that is only ever the last hop cannot form a loop.
+    pub(crate) fn add_direct(&mut self, peer: PeerName) {
+        if self.graph.index(peer).is_some() {
+            self.unicast.insert(peer, peer);
+        }
+    }
+
     /// Destination to next hop; ourselves map to the unknown name.
     pub(crate) fn unicast(&self) -> &BTreeMap<PeerName, PeerName> {
         &self.unicast

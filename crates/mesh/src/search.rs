@@ -80,6 +80,13 @@ impl Searches {
         self.reschedule();
     }
 
+    /// Adds the search for one peer.
+    pub(crate) fn begin(&mut self, us: PeerName, peer: PeerName, now: Instant) {
+        self.by_peer
+            .entry(peer)
+            .or_insert_with(|| Search::new(now + FIRST_WAIT + stagger(us, peer)));
+    }
+
     pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut Search> {
         self.by_peer.get_mut(&peer)
     }

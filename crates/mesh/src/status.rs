@@ -32,6 +32,8 @@ pub struct MeshStatus {
     pub passphrase_change: Option<crate::progress::Progress>,
     /// Whether discovery is on.
     pub discovery: bool,
+    /// Whether this peer keeps only backbone connections and those that its traffic needs.
+    pub is_sparse: bool,
     /// All peers known, ourselves included, ascending by name.
     pub peers: Vec<PeerSummary>,
     /// Destination and next hop (own: next hop unknown), over established symmetric connections.
@@ -75,6 +77,10 @@ pub enum RelayReason {
     ConnLimit,
     /// There is a connection, but none of its tunnels works.
     NoTunnel,
+    /// The mesh is sparse, and no container here has sent to the peer lately.
+    OnDemand,
+    /// The mesh is sparse, and this host has as many direct connections as it may.
+    DirectLimit,
 }
 
 impl RelayReason {
@@ -88,6 +94,8 @@ impl RelayReason {
             Self::NoDiscovery => "no-discovery",
             Self::ConnLimit => "conn-limit",
             Self::NoTunnel => "no-tunnel",
+            Self::OnDemand => "on-demand",
+            Self::DirectLimit => "direct-limit",
         }
     }
 }
@@ -107,6 +115,8 @@ pub struct ConnectionStatus {
     pub outbound: bool,
     /// Whether the overlay was confirmed.
     pub established: bool,
+    /// Whether it is in the topology. Other connections carry only frames for their two ends.
+    pub is_listed: bool,
     /// Whether the data plane is encrypted.
     pub data_encrypted: bool,
     /// Protocol version in use.

@@ -192,6 +192,7 @@ impl<'a> Options<'a> {
                 .transpose()?,
             trusted_subnets: trusted_subnets(&self.args.encryption.trusted_subnets)?,
             discovery: !flags.no_discovery,
+            full_mesh: flags.full_mesh,
             tcp_fallback: !flags.no_tcp_fallback,
             conn_limit: flags.conn_limit as usize,
             resume: flags.resume,

@@ -1,4 +1,4 @@
-//! The messages by which a common neighbour introduces two peers, and by which a full peer says so
+//! The messages by which a common neighbour introduces two peers, and by which the ends of a link say what they want of it
 //! (docs/protocol/extensions.md).
 
 use std::net::IpAddr;
@@ -10,6 +10,8 @@ use crate::{CompactError, PeerName};
 pub const CHANNEL: &str = "weft-reach";
 /// The capability of peers that understand them.
 pub const CAPABILITY: &str = "reach";
+/// The capability word of a peer whose mesh is sparse at the time of the handshake.
+pub const SPARSE: &str = "sparse";
 /// The most addresses that a peer announces.
 pub const ADDRESSES_MAX: usize = 8;
 
@@ -28,6 +30,66 @@ pub enum Message {
     Full(u32),
     /// The sender has the capability, although it did not announce it in the handshake.
     Hello,
+    /// What the sender wants of this link.
+    Wish(Wish),
+    /// An offer between peers that have no common neighbour.
+    Relayed(Relayed),
+}
+
+/// What one end needs a link for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Interest {
+    /// Nothing.
+    None,
+    /// The frames of its containers.
+    Traffic,
+    /// The topology, as in a full mesh.
+    #[default]
+    Listed,
+}
+
+/// What one end says about a link.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Wish {
+    /// What it needs the link for.
+    pub interest: Interest,
+    /// Whether its tunnel works. The topology does not tell that of an unlisted link.
+    pub is_established: bool,
+}
+
+impl Wish {
+    /// Encodes it.
+    pub fn to_byte(self) -> u8 {
+        self.interest as u8 | u8::from(self.is_established) << 2
+    }
+
+    /// Decodes one. An unknown interest counts as the greatest.
+    pub const fn from_byte(byte: u8) -> Self {
+        let interest = match byte & 3 {
+            0 => Interest::None,
+            1 => Interest::Traffic,
+            _ => Interest::Listed,
+        };
+        Self {
+            interest,
+            is_established: byte & 4 != 0,
+        }
+    }
+}
+
+/// An offer on its way from a neighbour of its author to a neighbour of its recipient.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Relayed {
+    /// The author.
+    pub from: PeerName,
+    /// The recipient.
+    pub to: PeerName,
+    /// The offer.
+    pub offer: Offer,
+    /// The author's address and the source port of its sleeve datagrams or 0, as its neighbour sees them.
+    pub seen_at: (IpAddr, u16),
+    /// How many more peers may pass it on.
+    pub hops_left: u8,
 }
 
 /// How a peer can be reached, in its own words.
@@ -72,6 +134,15 @@ impl Message {
             Self::Decline(peer) => start(2, peer),
             Self::Declined(peer) => start(3, peer),
             Self::Hello => vec![5],
+            Self::Wish(wish) => vec![6, wish.to_byte()],
+            Self::Relayed(it) => {
+                let mut out = it.offer.append_to(start(7, &it.from));
+                out.extend(it.to.to_bytes());
+                put_ip(&mut out, it.seen_at.0);
+                out.extend(it.seen_at.1.to_be_bytes());
+                out.push(it.hops_left);
+                out
+            }
             Self::Full(limit) => [&[4][..], &limit.to_be_bytes()].concat(),
         }
     }
@@ -98,6 +169,14 @@ impl Message {
             3 => Self::Declined(from.name()?),
             4 => Self::Full(u32::from_be_bytes(from.array()?)),
             5 => Self::Hello,
+            6 => Self::Wish(Wish::from_byte(from.byte()?)),
+            7 => Self::Relayed(Relayed {
+                from: from.name()?,
+                offer: Offer::read(&mut from)?,
+                to: from.name()?,
+                seen_at: (read_ip(&mut from)?, u16::from_be_bytes(from.array()?)),
+                hops_left: from.byte()?,
+            }),
             kind => return Err(CompactError::UnknownKind(kind)),
         };
         from.finish(message)

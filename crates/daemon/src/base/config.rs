@@ -123,6 +123,8 @@ pub struct MeshOptions {
     pub trusted_subnets: Vec<Cidr>,
     /// Whether to dial peers learned from others.
     pub discovery: bool,
+    /// Whether to connect to every peer even in a large network.
+    pub full_mesh: bool,
     /// Whether frames travel over TCP where UDP is blocked.
     pub tcp_fallback: bool,
     /// The maximum number of connections; 0 means no limit.

@@ -12,6 +12,7 @@ use super::outputs::Outputs;
 use crate::failure::Rejections;
 use crate::maker::{Attempt, Maker};
 use crate::search::Searches;
+use crate::sparse::Sparse;
 use crate::status::{no_answer, with_next_try};
 use crate::{DirectPeer, MeshOutput};
 
@@ -29,6 +30,7 @@ pub(super) struct Dials {
     pub(super) wrong_passphrases: u64,
     pub(super) rejections: Rejections,
     pub(super) searches: Searches,
+    pub(super) sparse: Sparse,
     /// The newcomers that were turned away at the connection limit, the latest first.
     pub(super) visitors: VecDeque<PeerName>,
     /// Number of the next link we dial.
@@ -55,6 +57,7 @@ impl Dials {
             wrong_passphrases: 0,
             rejections: Rejections::default(),
             searches: Searches::new(now),
+            sparse: Sparse::new(now),
             visitors: VecDeque::new(),
             next: 0,
             pending: BTreeMap::new(),

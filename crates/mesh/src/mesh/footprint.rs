@@ -12,6 +12,7 @@ use crate::link::outbox::{BYTES_MAX, ITEMS_MAX};
 use crate::maker::{DISCOVERED_MAX, URGENT_MAX};
 use crate::peers::{ADJACENCIES_MAX, PEERS_MAX};
 use crate::search::DIALS_BURST;
+use crate::sparse::UNLISTED_MAX;
 use crate::status::Footprint;
 use wire::handshake::FEATURES_BYTES_MAX;
 use wire::message::{FRAME_BYTES_MAX, FRAME_PREFIX_BYTES};
@@ -48,6 +49,7 @@ impl Mesh {
     pub fn footprint_limits(&self) -> Footprint {
         let connections = match self.config.conn_limit {
             0 => usize::MAX,
+            limit if self.topology.peers.own().is_member() => limit + UNLISTED_MAX,
             limit => limit,
         };
         // An outbound link is an attempt until its introduction is over.

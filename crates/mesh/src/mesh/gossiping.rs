@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 use tracing::{debug, info};
 use wire::CompactError;
 use wire::gob::GobError;
@@ -17,8 +18,8 @@ use super::table::LinkTable;
 use super::topology::Topology;
 use crate::MeshOutput;
 use crate::gossip::{Channels, GOSSIP_INTERVAL, TOPOLOGY, choose_neighbours};
-use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{Item, Topic};
+use crate::link::{CONGESTED_BYTES, is_for_wefts};
 use crate::peers::{Changes, EncodedLately, Merged, Novelty, Teller};
 
 /// What gossip keeps from one input to the next.
@@ -354,7 +355,16 @@ impl Gossip<'_> {
         destination: PeerName,
         message: &[u8],
     ) -> Result<(), UnicastError> {
-        let next_hop = self.topology.gossip_unicast().get(&destination).copied();
+        let is_neighbour = self
+            .topology
+            .peers
+            .own()
+            .adjacencies
+            .contains_key(&destination);
+        let next_hop = is_neighbour
+            .then_some(destination)
+            .or_else(|| is_for_wefts(channel).then(|| self.topology.member_hop(destination))?)
+            .or_else(|| self.topology.gossip_unicast().get(&destination).copied());
         let next_hop = next_hop.filter(|hop| !hop.is_unknown());
         let next_hop = next_hop.ok_or(UnicastError::UnknownDestination(destination))?;
         let link = self.links.connection_to(next_hop);
@@ -441,8 +451,26 @@ impl Gossip<'_> {
             .collect()
     }
 
-    /// A random choice of neighbours (docs/protocol/mesh.md 7.5).
+    /// A random choice of neighbours (docs/protocol/mesh.md 7.5). In a sparse mesh it has all Weft peers, because
+    /// each of them has few others to hear from.
     fn chosen_neighbours(&mut self, except: Option<PeerName>) -> Vec<PeerName> {
+        const OTHERS_MAX: usize = 8;
+        if self.topology.is_sparse {
+            let mut all = Vec::from_iter(
+                self.links
+                    .listed()
+                    .filter(|(name, _)| Some(*name) != except),
+            );
+            all.shuffle(self.rng);
+            let (wefts, others): (Vec<_>, Vec<_>) = all
+                .into_iter()
+                .partition(|(_, id)| self.links.understands_news(*id));
+            return wefts
+                .into_iter()
+                .chain(others.into_iter().take(OTHERS_MAX))
+                .map(|(name, _)| name)
+                .collect();
+        }
         choose_neighbours(self.topology.gossip_unicast(), except, self.rng)
     }
 

@@ -7,12 +7,14 @@ use std::time::Instant;
 
 use wire::handover::{Reader, Writer};
 use wire::handshake::Features;
+use wire::reach::{Interest, Wish};
 use wire::{LinkId, topology};
 
 use super::Mesh;
 use super::links::announced_words;
 use super::topology::Topology;
 use crate::link::differences::Differences;
+use crate::link::listing::Listing;
 use crate::link::outbox::Outbox;
 use crate::link::session::Session;
 use crate::link::{HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
@@ -60,11 +62,16 @@ impl Mesh {
         let link = self.table.get(id)?;
         let introduced = link.introduced().filter(|introduced| introduced.added)?;
         let session = introduced.session.hand_over()?;
-        let is_established = self.lists_established(self.config.name, introduced.remote())?;
+        let (is_established, listing) = (introduced.is_established, introduced.listing);
+        // A successor that knows no unlisted links must not take over one that the other end may unlist.
+        let is_optional = |word: &mut String| {
+            OPTIONAL.contains(&word.as_str())
+                && (listing.ours.interest == Interest::Listed
+                    || !introduced.understands(wire::reach::CAPABILITY))
+        };
         let mut features = in_common(&introduced.features, &self.config);
         let words = features.weft.iter_mut().map(|weft| &mut weft.capabilities);
-        let optional =
-            words.flat_map(|words| words.extract_if(.., |word| OPTIONAL.contains(&word.as_str())));
+        let optional = words.flat_map(|words| words.extract_if(.., is_optional));
         let optional: Vec<String> = optional.collect();
         let mut out = Writer::default();
         out.put(&(link.local, link.remote))
@@ -78,7 +85,8 @@ impl Mesh {
             .put(&is_established)
             .put(&link.passphrase.as_deref().map(str::to_owned))
             .put(&optional)
-            .put(&introduced.punched);
+            .put(&introduced.punched)
+            .put(&(listing.ours.to_byte(), listing.theirs.to_byte()));
         Some(out)
     }
 
@@ -110,6 +118,8 @@ impl Mesh {
             between_wefts: from.take()?,
             uses_control_index: from.take()?,
             added: false,
+            listing: Listing::new(Wish::default(), Wish::default()),
+            is_established: false,
             // The last may have been almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
             blocked_at: None,
@@ -123,13 +133,7 @@ impl Mesh {
             let own = || self.config.password.as_ref().map(|it| it.id.to_string());
             self.config.former_passphrase.clone().or_else(own)
         });
-        let optional = from.take::<Vec<String>>().unwrap_or_default();
-        if let Some(weft) = &mut Arc::make_mut(&mut introduced.features).weft {
-            let ours = announced_words(&self.config);
-            weft.capabilities
-                .extend(optional.into_iter().filter(|word| ours.contains(word)));
-        }
-        introduced.punched = from.take().flatten();
+        self.resume_extensions(&mut introduced, &mut from, now);
         if introduced.is_sealed != self.config.password.is_some() {
             return None;
         }
@@ -152,6 +156,28 @@ impl Mesh {
         Some(connection)
     }
 
+    /// Reads the end of a link's record, which release 0.1.0 does not write.
+    fn resume_extensions(
+        &mut self,
+        introduced: &mut Introduced,
+        from: &mut Reader<'_>,
+        now: Instant,
+    ) {
+        let optional = from.take::<Vec<String>>().unwrap_or_default();
+        if let Some(weft) = &mut Arc::make_mut(&mut introduced.features).weft {
+            let ours = announced_words(&self.config);
+            weft.capabilities
+                .extend(optional.into_iter().filter(|word| ours.contains(word)));
+        }
+        introduced.punched = from.take().flatten();
+        if let Some((ours, theirs)) = from.take() {
+            introduced.listing = Listing::new(Wish::from_byte(ours), Wish::from_byte(theirs));
+        }
+        if introduced.listing.ours.interest == Interest::Traffic {
+            self.note_traffic(introduced.remote(), now);
+        }
+    }
+
     /// All links are there: routes are as they were, and neighbours hear of us. Returns the links that have ended because
     /// their passphrase is gone.
     pub fn finish_resuming(&mut self, version: u64, now: Instant) -> Vec<LinkId> {
@@ -161,7 +187,7 @@ impl Mesh {
         self.topology.announce_soon(now);
         self.topology.collect_soon(now);
         self.calculate_routes(now);
-        for link in self.connections() {
+        for (_, link) in Vec::from_iter(self.table.listed()) {
             self.gossip().welcome(link, true);
             self.gossip().restart_differences(link);
         }

@@ -14,7 +14,7 @@ use std::time::Instant;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tracing::{debug, info};
-use wire::reach::{ADDRESSES_MAX, CAPABILITY, Message, Observed, Offer};
+use wire::reach::{ADDRESSES_MAX, CAPABILITY, Message, Observed, Offer, Relayed};
 use wire::{LinkId, PeerName};
 
 use super::links::Links;
@@ -27,10 +27,19 @@ use crate::status::RelayReason;
 /// The source ports of simultaneous opens: below Kubernetes' NodePorts and the kernel's ephemeral ports.
 const PUNCH_PORTS: Range<u16> = 20_000..30_000;
 
+/// How many peers may pass on an offer between peers without a common neighbour.
+const HOPS_MAX: u8 = 16;
+
 impl Links<'_> {
-    /// Keeps a search for each peer to which we have no established connection.
+    /// Keeps a search for each wanted peer to which we have no established connection.
     pub(super) fn follow_unconnected(&mut self, now: Instant) {
         let (peers, us) = (&self.topology.peers, self.config.name);
+        if self.topology.is_sparse {
+            return self
+                .dials
+                .searches
+                .follow(us, self.dials.sparse.sought.keys().copied(), now);
+        }
         let own = &peers.own().adjacencies;
         let is_wanted =
             |peer: &PeerName| *peer != us && own.get(peer).is_none_or(|it| !it.established);
@@ -96,6 +105,10 @@ impl Links<'_> {
         };
         match message {
             Ok(Message::Hello) => {}
+            Ok(Message::Wish(wish)) => self.receive_wish(id, wish, now),
+            Ok(Message::Relayed(relayed)) => {
+                self.pass_offer_on(relayed);
+            }
             Ok(Message::Offer(peer, offer)) => self.introduce_to(peer, (id, sender), offer),
             Ok(Message::Introduction(peer, offer, observed)) => {
                 self.follow_introduction(id, peer, &offer, observed, now);
@@ -132,19 +145,25 @@ impl Links<'_> {
         if !self.config.discovery {
             return Err(RelayReason::NoDiscovery);
         }
-        self.check_limit().map_err(|_| RelayReason::ConnLimit)
+        self.check_room().map_err(|_| RelayReason::ConnLimit)
     }
 
     /// Chooses a common neighbour at random. Every other attempt prefers those that see both peers at public addresses.
+    /// In a sparse mesh any member will do, because it passes the offer on.
     fn choose_introducer(&mut self, peer: PeerName, attempts: u32) -> Option<LinkId> {
         let candidate = |(name, id): (PeerName, LinkId)| {
-            let theirs = self.topology.peers.get(name)?.adjacencies.get(&peer)?;
-            let ends = [theirs.remote_address.parsed()?, self.table.get(id)?.remote];
+            let (entry, own) = (self.topology.peers.get(name)?, self.table.get(id)?.remote);
+            let theirs = match entry.adjacencies.get(&peer) {
+                Some(link) => link.remote_address.parsed()?,
+                None if self.topology.is_sparse && entry.is_member() && name != peer => own,
+                None => return None,
+            };
+            let ends = [theirs, own];
             let is_inside = ends.iter().any(|address| is_private(address.ip()));
             self.able_link_to(name)
                 .map(|id| (is_inside && attempts % 2 == 1, id))
         };
-        let mut candidates: Vec<_> = self.table.connections().filter_map(candidate).collect();
+        let mut candidates: Vec<_> = self.table.listed().filter_map(candidate).collect();
         let best = candidates.iter().map(|(rank, _)| *rank).min()?;
         candidates.retain(|(rank, _)| *rank == best);
         candidates.choose(self.rng).map(|(_, id)| *id)
@@ -167,26 +186,49 @@ impl Links<'_> {
 
     /// Passes an offer on to `peer`, with the addresses at which we see both.
     fn introduce_to(&mut self, peer: PeerName, (id, sender): (LinkId, PeerName), offer: Offer) {
-        let onward = self
-            .able_link_to(peer)
-            .filter(|link| self.config.discovery && *link != id);
-        let ends =
-            onward.and_then(|onward| Some((onward, self.table.get(id)?, self.table.get(onward)?)));
-        let Some((onward, from, to)) = ends else {
-            return self.send_reach(id, &Message::Declined(peer));
+        let Some(theirs) = self.table.get(id).map(|link| link.remote.ip()) else {
+            return;
         };
-        let theirs = from.remote.ip();
         let udp = self
             .table
             .introduced(id)
             .udp_address
             .filter(|udp| udp.ip() == theirs);
-        let observed = Observed {
-            theirs,
-            udp_port: udp.map_or(0, |udp| udp.port()),
-            yours: to.remote.ip(),
+        let relayed = Relayed {
+            from: sender,
+            to: peer,
+            offer,
+            seen_at: (theirs, udp.map_or(0, |udp| udp.port())),
+            hops_left: HOPS_MAX,
         };
-        self.send_reach(onward, &Message::Introduction(sender, offer, observed));
+        if self.pass_offer_on(relayed).is_none() {
+            self.send_reach(id, &Message::Declined(peer));
+        }
+    }
+
+    /// Gives an offer to its recipient, or to the next member on the way there. Returns `None` if it cannot.
+    fn pass_offer_on(&mut self, mut relayed: Relayed) -> Option<()> {
+        if !self.config.discovery || relayed.from == relayed.to {
+            return None;
+        }
+        if let Some(onward) = self.able_link_to(relayed.to) {
+            let ((theirs, udp_port), yours) =
+                (relayed.seen_at, self.table.get(onward)?.remote.ip());
+            let observed = Observed {
+                theirs,
+                udp_port,
+                yours,
+            };
+            self.send_reach(
+                onward,
+                &Message::Introduction(relayed.from, relayed.offer, observed),
+            );
+        } else {
+            relayed.hops_left = relayed.hops_left.min(HOPS_MAX).checked_sub(1)?;
+            let hop = self.topology.member_hop(relayed.to)?;
+            self.send_reach(self.able_link_to(hop)?, &Message::Relayed(relayed));
+        }
+        Some(())
     }
 
     fn follow_introduction(
@@ -212,10 +254,20 @@ impl Links<'_> {
         if self.check_willing().is_err() || self.dials.searches.addresses.is_empty() {
             return self.send_reach(introducer, &Message::Decline(peer));
         }
+        let is_known = peer != self.config.name && self.topology.peers.get(peer).is_some();
+        if is_known && !offer.is_reply && self.dials.sparse.invite(peer, now) {
+            self.dials.searches.begin(self.config.name, peer, now);
+        }
         let searches = &mut self.dials.searches;
         let punch_port = if offer.is_reply {
             searches.get_mut(peer).and_then(|it| it.offered.take())
         } else if searches.admit_offer(self.config.name, peer, now) {
+            // The last hop of a relayed offer may be behind our own NAT, and not see our public address.
+            let chosen = self
+                .topology
+                .is_sparse
+                .then(|| self.choose_introducer(peer, 1));
+            let introducer = chosen.flatten().unwrap_or(introducer);
             let reply = self.offer_by(introducer, true, offer.is_retry);
             let punch_port = reply.punch_port;
             self.send_reach(introducer, &Message::Offer(peer, reply));

@@ -7,21 +7,46 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use tracing::info;
-use wire::reach::Message;
+use wire::reach::{Interest, Message};
 use wire::{LinkId, PeerName};
 
 use super::links::Links;
 use crate::failure::{Cause, FULL_HERE};
 use crate::maker::Ending;
+use crate::sparse::UNLISTED_MAX;
 
 impl Links<'_> {
     /// Whether our peer entry has room for one more connection; the error text if not.
     pub(super) fn check_limit(&self) -> Result<(), String> {
         let limit = self.config.conn_limit;
-        if limit != 0 && self.table.connection_count() >= limit {
+        if limit != 0
+            && (self.table.listed().count() >= limit
+                || self.table.connection_count() >= limit + UNLISTED_MAX)
+        {
             return Err(format!("{FULL_HERE} ({limit})"));
         }
         Ok(())
+    }
+
+    /// The same for a new connection, which in a sparse mesh begins unlisted. A few may exceed the limit of those, so that a
+    /// peer whose direct links are all in use can still repair its part of the backbone.
+    pub(super) fn check_room(&self) -> Result<(), String> {
+        const RESERVE: usize = 16;
+        let limit = self.config.conn_limit;
+        let total_max = UNLISTED_MAX
+            + (self.table.listed().count() + RESERVE).min(if limit == 0 {
+                usize::MAX
+            } else {
+                limit
+            });
+        match (
+            self.topology.is_sparse,
+            self.table.connection_count() < total_max,
+        ) {
+            (false, _) => self.check_limit(),
+            (true, true) => Ok(()),
+            (true, false) => Err(no_direct_room()),
+        }
     }
 
     /// Returns whether gossip cannot reach the peer of a new link in any other way.
@@ -117,10 +142,15 @@ impl Links<'_> {
                 .map(|other| 1 + usize::from(works(*other, name)))
                 .sum::<usize>()
         };
-        let candidates = self.table.connections().filter_map(|(name, id)| {
+        let candidates = self.table.listed().filter_map(|(name, id)| {
+            let is_in_use = self.topology.is_sparse
+                && (self.dials.sparse.has_traffic(name)
+                    || self.table.introduced(id).listing.theirs.interest == Interest::Traffic);
             let ip = self.table.get(id)?.remote.ip();
             let is_named = named.iter().any(|address| address.ip() == ip);
-            let link = self.able_link_to(name).filter(|_| !is_named)?;
+            let link = self
+                .able_link_to(name)
+                .filter(|_| !is_named && !is_in_use)?;
             Some((detours(name), link))
         });
         candidates
@@ -128,4 +158,9 @@ impl Links<'_> {
             .filter(|(detours, _)| *detours > 0)
             .map(|(_, link)| link)
     }
+}
+
+/// The error for one more unlisted link than there may be.
+pub(super) fn no_direct_room() -> String {
+    format!("{FULL_HERE} ({UNLISTED_MAX} direct connections)")
 }

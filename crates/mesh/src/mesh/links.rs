@@ -9,11 +9,13 @@ use tracing::{debug, info};
 use wire::handshake::{Features, WeftFeature};
 use wire::message::Message;
 use wire::quote::{printable, quote};
+use wire::reach::{Interest, SPARSE};
 use wire::{LinkId, Namesake, PeerName, Trace, canonical};
 
 use super::clones::Clones;
 use super::dials::Dials;
 use super::duplicates::{Superseded, Survivor};
+use super::listing::UNUSED;
 use super::outputs::Outputs;
 use super::table::LinkTable;
 use super::topology::Topology;
@@ -53,7 +55,7 @@ pub(super) struct Links<'a> {
 pub(super) enum Progress {
     /// Its introduction goes on, or it ended.
     Awaited,
-    /// It was introduced before: there may be messages.
+    /// It was introduced before, or carries no gossip: there may be messages.
     Messages,
     /// It became our connection to a peer.
     Joined {
@@ -145,6 +147,12 @@ impl Links<'_> {
         if let Some(limit) = link.introduced().and_then(|it| it.reached_limit) {
             return self.forget(id, &format!("{FULL_THERE} ({limit})"), Ending::Full, now);
         }
+        let unwanted = link
+            .introduced()
+            .filter(|it| it.added && it.is_established && it.listing.interest() == Interest::None);
+        if unwanted.is_some() {
+            return self.forget(id, UNUSED, Ending::Unused, now);
+        }
         let (error, ending) = match &link.farewell {
             Some(farewell) => (farewell.error.clone(), farewell.ending),
             None if self.clones.namesake().is_some() => {
@@ -184,19 +192,10 @@ impl Links<'_> {
             debug!(link = id.number(), "Cannot set unknown connection active");
             return false;
         };
-        let peers = &mut self.topology.peers;
-        let adjacency = peers.own().adjacencies.get(&remote);
-        let adjacency = adjacency.expect("our entry lists our connections");
-        if adjacency.established == established {
+        let introduced = self.table.introduced_mut(id);
+        if std::mem::replace(&mut introduced.is_established, established) == established {
             return false;
         }
-        let adjacency = Adjacency {
-            established,
-            ..adjacency.clone()
-        };
-        peers.change_own().set_adjacency(remote, adjacency);
-        let introduced = self.table.get_mut(id).and_then(Link::introduced_mut);
-        let introduced = introduced.expect("our connections are introduced");
         introduced.blocked_at = (!established).then_some(now);
         let conn = self.table.label(id);
         if established {
@@ -205,6 +204,20 @@ impl Links<'_> {
             info!(%conn, "connection carries no traffic for now");
         }
         self.topology.request_routes(now);
+        if self.topology.is_sparse {
+            self.dials.sparse.review_by(now);
+        }
+        let peers = &mut self.topology.peers;
+        let Some(adjacency) = peers.own().adjacencies.get(&remote).cloned() else {
+            return false;
+        };
+        peers.change_own().set_adjacency(
+            remote,
+            Adjacency {
+                established,
+                ..adjacency
+            },
+        );
         self.topology.use_directly(remote, now);
         self.topology.announce_soon(now);
         true
@@ -236,10 +249,11 @@ impl Links<'_> {
 
     /// Asks the shell for the connections the maker wants.
     pub(super) fn dial(&mut self, now: Instant) {
+        self.dials.maker.restriction = self.restriction();
         for attempt in self.dials.maker.choose(&self.topology.peers, now) {
             let conn = format!("->[{}]", attempt.address);
             info!(%conn, "attempting connection");
-            match self.check_limit() {
+            match self.check_room() {
                 Ok(()) => self.dials.start(attempt, now, self.outputs),
                 Err(error) => self
                     .dials
@@ -361,7 +375,10 @@ impl Links<'_> {
         let versions = config.versions();
         let weft = WeftFeature {
             version: WEFT_FEATURE_VERSION,
-            capabilities: announced_words(config),
+            capabilities: announced_words(config)
+                .into_iter()
+                .chain(self.topology.is_sparse.then(|| SPARSE.to_owned()))
+                .collect(),
         };
         let (key_seed, conn_id) = self.keys.draw(seed);
         Offer {
@@ -421,6 +438,10 @@ impl Links<'_> {
         info!(%conn, "connection ready; using protocol version {version}");
         if let Err(refused) = self.add_connection(id, now) {
             return self.refuse(id, refused, now);
+        }
+        if !self.table.introduced(id).listing.is_listed {
+            info!(%conn, "connection added");
+            return Progress::Messages;
         }
         let is_new = !self.topology.has_established_route(name);
         match (is_new, is_restarted) {
@@ -550,18 +571,16 @@ impl Links<'_> {
     pub(super) fn join(&mut self, id: LinkId, now: Instant) -> Connection {
         let name = self.table.introduced(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
-        // Others would dial the remote port of an outbound link, and after a simultaneous open nobody listens there.
-        let is_dialled = id.is_outbound() && self.table.introduced(id).punched.is_none();
-        let adjacency = Adjacency::new(link.remote, is_dialled);
         self.dials.maker.connection_created(id, link.remote, now);
-        self.topology.withhold_short_id(now);
-        let own = self.topology.peers.change_own();
-        own.set_adjacency(name, adjacency);
         self.table.join(name, id);
-        self.topology.announce_with_us(name);
+        if self.table.introduced(id).listing.is_listed {
+            self.list(id, now);
+        } else {
+            self.topology.peers.release(name);
+            self.topology.collect_soon(now);
+            self.dials.sparse.review_by(now);
+        }
         self.dials.look_again();
-        self.topology.request_routes(now);
-        self.topology.announce_soon(now);
         self.describe(id)
     }
 
@@ -575,6 +594,9 @@ impl Links<'_> {
         let old_link = table.get(old).expect("our connections have links");
         match self.superseded.judge(old_link, table.introduced(new), now) {
             Survivor::New => {
+                // The next review decides about the new link. Until then it keeps the place of the old one in our entry.
+                table.introduced_mut(new).listing.is_listed |=
+                    table.introduced(old).listing.is_listed;
                 self.replace(old, &error, now);
                 Ok(())
             }
@@ -596,7 +618,12 @@ impl Links<'_> {
 
     /// Refuses a link beyond the connection limit, unless it is worth another.
     fn find_room(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
-        let Err(error) = self.check_limit() else {
+        let room = if self.table.introduced(id).listing.is_listed {
+            self.check_limit()
+        } else {
+            self.check_room()
+        };
+        let Err(error) = room else {
             return Ok(());
         };
         let is_able = self
@@ -651,8 +678,11 @@ impl Links<'_> {
     fn replace(&mut self, id: LinkId, error: &str, now: Instant) {
         let link = self.drop_link(id, error, Ending::Ordinary, now);
         let introduced = link.introduced();
-        let remote = introduced.expect("only connections are replaced").remote();
-        self.topology.peers.release(remote);
+        let introduced = introduced.expect("only connections are replaced");
+        if introduced.listing.is_listed {
+            self.topology.peers.release(introduced.remote());
+        }
+        self.topology.request_routes(now);
         self.outputs.push(MeshOutput::Close { link: id });
     }
 
@@ -665,8 +695,8 @@ impl Links<'_> {
         };
         let remote = introduced.remote();
         let topology = &mut *self.topology;
-        topology.peers.release(remote);
         if !introduced.added {
+            topology.peers.release(remote);
             // Its introduction may have left an entry nobody needs.
             if topology.peers.len() > PEERS_MAX {
                 topology.collect(now, self.rng, self.outputs);
@@ -680,12 +710,16 @@ impl Links<'_> {
             Some(id),
             "a connection is listed until it is dropped"
         );
-        topology.peers.change_own().remove_adjacency(remote);
+
         let conn = link.label();
         info!(%conn, "connection deleted");
-        topology.collect(now, self.rng, self.outputs);
         topology.request_routes(now);
-        topology.announce_soon(now);
+        if introduced.listing.is_listed {
+            topology.peers.release(remote);
+            self.unlist(remote, now);
+            self.note_loss(id, &link, now);
+            self.topology.collect(now, self.rng, self.outputs);
+        }
     }
 
     fn drop_link(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) -> Link {
@@ -712,6 +746,7 @@ impl Links<'_> {
         }
         match link.introduced() {
             None => info!(%conn, error, "connection shutting down due to error during handshake"),
+            Some(_) if ending == Ending::Unused => info!(%conn, "connection closing: {error}"),
             Some(_) => info!(%conn, error, "connection shutting down due to error"),
         }
         if link.introduced().is_some_and(|introduced| introduced.added) {

@@ -73,7 +73,7 @@ impl Gossip<'_> {
     pub(super) fn announce_change(&mut self) {
         let changes = self.own_change();
         self.state.spread.announced = self.topology.peers.own().version;
-        let links: Vec<LinkId> = self.links.connections().map(|(_, id)| id).collect();
+        let links: Vec<LinkId> = self.links.listed().map(|(_, id)| id).collect();
         for link in links {
             if self.links.understands_news(link) {
                 self.queue_changes(link, changes.clone());
@@ -210,11 +210,11 @@ impl Gossip<'_> {
         self.state.spread.next = Some(now + SPREAD_INTERVAL);
         let fresh = std::mem::take(&mut self.state.spread.fresh);
         let has_originals = {
-            let mut links = self.links.connections();
+            let mut links = self.links.listed();
             links.any(|(_, link)| !self.links.understands_news(link))
         };
         let needs_help = |name: &PeerName| {
-            let mut others = self.links.connections();
+            let mut others = self.links.listed();
             others.any(|(other, _)| !self.hears_from(other, *name))
         };
         let is_hearsay = |name: &PeerName, teller: &Option<PeerName>| {

@@ -9,7 +9,8 @@ use wire::{LinkId, Namesake, PeerName};
 
 use super::Mesh;
 use super::snapshot::{MeshSnapshot, SharedConnection};
-use crate::status::{MeshCounts, MeshStatus};
+use crate::peers::PEERS_MAX;
+use crate::status::{MeshCounts, MeshStatus, RelayReason};
 use crate::{DirectPeer, MeshOutput};
 
 impl Mesh {
@@ -40,7 +41,7 @@ impl Mesh {
             let texts = self.dials.maker.direct_peers();
             self.outputs.push(MeshOutput::DirectPeersChanged(texts));
         }
-        self.dials.look_again();
+        self.review(now);
         self.settle(now);
     }
 
@@ -52,6 +53,11 @@ impl Mesh {
     /// Our own name.
     pub fn name(&self) -> PeerName {
         self.config.name
+    }
+
+    /// Whether this peer keeps links only to its neighbours in the backbone and to the peers that it has traffic with.
+    pub fn is_sparse(&self) -> bool {
+        self.topology.is_sparse
     }
 
     /// Our process incarnation.
@@ -145,6 +151,13 @@ impl Mesh {
             }),
             reports: Arc::clone(&self.change.reports),
             discovery: config.discovery,
+            unsought: self.is_sparse().then(|| {
+                if self.table.unlisted_room() == 0 {
+                    RelayReason::DirectLimit
+                } else {
+                    RelayReason::OnDemand
+                }
+            }),
             peers: self.topology.peers.snapshot(),
             connections: connections
                 .map(|(_, id)| self.shared_connection(id))
@@ -162,19 +175,27 @@ impl Mesh {
 
     /// Counts for metrics.
     pub fn counts(&self) -> MeshCounts {
-        let adjacencies = &self.topology.peers.own().adjacencies;
-        let is_established = |name: PeerName| {
-            let found = adjacencies.get(&name);
-            found.is_some_and(|found| found.established)
-        };
         let connections = self.table.connections();
         let met = self.met_addresses();
-        let told: BTreeSet<SocketAddr> = self.dials.maker.addresses().collect();
+        let mut told: BTreeSet<SocketAddr> = self.dials.maker.addresses().collect();
+        if self.is_sparse() {
+            // The firewall must also guard the peers that are not dialled.
+            let all = self
+                .topology
+                .peers
+                .listeners(self.config.port)
+                .filter(|(_, peer)| *peer != self.config.name);
+            told.extend(
+                BTreeSet::from_iter(all.map(|(address, _)| address))
+                    .into_iter()
+                    .take(PEERS_MAX),
+            );
+        }
         let on_our_port = told.iter().filter(|told| told.port() == self.config.port);
         MeshCounts {
             peers: self.topology.peers.len(),
             connections: connections
-                .map(|(name, id)| (id, is_established(name)))
+                .map(|(_, id)| (id, self.table.introduced(id).is_established))
                 .collect(),
             targets: self.dials.maker.counts(),
             termination_count: self.dials.maker.termination_count(),
@@ -208,6 +229,7 @@ impl Mesh {
             link: id,
             features: Arc::clone(&introduced.features),
             remote_address: link.remote,
+            established: introduced.is_established,
             data_encrypted: introduced.encrypts_data(),
             protocol_version: introduced.version,
         }

@@ -27,6 +27,8 @@ pub struct MeshSnapshot {
     pub(crate) is_swapped: Option<bool>,
     pub(crate) reports: Arc<crate::progress::Reports>,
     pub(crate) discovery: bool,
+    /// In a sparse mesh, why no direct path to most peers is sought.
+    pub(crate) unsought: Option<RelayReason>,
     /// Ascending by name, ourselves included.
     pub(crate) peers: Vec<(PeerName, Arc<Peer>)>,
     pub(crate) connections: Vec<SharedConnection>,
@@ -48,6 +50,7 @@ pub(crate) struct SharedConnection {
     /// Of the other end.
     pub(crate) features: Arc<Features>,
     pub(crate) remote_address: SocketAddr,
+    pub(crate) established: bool,
     pub(crate) data_encrypted: bool,
     pub(crate) protocol_version: u8,
 }
@@ -94,6 +97,7 @@ impl MeshSnapshot {
                 now,
             ),
             discovery: self.discovery,
+            is_sparse: self.unsought.is_some(),
             peers: Vec::new(),
             unicast_routes: Vec::new(),
             broadcast_routes: Vec::new(),
@@ -114,7 +118,7 @@ impl MeshSnapshot {
             rejected: self.rejections.recent(now),
             unresolved: self.unresolved.clone(),
             termination_count: self.termination_count,
-            relay_reasons: self.relay_reasons(own),
+            relay_reasons: self.relay_reasons(),
             trusted_subnets: self
                 .trusted_subnets
                 .iter()
@@ -123,13 +127,29 @@ impl MeshSnapshot {
         }
     }
 
-    fn relay_reasons(&self, own: &Peer) -> BTreeMap<PeerName, RelayReason> {
-        let shown = |(peer, reason): &(PeerName, RelayReason)| match own.adjacencies.get(peer) {
-            Some(_) => (*peer, RelayReason::NoTunnel),
-            None if self.discovery => (*peer, *reason),
-            None => (*peer, RelayReason::NoDiscovery),
-        };
-        self.relay_reasons.iter().map(shown).collect()
+    fn relay_reasons(&self) -> BTreeMap<PeerName, RelayReason> {
+        let others = self.peers.iter().filter(|(peer, _)| *peer != self.name);
+        let mut reasons =
+            BTreeMap::from_iter(others.filter_map(|(peer, _)| Some((*peer, self.unsought?))));
+        for &(peer, reason) in &self.relay_reasons {
+            reasons.insert(
+                peer,
+                if self.discovery {
+                    reason
+                } else {
+                    RelayReason::NoDiscovery
+                },
+            );
+        }
+        for link in &self.connections {
+            if link.established && self.unsought.is_some() {
+                reasons.remove(&link.features.name);
+            }
+            reasons
+                .entry(link.features.name)
+                .and_modify(|it| *it = RelayReason::NoTunnel);
+        }
+        reasons
     }
 
     fn own(&self) -> &Peer {
@@ -150,7 +170,8 @@ impl SharedConnection {
             remote_nickname: printable(&features.nickname),
             remote_address: self.remote_address,
             outbound: adjacency.map_or_else(|| self.link.is_outbound(), |it| it.outbound),
-            established: adjacency.is_some_and(|adjacency| adjacency.established),
+            established: self.established,
+            is_listed: adjacency.is_some(),
             data_encrypted: self.data_encrypted,
             protocol_version: self.protocol_version,
             weft: features.weft.as_ref().map(|weft| {

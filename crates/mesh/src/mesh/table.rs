@@ -12,6 +12,7 @@ use wire::{LinkId, PeerName};
 use super::outputs::Outputs;
 use crate::link::outbox::{Item, Topic};
 use crate::link::{DELTA, HEARTBEAT_INTERVAL, Introduced, Link, Phase};
+use crate::sparse::UNLISTED_MAX;
 use crate::status::Footprint;
 use crate::{Dialect, MeshOutput};
 
@@ -20,7 +21,7 @@ use crate::{Dialect, MeshOutput};
 pub(super) struct LinkTable {
     /// TCP connections that stand.
     links: BTreeMap<LinkId, Link>,
-    /// The connections of our peer entry. Invariant: the same names as its adjacencies.
+    /// Our connections. Invariant: the listed ones have the same names as the adjacencies of our entry.
     connections: BTreeMap<PeerName, LinkId>,
     /// Before that no link has missed its deadline or needs a heartbeat: both move only later.
     due: Option<Instant>,
@@ -59,6 +60,12 @@ impl LinkTable {
         introduced.expect("only called for links whose introduction is over")
     }
 
+    /// The same, to be changed.
+    pub(super) fn introduced_mut(&mut self, id: LinkId) -> &mut Introduced {
+        let introduced = self.links.get_mut(&id).and_then(Link::introduced_mut);
+        introduced.expect("only called for links whose introduction is over")
+    }
+
     /// The same, if there is such a link.
     pub(super) fn find_introduced(&self, id: LinkId) -> Option<&Introduced> {
         self.links.get(&id).and_then(Link::introduced)
@@ -77,8 +84,7 @@ impl LinkTable {
     /// Makes a link the connection to a peer.
     pub(super) fn join(&mut self, name: PeerName, id: LinkId) {
         self.connections.insert(name, id);
-        let introduced = self.links.get_mut(&id).and_then(Link::introduced_mut);
-        introduced.expect("a connection is introduced").added = true;
+        self.introduced_mut(id).added = true;
     }
 
     /// There is no more connection to a peer.
@@ -94,6 +100,24 @@ impl LinkTable {
     /// All our connections, ascending by peer.
     pub(super) fn connections(&self) -> impl Iterator<Item = (PeerName, LinkId)> + '_ {
         self.connections.iter().map(|(name, id)| (*name, *id))
+    }
+
+    /// The connections that our entry lists, and that carry gossip.
+    pub(super) fn listed(&self) -> impl Iterator<Item = (PeerName, LinkId)> + '_ {
+        self.connections()
+            .filter(|(_, id)| self.introduced(*id).listing.is_listed)
+    }
+
+    /// How many more connections there may be that are not listed.
+    pub(super) fn unlisted_room(&self) -> usize {
+        UNLISTED_MAX.saturating_sub(self.connections.len() - self.listed().count())
+    }
+
+    /// The peers of the connections that both ends have called established to each other, listed or not.
+    pub(super) fn confirmed(&self) -> impl Iterator<Item = PeerName> + '_ {
+        let all = self.connections.values().map(|id| self.introduced(*id));
+        all.filter(|it| it.is_established && it.listing.theirs.is_established)
+            .map(Introduced::remote)
     }
 
     /// The connection that follows the one to a peer, the first one following the last.

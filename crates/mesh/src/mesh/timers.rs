@@ -34,6 +34,8 @@ pub(super) enum Duty {
     Clone,
     /// Routes of the data plane.
     Routes,
+    /// Which links a large network needs.
+    Review,
     /// Peers that cannot be reached.
     Collection,
     /// A short id that is withheld.
@@ -54,12 +56,13 @@ pub(super) enum Duty {
 
 impl Duty {
     /// All of them, in the order in which they are done.
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Links,
         Self::RollCall,
         Self::Dials,
         Self::Clone,
         Self::Routes,
+        Self::Review,
         Self::Collection,
         Self::ShortId,
         Self::Announcement,
@@ -78,6 +81,7 @@ impl Duty {
             Self::Dials => "dial deadline",
             Self::Clone => "a clone that is gone",
             Self::Routes => "route calculation",
+            Self::Review => "review of links",
             Self::Collection => "garbage collection",
             Self::ShortId => "claim of a short id",
             Self::Announcement => "topology announcement",
@@ -111,6 +115,7 @@ impl Timers<'_> {
             Duty::Dials => self.dials.deadline(),
             Duty::Clone => self.clones.due(self.links.connection_count() == 0),
             Duty::Routes => topology.routes,
+            Duty::Review => self.dials.sparse.due(),
             Duty::Collection => topology.collection,
             Duty::ShortId => topology.short_id,
             Duty::Announcement => topology.announcement,

@@ -15,6 +15,8 @@ use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
 /// How long after a change of ours it is announced, so that several go together.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
+/// The same in a sparse mesh, where the routes of others depend on our links.
+const SPARSE_ANNOUNCE_DELAY: Duration = Duration::from_millis(250);
 /// How long after a topology update unreachable peers are looked for.
 const COLLECT_DELAY: Duration = Duration::from_secs(1);
 /// How long after a change the data plane's routes are recalculated.
@@ -33,6 +35,10 @@ pub(super) struct Topology {
     /// calculated for use.
     gossip_unicast: Option<BTreeMap<PeerName, PeerName>>,
 
+    /// The same over paths on which only members of the backbone relay.
+    member_unicast: Option<BTreeMap<PeerName, PeerName>>,
+    /// Whether the last review found the mesh to be sparse.
+    pub(super) is_sparse: bool,
     /// Peers whose entries go with the next announcement of ours.
     announced: BTreeSet<PeerName>,
     /// Whether another peer may have our short id without our knowing.
@@ -57,6 +63,8 @@ impl Topology {
             peers,
             merged_lately: MergedLately::new(rng.random()),
             gossip_unicast: None,
+            member_unicast: None,
+            is_sparse: false,
 
             announced: BTreeSet::new(),
             is_short_id_unchecked: false,
@@ -72,6 +80,7 @@ impl Topology {
     /// Something that routes are made of changed.
     pub(super) fn request_routes(&mut self, now: Instant) {
         self.gossip_unicast = None;
+        self.member_unicast = None;
 
         self.due.routes.get_or_insert(now + ROUTES_DELAY);
     }
@@ -90,9 +99,15 @@ impl Topology {
         }
     }
 
-    pub(super) fn calculate_routes(&mut self, outputs: &mut Outputs) {
+    /// Calculates the routes of frames. The `direct` peers are reached by their own links, whatever the table says.
+    pub(super) fn calculate_routes(
+        &mut self,
+        direct: impl Iterator<Item = PeerName>,
+        outputs: &mut Outputs,
+    ) {
         self.due.routes = None;
         self.established = Routes::calculate(self.peers.graph());
+        direct.for_each(|peer| self.established.add_direct(peer));
         outputs.push(MeshOutput::RoutesChanged);
     }
 
@@ -118,6 +133,20 @@ impl Topology {
         })
     }
 
+    /// In a sparse mesh, returns the next hop on a path that only members relay. Weave Net peers have many links there, so
+    /// they lie on most shortest paths, but they get no message of a channel of Weft.
+    pub(super) fn member_hop(&mut self, to: PeerName) -> Option<PeerName> {
+        if !self.is_sparse {
+            return None;
+        }
+        let hops = self.member_unicast.get_or_insert_with(|| {
+            let graph = self.peers.graph();
+            let is_member = Vec::from_iter(self.peers.iter().map(|(_, it)| it.is_member()));
+            next_hops(&graph, &graph.listed, |peer| is_member[peer])
+        });
+        hops.get(&to).copied()
+    }
+
     /// The neighbours that get a copy of the gossip that `origin` broadcasts, likewise.
     pub(super) fn gossip_broadcast(&mut self, origin: PeerName) -> Vec<PeerName> {
         gossip_broadcast(&self.peers.graph(), origin)
@@ -125,7 +154,12 @@ impl Topology {
 
     /// Our own entry changed: tell others soon.
     pub(super) fn announce_soon(&mut self, now: Instant) {
-        self.due.announcement.get_or_insert(now + ANNOUNCE_DELAY);
+        let delay = if self.is_sparse {
+            SPARSE_ANNOUNCE_DELAY
+        } else {
+            ANNOUNCE_DELAY
+        };
+        self.due.announcement.get_or_insert(now + delay);
     }
 
     /// A peer's entry goes with the next announcement.
@@ -219,7 +253,7 @@ mod tests {
         assert_eq!(topology.due().announcement, Some(start + ANNOUNCE_DELAY));
         assert_eq!(topology.due().collection, Some(start + COLLECT_DELAY));
         let mut outputs = Outputs::default();
-        topology.calculate_routes(&mut outputs);
+        topology.calculate_routes(std::iter::empty(), &mut outputs);
         assert_eq!((topology.due().routes, outputs.len()), (None, 1));
     }
 

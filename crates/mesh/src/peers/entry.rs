@@ -1,7 +1,7 @@
 //! One entry of the table: a peer and its connections, as that peer sees them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use wire::PeerName;
 use wire::quote::printable;
@@ -15,6 +15,10 @@ use super::shortid::SHORT_IDS;
 pub(crate) const NICKNAME_BYTES_MAX: usize = 255;
 /// Longest address text kept, bytes: an IPv6 address with zone and port.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 64;
+
+/// A member of the backbone counts its versions in these steps. Unlike a new field, that mark passes unchanged through
+/// Weave Net and release 0.1.0, and it comes and goes with an upgrade or downgrade that keeps the incarnation.
+pub(super) const MEMBER_STEP: u64 = 1 << 16;
 
 /// One peer as far as we know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +73,17 @@ impl Adjacency {
 }
 
 impl Adjacency {
+    /// Returns where the other end listens, if that can be dialled. For an inbound connection our own `port` is assumed.
+    pub(crate) fn listener(&self, port: u16) -> Option<SocketAddr> {
+        let address = self.remote_address.parsed()?;
+        let (ip, port) = (
+            address.ip(),
+            if self.outbound { address.port() } else { port },
+        );
+        let is_host = !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST;
+        (is_host && port != 0).then(|| SocketAddr::new(ip, port))
+    }
+
     /// Whether another one says the same, whenever it was said.
     pub(crate) fn says(&self, other: &Self) -> bool {
         (self.outbound, self.established) == (other.outbound, other.established)
@@ -126,7 +141,12 @@ impl Peer {
         self.history.told
     }
 
-    /// Whether a connection of ours leads to it.
+    /// Whether the peer takes part in the backbone.
+    pub(crate) fn is_member(&self) -> bool {
+        self.version > 0 && self.version.is_multiple_of(MEMBER_STEP)
+    }
+
+    /// Whether a listed connection of ours leads to it.
     pub(crate) fn is_held(&self) -> bool {
         self.references > 0
     }

@@ -175,9 +175,10 @@ impl PeerTable {
     /// Makes the version of our entry the next one. What was before is not told any more: nobody
     /// knows what others hold under that version.
     pub(crate) fn rise_above(&mut self, version: u64) {
+        let version = self.version_after(version);
         let own = self.change_own();
-        own.version = version + 1;
-        own.history.restart(version + 1);
+        own.version = version;
+        own.history.restart(version);
     }
 }
 

@@ -3,6 +3,7 @@
 //! Our own entry is one of them; it changes only by what we do.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rand::Rng;
@@ -11,7 +12,7 @@ use wire::handshake::Features;
 use wire::topology::PeerSummary;
 
 use super::doubts::Doubts;
-use super::entry::{NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
+use super::entry::{Adjacency, MEMBER_STEP, NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
 use super::graph::Graph;
 use super::shortid::{SHORT_IDS, ShortIds};
 
@@ -39,6 +40,8 @@ pub(crate) struct PeerTable {
     doubts: Doubts,
     /// Sum over all peers but ourselves.
     adjacency_count: usize,
+    /// The step between the versions of our entry.
+    version_step: u64,
     /// Counts changes of entries.
     revision: u64,
     /// The greatest entry of our name that another incarnation told since last asked.
@@ -67,6 +70,7 @@ impl PeerTable {
             short_ids,
             doubts: Doubts::default(),
             adjacency_count: 0,
+            version_step: 1,
             revision: 0,
             rival: None,
             graph: Arc::default(),
@@ -102,12 +106,47 @@ impl PeerTable {
 
     /// Our own entry, to be changed: counts as a new version.
     pub(crate) fn change_own(&mut self) -> &mut Peer {
+        let version = self.version_after(self.own().version);
         self.revision += 1;
         let own = self.peers.get_mut(&self.us);
         let own = Arc::make_mut(own.expect("we are in our own table"));
-        own.version = own.version.saturating_add(1);
+        own.version = version;
         own.revision = self.revision;
         own
+    }
+
+    /// Returns the first version above this one that our entry may have.
+    pub(super) fn version_after(&self, version: u64) -> u64 {
+        (version - version % self.version_step).saturating_add(self.version_step)
+    }
+
+    /// Marks our entry as that of a member of the backbone. Returns whether that is a change.
+    pub(crate) fn become_member(&mut self) -> bool {
+        let is_new = std::mem::replace(&mut self.version_step, MEMBER_STEP) != MEMBER_STEP;
+        if is_new {
+            self.change_own();
+        }
+        is_new
+    }
+
+    /// Whether a peer takes part in the backbone.
+    pub(crate) fn is_member(&self, name: PeerName) -> bool {
+        self.get(name).is_some_and(Peer::is_member)
+    }
+
+    /// Returns the connections to a peer, as its neighbours list them.
+    pub(crate) fn links_to(&self, name: PeerName) -> impl Iterator<Item = &Adjacency> {
+        let neighbours = self
+            .get(name)
+            .into_iter()
+            .flat_map(|peer| peer.adjacencies.keys());
+        neighbours.filter_map(move |neighbour| self.get(*neighbour)?.adjacencies.get(&name))
+    }
+
+    /// Returns where the peers listen, once for each connection to them. `port` is ours.
+    pub(crate) fn listeners(&self, port: u16) -> impl Iterator<Item = (SocketAddr, PeerName)> {
+        let links = self.peers.values().flat_map(|peer| &peer.adjacencies);
+        links.filter_map(move |(name, link)| Some((link.listener(port)?, *name)))
     }
 
     /// The entry of a peer.

@@ -95,6 +95,9 @@ pub(crate) struct MeshFlags {
     /// Connect only to the peers that are given, not to those learned from other peers.
     #[arg(long)]
     pub(crate) no_discovery: bool,
+    /// Connect to every peer even if the network has more than 64 Weft peers.
+    #[arg(long)]
+    pub(crate) full_mesh: bool,
     /// Do not carry container traffic over TCP where UDP is blocked; a third host then relays it, if one can.
     #[arg(long)]
     pub(crate) no_tcp_fallback: bool,

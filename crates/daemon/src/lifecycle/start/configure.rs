@@ -31,6 +31,7 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     config.trusted_subnets = mesh.trusted_subnets.clone();
     config.conn_limit = mesh.conn_limit;
     config.discovery = mesh.discovery;
+    config.full_mesh = mesh.full_mesh;
     let attempts_max = Descriptors::allowed().attempts_max();
     config.attempts_max = config.attempts_max.min(attempts_max);
     if mesh.password.is_some() {

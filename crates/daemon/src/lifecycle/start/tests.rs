@@ -32,6 +32,7 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
         discovery: true,
         tcp_fallback: true,
         conn_limit: 0,
+        full_mesh: false,
         resume,
         peers: peers.iter().map(|&peer| peer.to_owned()).collect(),
     }

@@ -1,0 +1,160 @@
+//! The backbone of a large network: which peers a member wants links to, and which other links it must keep.
+//!
+//! A hash of its name gives each member a position on each of four circles. It wants its predecessor and its successor on
+//! each. All members have the same table, so both ends of a link reach the same result without negotiating.
+
+use std::collections::BTreeSet;
+
+use wire::PeerName;
+use wire::digest::mix;
+
+/// Up to so many members keep a full mesh.
+pub(crate) const FULL_MESH_MAX: usize = 64;
+const CIRCLES: usize = 4;
+/// How many later peers on a circle are tried in place of a successor that cannot be reached.
+const SUBSTITUTES_MAX: usize = 4;
+/// A member whose circles give it fewer links than this turns to the peers nearby, and tries so many of them.
+const LINKS_MIN: usize = 4;
+const NEARBY_MAX: usize = 16;
+
+fn position(circle: usize, name: PeerName) -> u64 {
+    mix(name.to_u64() | (circle as u64 + 1) << 48)
+}
+
+/// Returns how far apart two peers are on the circle where they are closest.
+fn distance(one: PeerName, other: PeerName) -> u64 {
+    let on = |circle| {
+        position(circle, one)
+            .wrapping_sub(position(circle, other))
+            .cast_signed()
+            .unsigned_abs()
+    };
+    (0..CIRCLES).map(on).fold(u64::MAX, u64::min)
+}
+
+/// What one member knows about the others.
+pub(crate) trait View {
+    /// Whether it has wanted a link to this peer for a while, in vain.
+    fn has_failed(&self, peer: PeerName) -> bool;
+    /// Whether somebody has dialled this peer, which is therefore probably not behind NAT.
+    fn is_dialled(&self, peer: PeerName) -> bool;
+    /// The members to which this peer lists a working link.
+    fn neighbours(&self, peer: PeerName) -> Vec<PeerName>;
+}
+
+/// The members in their order on each circle.
+pub(crate) struct Circles([Vec<(u64, PeerName)>; CIRCLES]);
+
+impl Circles {
+    pub(crate) fn new(members: &[PeerName]) -> Self {
+        Self(std::array::from_fn(|circle| {
+            let mut order =
+                Vec::from_iter(members.iter().map(|name| (position(circle, *name), *name)));
+            order.sort_unstable_by_key(|(position, _)| *position);
+            order
+        }))
+    }
+
+    /// Returns the peers that a member wants links to. Those that have failed stay wanted, so that they are tried again.
+    pub(crate) fn wanted(&self, us: PeerName, view: &impl View) -> BTreeSet<PeerName> {
+        let mut wanted = BTreeSet::new();
+        for (circle, order) in self.0.iter().enumerate() {
+            let (before, after) =
+                order.split_at(order.partition_point(|(at, _)| *at < position(circle, us)));
+            let mut others = after
+                .iter()
+                .chain(before)
+                .map(|(_, name)| *name)
+                .filter(|name| *name != us);
+            wanted.extend(others.next_back());
+            let successor = others.next();
+            let substitutes = others
+                .filter(|name| view.is_dialled(*name))
+                .take(SUBSTITUTES_MAX);
+            for peer in successor.into_iter().chain(substitutes) {
+                wanted.insert(peer);
+                if !view.has_failed(peer) {
+                    break;
+                }
+            }
+        }
+        let mut hopeful = wanted
+            .iter()
+            .filter(|peer| !view.has_failed(**peer))
+            .count();
+        if hopeful < LINKS_MIN {
+            for peer in nearby(us, view) {
+                hopeful += usize::from(
+                    hopeful < LINKS_MIN && wanted.insert(peer) && !view.has_failed(peer),
+                );
+            }
+        }
+        wanted
+    }
+}
+
+/// Returns our neighbours, and then theirs. These are probably at our own site, which may have few of all members.
+fn nearby(us: PeerName, view: &impl View) -> Vec<PeerName> {
+    let own = BTreeSet::from_iter(view.neighbours(us));
+    let theirs = BTreeSet::from_iter(own.iter().flat_map(|peer| view.neighbours(*peer)));
+    let all = own
+        .union(&theirs)
+        .filter(|peer| **peer != us && (own.contains(peer) || view.is_dialled(**peer)));
+    let mut all = Vec::from_iter(all.copied());
+    all.sort_by_key(|peer| (!own.contains(peer), distance(us, *peer)));
+    all.truncate(NEARBY_MAX);
+    all
+}
+
+/// The minimum spanning forest of the working links, weighted by [`distance`].
+///
+/// Its links are kept even if neither end wants them, so any number of members can give up other links at the same time without
+/// splitting the network. Where a circle is complete, it consists of wanted links only.
+pub(crate) struct Forest {
+    /// A union-find structure.
+    parents: Vec<usize>,
+    links: Vec<(usize, usize)>,
+}
+
+impl Forest {
+    /// `links` are pairs of indexes into `names`, which ascend. Each has the lower index first.
+    pub(crate) fn new(names: &[PeerName], links: impl Iterator<Item = (usize, usize)>) -> Self {
+        let mut links = Vec::from_iter(
+            links.map(|(one, other)| (distance(names[one], names[other]), one, other)),
+        );
+        links.sort_unstable();
+        let mut forest = Self {
+            parents: (0..names.len()).collect(),
+            links: Vec::new(),
+        };
+        for (_, one, other) in links {
+            let roots = (forest.root(one), forest.root(other));
+            if roots.0 != roots.1 {
+                forest.parents[roots.0] = roots.1;
+                forest.links.push((one, other));
+            }
+        }
+        forest.links.sort_unstable();
+        forest
+    }
+
+    /// Returns whether a link between two peers is in the forest, or would join two of its trees.
+    pub(crate) fn needs(&mut self, one: usize, other: usize) -> bool {
+        self.root(one) != self.root(other)
+            || self
+                .links
+                .binary_search(&(one.min(other), one.max(other)))
+                .is_ok()
+    }
+
+    fn root(&mut self, mut peer: usize) -> usize {
+        while self.parents[peer] != peer {
+            self.parents[peer] = self.parents[self.parents[peer]];
+            peer = self.parents[peer];
+        }
+        peer
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,297 @@
+//! The review of links: whom to dial, which links our entry lists, and which end (docs/internals/mesh.md).
+//!
+//! ```text
+//!            an end needs it in the backbone                 no end has traffic for it
+//!   listed ◄─────────────────────────────────── unlisted ─────────────────────────────► closed
+//!          ───────────────────────────────────►
+//!            no end does
+//! ```
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use tracing::info;
+use wire::reach::{CAPABILITY, Interest, Message, Wish};
+use wire::{LinkId, PeerName};
+
+use super::limit::no_direct_room;
+use super::links::Links;
+use crate::backbone::{FULL_MESH_MAX, Forest};
+use crate::link::{HEARTBEAT_INTERVAL, Link};
+use crate::maker::{Ending, Restriction};
+use crate::peers::Adjacency;
+use crate::sparse::{Connected, Situation, UNLISTED_MAX};
+
+/// How long a link stays after both ends have given it up. Peers whose routes are outdated still send through it.
+const LINGER: Duration = Duration::from_secs(10);
+/// The most addresses at which one peer is dialled.
+const ADDRESSES_MAX: usize = 4;
+/// Why such a link ends.
+pub(super) const UNUSED: &str = "neither host needs it any more";
+
+impl Links<'_> {
+    /// Reviews all links. Returns those that have become listed, each with whether its peer may lack what we know.
+    pub(super) fn review(&mut self, now: Instant) -> Vec<(LinkId, bool)> {
+        let members = self.follow_size(now);
+        if self.dials.sparse.is_sparse() {
+            let state = |(peer, id)| (peer, self.table.introduced(id).is_established);
+            let (connected, room) = (
+                Connected::from_iter(self.table.connections().map(state)),
+                self.table.unlisted_room(),
+            );
+            self.dials
+                .sparse
+                .choose(&self.topology.peers, &members, &connected, room, now);
+        }
+        if self.config.may_be_sparse() {
+            self.heal(now);
+        }
+        let mut forest = None;
+        let links = Vec::from_iter(self.table.connections());
+        let interests = Vec::from_iter(
+            links
+                .into_iter()
+                .map(|(peer, id)| (id, self.interest(peer, id, &mut forest))),
+        );
+        let listed = interests
+            .into_iter()
+            .filter_map(|(id, interest)| self.apply(id, interest, now))
+            .collect();
+        self.follow_unconnected(now);
+        self.dials.look_again();
+        listed
+    }
+
+    /// Marks our entry in a large network, and decides whether the mesh is sparse. Returns the members.
+    fn follow_size(&mut self, now: Instant) -> Vec<PeerName> {
+        let (topology, sparse) = (&mut *self.topology, &mut self.dials.sparse);
+        if self.config.may_be_sparse()
+            && topology.peers.len() > FULL_MESH_MAX
+            && topology.peers.become_member()
+        {
+            topology.announce_soon(now);
+        }
+        let members = Vec::from_iter(
+            topology
+                .peers
+                .iter()
+                .filter(|(_, it)| it.is_member())
+                .map(|(name, _)| name),
+        );
+        sparse.follow_size(
+            &topology.peers,
+            self.config.may_be_sparse().then_some(members.len()),
+            now,
+        );
+        match (topology.is_sparse, sparse.is_sparse()) {
+            (false, true) => {
+                info!("the network has more than {FULL_MESH_MAX} Weft peers; keeping a sparse mesh")
+            }
+            (true, false) => info!(
+                "the network has at most {FULL_MESH_MAX} Weft peers; returning to a full mesh"
+            ),
+            (false, false) | (true, true) => {}
+        }
+        topology.is_sparse = sparse.is_sparse();
+        members
+    }
+
+    fn heal(&mut self, now: Instant) {
+        let outbound = self.table.connections().filter(|(_, id)| id.is_outbound());
+        let situation = Situation {
+            peers: &self.topology.peers,
+            routes: self.topology.established().unicast(),
+            named: self.dials.maker.direct_addresses(),
+            met: outbound
+                .filter_map(|(peer, id)| Some((self.table.get(id)?.remote, peer)))
+                .collect(),
+            port: self.config.port,
+            is_sparse: self.topology.is_sparse,
+        };
+        for (address, welcome) in self.dials.sparse.healing.review(&situation, now, self.rng) {
+            self.dials.maker.recall_at(address, welcome, now);
+        }
+    }
+
+    /// Remembers the peer of a listed link that has ended in silence.
+    pub(super) fn note_loss(&mut self, id: LinkId, link: &Link, now: Instant) {
+        let is_silent = link.is_deserted(now) || link.silence(now) > HEARTBEAT_INTERVAL;
+        if let Some(introduced) = link
+            .introduced()
+            .filter(|_| is_silent && self.topology.is_sparse)
+        {
+            let port = if id.is_outbound() && introduced.punched.is_none() {
+                link.remote.port()
+            } else {
+                self.config.port
+            };
+            self.dials.sparse.healing.note_silent(
+                introduced.remote(),
+                SocketAddr::new(link.remote.ip(), port),
+                now,
+            );
+        }
+    }
+
+    /// Returns what the connection maker may dial.
+    pub(super) fn restriction(&self) -> Restriction {
+        let (sparse, peers) = (&self.dials.sparse, &self.topology.peers);
+        let missing = sparse
+            .dialled
+            .iter()
+            .filter(|peer| self.table.connection_to(**peer).is_none());
+        let addresses = missing.flat_map(|peer| {
+            let all = peers
+                .links_to(*peer)
+                .filter_map(|link| link.listener(self.config.port));
+            BTreeSet::from_iter(all).into_iter().take(ADDRESSES_MAX)
+        });
+        let is_restricted = self.config.may_be_sparse() && !sparse.dials_all(peers.len());
+        Restriction {
+            discovered: is_restricted.then(|| addresses.collect()),
+            spared: sparse.healing.spared.clone(),
+        }
+    }
+
+    /// Returns what we want of a link.
+    fn interest(&mut self, peer: PeerName, id: LinkId, forest: &mut Option<Forest>) -> Interest {
+        let (sparse, link) = (&self.dials.sparse, self.table.introduced(id));
+        if !sparse.is_sparse()
+            || !link.understands(CAPABILITY)
+            || sparse.backbone.contains(&peer)
+            || sparse.healing.keeps(peer)
+        {
+            return Interest::Listed;
+        }
+        let graph = self.topology.peers.graph();
+        // The members stay connected among themselves, because other peers do not relay all their messages.
+        let forest = forest.get_or_insert_with(|| {
+            let is_member =
+                Vec::from_iter(self.topology.peers.iter().map(|(_, it)| it.is_member()));
+            let edges = graph.established.symmetric();
+            let links =
+                (0..edges.len()).flat_map(|one| edges.of(one).map(move |other| (one, other)));
+            Forest::new(
+                &graph.names,
+                links.filter(|(one, other)| one < other && is_member[*one] && is_member[*other]),
+            )
+        });
+        let may_connect = link.is_established || link.listing.is_listed;
+        if may_connect
+            && graph
+                .index(peer)
+                .is_none_or(|peer| forest.needs(graph.us, peer))
+        {
+            Interest::Listed
+        } else if sparse.has_traffic(peer) {
+            Interest::Traffic
+        } else {
+            Interest::None
+        }
+    }
+
+    /// Tells the other end what we want, and lists, unlists or ends the link. Returns as [`Self::review`] does.
+    fn apply(&mut self, id: LinkId, interest: Interest, now: Instant) -> Option<(LinkId, bool)> {
+        let link = self.table.introduced(id);
+        let (peer, before) = (link.remote(), link.listing);
+        let mut listing = before;
+        listing.ours = Wish {
+            interest,
+            is_established: link.is_established && self.topology.is_sparse,
+        };
+        listing.is_listed = listing.interest() == Interest::Listed;
+        listing.unwanted_since =
+            (listing.interest() == Interest::None).then(|| before.unwanted_since.unwrap_or(now));
+        let is_new = listing.is_listed && !before.is_listed;
+        if is_new
+            && !self.dials.sparse.has_traffic(peer)
+            && let Err(error) = self.check_limit()
+        {
+            self.say_full(id);
+            self.end(id, &error, Ending::Full, now);
+            return None;
+        }
+        let is_fresh = !listing.is_listed
+            && before.ours.interest == Interest::None
+            && !before.ours.is_established
+            && listing.interest() == Interest::Traffic;
+        if is_fresh
+            && self.table.connection_count() - self.topology.peers.own().adjacencies.len()
+                > UNLISTED_MAX
+        {
+            self.say_full(id);
+            self.end(id, &no_direct_room(), Ending::Full, now);
+            return None;
+        }
+        if listing.ours != before.ours && link.understands(CAPABILITY) {
+            let from = (self.config.name, wire::reach::CHANNEL);
+            self.table.send_to_neighbour(
+                id,
+                from,
+                Message::Wish(listing.ours).encode(),
+                self.outputs,
+            );
+        }
+        self.table.introduced_mut(id).listing = listing;
+        if is_new {
+            self.topology
+                .peers
+                .hold(&self.table.introduced(id).features);
+            self.list(id, now);
+        } else if before.is_listed && !listing.is_listed {
+            self.topology.peers.release(peer);
+            self.unlist(peer, now);
+        }
+        if listing
+            .unwanted_since
+            .is_some_and(|since| self.dials.sparse.has_come(since + LINGER, now))
+        {
+            self.end(id, UNUSED, Ending::Unused, now);
+        }
+        is_new.then(|| {
+            (
+                id,
+                !self.topology.established().unicast().contains_key(&peer),
+            )
+        })
+    }
+
+    /// Adds a connection to our entry.
+    pub(super) fn list(&mut self, id: LinkId, now: Instant) {
+        let (link, introduced) = (
+            self.table.get(id).expect("our connections have links"),
+            self.table.introduced(id),
+        );
+        // Others would dial the remote port of an outbound link, and after a simultaneous open nobody listens there.
+        let is_dialled = id.is_outbound() && introduced.punched.is_none();
+        let adjacency = Adjacency {
+            established: introduced.is_established,
+            ..Adjacency::new(link.remote, is_dialled)
+        };
+        self.topology.withhold_short_id(now);
+        self.topology
+            .peers
+            .change_own()
+            .set_adjacency(introduced.remote(), adjacency);
+        self.topology.announce_with_us(introduced.remote());
+        self.topology.request_routes(now);
+        self.topology.announce_soon(now);
+    }
+
+    /// Removes the connection to a peer from our entry.
+    pub(super) fn unlist(&mut self, peer: PeerName, now: Instant) {
+        self.topology.peers.change_own().remove_adjacency(peer);
+        self.topology.request_routes(now);
+        self.topology.announce_soon(now);
+    }
+
+    /// The other end says what it wants of a link.
+    pub(super) fn receive_wish(&mut self, id: LinkId, wish: Wish, now: Instant) {
+        let before = std::mem::replace(&mut self.table.introduced_mut(id).listing.theirs, wish);
+        if before.is_established != wish.is_established {
+            self.topology.request_routes(now);
+        }
+        self.dials.sparse.review_by(now);
+    }
+}

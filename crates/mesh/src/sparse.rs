@@ -1,0 +1,250 @@
+//! Whether the mesh is sparse, and to whom this peer then wants links: its neighbours in the [backbone](crate::backbone), and
+//! the peers that its containers send to. `mesh::listing` acts on it.
+
+mod healing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use wire::PeerName;
+
+use crate::TokenBucket;
+use crate::backbone::{Circles, FULL_MESH_MAX, View};
+use crate::peers::PeerTable;
+pub(crate) use healing::{Healing, Situation};
+
+/// The most links that are not listed in our entry. They do not count towards the connection limit.
+pub(crate) const UNLISTED_MAX: usize = 1024;
+/// How long after the last frame a direct link is no longer wanted.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// How long discovery pauses when the table has grown large, so that the members can mark their entries.
+const MARKING: Duration = Duration::from_secs(5);
+/// How long the mesh stays sparse with few members. A restart or a partition must not start thousands of handshakes.
+const SHRINKING: Duration = Duration::from_mins(5);
+/// How long a wanted peer has to connect, and a connected one to become established, before others are tried too.
+const CONNECTING: Duration = Duration::from_secs(5);
+const ESTABLISHING: Duration = Duration::from_secs(15);
+/// How long the end with the higher name waits before it dials too.
+const STAGGER: Duration = Duration::from_millis(300);
+/// How long a peer that has asked for a link is dialled.
+const INVITATION: Duration = Duration::from_secs(10);
+/// The rate limit of new peers to dial for our traffic, and separately at their request.
+const BURST: u32 = 32;
+const DIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// The shortest interval between reviews that no change of the routes causes.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How the peers of the table are linked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// There are few, so each links to every other.
+    Small,
+    /// There are many, and it is not known until then how many are members.
+    Undecided(Instant),
+    /// There are many, but few members, so the mesh is full too.
+    Mixed,
+    /// There are many members, or few until then.
+    Sparse(Option<Instant>),
+}
+
+/// The wishes of this peer.
+#[derive(Debug)]
+pub(crate) struct Sparse {
+    mode: Mode,
+    /// Our neighbours in the backbone.
+    pub(crate) backbone: BTreeSet<PeerName>,
+    /// When our containers last sent to each peer.
+    traffic: BTreeMap<PeerName, Instant>,
+    /// The peers that have asked for a link, and when.
+    invitations: BTreeMap<PeerName, Instant>,
+    /// The wanted peers without an established link, and since when.
+    pub(crate) sought: BTreeMap<PeerName, Instant>,
+    /// Those whose turn to be dialled has come.
+    pub(crate) dialled: Vec<PeerName>,
+    pub(crate) healing: Healing,
+    own_budget: TokenBucket,
+    invitation_budget: TokenBucket,
+    reviewed_at: Instant,
+    due: Option<Instant>,
+}
+
+/// Our connections, each with whether it is established.
+pub(crate) type Connected = BTreeMap<PeerName, bool>;
+
+impl Sparse {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            mode: Mode::Small,
+            backbone: BTreeSet::new(),
+            traffic: BTreeMap::new(),
+            invitations: BTreeMap::new(),
+            sought: BTreeMap::new(),
+            dialled: Vec::new(),
+            healing: Healing::default(),
+            own_budget: TokenBucket::with_rate(BURST, DIAL_INTERVAL, now),
+            invitation_budget: TokenBucket::with_rate(BURST, DIAL_INTERVAL, now),
+            reviewed_at: now,
+            due: None,
+        }
+    }
+
+    pub(crate) const fn is_sparse(&self) -> bool {
+        matches!(self.mode, Mode::Sparse(_))
+    }
+
+    /// Returns whether every peer of a table of this size is to be dialled.
+    pub(crate) fn dials_all(&self, peers: usize) -> bool {
+        self.mode == Mode::Mixed || self.mode == Mode::Small && peers <= FULL_MESH_MAX
+    }
+
+    /// When the next review is due.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        let due = self.due.into_iter().chain(self.healing.due()).min()?;
+        Some(due.max(self.reviewed_at + REVIEW_INTERVAL))
+    }
+
+    /// Asks for a review at this time at the latest.
+    pub(crate) fn review_by(&mut self, at: Instant) {
+        self.due = self.due.into_iter().chain([at]).min();
+    }
+
+    /// Returns whether a time has come, and asks for a review at that time if not.
+    pub(crate) fn has_come(&mut self, at: Instant, now: Instant) -> bool {
+        if at > now {
+            self.review_by(at);
+        }
+        at <= now
+    }
+
+    /// Our containers have sent to a peer.
+    pub(crate) fn note_traffic(&mut self, peer: PeerName, now: Instant) {
+        if self.traffic.insert(peer, now).is_none() && self.is_sparse() {
+            self.review_by(now);
+        }
+    }
+
+    /// Returns whether they have done so lately.
+    pub(crate) fn has_traffic(&self, peer: PeerName) -> bool {
+        self.traffic.contains_key(&peer)
+    }
+
+    /// A peer that cannot dial us asks for a link. Returns whether that makes it wanted.
+    pub(crate) fn invite(&mut self, peer: PeerName, now: Instant) -> bool {
+        let is_admitted = self.is_sparse()
+            && !self.sought.contains_key(&peer)
+            && self.invitation_budget.take(now).is_ok();
+        if is_admitted {
+            self.invitations.insert(peer, now);
+            self.review_by(now);
+        }
+        is_admitted
+    }
+
+    /// Begins a review: forgets what has expired, and decides the mode. Without `members` this peer does not take part.
+    pub(crate) fn follow_size(&mut self, peers: &PeerTable, members: Option<usize>, now: Instant) {
+        (self.reviewed_at, self.due) = (now, None);
+        self.traffic
+            .retain(|peer, at| now < *at + IDLE_TIMEOUT && peers.get(*peer).is_some());
+        self.invitations.retain(|_, at| now < *at + INVITATION);
+        self.mode = match self.mode {
+            _ if members.is_none() => Mode::Mixed,
+            _ if members > Some(FULL_MESH_MAX) => Mode::Sparse(None),
+            Mode::Sparse(until) if until.is_none_or(|until| now < until) => {
+                Mode::Sparse(until.or(Some(now + SHRINKING)))
+            }
+            _ if peers.len() <= FULL_MESH_MAX => Mode::Small,
+            Mode::Small => Mode::Undecided(now + MARKING),
+            Mode::Undecided(until) if now < until => self.mode,
+            Mode::Undecided(_) | Mode::Mixed | Mode::Sparse(_) => Mode::Mixed,
+        };
+        if let Mode::Undecided(until) | Mode::Sparse(Some(until)) = self.mode {
+            self.review_by(until);
+        }
+        self.dialled.clear();
+        if !self.is_sparse() {
+            self.backbone.clear();
+            self.sought.clear();
+        }
+    }
+
+    /// Chooses the peers to link to in a sparse mesh. There is `room` for so many more unlisted links.
+    pub(crate) fn choose(
+        &mut self,
+        peers: &PeerTable,
+        members: &[PeerName],
+        connected: &Connected,
+        mut room: usize,
+        now: Instant,
+    ) {
+        let lacks_link = |peer: &PeerName| connected.get(peer) != Some(&true);
+        let patience = |peer: &PeerName| {
+            if connected.contains_key(peer) {
+                ESTABLISHING
+            } else {
+                CONNECTING
+            }
+        };
+        let before = std::mem::take(&mut self.sought);
+        let failed = before
+            .iter()
+            .filter(|(peer, since)| lacks_link(peer) && **since + patience(peer) <= now);
+        let failed = failed.map(|(peer, _)| *peer).collect();
+        self.backbone = Circles::new(members).wanted(peers.us(), &TableView { peers, failed });
+
+        let asking = self.backbone.iter().chain(self.invitations.keys());
+        let mut wanted = BTreeSet::from_iter(asking.copied().filter(lacks_link));
+        for peer in Vec::from_iter(self.traffic.keys().copied().filter(lacks_link)) {
+            let is_admitted = room > 0
+                && (before.contains_key(&peer)
+                    || self
+                        .own_budget
+                        .take(now)
+                        .map_err(|at| self.review_by(at))
+                        .is_ok());
+            room -= usize::from(is_admitted && wanted.insert(peer));
+        }
+        for peer in wanted {
+            let since = before.get(&peer).copied().unwrap_or(now);
+            self.sought.insert(peer, since);
+            self.has_come(since + patience(&peer), now);
+            // Nobody knows of a newcomer yet, so it dials at once.
+            if peers.us() < peer || connected.len() <= 1 || self.has_come(since + STAGGER, now) {
+                self.dialled.push(peer);
+            }
+        }
+        let idle = self.traffic.values().map(|at| *at + IDLE_TIMEOUT);
+        if let Some(expiry) = idle
+            .chain(self.invitations.values().map(|at| *at + INVITATION))
+            .min()
+        {
+            self.review_by(expiry);
+        }
+    }
+}
+
+struct TableView<'a> {
+    peers: &'a PeerTable,
+    failed: BTreeSet<PeerName>,
+}
+
+impl View for TableView<'_> {
+    fn has_failed(&self, peer: PeerName) -> bool {
+        self.failed.contains(&peer)
+    }
+
+    fn is_dialled(&self, peer: PeerName) -> bool {
+        self.peers.links_to(peer).any(|link| link.outbound)
+    }
+
+    fn neighbours(&self, peer: PeerName) -> Vec<PeerName> {
+        let links = self
+            .peers
+            .get(peer)
+            .into_iter()
+            .flat_map(|entry| &entry.adjacencies);
+        links
+            .filter(|(name, link)| link.established && self.peers.is_member(**name))
+            .map(|(name, _)| *name)
+            .collect()
+    }
+}

@@ -1,0 +1,228 @@
+//! Finds the peers that a sparse mesh has lost, without a thousand hosts dialling the same address.
+//!
+//! Each part of a split network closes its own circles, and forgets the rest. The ways back are the neighbours that went
+//! silent, and the addresses that the operator named. A named address is spared while its peer is reached anyway.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use wire::PeerName;
+
+use crate::backbone::FULL_MESH_MAX;
+use crate::maker::Welcome;
+use crate::peers::PeerTable;
+
+/// The mean interval between two rounds of dials.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// How many silent neighbours are remembered, and for how long.
+const LOST_MAX: usize = 32;
+const LOST_MEMORY: Duration = Duration::from_hours(24);
+/// How long the table may still show a lost peer, because its other links have not timed out yet.
+const LOST_GRACE: Duration = Duration::from_mins(2);
+/// Links to named peers stay in the backbone if at most so many are named, and the peer has at most so many links.
+const KEPT_MAX: usize = 8;
+const CROWD: usize = 32;
+/// How long peers take to give up the links of a full mesh. Until then all of them look crowded.
+const THINNING: Duration = Duration::from_secs(10);
+/// How many members dial a missing address of a long list in each round, on average.
+const CALLERS: usize = 8;
+/// At the start, a long list is dialled in steps that grow fourfold. The first connection gets time to bring the table.
+const FIRST_STEP: usize = 8;
+const STEP_INTERVAL: Duration = Duration::from_millis(250);
+const TABLE_WAIT: Duration = Duration::from_secs(3);
+
+/// What is remembered between reviews.
+#[derive(Debug, Default)]
+pub(crate) struct Healing {
+    /// The neighbours that went silent, with their addresses and since when. The next to be dialled is first.
+    lost: VecDeque<(PeerName, SocketAddr, Instant)>,
+    /// The peer at each named address of a short list, as far as it is known.
+    owners: BTreeMap<SocketAddr, PeerName>,
+    /// The named addresses that are not dialled.
+    pub(crate) spared: BTreeSet<SocketAddr>,
+    thinned_at: Option<Instant>,
+    /// How many addresses of a long list have been released, and when the next are.
+    released: usize,
+    next_step: Option<Instant>,
+    has_waited: bool,
+    next_round: Option<Instant>,
+}
+
+/// The network as a review finds it.
+pub(crate) struct Situation<'a> {
+    pub(crate) peers: &'a PeerTable,
+    /// The peers that frames can reach, with their next hops.
+    pub(crate) routes: &'a BTreeMap<PeerName, PeerName>,
+    pub(crate) named: BTreeSet<SocketAddr>,
+    /// The peers at the addresses of our outbound connections.
+    pub(crate) met: BTreeMap<SocketAddr, PeerName>,
+    pub(crate) port: u16,
+    pub(crate) is_sparse: bool,
+}
+
+impl Healing {
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.next_round.into_iter().chain(self.next_step).min()
+    }
+
+    /// A link has timed out. A peer that closed its link is not remembered, because it may have left for another network.
+    pub(crate) fn note_silent(&mut self, peer: PeerName, address: SocketAddr, now: Instant) {
+        self.lost.retain(|(lost, ..)| *lost != peer);
+        self.lost.truncate(LOST_MAX - 1);
+        self.lost.push_front((peer, address, now));
+    }
+
+    /// Returns whether the link to a peer stays in the backbone because the operator named it.
+    pub(crate) fn keeps(&self, peer: PeerName) -> bool {
+        self.owners
+            .iter()
+            .any(|(address, owner)| *owner == peer && !self.spared.contains(address))
+    }
+
+    /// Decides which named addresses are spared. Returns the addresses to dial once.
+    pub(crate) fn review(
+        &mut self,
+        at: &Situation<'_>,
+        now: Instant,
+        rng: &mut StdRng,
+    ) -> Vec<(SocketAddr, Welcome)> {
+        let is_round = self.next_round.take_if(|due| *due <= now).is_some();
+        let is_long = at.named.len() > FULL_MESH_MAX;
+        self.owners
+            .retain(|address, _| at.is_sparse && !is_long && at.named.contains(address));
+        self.next_step.take_if(|_| at.is_sparse || !is_long);
+        self.thinned_at.take_if(|_| !at.is_sparse);
+        let mut dials = Vec::new();
+        match (at.is_sparse, is_long) {
+            (false, false) => self.spared.clear(),
+            (false, true) => self.release_in_steps(at, now, rng),
+            (true, false) => self.spare_reached(at, is_round, now),
+            (true, true) => {
+                self.spared.clone_from(&at.named);
+                self.released = 0;
+                dials.extend(
+                    is_round
+                        .then(|| sample_missing(at, rng))
+                        .into_iter()
+                        .flatten(),
+                );
+            }
+        }
+        if is_round {
+            dials.extend(self.take_turns(at, now));
+        }
+        if !self.lost.is_empty() || at.is_sparse && !self.spared.is_empty() {
+            self.next_round
+                .get_or_insert_with(|| now + INTERVAL.mul_f64(rng.random_range(0.5..1.5)));
+        }
+        dials
+    }
+
+    fn spare_reached(&mut self, at: &Situation<'_>, is_round: bool, now: Instant) {
+        let thinning = if at.peers.own().adjacencies.len() > CROWD {
+            THINNING
+        } else {
+            Duration::ZERO
+        };
+        let is_thinned = *self.thinned_at.get_or_insert(now + thinning) <= now;
+        let is_named = |(address, _): &(SocketAddr, PeerName)| at.named.contains(address);
+        self.owners
+            .retain(|_, owner| at.peers.get(*owner).is_some());
+        if self.owners.len() < at.named.len() {
+            self.owners
+                .extend(at.peers.listeners(at.port).filter(is_named));
+        }
+        self.owners.extend(
+            at.met
+                .iter()
+                .map(|(address, peer)| (*address, *peer))
+                .filter(is_named),
+        );
+        // A missing peer is dialled from the next round on, which comes at another moment on each host.
+        let is_reached = |address: &SocketAddr| {
+            self.owners
+                .get(address)
+                .is_some_and(|it| at.routes.contains_key(it))
+        };
+        self.spared
+            .retain(|address| at.named.contains(address) && (!is_round || is_reached(address)));
+        for (address, owner) in self
+            .owners
+            .iter()
+            .filter(|(address, _)| is_reached(address))
+        {
+            let is_crowded = is_thinned
+                && at
+                    .peers
+                    .get(*owner)
+                    .is_some_and(|it| it.adjacencies.len() > CROWD);
+            self.spared
+                .extend((is_crowded || at.named.len() > KEPT_MAX).then_some(*address));
+        }
+    }
+
+    fn release_in_steps(&mut self, at: &Situation<'_>, now: Instant, rng: &mut StdRng) {
+        if self.released == 0 {
+            self.spared.clone_from(&at.named);
+        }
+        if self.spared.is_empty() || self.next_step.is_some_and(|due| now < due) {
+            return;
+        }
+        if at.peers.len() > 1 && !std::mem::replace(&mut self.has_waited, true) {
+            self.next_step = Some(now + TABLE_WAIT);
+            return;
+        }
+        let count = FIRST_STEP.max(3 * self.released);
+        let mut waiting = Vec::from_iter(std::mem::take(&mut self.spared));
+        waiting.shuffle(rng);
+        self.spared.extend(waiting.into_iter().skip(count));
+        self.released += count;
+        self.next_step = (!self.spared.is_empty()).then_some(now + STEP_INTERVAL);
+    }
+
+    /// Returns the lost neighbours whose turn it is: one, or several if we are alone.
+    fn take_turns(&mut self, at: &Situation<'_>, now: Instant) -> Vec<(SocketAddr, Welcome)> {
+        let is_back = |peer: &PeerName| at.routes.contains_key(peer);
+        self.lost.retain(|(peer, _, since)| {
+            now < *since
+                + if is_back(peer) {
+                    LOST_GRACE
+                } else {
+                    LOST_MEMORY
+                }
+        });
+        let count = if at.routes.len() == 1 { CALLERS } else { 1 };
+        let due = Vec::from_iter(
+            self.lost
+                .iter()
+                .filter(|(peer, ..)| !is_back(peer))
+                .take(count)
+                .copied(),
+        );
+        self.lost.retain(|it| !due.contains(it));
+        self.lost.extend(&due);
+        due.into_iter()
+            .map(|(peer, address, _)| (address, Welcome::Only(peer)))
+            .collect()
+    }
+}
+
+/// Returns this member's share of the named addresses at which no peer is reached.
+fn sample_missing(at: &Situation<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, Welcome)> {
+    let mut missing = at.named.clone();
+    for (address, peer) in at.peers.listeners(at.port) {
+        if missing.contains(&address) && at.routes.contains_key(&peer) {
+            missing.remove(&address);
+        }
+    }
+    let count = (CALLERS * missing.len() + rng.random_range(0..at.routes.len())) / at.routes.len();
+    let missing = Vec::from_iter(missing);
+    missing
+        .sample(rng, count.min(CALLERS / 2))
+        .map(|address| (*address, Welcome::Anybody))
+        .collect()
+}
