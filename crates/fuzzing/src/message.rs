@@ -9,6 +9,10 @@ use wire::message::{FrameReader, Message, MessageError, encode_frame, encode_fra
 pub fn run(bytes: &[u8]) {
     read_message(bytes);
     read_news(bytes);
+    if let Ok(message) = wire::reach::Message::decode(bytes) {
+        assert_eq!(wire::reach::Message::decode(&message.encode()), Ok(message));
+    }
+    read_difference(bytes);
     if let Ok(Some(message)) = wire::passphrase::Message::decode(bytes) {
         assert_eq!(
             wire::passphrase::Message::decode(&message.encode()),
@@ -42,6 +46,15 @@ fn read_news(bytes: &[u8]) {
     if let Ok(news) = TopologyNews::decode(bytes) {
         assert_eq!(TopologyNews::decode(&news.encode()), Ok(news));
     }
+}
+
+/// The second half of the input as a difference to the first, and as a message to make one of.
+fn read_difference(bytes: &[u8]) {
+    use wire::diff::{MESSAGE_BYTES_MAX, apply, encode};
+    let (base, rest) = bytes[..bytes.len().min(MESSAGE_BYTES_MAX)]
+        .split_at(bytes.len().min(MESSAGE_BYTES_MAX) / 2);
+    assert!(apply(base, rest).unwrap_or_default().len() <= MESSAGE_BYTES_MAX);
+    assert_eq!(apply(base, &encode(base, rest)).as_deref(), Ok(rest));
 }
 
 fn read_frames(stream: &[u8], piece_bytes: usize) {

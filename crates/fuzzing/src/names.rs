@@ -161,6 +161,7 @@ impl Scene {
             peers: known.map(|n| (name(n), incarnation)).collect(),
             wefts: usize::from(mask >> 6),
             originals: usize::from(mask >> 5 & 1),
+            bucket_neighbours: [name(1)].into(),
             has_namesake: mask & 0x11 == 0x11,
         };
         self.registry.handle_mesh(view, self.now);
@@ -310,6 +311,7 @@ fn any_news(input: &mut Unstructured<'_>) -> Result<NamesNews> {
             is_answer: input.arbitrary()?,
         }),
         1 => NamesNews::Shelves {
+            scope: wire::digest::Scope::ALL,
             known: shelves(input)?,
             hidden: shelves(input)?,
         },

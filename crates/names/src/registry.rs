@@ -72,6 +72,8 @@ pub struct MeshView {
     pub wefts: usize,
     /// Neighbours that do not.
     pub originals: usize,
+    /// Neighbours with which a comparison is narrowed down by buckets first.
+    pub bucket_neighbours: BTreeSet<PeerName>,
     /// Whether another machine has our name: then we contradict nobody.
     pub has_namesake: bool,
 }

@@ -14,6 +14,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use wire::digest::mix;
+
 use crate::{Change, Hostname, Live};
 
 /// Seconds since the registry began.
@@ -310,14 +312,6 @@ fn mark(key: &Key, version: u64) -> u64 {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
     mix(mix(hash ^ u64::from(key.address.to_bits())) ^ version) & MARK_MASK
-}
-
-/// Finaliser of splitmix64.
-pub(crate) fn mix(value: u64) -> u64 {
-    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ value >> 31
 }
 
 #[cfg(test)]

@@ -112,6 +112,7 @@ impl Names {
                 .collect(),
             wefts: mesh.listeners(WEFT_CHANNEL),
             originals: mesh.listeners(CHANNEL),
+            bucket_neighbours: mesh.bucket_neighbours(),
             has_namesake: mesh.namesake().is_some(),
         };
         let is_news = known != self.known;

@@ -7,6 +7,8 @@
 //! 2 entries   per entry: name, uid, version, u8 flags, [u16 short id],
 //!             whole:  u8 length, nickname;      count, connections
 //!             change: base version, u32 check;  count, connections; count, names removed
+//! 3 narrowing a step of [`crate::digest`]
+//! 4 have      u128 scope, then as 1
 //! connection  name, u8 flags, address: 4 + 2 bytes, 16 + 2 bytes, or u8 length and text
 //! ```
 //!
@@ -17,11 +19,14 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 
 use crate::PeerName;
 use crate::compact::{CompactError, Reader, flag, put_text, put_varint};
+use crate::digest::{Narrowing, Scope};
 use crate::topology::ConnectionSummary;
 
 const DIGEST: u8 = 0;
 const HAVE: u8 = 1;
 const ENTRIES: u8 = 2;
+const NARROWING: u8 = 3;
+const SCOPED_HAVE: u8 = 4;
 
 const HAS_SHORT_ID: u8 = 1;
 const IS_CHANGE: u8 = 2;
@@ -42,13 +47,15 @@ pub enum TopologyNews {
     Digest(u64),
     /// Which version of each entry the sender has; the receiver answers with what is newer.
     Have {
-        /// Whether this is all the sender knows; else only these are asked for.
-        complete: bool,
+        /// The part of the table in which this is all the sender knows. Without one, only these entries are asked for.
+        complete: Option<Scope>,
         /// Name, incarnation, version.
         entries: Vec<KnownEntry>,
     },
     /// What the sender knows about some peers.
     Entries(Vec<EntryNews>),
+    /// A step between `Digest` and `Have` in a large network.
+    Narrowing(Narrowing),
 }
 
 /// Which version of a peer's entry somebody has.
@@ -113,10 +120,17 @@ impl TopologyNews {
                 out.extend(hash.to_be_bytes());
             }
             Self::Have { complete, entries } => {
-                out.extend([HAVE, u8::from(*complete)]);
+                complete
+                    .unwrap_or(Scope::ALL)
+                    .begin(&mut out, [HAVE, SCOPED_HAVE]);
+                out.push(u8::from(complete.is_some()));
                 for entry in entries {
                     put_known(&mut out, entry.name, entry.uid, entry.version);
                 }
+            }
+            Self::Narrowing(step) => {
+                out.push(NARROWING);
+                step.encode(&mut out);
             }
             Self::Entries(entries) => {
                 out.push(ENTRIES);
@@ -135,8 +149,10 @@ impl TopologyNews {
         let mut reader = Reader::new(payload);
         let news = match reader.byte()? {
             DIGEST => Self::Digest(u64::from_be_bytes(reader.array()?)),
-            HAVE => {
-                let complete = reader.byte()? != 0;
+            NARROWING => Self::Narrowing(Narrowing::decode(&mut reader)?),
+            kind @ (HAVE | SCOPED_HAVE) => {
+                let scope = Scope::read(&mut reader, kind == SCOPED_HAVE)?;
+                let complete = (reader.byte()? != 0).then_some(scope);
                 let mut entries = Vec::new();
                 while !reader.is_empty() {
                     let (name, uid, version) = take_known(&mut reader)?;
@@ -349,9 +365,14 @@ mod tests {
         vec![
             TopologyNews::Digest(0x0123_4567_89ab_cdef),
             TopologyNews::Have {
-                complete: true,
+                complete: Some(Scope::ALL),
                 entries: vec![known, known],
             },
+            TopologyNews::Have {
+                complete: Some(Scope(6)),
+                entries: vec![known],
+            },
+            TopologyNews::Narrowing(Narrowing::Differing(Scope(6))),
             TopologyNews::Entries(entries),
         ]
     }
@@ -398,8 +419,8 @@ mod tests {
     fn lies_about_lengths_are_refused() {
         assert_eq!(TopologyNews::decode(&[]), Err(CompactError::TooShort));
         assert_eq!(
-            TopologyNews::decode(&[3]),
-            Err(CompactError::UnknownKind(3))
+            TopologyNews::decode(&[5]),
+            Err(CompactError::UnknownKind(5))
         );
         assert_eq!(TopologyNews::decode(&[0; 10]), Err(CompactError::TooLong));
         let mut huge = vec![ENTRIES];

@@ -7,6 +7,8 @@
 //! 2 have      per shelf: name; count, marks
 //! 3 want      the same
 //! 4 entries   u8 flags, [name of origin], address, container, hostname, version, [tombstone]
+//! 5 narrowing a step of [`crate::digest`]
+//! 6 shelves   u128 scope, then as 1
 //! ```
 //!
 //! A *shelf* is all that one peer registered and has not deleted; a *mark* is a hash of one entry of it,
@@ -18,6 +20,7 @@ use std::net::Ipv4Addr;
 
 use crate::PeerName;
 use crate::compact::{CompactError, Reader, flag, put_text, put_varint};
+use crate::digest::{Narrowing, Scope};
 use crate::nameserver::Entry;
 
 const DIGEST: u8 = 0;
@@ -25,6 +28,8 @@ const SHELVES: u8 = 1;
 const HAVE: u8 = 2;
 const WANT: u8 = 3;
 const ENTRIES: u8 = 4;
+const NARROWING: u8 = 5;
+const SCOPED_SHELVES: u8 = 6;
 
 const SAME_ORIGIN: u8 = 1;
 const HEX_CONTAINER: u8 = 2;
@@ -41,6 +46,8 @@ pub enum NamesNews {
     /// Hashes of what the sender knows; the receiver answers with `Entries` of shelves the sender lacks
     /// and then `Have` of those that differ, be there any or not.
     Shelves {
+        /// The peers whose shelves are compared.
+        scope: Scope,
         /// Those of peers the sender can reach.
         known: Vec<Shelf>,
         /// Those of others, which may come back.
@@ -52,6 +59,8 @@ pub enum NamesNews {
     Want(Vec<Marks>),
     /// Entries, alive or dead.
     Entries(Vec<Entry>),
+    /// A step between `Digest` and `Shelves` in a large network.
+    Narrowing(Narrowing),
 }
 
 /// A hash over what somebody knows, and what is told along with it.
@@ -94,8 +103,12 @@ impl NamesNews {
                 out.push(DIGEST);
                 digest.encode(&mut out);
             }
-            Self::Shelves { known, hidden } => {
-                out.push(SHELVES);
+            Self::Shelves {
+                scope,
+                known,
+                hidden,
+            } => {
+                scope.begin(&mut out, [SHELVES, SCOPED_SHELVES]);
                 put_varint(&mut out, known.len() as u64);
                 for shelf in known.iter().chain(hidden) {
                     out.extend(shelf.origin.to_bytes());
@@ -104,6 +117,10 @@ impl NamesNews {
             }
             Self::Have(shelves) => put_marks(&mut out, HAVE, shelves),
             Self::Want(shelves) => put_marks(&mut out, WANT, shelves),
+            Self::Narrowing(step) => {
+                out.push(NARROWING);
+                step.encode(&mut out);
+            }
             Self::Entries(entries) => {
                 out.push(ENTRIES);
                 let mut origin = None;
@@ -125,10 +142,16 @@ impl NamesNews {
         let mut reader = Reader::new(payload);
         let news = match reader.byte()? {
             DIGEST => Self::Digest(Digest::decode(&mut reader)?),
-            SHELVES => {
+            NARROWING => Self::Narrowing(Narrowing::decode(&mut reader)?),
+            kind @ (SHELVES | SCOPED_SHELVES) => {
+                let scope = Scope::read(&mut reader, kind == SCOPED_SHELVES)?;
                 let known = reader.many(SHELF_BYTES, take_shelf)?;
                 let hidden = take_all(&mut reader, take_shelf)?;
-                Self::Shelves { known, hidden }
+                Self::Shelves {
+                    scope,
+                    known,
+                    hidden,
+                }
             }
             HAVE => Self::Have(take_all(&mut reader, take_marks)?),
             WANT => Self::Want(take_all(&mut reader, take_marks)?),
@@ -335,7 +358,14 @@ mod tests {
                 is_answer: true,
                 ..digest
             }),
+            NamesNews::Narrowing(Narrowing::Differing(Scope(6))),
             NamesNews::Shelves {
+                scope: Scope(6),
+                known: Vec::new(),
+                hidden: Vec::new(),
+            },
+            NamesNews::Shelves {
+                scope: Scope::ALL,
                 known: vec![shelf],
                 hidden: vec![shelf, shelf],
             },
@@ -382,7 +412,7 @@ mod tests {
     #[test]
     fn lies_about_lengths_are_refused() {
         assert_eq!(NamesNews::decode(&[]), Err(CompactError::TooShort));
-        assert_eq!(NamesNews::decode(&[5]), Err(CompactError::UnknownKind(5)));
+        assert_eq!(NamesNews::decode(&[7]), Err(CompactError::UnknownKind(7)));
         let mut huge = vec![HAVE, 0, 0, 0, 0, 0, 1];
         put_varint(&mut huge, u64::from(u32::MAX));
         assert_eq!(NamesNews::decode(&huge), Err(CompactError::TooShort));

@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use wire::delta::{EntryContent, EntryNews, KnownEntry, TopologyNews};
+use wire::delta::{EntryContent, EntryNews, TopologyNews};
+use wire::digest::{Narrowing, Next, Scope};
 use wire::{LinkId, PeerName};
 
 use super::gossiping::{Gossip, Malformed};
@@ -106,10 +107,15 @@ impl Gossip<'_> {
                     self.topology.peers.digest_of_all(),
                 ];
                 if !ours.contains(&theirs) {
-                    let entries = self.topology.peers.known_entries();
-                    let complete = true;
-                    self.send_news(id, &TopologyNews::Have { complete, entries });
+                    let uses_buckets = self.topology.uses_buckets(self.links.introduced(id));
+                    self.narrow(
+                        id,
+                        Narrowing::start(uses_buckets, self.topology.peers.rows()),
+                    );
                 }
+            }
+            TopologyNews::Narrowing(step) => {
+                self.narrow(id, step.follow(self.topology.peers.rows()))
             }
             TopologyNews::Have { complete, entries } => {
                 let (lacking, applied) =
@@ -117,8 +123,8 @@ impl Gossip<'_> {
                 if !lacking.is_empty() {
                     self.queue_changes(id, lacking);
                 }
-                if complete {
-                    self.send_checks(id);
+                if let Some(scope) = complete {
+                    self.send_checks(id, scope);
                 }
                 self.follow_news(id, applied, now);
             }
@@ -131,9 +137,20 @@ impl Gossip<'_> {
         Ok(())
     }
 
+    fn narrow(&mut self, id: LinkId, next: Next) {
+        let news = match next {
+            Next::Send(step) => TopologyNews::Narrowing(step),
+            Next::List(scope) => TopologyNews::Have {
+                complete: Some(scope),
+                entries: self.topology.peers.known_entries(scope),
+            },
+        };
+        self.send_news(id, &news);
+    }
+
     fn follow_news(&mut self, id: LinkId, applied: Applied, now: Instant) {
         if !applied.wanted.is_empty() {
-            let (complete, entries): (bool, Vec<KnownEntry>) = (false, applied.wanted);
+            let (complete, entries) = (None, applied.wanted);
             self.send_news(id, &TopologyNews::Have { complete, entries });
         }
         if applied.outran {
@@ -191,9 +208,12 @@ impl Gossip<'_> {
     /// A neighbour has told its versions. If that is because the digest of these very entries is not its
     /// own, it may hold a twin. Other differences do not rule that out, and may never end while it does:
     /// a forged entry keeps ghosts alive there that we forget each time we have asked for them.
-    fn send_checks(&mut self, id: LinkId) {
+    fn send_checks(&mut self, id: LinkId, scope: Scope) {
         if self.state.spread.offered.remove(&id) == Some(self.topology.peers.revision()) {
-            self.send_news(id, &TopologyNews::Entries(self.topology.peers.checks()));
+            self.send_news(
+                id,
+                &TopologyNews::Entries(self.topology.peers.checks(scope)),
+            );
         }
     }
 

@@ -85,6 +85,15 @@ impl Mesh {
         self.dials.maker.active_direct_count()
     }
 
+    /// The neighbours with which comparisons are narrowed down by buckets ([`wire::digest`]).
+    pub fn bucket_neighbours(&self) -> BTreeSet<PeerName> {
+        self.table
+            .listed()
+            .filter(|(_, id)| self.topology.uses_buckets(self.table.introduced(*id)))
+            .map(|(name, _)| name)
+            .collect()
+    }
+
     /// The nickname of a peer, if it is known.
     pub fn nickname(&self, peer: PeerName) -> Option<&str> {
         self.topology

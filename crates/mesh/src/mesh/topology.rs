@@ -10,6 +10,7 @@ use wire::PeerName;
 
 use super::outputs::Outputs;
 use crate::MeshOutput;
+use crate::link::Introduced;
 use crate::peers::{MergedLately, PeerTable};
 use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
@@ -150,6 +151,11 @@ impl Topology {
     /// The neighbours that get a copy of the gossip that `origin` broadcasts, likewise.
     pub(super) fn gossip_broadcast(&mut self, origin: PeerName) -> Vec<PeerName> {
         gossip_broadcast(&self.peers.graph(), origin)
+    }
+
+    /// Returns whether a comparison with a neighbour is narrowed down by buckets. Members understand that.
+    pub(super) fn uses_buckets(&self, link: &Introduced) -> bool {
+        link.understands(wire::reach::CAPABILITY) && self.peers.is_member(link.remote())
     }
 
     /// Our own entry changed: tell others soon.

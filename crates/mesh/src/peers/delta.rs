@@ -3,6 +3,7 @@
 
 use wire::PeerName;
 use wire::delta::{EntryContent, EntryNews};
+use wire::digest::mix;
 use wire::topology::ConnectionSummary;
 
 use super::address::RemoteAddress;
@@ -162,12 +163,4 @@ fn mix_bytes(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(1, |sum, byte| mix(sum ^ u64::from(*byte)))
-}
-
-/// Finaliser of splitmix64.
-pub(super) fn mix(value: u64) -> u64 {
-    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ value >> 31
 }

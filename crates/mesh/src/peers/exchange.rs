@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use wire::PeerName;
 use wire::delta::{EntryContent, EntryNews, KnownEntry};
+use wire::digest::{Row, Scope, digest, mix};
 use wire::topology::PeerSummary;
 
-use super::delta::mix;
 use super::doubts::{Teller, age};
 use super::entry::Peer;
 use super::history::{Base, Changes};
@@ -28,41 +28,45 @@ impl PeerTable {
     /// A hash over the versions of all entries but our own and a neighbour's, which tell each other
     /// of theirs anyway.
     pub(crate) fn digest_for(&self, neighbour: PeerName) -> u64 {
-        self.digest(|name, _| (name != neighbour && name != self.us()).then_some(0))
+        let others = self
+            .entries(Scope::ALL)
+            .filter(|(name, _)| *name != neighbour && *name != self.us());
+        digest(others.map(|(name, peer)| (name, peer.uid ^ mix(peer.version))))
     }
 
     /// A hash over the versions and contents of all entries. Now and then both ends compare this one,
     /// so that each learns what the other was told about it, true or not.
     pub(crate) fn digest_of_all(&self) -> u64 {
-        let own = self.own().hash_content();
-        self.digest(|name, peer| {
-            Some(if name == self.us() {
-                own
+        digest(self.rows())
+    }
+
+    /// The rows of that digest.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
+        self.entries(Scope::ALL).map(|(name, peer)| {
+            let content = if name == self.us() {
+                peer.hash_content()
             } else {
                 peer.content_hash
-            })
+            };
+            (name, peer.uid ^ mix(peer.version) ^ content)
         })
     }
 
-    /// Over the entries of which `content` gives something.
-    fn digest(&self, content: impl Fn(PeerName, &Peer) -> Option<u64>) -> u64 {
-        let entries = self.iter().filter(|(_, peer)| peer.version > 0);
-        let hashes = entries.filter_map(|(name, peer)| {
-            let told = peer.uid ^ mix(peer.version) ^ content(name, peer)?;
-            Some(mix(name.to_u64() ^ mix(told)))
-        });
-        hashes.fold(0, u64::wrapping_add)
+    /// The entries in a scope, without placeholders.
+    fn entries(&self, scope: Scope) -> impl Iterator<Item = (PeerName, &Peer)> {
+        self.iter()
+            .filter(move |(name, peer)| scope.contains(*name) && peer.version > 0)
     }
 
     /// The checks of all entries, for a neighbour whose digest differs although its versions do not.
-    pub(crate) fn checks(&self) -> Vec<EntryNews> {
-        let entries = self.iter().filter(|(_, peer)| peer.version > 0);
+    pub(crate) fn checks(&self, scope: Scope) -> Vec<EntryNews> {
+        let entries = self.entries(scope);
         entries.map(|(name, peer)| peer.unchanged(name)).collect()
     }
 
     /// Which version of each entry we have. Entries nobody told us about are left out.
-    pub(crate) fn known_entries(&self) -> Vec<KnownEntry> {
-        let entries = self.iter().filter(|(_, peer)| peer.version > 0);
+    pub(crate) fn known_entries(&self, scope: Scope) -> Vec<KnownEntry> {
+        let entries = self.entries(scope);
         let known = entries.map(|(name, peer)| KnownEntry {
             name,
             uid: peer.uid,
@@ -86,18 +90,18 @@ impl PeerTable {
     }
 
     /// Compares what a neighbour has with what we have: what it lacks, and what we lack. `complete`
-    /// says that it has no other entries.
+    /// is the scope in which it has no other entries.
     pub(crate) fn compare(
         &mut self,
         teller: Teller,
         theirs: &[KnownEntry],
-        complete: bool,
+        complete: Option<Scope>,
         now: Instant,
     ) -> (Changes, Applied) {
         let mut lacking = Changes::new();
         let mut applied = Applied::default();
-        if complete {
-            let ours = self.iter().filter(|(_, peer)| peer.version > 0);
+        if let Some(scope) = complete {
+            let ours = self.entries(scope);
             lacking.extend(ours.map(|(name, _)| (name, Base::default())));
         }
         for entry in theirs.iter().filter(|entry| !entry.name.is_unknown()) {
@@ -115,7 +119,9 @@ impl PeerTable {
             }
             if entry.name == self.us() {
                 applied.outran |= self.outrun_known(entry);
-            } else if complete && (our_age < their_age || self.is_doubted(teller, entry, now)) {
+            } else if complete.is_some()
+                && (our_age < their_age || self.is_doubted(teller, entry, now))
+            {
                 // What contradicts ours is wanted whole: it is judged like any gossip.
                 let version = if our_age < their_age {
                     known.version

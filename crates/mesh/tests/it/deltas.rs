@@ -207,7 +207,7 @@ fn who_has_another_digest_is_told_what_we_have_and_then_what_it_lacks() {
     talk.say(SHORT, TopologyNews::Digest(1).encode());
     let have = talk.heard_news().pop();
     let Some(TopologyNews::Have {
-        complete: true,
+        complete: Some(wire::digest::Scope::ALL),
         entries,
     }) = have
     else {
@@ -215,7 +215,7 @@ fn who_has_another_digest_is_told_what_we_have_and_then_what_it_lacks() {
     };
     assert_eq!(entries.len(), 1, "nobody told of the stranger yet");
     let nothing = TopologyNews::Have {
-        complete: true,
+        complete: Some(wire::digest::Scope::ALL),
         entries: vec![KnownEntry {
             name: PeerName::from_u64(88),
             uid: 6,

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 use wire::PeerName;
+use wire::digest::{Narrowing, Next, Row, Scope, digest};
 use wire::message::Delivery;
 use wire::names::{Digest, Marks, NamesNews, Shelf as ShelfDigest};
 use wire::nameserver::Entry;
@@ -25,7 +26,7 @@ use wire::nameserver::Entry;
 use super::gossip::{BATCH, Teller, Worth};
 use super::{Registry, SHELVES_MAX, to_wire};
 use crate::NamesOutput;
-use crate::shelf::{Shelf, mix};
+use crate::shelf::Shelf;
 
 /// How long a comparison may be silent before it is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -91,7 +92,15 @@ impl Registry {
             // Only changes are broadcast.
             (Delivery::Broadcast(_), _) => {}
             (_, NamesNews::Digest(digest)) => self.hear_digest(from, digest, now),
-            (_, NamesNews::Shelves { known, hidden }) => self.answer(from, &known, &hidden),
+            (
+                _,
+                NamesNews::Shelves {
+                    scope,
+                    known,
+                    hidden,
+                },
+            ) => self.answer(from, scope, &known, &hidden),
+            (_, NamesNews::Narrowing(step)) => self.narrow(from, step.follow(self.rows())),
             (_, NamesNews::Have(shelves)) => self.settle(from, shelves, now),
             (_, NamesNews::Want(shelves)) => {
                 let wanted = by_origin(shelves).into_iter();
@@ -146,26 +155,24 @@ impl Registry {
 
     fn digest(&self, is_answer: bool, now: Instant) -> Digest {
         Digest {
-            hash: self.hash(),
+            hash: digest(self.rows()),
             clock: self.clock.unix(now),
             neighbours: self.mesh.wefts as u64,
             is_answer,
         }
     }
 
-    /// Over all names that live.
-    fn hash(&self) -> u64 {
+    /// A hash of the live names of each peer.
+    fn rows(&self) -> impl Iterator<Item = Row> {
         let full = self.seen().filter(|(_, shelf)| shelf.live_count() > 0);
-        full.fold(0, |sum: u64, (name, shelf)| {
-            sum.wrapping_add(mix(name.to_u64() ^ mix(shelf.hash())))
-        })
+        full.map(|(name, shelf)| (name, shelf.hash()))
     }
 
     fn hear_digest(&mut self, from: PeerName, theirs: Digest, now: Instant) {
         if self.mesh.peers.contains_key(&from) {
             self.clock.hear(from, theirs.clock, now);
         }
-        if theirs.hash == self.hash() {
+        if theirs.hash == digest(self.rows()) {
             self.comparing.differing.remove(&from);
             return;
         }
@@ -192,8 +199,20 @@ impl Registry {
             has_answered: false,
             wanted: 0,
         });
+        let uses_buckets = self.mesh.bucket_neighbours.contains(&name);
+        self.narrow(name, Narrowing::start(uses_buckets, self.rows()));
+    }
+
+    fn narrow(&mut self, name: PeerName, next: Next) {
+        let scope = match next {
+            Next::Send(step) => return self.tell(name, &NamesNews::Narrowing(step)),
+            Next::List(scope) => scope,
+        };
         let digests = |is_hidden: bool| {
-            let shelves = self.shelves.iter();
+            let shelves = self
+                .shelves
+                .iter()
+                .filter(|(origin, _)| scope.contains(**origin));
             let shelves = shelves.filter(|(_, held)| held.hidden_since.is_some() == is_hidden);
             let full = shelves.filter(|(_, held)| held.shelf.live_count() > 0);
             let digests = full.map(|(name, held)| ShelfDigest {
@@ -203,17 +222,33 @@ impl Registry {
             digests.collect()
         };
         let (known, hidden) = (digests(false), digests(true));
-        self.tell(name, &NamesNews::Shelves { known, hidden });
+        self.tell(
+            name,
+            &NamesNews::Shelves {
+                scope,
+                known,
+                hidden,
+            },
+        );
     }
 
     /// Somebody leads a comparison and says what it knows.
-    fn answer(&mut self, from: PeerName, known: &[ShelfDigest], hidden: &[ShelfDigest]) {
+    fn answer(
+        &mut self,
+        from: PeerName,
+        scope: Scope,
+        known: &[ShelfDigest],
+        hidden: &[ShelfDigest],
+    ) {
         let [known, hidden] = [known, hidden].map(|all| &all[..all.len().min(SHELVES_MAX)]);
         let listed = known.iter().chain(hidden);
         let listed: BTreeMap<PeerName, u64> = listed.map(|of| (of.origin, of.hash)).collect();
         let (mut lacking, mut have) = (Vec::new(), Vec::new());
         let mut seen = BTreeSet::new();
-        for (name, shelf) in self.seen().filter(|(_, shelf)| shelf.live_count() > 0) {
+        for (name, shelf) in self
+            .seen()
+            .filter(|(name, shelf)| scope.contains(*name) && shelf.live_count() > 0)
+        {
             seen.insert(name);
             match listed.get(&name) {
                 Some(hash) if *hash == shelf.hash() => {}

@@ -547,6 +547,12 @@ impl<'a> World<'a> {
             wefts,
             originals: neighbours.len() - wefts,
             has_namesake: false,
+            // Both forms of comparison meet every fault.
+            bucket_neighbours: neighbours
+                .iter()
+                .filter(|to| self.peers.len() < 10 && (n + **to).is_multiple_of(2))
+                .map(|to| self.peers[*to].site.name)
+                .collect(),
         }
     }
 

@@ -53,7 +53,12 @@ fn reconcile(to: &mut PeerTable, from: &mut PeerTable) {
         name: to.us(),
         uid: to.own().uid,
     };
-    let (lacking, _) = from.compare(asker, &to.known_entries(), true, base());
+    let (lacking, _) = from.compare(
+        asker,
+        &to.known_entries(Scope::ALL),
+        Some(Scope::ALL),
+        base(),
+    );
     let applied = to.apply(teller, from.news_since(&lacking), base());
     assert_eq!(
         applied.wanted,
@@ -221,7 +226,7 @@ fn a_claim_to_know_a_younger_version_of_ourselves_is_outrun() {
     };
     ours.change_own();
     for (uid, version, after) in [(1, 1, 1), (8, 0, 1), (8, 1, 2), (1, 7, 8), (8, u64::MAX, 8)] {
-        let (_, applied) = ours.compare(TELLER, &[claim(uid, version)], true, base());
+        let (_, applied) = ours.compare(TELLER, &[claim(uid, version)], Some(Scope::ALL), base());
         assert_eq!(ours.own().version, after);
         assert!(applied.wanted.is_empty());
     }
@@ -241,11 +246,14 @@ fn of_twins_the_one_wins_that_the_next_hop_holds() {
         assert_ne!(ours.digest_of_all(), theirs.digest_of_all());
         merge(&mut ours, &truth);
         assert_eq!(nine(&ours), forged, "anybody's word is as good as ours");
-        assert_eq!(ours.apply(TELLER, theirs.checks(), base()).wanted, []);
+        assert_eq!(
+            ours.apply(TELLER, theirs.checks(Scope::ALL), base()).wanted,
+            []
+        );
 
         ours.doubts().follow([(truth.name, THEM)].into());
-        let wanted = ours.apply(TELLER, theirs.checks(), base()).wanted;
-        let (lacking, _) = theirs.compare(Teller { name: US, uid: 1 }, &wanted, false, base());
+        let wanted = ours.apply(TELLER, theirs.checks(Scope::ALL), base()).wanted;
+        let (lacking, _) = theirs.compare(Teller { name: US, uid: 1 }, &wanted, None, base());
         ours.apply(TELLER, theirs.news_since(&lacking), base());
         assert_eq!(nine(&ours), truth);
         assert_eq!(ours.digest_of_all(), theirs.digest_of_all());
