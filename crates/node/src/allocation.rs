@@ -1,7 +1,7 @@
 //! Address allocation in a node: gossip to and from the allocator, requests and their answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ipam::{ContainerEvent, Ipam, IpamOutput, Refusal, Request, Ticket};
 use mesh::{GossipContent, Mesh, MeshOutput};
@@ -16,6 +16,8 @@ use crate::turn::Turn;
 
 /// Most requests that wait; what comes beyond is refused.
 pub(crate) const WAITING_MAX: usize = 10_000;
+/// How soon a sparse mesh passes on a neighbour's ring that had new owners. Periodic gossip would take 30 s for each hop.
+const PASS_ON_DELAY: Duration = Duration::from_secs(1);
 
 /// The allocator, and what it was last told about the mesh.
 pub(crate) struct Allocation {
@@ -34,6 +36,8 @@ pub(crate) struct Allocation {
     awaits_write: bool,
     /// The channels whose state the mesh waits for.
     states_wanted: Vec<AllocationChannel>,
+    /// When the ring is passed on to the neighbours.
+    pass_on_at: Option<Instant>,
 }
 
 impl Allocation {
@@ -51,6 +55,7 @@ impl Allocation {
             namesake: None,
             awaits_write: false,
             states_wanted: Vec::new(),
+            pass_on_at: None,
         }
     }
 
@@ -58,7 +63,10 @@ impl Allocation {
         &self.ipam
     }
 
-    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, mesh: &mut Mesh, now: Instant) {
+        if self.pass_on_at.take_if(|at| *at <= now).is_some() {
+            mesh.gossip_neighbour_subset(ipam::CHANNEL, None, GossipContent::State, now);
+        }
         if self.ipam.poll_timeout().is_some_and(|at| at <= now) {
             self.ipam.handle_timeout(now);
         }
@@ -67,6 +75,9 @@ impl Allocation {
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         self.ipam
             .poll_timeout()
+            .into_iter()
+            .chain(self.pass_on_at)
+            .min()
             .map(|at| (at, "address allocation"))
     }
 
@@ -138,15 +149,19 @@ impl Allocation {
             self.ipam.handle_targets(mesh.active_targets());
         }
         if std::mem::take(&mut self.peers_stale) {
-            let reachable = mesh.reachable();
-            let named = reachable.into_iter().map(|peer| {
-                let nickname = mesh.nickname(peer).unwrap_or_default();
-                (peer, nickname.to_owned())
-            });
-            let known: BTreeMap<_, _> = named.collect();
-            if known != self.known {
-                self.known.clone_from(&known);
-                self.ipam.handle_peers(known, now);
+            let known = self
+                .known
+                .iter()
+                .map(|(peer, nickname)| (*peer, nickname.as_str()));
+            if !known.eq(mesh
+                .reachable_peers()
+                .map(|(peer, _, nickname)| (peer, nickname)))
+            {
+                self.known = mesh
+                    .reachable_peers()
+                    .map(|(peer, _, nickname)| (peer, nickname.to_owned()))
+                    .collect();
+                self.ipam.handle_peers(self.known.clone(), now);
                 is_news = true;
             }
         }
@@ -177,7 +192,12 @@ impl Allocation {
         // A ring is relayed as our merged state, if that is durable. Anything else is relayed as it came.
         let content = match channel {
             AllocationChannel::Ring => {
+                let is_watched = mesh.is_sparse() && matches!(delivery, Delivery::Neighbour(_));
+                let before = is_watched.then(|| self.ipam.ownership());
                 self.ipam.handle_gossip(delivery, payload, now);
+                if before.is_some_and(|before| before != self.ipam.ownership()) {
+                    self.pass_on_at.get_or_insert(now + PASS_ON_DELAY);
+                }
                 if self.ipam.is_unsaved() {
                     GossipContent::Payload(payload.to_vec())
                 } else {

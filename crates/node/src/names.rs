@@ -105,10 +105,11 @@ impl Names {
         if !std::mem::take(&mut self.is_stale) {
             return false;
         }
-        let reachable = mesh.reachable().into_iter();
+
         let known = MeshView {
-            peers: reachable
-                .map(|peer| (peer, mesh.incarnation(peer).unwrap_or_default()))
+            peers: mesh
+                .reachable_peers()
+                .map(|(peer, uid, _)| (peer, uid))
                 .collect(),
             wefts: mesh.listeners(WEFT_CHANNEL),
             originals: mesh.listeners(CHANNEL),

@@ -236,7 +236,7 @@ impl Node {
         self.mesh.handle_timeout(now);
         self.tunnels.handle_timeout(now);
         if let Some(allocation) = &mut self.allocation {
-            allocation.handle_timeout(now);
+            allocation.handle_timeout(&mut self.mesh, now);
         }
         if let Some(names) = &mut self.names {
             names.handle_timeout(now);

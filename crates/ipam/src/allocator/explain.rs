@@ -19,6 +19,15 @@ impl Ipam {
         self.snapshot().status()
     }
 
+    /// Returns the token and the owner of each entry of the ring.
+    pub fn ownership(&self) -> Vec<(u32, PeerName)> {
+        self.ring
+            .entries()
+            .iter()
+            .map(|entry| (entry.token, entry.peer))
+            .collect()
+    }
+
     /// What a status is made of, by whoever wants one. The ring and the names are shared, so it
     /// costs little even if there are thousands of entries.
     pub fn snapshot(&self) -> IpamSnapshot {

@@ -75,9 +75,16 @@ impl Mesh {
         self.topology.peers.short_id_owners()
     }
 
-    /// Everybody gossip can reach over the topology as it is, ourselves included, ascending.
-    pub fn reachable(&mut self) -> Vec<PeerName> {
-        self.topology.gossip_unicast().keys().copied().collect()
+    /// Everybody gossip can reach over the topology as it is, ourselves included, ascending: name, incarnation and nickname.
+    pub fn reachable_peers(&mut self) -> impl Iterator<Item = (PeerName, u64, &str)> {
+        let graph = self.topology.peers.graph();
+        let all = self
+            .topology
+            .peers
+            .iter()
+            .zip(graph.listed.reached_from(graph.us));
+        all.filter(|(_, is_reached)| *is_reached)
+            .map(|((name, peer), _)| (name, peer.uid, peer.nickname.as_str()))
     }
 
     /// How many addresses the user asked for that are dialled or would be again (docs/protocol/ipam.md 4).

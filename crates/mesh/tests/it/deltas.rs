@@ -232,10 +232,7 @@ fn who_has_another_digest_is_told_what_we_have_and_then_what_it_lacks() {
     else {
         panic!("{news:?}")
     };
-    assert_eq!(
-        (*complete, entries[0].name),
-        (false, PeerName::from_u64(88))
-    );
+    assert_eq!((*complete, entries[0].name), (None, PeerName::from_u64(88)));
     assert!(matches!(told[0].content, EntryContent::Whole { .. }));
 }
 
