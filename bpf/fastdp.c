@@ -193,6 +193,9 @@ MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);
 MAP(leases, HASH, sizeof(u32), sizeof(struct lease), SHORTCUTS);
 MAP(busy_ports, RING, 0, 0, 4096);
 MAP(busy_neighbours, RING, 0, 0, 16384);
+MAP(destinations, RING, 0, 0, 16384);
+/* When each peer was last put there, by short id. */
+MAP(reported, ARRAY, sizeof(u32), sizeof(u64), SHORT_IDS);
 MAP(arrivals, RING, 0, 0, 16384);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
 
@@ -377,6 +380,18 @@ INLINE int to_tap(struct __sk_buff *skb, const struct settings *our, u32 what, u
 	return redirect(our->tap, 0);
 }
 
+/* Tells the daemon, once a second, that this host sends IP packets to a peer. In a sparse mesh it then links to that peer. */
+INLINE void report_destination(const struct __sk_buff *skb, u64 peer, u32 short_id, u64 time)
+{
+	u64 *last = lookup(&reported, &short_id);
+	if (!last || !is_past(*last, time, PAUSE))
+		return;
+	if (skb->protocol != __builtin_bswap16(0x0800) && skb->protocol != __builtin_bswap16(0x86dd))
+		return;
+	if (!ring_output(&destinations, &peer, sizeof(peer), 0))
+		*last = time;
+}
+
 /* Hands a frame on to a peer this way. `from` is the short id of its origin, `via` where it came from, or 0. */
 INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, u16 from, u64 destination,
 		 const struct way *way, const u32 *via, u32 hook, u64 time)
@@ -394,6 +409,8 @@ INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 		neighbour->told = time;
 		ring_output(&busy_neighbours, &neighbour->peer, sizeof(neighbour->peer), 0);
 	}
+	if ((hook == AT_OUTWARD || hook == AT_SHORTCUT) && time)
+		report_destination(skb, destination, way->short_id, time);
 	count(FRAMES_OUT);
 	return hook == AT_OUTWARD ? PASS : redirect(our->port, 0);
 }

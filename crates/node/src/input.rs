@@ -6,7 +6,7 @@ use std::time::Duration;
 use mesh::LinkSeed;
 use overlay::kind::TunnelEvent;
 use overlay::mac::Sighting;
-use wire::LinkId;
+use wire::{LinkId, PeerName};
 
 use crate::command::{Command, RequestId};
 
@@ -71,6 +71,8 @@ pub enum Input {
     Tunnel(TunnelEvent),
     /// The data plane learned where addresses are.
     Learned(Vec<Sighting>),
+    /// Containers of this host have sent unicast IP frames to these peers.
+    SentTo(Vec<PeerName>),
     /// A request of the operator; answered by `Output::Reply` with the same id.
     Command {
         /// Correlation.

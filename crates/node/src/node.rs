@@ -203,6 +203,9 @@ impl Node {
             Input::LinkClosed { link, error } => self.mesh.handle_link_closed(link, &error, now),
             Input::LinkStale { link, error } => self.mesh.handle_link_stale(link, &error, now),
             Input::Tunnel(event) => self.tunnels.handle_event(event, &mut self.mesh, now),
+            Input::SentTo(peers) => peers
+                .into_iter()
+                .for_each(|peer| self.mesh.note_traffic(peer, now)),
             Input::Learned(sightings) => self.forwarding.check_sightings(&sightings),
             Input::Command { id, command } => return self.handle_command(id, command, now),
             Input::Clock(unix_time) => {

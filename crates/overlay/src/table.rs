@@ -63,4 +63,6 @@ pub enum PlaneEvent {
     Tunnel(TunnelEvent),
     /// Where forwarders learned addresses since they last told, at least one of each peer.
     Learned(Vec<Sighting>),
+    /// The peers that containers of this host have sent unicast IP frames to.
+    SentTo(Vec<PeerName>),
 }

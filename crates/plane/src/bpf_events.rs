@@ -1,5 +1,5 @@
 //! BPF events: the thread that reads the eBPF programs' ring buffers in batches. They report new or moved MAC
-//! addresses, neighbours that are sent frames, and proxy-ARP replies to verify. It sleeps while there are no events.
+//! addresses, peers that are sent frames, and proxy-ARP replies to verify. It sleeps while there are no events.
 
 use std::io;
 use std::sync::Arc;
@@ -61,6 +61,8 @@ fn hear(shared: &Shared, mut news: News, mut port: Port) -> io::Result<()> {
             tracing::debug!(%mac, %peer, was_at = was_at.map(tracing::field::display), "discovered remote MAC");
             shared.events.learned(Sighting { mac, peer });
         }
+        news.destinations()
+            .for_each(|peer| shared.events.sent_to(peer));
         for peer in news.busy() {
             if let Some(link) = shared
                 .kernel

@@ -3,7 +3,7 @@
 //! Many threads put events in; one reader takes them out, by asking or by leaving a waker. The queue
 //! also carries the end of the data plane and why, behind the events that came before it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -47,6 +47,7 @@ pub(crate) fn queue(room: usize) -> (Sender, Events) {
         room,
         waiting: VecDeque::with_capacity(room),
         learned: BTreeMap::new(),
+        destinations: BTreeSet::new(),
         ended: None,
         reader: None,
     };
@@ -60,6 +61,8 @@ struct State {
     /// Where addresses were learned since the reader last asked, one of each peer: it wants to know the
     /// peers, and who invents addresses keeps out neither heartbeats nor the sightings of others.
     learned: BTreeMap<PeerName, MacAddr>,
+    /// The peers that containers have sent to since then.
+    destinations: BTreeSet<PeerName>,
     ended: Option<Ended>,
     /// Who to wake at the next event, or the end.
     reader: Option<Waker>,
@@ -95,6 +98,14 @@ impl Sender {
         let mut state = lock(&self.0);
         if state.ended.is_none() && !state.learned.contains_key(&sighting.peer) {
             state.learned.insert(sighting.peer, sighting.mac);
+            wake_reader(state);
+        }
+    }
+
+    /// Notes that containers of this host send to a peer.
+    pub(crate) fn sent_to(&self, peer: PeerName) {
+        let mut state = lock(&self.0);
+        if state.ended.is_none() && state.destinations.insert(peer) {
             wake_reader(state);
         }
     }
@@ -144,6 +155,11 @@ impl State {
             let learned = std::mem::take(&mut self.learned).into_iter();
             let sightings = learned.map(|(peer, mac)| Sighting { mac, peer });
             return Ok(Some(PlaneEvent::Learned(sightings.collect())));
+        }
+        if !self.destinations.is_empty() {
+            return Ok(Some(PlaneEvent::SentTo(Vec::from_iter(std::mem::take(
+                &mut self.destinations,
+            )))));
         }
         match &self.ended {
             Some(ended) => Err(ended.clone()),

@@ -54,6 +54,8 @@ pub(crate) struct Port {
     is_labelled: bool,
     events: Sender,
     too_big: Vec<((LinkId, Kind), Instant)>,
+    /// The destinations that were reported lately, by a hash of the name. A collision costs only another report.
+    reported: Vec<Option<(PeerName, Instant)>>,
     complained: Option<Instant>,
     failed: Option<Instant>,
 }
@@ -76,6 +78,7 @@ impl Port {
             is_labelled,
             events,
             too_big,
+            reported: vec![None; 1024],
             complained: None,
             failed: None,
         }
@@ -364,6 +367,18 @@ impl Outlet<Framings> for Port {
 
     fn batch_needed(&mut self, link: LinkId, tunnel: &Tunnel) {
         self.tell_of((link, tunnel.kind()), SleeveEvent::BatchNeeded);
+    }
+
+    fn sent_to(&mut self, peer: PeerName) {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        let (slot, now) = (
+            wire::digest::mix(peer.to_u64()) as usize % self.reported.len(),
+            clock::now(),
+        );
+        if self.reported[slot].is_none_or(|(last, at)| last != peer || at + INTERVAL <= now) {
+            self.reported[slot] = Some((peer, now));
+            self.events.sent_to(peer);
+        }
     }
 
     fn learned(&mut self, sighting: Sighting) {

@@ -327,6 +327,7 @@ impl Driver {
         self.feed(match event {
             PlaneEvent::Tunnel(event) => Input::Tunnel(event),
             PlaneEvent::Learned(sightings) => Input::Learned(sightings),
+            PlaneEvent::SentTo(peers) => Input::SentTo(peers),
         });
     }
 
@@ -433,6 +434,7 @@ impl Driver {
             | Input::LinkStale { link, .. }
             | Input::Tunnel(TunnelEvent { link, .. }) => *link,
             Input::Learned(_)
+            | Input::SentTo(_)
             | Input::Command { .. }
             | Input::Clock(_)
             | Input::Saved

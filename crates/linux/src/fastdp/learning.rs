@@ -96,6 +96,7 @@ pub struct Answer {
 pub struct News {
     arrivals: RingBuf<MapData>,
     busy: RingBuf<MapData>,
+    destinations: RingBuf<MapData>,
     answers: RingBuf<MapData>,
     /// `struct binding`: the MAC, the millisecond when it said so, flags.
     bindings: HashMap<MapData, [u8; 16], [u64; 3]>,
@@ -109,14 +110,21 @@ impl News {
         Ok(Self {
             arrivals: ring("arrivals")?,
             busy: ring("busy_neighbours")?,
+            destinations: ring("destinations")?,
             answers: ring("answers")?,
             bindings: bindings.map_err(|error| failed("bindings", error))?,
         })
     }
 
     /// One of these is readable while there are any.
-    pub fn descriptors(&self) -> [BorrowedFd<'_>; 3] {
-        [&self.arrivals, &self.busy, &self.answers].map(AsFd::as_fd)
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 4] {
+        [
+            &self.arrivals,
+            &self.busy,
+            &self.destinations,
+            &self.answers,
+        ]
+        .map(AsFd::as_fd)
     }
 
     /// Machines that are new or have moved since the last call.
@@ -134,6 +142,13 @@ impl News {
             .map(u64::from_ne_bytes)
             .map(peer)
             .collect()
+    }
+
+    /// Peers that this host has sent unicast IP frames to, by whatever next hop. Each is named once a second.
+    pub fn destinations(&mut self) -> impl Iterator<Item = PeerName> {
+        records(&mut self.destinations)
+            .map(u64::from_ne_bytes)
+            .map(peer)
     }
 
     /// Answers given since the last call.

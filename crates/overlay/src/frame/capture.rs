@@ -36,6 +36,8 @@ pub struct CapturePath<F: Framing> {
     egress: Egress<F>,
     /// The last unicast decision of this batch: source, destination, peer, next hop.
     recent: Option<(MacAddr, MacAddr, PeerName, NextHop)>,
+    /// The last destination that was reported in this batch.
+    reported: Option<PeerName>,
 }
 
 impl<F: Framing> Default for CapturePath<F> {
@@ -50,6 +52,7 @@ impl<F: Framing> CapturePath<F> {
         Self {
             egress: Egress::new(),
             recent: None,
+            reported: None,
         }
     }
 
@@ -177,6 +180,7 @@ impl<F: Framing> CapturePath<F> {
     /// Ends a batch: everything leaves.
     pub fn flush(&mut self, counters: &Counters, outlet: &mut impl Outlet<F>) {
         self.recent = None;
+        self.reported = None;
         self.egress.flush(counters, outlet);
     }
 
@@ -193,6 +197,18 @@ impl<F: Framing> CapturePath<F> {
             Ok(way) => way,
             Err(reason) => return counters.count(reason),
         };
+        let is_ip = matches!(
+            outgoing.frame.get(12..14),
+            Some([0x08, 0x00] | [0x86, 0xdd])
+        );
+        if is_ip
+            && !outgoing.is_copy
+            && envelope.origin == plan.us()
+            && self.reported != Some(envelope.destination)
+        {
+            self.reported = Some(envelope.destination);
+            outlet.sent_to(envelope.destination);
+        }
         let framing = &plan.framing;
         let answer = self
             .egress

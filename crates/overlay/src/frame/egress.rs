@@ -52,6 +52,8 @@ pub trait Outlet<F: Framing> {
     fn busy(&mut self, link: LinkId);
     /// Tells the control half that this tunnel has a batch of datagrams to send, once after each test of its path.
     fn batch_needed(&mut self, link: LinkId, tunnel: &F::Tunnel);
+    /// Tells that a container of this host sends a unicast IP frame to a peer, at least once in each batch.
+    fn sent_to(&mut self, _peer: PeerName) {}
     /// Tells that an address was learned at another peer.
     fn learned(&mut self, sighting: Sighting);
     /// Says that a neighbour sent something malformed.
