@@ -97,11 +97,15 @@ impl Circles {
 fn nearby(us: PeerName, view: &impl View) -> Vec<PeerName> {
     let own = BTreeSet::from_iter(view.neighbours(us));
     let theirs = BTreeSet::from_iter(own.iter().flat_map(|peer| view.neighbours(*peer)));
-    let all = own
-        .union(&theirs)
-        .filter(|peer| **peer != us && (own.contains(peer) || view.is_dialled(**peer)));
+    let all = own.union(&theirs).filter(|peer| **peer != us);
     let mut all = Vec::from_iter(all.copied());
-    all.sort_by_key(|peer| (!own.contains(peer), distance(us, *peer)));
+    all.sort_by_cached_key(|peer| {
+        (
+            !own.contains(peer),
+            !own.contains(peer) && !view.is_dialled(*peer),
+            distance(us, *peer),
+        )
+    });
     all.truncate(NEARBY_MAX);
     all
 }

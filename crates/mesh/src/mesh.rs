@@ -542,6 +542,11 @@ impl Mesh {
         if self.dials.take_stale() {
             self.links().dial(now);
         }
+        if std::mem::take(&mut self.topology.has_new_claim) {
+            for (_, link) in Vec::from_iter(self.table.listed()) {
+                self.gossip().tell_of_us(link);
+            }
+        }
         if self.topology.peers.short_ids().take_changed() {
             self.outputs.push(MeshOutput::ShortIdsChanged);
         }

@@ -1,4 +1,4 @@
-//! A large mesh whose peers come and go: what it gossips, and how soon everybody knows.
+//! A full mesh whose peers come and go: what it gossips, and how soon everybody knows.
 //!
 //! Peers join one after the other, then nothing happens for a while, then every other second a peer
 //! dies and comes back, stays away for longer, a link breaks or a path is cut for some seconds. Each
@@ -151,6 +151,7 @@ impl Study {
         for (site, at) in plan.sites.iter_mut().zip(0..) {
             site.start_at = JOIN_EVERY * at;
             site.weft = churn.weft;
+            site.full_mesh = true;
             // The defaults of a real daemon.
             site.password = churn.encrypted.then_some("secret");
             site.tunnels = Kind::ALL.to_vec();

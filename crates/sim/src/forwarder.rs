@@ -95,6 +95,11 @@ impl Forwarder {
         std::mem::take(&mut self.learned)
     }
 
+    /// The peer at which an address was learned.
+    pub fn peer_of(&self, mac: MacAddr) -> Option<PeerName> {
+        self.macs.lookup(mac)
+    }
+
     fn learn(&mut self, mac: MacAddr, peer: PeerName) {
         if self.macs.learn(mac, peer, 0) != Learned::Known {
             self.learned.push(Sighting { mac, peer });

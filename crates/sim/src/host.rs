@@ -267,6 +267,7 @@ impl Host {
         mesh.trusted_subnets = site.trusted.clone();
         mesh.conn_limit = site.conn_limit;
         mesh.discovery = site.discovery;
+        mesh.full_mesh = site.full_mesh;
         mesh.stored_short_id = self.short_id;
         mesh.announce_weft = site.is_weft();
         let mut config = Config::new(mesh);

@@ -25,6 +25,7 @@ pub mod queue;
 pub mod registries;
 pub mod report;
 pub mod ring;
+pub mod scale;
 pub mod violation;
 pub mod world;
 

@@ -13,6 +13,8 @@
 //! Or measures large meshes whose peers come and go: `sim --churn [--peers K,L,...] [--minutes M] [--seed N]
 //! [--delay-ms D] [--original] [--encrypted]`. Or large clusters that allocate
 //! addresses: `sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]`.
+//!
+//! Or a network that is too large for a full mesh: `sim --scale --seed N [--peers K] [--log]`.
 
 #![expect(
     clippy::print_stdout,
@@ -43,7 +45,8 @@ const USAGE: &str =
        sim --names --cost
        sim --explore [--depth N] [--scene NAME] [--heal-every M]
        sim --churn [--peers K,L,...] [--minutes M] [--seed N] [--delay-ms D] [--original] [--encrypted]
-       sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]";
+       sim --ring [--peers K,L,...] [--new M] [--seed N] [--delay-ms D]
+       sim --scale --seed N [--peers K] [--log]";
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -81,6 +84,7 @@ fn main() -> ExitCode {
     if args.next_if(|flag| flag == "--names").is_some() {
         return names(args);
     }
+    let is_scale = args.next_if(|flag| flag == "--scale").is_some();
     let args = match parse(args) {
         Ok(args) => args,
         Err(error) => {
@@ -92,6 +96,9 @@ fn main() -> ExitCode {
         print_log();
     }
     let trace: Option<clock::Trace> = args.trace.then_some(print_line);
+    if is_scale {
+        return scale(args.setting);
+    }
     if args.histories == 1 {
         return match sim::run(args.setting, trace) {
             Ok(summary) => {
@@ -139,6 +146,17 @@ fn say_total<S, T: Default + Debug + Send>(
     }
     println!("ok in {seconds:.1} s: {total:?}");
     (total, ExitCode::SUCCESS)
+}
+
+/// `--scale`: prints each figure with the real time so far.
+fn scale(setting: Setting) -> ExitCode {
+    let (peers, clock) = (setting.peers.unwrap_or(1000).clamp(90, 4096), stopwatch());
+    println!("{peers} peers");
+    let report = |what, figure| println!("{figure:9.1} {what} [after {} s]", clock().as_secs());
+    let result = sim::scale::run(peers, setting.seed, report);
+    result
+        .inspect_err(|error| println!("FAILED: {error}"))
+        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Prints what peers log, to standard error.

@@ -68,6 +68,8 @@ pub struct Site {
     pub versions: (u8, u8),
     /// Whether discovery is on.
     pub discovery: bool,
+    /// Whether it dials every peer in a large network too, as release 0.1.0 does.
+    pub full_mesh: bool,
     /// Trusted subnets.
     pub trusted: Vec<Cidr>,
     /// Whether nobody can open connections to it (firewall or NAT).
@@ -260,6 +262,7 @@ impl Plan {
             blocks_udp: false,
             weft: true,
             conn_limit: CONN_LIMIT_DEFAULT,
+            full_mesh: false,
             tunnels: vec![Kind::COMPATIBLE],
             renewal_interval: frequent_renewals(0x0200_0000_0001 + n as u64),
             launch_peers: (n > 0).then_some(0).into_iter().collect(),
@@ -556,6 +559,7 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
         blocks_udp: false,
         weft: rng.random_bool(0.7),
         conn_limit: CONN_LIMIT_DEFAULT,
+        full_mesh: false,
         // By the name, which is drawn already.
         renewal_interval: frequent_renewals(names[n]),
         tunnels: if names[n].is_multiple_of(2) {
@@ -608,10 +612,10 @@ fn draw_launch_peers(rng: &mut StdRng, sites: &mut [Site]) {
 }
 
 fn ip(n: usize, ipv6: bool) -> IpAddr {
-    let n = u8::try_from(n + 1).expect("at most 250 sites");
+    let n = u16::try_from(n + 1).expect("at most 4,096 sites");
     if ipv6 {
-        Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, n.into()).into()
+        Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, n).into()
     } else {
-        Ipv4Addr::new(10, 0, 0, n).into()
+        Ipv4Addr::from_bits(10 << 24 | u32::from(n)).into()
     }
 }

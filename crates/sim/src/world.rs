@@ -82,6 +82,7 @@ enum Event {
     },
     Fault(Fault),
     Start(usize),
+    SentTo(usize, PeerName),
 }
 
 /// What one site has sent.
@@ -248,6 +249,9 @@ impl World {
         let copies = self.hosts[site]
             .forwarder
             .capture(mac(site), destination, number);
+        if let Some(peer) = self.hosts[site].forwarder.peer_of(destination) {
+            self.queue.push(self.now, Event::SentTo(site, peer));
+        }
         self.transmit_all(site, copies);
     }
 
@@ -278,6 +282,9 @@ impl World {
                 site,
             } => self.datagram(from, *datagram, site),
             Event::News { site, run, event } => self.input(site, run, Input::Tunnel(event)),
+            Event::SentTo(site, peer) => {
+                self.input(site, self.hosts[site].run, Input::SentTo(vec![peer]))
+            }
             Event::Fault(fault) => self.fault(&fault),
             Event::Start(site) => self.start(site),
         }
@@ -623,6 +630,8 @@ fn by_name(plan: &Plan) -> BTreeMap<PeerName, usize> {
 
 /// The address of the container at a site.
 pub fn mac(site: usize) -> MacAddr {
-    let site = u8::try_from(site).expect("at most 250 sites");
-    MacAddr([0x3a, 0, 0, 0, 0, site])
+    let [high, low] = u16::try_from(site)
+        .expect("at most 4,096 sites")
+        .to_be_bytes();
+    MacAddr([0x3a, 0, 0, 0, high, low])
 }

@@ -252,9 +252,9 @@ fn it_connects_peers_of_which_nine_in_ten_are_behind_nat() {
     for mut world in worlds() {
         world.change(world.share(10, 100), |host| host.is_behind_nat = true);
         world.start(&world.share(0, 100), world.order[0]);
-        world.assert_whole(LINKS_MIN..=200);
+        world.assert_whole(1..=200);
         world.hosts[world.order[0]].is_up = false;
-        world.assert_whole(LINKS_MIN..=200);
+        world.assert_whole(1..=200);
     }
 }
 

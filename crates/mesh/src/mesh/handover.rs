@@ -86,7 +86,8 @@ impl Mesh {
             .put(&link.passphrase.as_deref().map(str::to_owned))
             .put(&optional)
             .put(&introduced.punched)
-            .put(&(listing.ours.to_byte(), listing.theirs.to_byte()));
+            .put(&(listing.ours.to_byte(), listing.theirs.to_byte()))
+            .put(&self.dials.sparse.has_traffic(introduced.remote()));
         Some(out)
     }
 
@@ -173,7 +174,7 @@ impl Mesh {
         if let Some((ours, theirs)) = from.take() {
             introduced.listing = Listing::new(Wish::from_byte(ours), Wish::from_byte(theirs));
         }
-        if introduced.listing.ours.interest == Interest::Traffic {
+        if from.take() == Some(true) {
             self.note_traffic(introduced.remote(), now);
         }
     }

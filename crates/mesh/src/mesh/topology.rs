@@ -44,6 +44,8 @@ pub(super) struct Topology {
     announced: BTreeSet<PeerName>,
     /// Whether another peer may have our short id without our knowing.
     pub(super) is_short_id_unchecked: bool,
+    /// Whether we have claimed it, and not yet told the neighbours.
+    pub(super) has_new_claim: bool,
     due: Due,
 }
 
@@ -69,6 +71,7 @@ impl Topology {
 
             announced: BTreeSet::new(),
             is_short_id_unchecked: false,
+            has_new_claim: false,
             due: Due::default(),
         }
     }
@@ -223,7 +226,8 @@ impl Topology {
             if is_alone || deadline <= now || self.peers.iter().all(|(_, peer)| peer.version > 0) {
                 self.peers.claim_short_id(rng);
                 self.is_short_id_unchecked = is_alone;
-                (self.due.short_id, self.due.announcement) = (None, Some(now));
+                (self.due.short_id, self.has_new_claim) = (None, true);
+                self.announce_soon(now);
             }
         }
         if self.peers.contest_short_id(rng) {

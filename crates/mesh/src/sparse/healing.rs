@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, SliceRandom};
+use rand::seq::SliceRandom;
 use wire::PeerName;
 
 use crate::backbone::FULL_MESH_MAX;
@@ -220,9 +220,11 @@ fn sample_missing(at: &Situation<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, Welc
         }
     }
     let count = (CALLERS * missing.len() + rng.random_range(0..at.routes.len())) / at.routes.len();
-    let missing = Vec::from_iter(missing);
+    let mut missing = Vec::from_iter(missing);
+    missing.shuffle(rng);
     missing
-        .sample(rng, count.min(CALLERS / 2))
+        .iter()
+        .take(count.min(CALLERS / 2))
         .map(|address| (*address, Welcome::Anybody))
         .collect()
 }

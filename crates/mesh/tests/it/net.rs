@@ -207,6 +207,21 @@ impl Net {
         self.settle();
     }
 
+    /// A peer continues in another process, with all its links.
+    pub(crate) fn reload(&mut self, n: usize, config: MeshConfig) {
+        use wire::handover::{Reader, Writer};
+        let (mut new, mut record) = (Mesh::new(config, [251; 32], self.now), Writer::default());
+        self.meshes[n].hand_over(&mut record);
+        let version = new.resume(&mut Reader::new(record.expose_bytes())).unwrap();
+        for link in self.meshes[n].connections() {
+            let record = self.meshes[n].hand_over_link(link).unwrap();
+            new.resume_link(link, Reader::new(record.expose_bytes()), self.now)
+                .unwrap();
+        }
+        new.finish_resuming(version, self.now);
+        self.meshes[n] = new;
+    }
+
     /// The far ends of a peer's links learn nothing of their end.
     pub(crate) fn vanish(&mut self, n: usize) {
         let near = self.wires.iter().filter(|((mesh, _), _)| *mesh == n);
@@ -540,6 +555,35 @@ impl Stranger {
             public_key: None,
             weft: None,
         }
+    }
+
+    /// What a stranger of this release says, with these further capability words.
+    pub(crate) fn weft_features(words: &[&str]) -> Features {
+        let capabilities = ["delta", "reach"]
+            .iter()
+            .chain(words)
+            .map(|word| (*word).to_owned())
+            .collect();
+        Features {
+            weft: Some(wire::handshake::WeftFeature {
+                version: 1,
+                capabilities,
+            }),
+            ..Self::features()
+        }
+    }
+
+    /// Sends a unicast to the mesh itself.
+    pub(crate) fn tell(&self, net: &mut Net, channel: &str, payload: Vec<u8>) {
+        self.say(
+            net,
+            &Message::GossipUnicast {
+                channel: channel.to_owned(),
+                source: name(100),
+                destination: name(self.n),
+                payload,
+            },
+        );
     }
 
     /// Connects to a mesh and is introduced.

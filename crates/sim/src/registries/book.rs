@@ -33,7 +33,7 @@ impl Book {
     }
 
     /// What lives, ascending.
-    pub fn names(&self) -> impl Iterator<Item = (&Live, usize)> {
+    pub fn names(&self) -> impl ExactSizeIterator<Item = (&Live, usize)> {
         self.0.iter().map(|(live, count)| (live, *count))
     }
 }

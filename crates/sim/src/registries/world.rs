@@ -597,7 +597,7 @@ fn ident(n: usize, container: u8) -> String {
 /// A name as it is registered: hostname, container and address.
 pub fn spelled(n: usize, named: &Named) -> (String, String, Ipv4Addr) {
     let hostname = format!("{}.{DOMAIN}.", named.hostname);
-    let site = u8::try_from(n).expect("at most 250 sites");
-    let address = Ipv4Addr::new(10, 32, site, named.address);
+    let [high, low] = u16::try_from(n).expect("at most 4,096 sites").to_be_bytes();
+    let address = Ipv4Addr::new(10, 32 + high, low, named.address);
     (hostname, ident(n, named.container), address)
 }

@@ -7,5 +7,6 @@ mod clocks;
 mod histories;
 mod names;
 mod reach;
+mod scale;
 mod second_kind;
 mod seeds;
