@@ -157,12 +157,17 @@ impl Links<'_> {
     /// Returns what we want of a link.
     fn interest(&mut self, peer: PeerName, id: LinkId, forest: &mut Option<Forest>) -> Interest {
         let (sparse, link) = (&self.dials.sparse, self.table.introduced(id));
-        if !sparse.is_sparse()
-            || !link.understands(CAPABILITY)
-            || sparse.backbone.contains(&peer)
-            || sparse.healing.keeps(peer)
-        {
+        if !sparse.is_sparse() || !link.understands(CAPABILITY) {
             return Interest::Listed;
+        }
+        // A new link is listed only once it works, which saves all peers one change of each entry.
+        let may_connect = link.is_established || link.listing.is_listed;
+        if sparse.backbone.contains(&peer) || sparse.healing.keeps(peer) {
+            return if may_connect {
+                Interest::Listed
+            } else {
+                Interest::None
+            };
         }
         let graph = self.topology.peers.graph();
         // The members stay connected among themselves, because other peers do not relay all their messages.
@@ -177,7 +182,6 @@ impl Links<'_> {
                 links.filter(|(one, other)| one < other && is_member[*one] && is_member[*other]),
             )
         });
-        let may_connect = link.is_established || link.listing.is_listed;
         if may_connect
             && graph
                 .index(peer)
@@ -201,8 +205,9 @@ impl Links<'_> {
             is_established: link.is_established && self.topology.is_sparse,
         };
         listing.is_listed = listing.interest() == Interest::Listed;
-        listing.unwanted_since =
-            (listing.interest() == Interest::None).then(|| before.unwanted_since.unwrap_or(now));
+        listing.unwanted_since = (listing.interest() == Interest::None
+            && !self.dials.sparse.backbone.contains(&peer))
+        .then(|| before.unwanted_since.unwrap_or(now));
         let is_new = listing.is_listed && !before.is_listed;
         if is_new
             && !self.dials.sparse.has_traffic(peer)

@@ -21,6 +21,8 @@ use crate::peers::{Applied, Base, Changes};
 pub(super) const NEWS: &str = "weft-topology";
 /// Least time between two rounds of passing news on; what comes meanwhile goes together.
 const SPREAD_INTERVAL: Duration = Duration::from_millis(50);
+/// The same in a sparse mesh, where all news is flooded, and headers take more bytes than entries.
+const SPARSE_SPREAD_INTERVAL: Duration = Duration::from_millis(200);
 /// How long after news digests are compared, in case something got lost.
 const COMPARE_DELAY: Duration = Duration::from_secs(5);
 /// With how many neighbours then.
@@ -40,6 +42,8 @@ pub(super) struct Spread {
     pub(super) offered: BTreeMap<LinkId, u64>,
     /// The entries, what they were before, and which neighbour told us.
     fresh: Vec<(Changes, Option<PeerName>)>,
+    /// The versions that neighbours have sent us while news waited, and so need not be told.
+    echoes: BTreeMap<(LinkId, PeerName), Base>,
     /// When the next round may be.
     next: Option<Instant>,
     /// When digests are to be compared.
@@ -129,6 +133,21 @@ impl Gossip<'_> {
                 self.follow_news(id, applied, now);
             }
             TopologyNews::Entries(entries) => {
+                let spread = &mut self.state.spread;
+                if self.topology.is_sparse && !spread.fresh.is_empty() {
+                    let told = entries
+                        .iter()
+                        .take(WAITING_MAX.saturating_sub(spread.echoes.len()));
+                    spread.echoes.extend(told.map(|it| {
+                        (
+                            (id, it.name),
+                            Base {
+                                uid: it.uid,
+                                version: it.version,
+                            },
+                        )
+                    }));
+                }
                 let applied = self.topology.peers.apply(teller, entries, now);
                 self.topology.collect_soon(now);
                 self.follow_news(id, applied, now);
@@ -227,7 +246,13 @@ impl Gossip<'_> {
     }
 
     fn spread_round(&mut self, now: Instant) {
-        self.state.spread.next = Some(now + SPREAD_INTERVAL);
+        let interval = if self.topology.is_sparse {
+            SPARSE_SPREAD_INTERVAL
+        } else {
+            SPREAD_INTERVAL
+        };
+        self.state.spread.next = Some(now + interval);
+        let echoes = std::mem::take(&mut self.state.spread.echoes);
         let fresh = std::mem::take(&mut self.state.spread.fresh);
         let has_originals = {
             let mut links = self.links.listed();
@@ -258,6 +283,15 @@ impl Gossip<'_> {
             if self.links.understands_news(link) {
                 let mut changes = Changes::new();
                 for (name, base) in news.flat_map(|(changes, _)| changes) {
+                    let echo = echoes.get(&(link, *name));
+                    if echo.is_some_and(|echo| {
+                        self.topology
+                            .peers
+                            .get(*name)
+                            .is_some_and(|it| it.base() == *echo)
+                    }) {
+                        continue;
+                    }
                     // What others say of the neighbour itself it may have to correct.
                     if neighbour == *name || !self.hears_from(neighbour, *name) {
                         merge(&mut changes, *name, *base);

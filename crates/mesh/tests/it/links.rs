@@ -136,7 +136,8 @@ fn a_malformed_topology_ends_the_link_and_a_nonsensical_one_does_not() {
     );
     net.run(secs(5));
     assert!(!stranger.is_closed(&net));
-    assert_eq!(net.meshes[0].status(net.now).peers[0].version, 2);
+    // The connection, its establishment, and the claim of a short id.
+    assert_eq!(net.meshes[0].status(net.now).peers[0].version, 3);
     stranger.gossip(&mut net, "topology", vec![1, 2, 3]);
     assert!(stranger.is_closed(&net));
 }

@@ -5,9 +5,19 @@ use std::time::Duration;
 
 use sim::nat::Nat;
 use sim::plan::{Fault, Plan};
-use sim::scale::{Crowd, plan, run};
+use sim::scale::{Crowd, run};
 use sim::world::mac;
 use wire::ethernet::MacAddr;
+
+/// All peers start together, which spares the test the full mesh of the first 64.
+fn plan(peers: usize) -> Plan {
+    let mut plan = sim::scale::plan(peers);
+    plan.delay_max = Duration::from_millis(10);
+    plan.sites
+        .iter_mut()
+        .for_each(|site| site.start_at = Duration::ZERO);
+    plan
+}
 
 fn settled(plan: &Plan) -> Crowd {
     let mut crowd = Crowd::start(plan, 1).unwrap();
@@ -127,7 +137,6 @@ fn two_sites_keep_their_only_link_and_regain_it() {
     let mut plan = plan(80);
     for (n, site) in plan.sites.iter_mut().enumerate() {
         site.launch_peers = [if n == 1 { 0 } else { n % 2 }].into();
-        site.start_at = Duration::ZERO;
     }
     let across = (0..80)
         .step_by(2)
