@@ -87,7 +87,8 @@ impl Host {
 
     /// The name its daemon gets.
     pub fn peer_name(&self) -> String {
-        format!("00:00:00:00:00:{:02x}", self.number)
+        let [.., high, low] = self.number.to_be_bytes();
+        format!("00:00:00:00:{high:02x}:{low:02x}")
     }
 
     /// Its address on the `index`th network it was joined to.
