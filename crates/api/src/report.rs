@@ -154,6 +154,9 @@ pub struct Router {
     pub encryption: bool,
     /// Whether peers are discovered through other peers.
     pub peer_discovery: bool,
+    /// Whether this peer keeps only a few connections, and makes others on demand; Weft only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sparse: bool,
     /// Our name.
     pub name: String,
     /// Our nickname.
@@ -281,6 +284,9 @@ pub struct Connection {
     /// Why there is no direct path, as a word such as `no-direct-path`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay_reason: Option<String>,
+    /// Whether this is an on-demand connection, which is not in the topology; Weft only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub on_demand: bool,
 }
 
 /// Properties of the tunnel of a connection.

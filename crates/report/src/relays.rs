@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use api::report::Router;
 
+/// The reason of most peers in a sparse mesh. It is normal, so lists count these peers instead of naming them.
+pub(crate) const ON_DEMAND: &str = "on-demand";
+
 /// Returns the sentence for a reason's word. A word of a later release stands for itself.
 pub(crate) fn explain(word: &str) -> &str {
     match word {
@@ -18,6 +21,8 @@ pub(crate) fn explain(word: &str) -> &str {
         "no-discovery" => "this host runs with --no-discovery",
         "conn-limit" => "this host has reached --conn-limit",
         "no-tunnel" => "the hosts are connected, but no tunnel works between them",
+        ON_DEMAND => "no recent container traffic; the first packet opens a direct connection",
+        "direct-limit" => "all 1,024 on-demand connections of this host are in use",
         other => other,
     }
 }
@@ -36,9 +41,14 @@ pub(crate) fn summary(router: &Router) -> Vec<String> {
     for word in BTreeMap::from_iter(by_peer).into_values() {
         *counts.entry(word).or_default() += 1;
     }
-    let sentence = |(word, count)| {
-        let peers = if count == 1 { "peer" } else { "peers" };
-        format!("{count} {peers}: {}", explain(word))
-    };
-    counts.into_iter().map(sentence).collect()
+    counts
+        .into_iter()
+        .map(|(word, count)| sentence(word, count))
+        .collect()
+}
+
+/// Says that `count` peers are relayed for one reason.
+pub(crate) fn sentence(word: &str, count: usize) -> String {
+    let peers = if count == 1 { "peer" } else { "peers" };
+    format!("{count} {peers}: {}", explain(word))
 }

@@ -13,6 +13,8 @@ pub use allocation::ipam;
 use api::report::{Attrs, Connection, Report, Router, Trouble};
 pub use names::dns;
 
+use crate::relays::{self, ON_DEMAND};
+
 /// States in the order the summary counts them.
 const STATES: [&str; 6] = [
     "established",
@@ -27,8 +29,12 @@ const STATES: [&str; 6] = [
 pub fn summary(report: &Report) -> String {
     let mut text = troubles(&report.troubles);
     text.push_str(&services(report));
-    for (index, sentence) in crate::relays::summary(&report.router).iter().enumerate() {
-        text.extend((index == 0).then_some('\n'));
+    let relayed = relays::summary(&report.router);
+    text.extend((report.router.sparse || !relayed.is_empty()).then_some('\n'));
+    if report.router.sparse {
+        line(&mut text, "Mesh", &sparse_mesh(&report.router));
+    }
+    for sentence in &relayed {
         line(&mut text, "Relayed", sentence);
     }
     if let Some(change) = &report.passphrase_change {
@@ -48,6 +54,15 @@ pub fn summary(report: &Report) -> String {
         line(&mut text, "Log", log.unwrap_or("standard error"));
     }
     text
+}
+
+/// Counts the two kinds of connections in a sparse mesh.
+fn sparse_mesh(router: &Router) -> String {
+    let live = || router.connections.iter().filter(|it| it.attrs.is_some());
+    let on_demand = live().filter(|it| it.on_demand).count();
+    let backbone = live().count() - on_demand;
+    let plural = if backbone == 1 { "" } else { "s" };
+    format!("sparse; {backbone} backbone connection{plural}, {on_demand} on demand")
 }
 
 /// Counts the hosts at each stage of a change of the passphrase.
@@ -160,14 +175,19 @@ pub fn targets(report: &Report) -> String {
 }
 
 /// `status connections`: one per line, and then the peers that have none and are reached through another.
+/// Those that would get a connection on demand share the last line.
 pub fn connections(report: &Report) -> String {
-    report
-        .router
-        .connections
-        .iter()
-        .chain(&report.router.relayed)
-        .map(connection_line)
-        .collect()
+    let router = &report.router;
+    let is_idle = |it: &&Connection| it.relay_reason.as_deref() == Some(ON_DEMAND);
+    let (idle, relayed): (Vec<_>, Vec<_>) = router.relayed.iter().partition(is_idle);
+    let counted = idle.first().map(|&first| Connection {
+        info: format!("peers={}", idle.len()),
+        peer: None,
+        relay: None,
+        ..first.clone()
+    });
+    let all = router.connections.iter().chain(relayed).chain(&counted);
+    all.map(connection_line).collect()
 }
 
 /// `status peers`: each peer and, indented, its connections.
@@ -212,6 +232,7 @@ fn connection_line(connection: &Connection) -> String {
         text.push_str(&attributes(attrs));
     }
     for (key, value) in [
+        ("link", &connection.on_demand.then(|| ON_DEMAND.to_owned())),
         ("why", &connection.relay_reason),
         ("peer", &connection.peer),
         ("relay", &connection.relay),

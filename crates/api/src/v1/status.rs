@@ -29,6 +29,9 @@ pub struct Status {
     pub encryption: bool,
     /// Whether peers are discovered through other peers.
     pub discovery: bool,
+    /// Whether this peer keeps only a few connections, and makes others on demand.
+    #[serde(default)]
+    pub sparse: bool,
     /// TCP port of links.
     pub port: u16,
     /// UDP ports of tunnels.
@@ -103,6 +106,9 @@ pub struct Connection {
     /// Why there is no direct path, as a word such as `no-direct-path`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay_reason: Option<String>,
+    /// Whether this is an on-demand connection, which is not in the topology.
+    #[serde(default)]
+    pub on_demand: bool,
     /// The fields of the report, such as `Address`. Daemons of release 0.1.0 lack them.
     #[serde(flatten)]
     pub deprecated: Option<report::Connection>,

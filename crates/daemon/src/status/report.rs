@@ -75,6 +75,7 @@ fn router(status: &Status) -> Router {
         protocol_may_be_raised: mesh.all_speak_3 && mesh.protocol_versions.0 < 3,
         encryption: mesh.encryption,
         peer_discovery: mesh.discovery,
+        sparse: mesh.is_sparse,
         name: mesh.name.to_string(),
         nick_name: mesh.nickname.clone(),
         port: status.daemon.port,
@@ -166,6 +167,7 @@ pub(super) fn link(status: &Status, link: &Link) -> Connection {
         peer: None,
         relay: relay_label(status, name),
         relay_reason: status.connections.relay_reason(name),
+        on_demand: !connection.is_listed,
     }
 }
 
@@ -225,6 +227,7 @@ pub(super) fn target(status: &Status, target: &Target) -> Connection {
         relay_reason: target
             .relayed_peer
             .and_then(|peer| status.connections.relay_reason(peer)),
+        on_demand: false,
     }
 }
 

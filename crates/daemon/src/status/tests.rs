@@ -59,6 +59,7 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
             is_swapped: None,
             passphrase_change: None,
             discovery: true,
+            is_sparse: false,
             peers: vec![
                 peer(one, "host1", two, "192.168.70.2:50093", false),
                 peer(two, "host2", one, "192.168.70.1:6783", true),
@@ -72,6 +73,7 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
                 remote_address: "192.168.70.2:50093".parse().expect("an address"),
                 outbound: false,
                 established: true,
+                is_listed: true,
                 data_encrypted: encryption,
                 protocol_version: 2,
                 weft: None,
@@ -279,4 +281,89 @@ fn v1_names_a_relayed_peer_and_its_relay() {
         );
     }
     assert_eq!(connections[2].address, None);
+}
+
+/// The status of one of 1,000 peers, with eight backbone connections and `on_demand` others.
+pub(super) fn thousand(on_demand: u64) -> Status {
+    let mut node = node(true);
+    let (mesh, relay) = (&mut node.mesh, PeerName::from_u64(2));
+    mesh.is_sparse = true;
+    mesh.targets.clear();
+    for number in 3..=1000 {
+        let (name, nickname) = (PeerName::from_u64(number), format!("host{number}"));
+        let address = format!("198.18.{}.{}:6783", number / 256, number % 256);
+        let is_connected = number < 10 + on_demand;
+        mesh.peers
+            .push(peer(name, &nickname, relay, "192.168.70.2:6783", true));
+        mesh.unicast_routes
+            .push((name, if is_connected { name } else { relay }));
+        if is_connected {
+            let link = LinkId::inbound(number);
+            mesh.connections.push(ConnectionStatus {
+                link,
+                remote: name,
+                remote_nickname: nickname,
+                remote_address: address.parse().expect("an address"),
+                is_listed: number < 10,
+                ..mesh.connections[0].clone()
+            });
+            node.tunnels.push(TunnelStatus {
+                link,
+                remote: name,
+                ..node.tunnels[0].clone()
+            });
+        }
+        mesh.direct_peers.push(address);
+    }
+    let mut status = status_of(node);
+    for peer in status.connections.peers.values_mut() {
+        peer.relay_reason = peer.relay.map(|_| "on-demand");
+    }
+    status
+}
+
+#[test]
+fn the_summary_of_a_sparse_mesh_counts_connections_and_relayed_peers() {
+    let text = report::status::summary(&report(&thousand(3)));
+    let expected = "
+
+           Mesh: sparse; 8 backbone connections, 3 on demand
+        Relayed: 988 peers: no recent container traffic; the first packet opens a direct connection
+
+";
+    assert!(
+        text.contains(expected) && text.lines().count() < 25,
+        "{text}"
+    );
+}
+
+#[test]
+fn lists_of_connections_count_idle_peers_and_name_those_with_a_problem() {
+    let mut status = thousand(3);
+    let last = status.connections.peers.values_mut().next_back().unwrap();
+    last.relay_reason = Some("no-direct-path");
+    let text = report::status::connections(&report(&status));
+    assert_eq!(text.lines().count(), 8 + 3 + 1 + 1, "{text}");
+    assert_eq!(text.matches(" link=on-demand\n").count(), 3);
+    assert!(
+        text.contains("(host1000)") && text.ends_with(" relayed     peers=987 why=on-demand\n"),
+        "{text}"
+    );
+
+    let status = super::v1::status(&status);
+    let [table, wide] =
+        [false, true].map(|is_wide| report::status::tables::connections(&status, is_wide));
+    assert_eq!(table.matches("sleeve, encrypted, on demand\n").count(), 3);
+    assert!(
+        table.contains("host1000") && table.contains("Relayed: 987 peers"),
+        "{table}"
+    );
+    assert_eq!([table.lines().count(), wide.lines().count()], [15, 1000]);
+}
+
+#[test]
+fn a_peer_is_found_by_the_address_of_an_on_demand_connection() {
+    let status = thousand(1);
+    let found = Topology::new(&status.node.mesh).meant_by("198.18.0.10");
+    assert_eq!(found, [PeerName::from_u64(10)].into());
 }

@@ -29,6 +29,11 @@ impl<'a> Topology<'a> {
                 }
             }
         }
+        for link in mesh.connections.iter().filter(|link| !link.is_listed) {
+            let address = canonical(link.remote_address);
+            let place = (link.remote, link.outbound.then_some(address.port()));
+            places.entry(address.ip()).or_default().push(place);
+        }
         let peers = mesh.peers.iter();
         let routes = mesh.unicast_routes.iter().copied();
         Self {

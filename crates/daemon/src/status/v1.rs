@@ -36,6 +36,7 @@ pub(crate) fn status(status: &Status) -> v1::Status {
         nickname: mesh.nickname.clone(),
         encryption: mesh.encryption,
         discovery: mesh.discovery,
+        sparse: mesh.is_sparse,
         port: daemon.port,
         udp_ports: daemon.udp_ports.clone(),
         mtu_bytes: daemon.mtu_bytes,
@@ -94,6 +95,7 @@ fn link(status: &Status, link: &Link) -> Connection {
         retry_in_secs: None,
         relay: relay(status, connection.remote),
         relay_reason: status.connections.relay_reason(connection.remote),
+        on_demand: !connection.is_listed,
         deprecated: Some(weave::link(status, link)),
     }
 }

@@ -6,6 +6,7 @@ use api::v1::status::{Connection, Dns, Ipam, Status};
 
 use super::{allocation, attributes, names};
 use crate::ping::millis;
+use crate::relays::{self, ON_DEMAND};
 use crate::table::table;
 
 /// The width that a table has at most without `--wide`.
@@ -25,7 +26,8 @@ fn render(
     }
 }
 
-/// Returns one line for each peer, and for each address whose peer is unknown. `--wide` shows every attempt.
+/// Returns one line for each peer, and for each address whose peer is unknown. `--wide` shows every attempt, and
+/// the peers that would get a connection on demand, which are otherwise only counted.
 pub fn connections(status: &Status, is_wide: bool) -> String {
     let host = |it: &Connection| Some(it.address.as_ref()?.rsplit_once(':')?.0.to_owned());
     let inbound = status
@@ -39,6 +41,10 @@ pub fn connections(status: &Status, is_wide: bool) -> String {
         Some(name) => seen.insert(name),
         None => host(it).is_none_or(|host| !inbound.contains(&host)),
     });
+    let is_idle = |it: &&Connection| {
+        !is_wide && it.state == "relayed" && it.relay_reason.as_deref() == Some(ON_DEMAND)
+    };
+    let (idle, rows): (Vec<_>, Vec<_>) = rows.partition(is_idle);
     let header = [
         "PEER",
         "ADDRESS",
@@ -49,7 +55,11 @@ pub fn connections(status: &Status, is_wide: bool) -> String {
         "NAME",
         "DETAILS",
     ];
-    render(&header, 5, rows.map(connection_row), is_wide)
+    let text = render(&header, 5, rows.into_iter().map(connection_row), is_wide);
+    match idle.len() {
+        0 => text,
+        count => format!("{text}\nRelayed: {}\n", relays::sentence(ON_DEMAND, count)),
+    }
 }
 
 fn connection_row(connection: &Connection) -> Vec<String> {
@@ -73,7 +83,12 @@ fn connection_row(connection: &Connection) -> Vec<String> {
             } else {
                 "unencrypted"
             };
-            format!("{}, {secrecy}", tunnel.kind)
+            let mark = if connection.on_demand {
+                ", on demand"
+            } else {
+                ""
+            };
+            format!("{}, {secrecy}{mark}", tunnel.kind)
         }
         (None, Some(tunnel)) => text(&tunnel.reason),
         // An error ends with its cause.
