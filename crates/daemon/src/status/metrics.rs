@@ -9,6 +9,7 @@ pub(super) mod policy;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
+use mesh::status::MeshStatus;
 use report::health::{Condition, Kind};
 
 use super::connections::link_state;
@@ -65,6 +66,7 @@ pub(super) fn render(status: &Status) -> String {
     let _ = writeln!(text, "{name} {}", counts.wrong_passphrases);
     datapath::render(&mut text, &status.datapath, &counts.traffic);
     tunnels(&mut text, status);
+    sparse_mesh(&mut text, &status.node.mesh);
     troubles(&mut text, &status.conditions);
     questions(&mut text, &status.dns);
     process(&mut text, &counts.process);
@@ -77,6 +79,15 @@ fn flows(text: &mut String, flows: Option<usize>) {
         let help = "Number of MAC addresses in the fast datapath's forwarding table.";
         gauge(text, "weave_flows", help, flows);
     }
+}
+
+fn sparse_mesh(text: &mut String, mesh: &MeshStatus) {
+    let help =
+        "1 if this peer keeps only a few connections and makes others on demand, otherwise 0.";
+    gauge(text, "weft_mesh_sparse", help, u8::from(mesh.is_sparse));
+    let help = "Connections that are not part of the backbone.";
+    let count = mesh.connections.iter().filter(|it| !it.is_listed).count();
+    gauge(text, "weft_on_demand_connections", help, count);
 }
 
 /// Writes the tunnel metrics, only for the bounded set of neighbours that have counters of their own.
@@ -364,6 +375,23 @@ mod tests {
         );
         assert!(text.contains("\nweave_connection_terminations_total 0\n"));
         assert!(text.contains("\nweave_ips{state=\"local-used\"} 0\n"));
+    }
+
+    #[test]
+    fn the_number_of_series_does_not_grow_with_on_demand_connections() {
+        let [some, many] = [100, 990].map(|count| {
+            let mut status = crate::status::tests::thousand(count);
+            let carried = status.node.tunnels.iter().map(|tunnel| ledger::Carried {
+                peer: tunnel.remote.to_string(),
+                by_threads: datapath::sample(),
+                ..Default::default()
+            });
+            status.totals.traffic = ledger::Ledger::default().book(carried.collect());
+            render(&status)
+        });
+        assert_eq!(some.lines().count(), many.lines().count());
+        assert!(many.contains("\nweft_mesh_sparse 1\n"));
+        assert!(many.contains("\nweft_on_demand_connections 990\n"));
     }
 
     #[test]
