@@ -30,6 +30,9 @@ pub struct Connection {
     pub encrypted: bool,
     /// Whether frames went to a machine behind it; else none is known, and there were only floods.
     pub unicast: bool,
+    /// Whether it is an on-demand connection. Those carry no floods, so without `unicast` nothing was sent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub on_demand: bool,
 }
 
 /// What became of the marked frames for one neighbour.

@@ -8,29 +8,52 @@ use api::verification::{Connection, Verdict, Verification};
 /// So many are named in an error.
 const NAMED_MAX: usize = 8;
 
-/// One line for each connection.
+/// One line for each connection. On-demand connections are only counted, unless they fail.
 pub fn text(seen: &Verification) -> String {
     let mut text = String::new();
-    for connection in &seen.connections {
+    let is_verified =
+        |of: &Connection| of.on_demand && of.encrypted && of.verdict == Verdict::Sealed;
+    let all = || seen.connections.iter();
+    for connection in all().filter(|of| !is_verified(of) && !is_idle(of)) {
         let verdict = match connection.verdict {
             Verdict::Sealed => "encrypted",
             Verdict::Clear => "PLAINTEXT",
             Verdict::Unseen => "NOT SEEN",
         };
-        let tried = if connection.unicast {
-            "broadcast and unicast"
-        } else {
-            "broadcast only: no MAC address is known behind this peer"
+        let tried = match (connection.on_demand, connection.unicast) {
+            (false, true) => "broadcast and unicast",
+            (false, false) => "broadcast only: no MAC address is known behind this peer",
+            (true, true) => "unicast only: the connection is on demand",
+            (true, false) => "nothing was sent: no MAC address is known behind this peer",
         };
         let Connection { peer, kind, .. } = connection;
         let _ = writeln!(text, "{verdict:<9}  {peer} by {kind}; {tried}");
     }
+    let verified = all().filter(|of| is_verified(of)).count();
+    let idle = all().filter(|of| is_idle(of)).count();
+    for (verdict, count, tried) in [
+        ("encrypted", verified, "unicast only"),
+        ("skipped", idle, "no MAC address is known to send to"),
+    ] {
+        if count > 0 {
+            let plural = if count == 1 { "" } else { "s" };
+            let _ = writeln!(
+                text,
+                "{verdict:<9}  {count} on-demand connection{plural}; {tried}"
+            );
+        }
+    }
     text
+}
+
+/// Whether an encrypted connection cannot be tested because no frame, marked or not, would take it.
+fn is_idle(of: &Connection) -> bool {
+    of.on_demand && !of.unicast && of.encrypted && of.verdict == Verdict::Unseen
 }
 
 /// Why it does not show that all is encrypted, the worst first; `None` if it does.
 pub fn failure(seen: &Verification) -> Option<Failure> {
-    let is_unseen = |of: &&Connection| of.verdict != Verdict::Sealed;
+    let is_unseen = |of: &&Connection| of.verdict != Verdict::Sealed && !is_idle(of);
     let unseen = || seen.connections.iter().filter(is_unseen);
     let plain = || seen.connections.iter().filter(|of| !of.encrypted);
     let why_clear = if plain().next().is_some() {
@@ -58,7 +81,7 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
         let count = seen.missed_count;
         let error = format!("not verified: the capture missed {count} packets");
         ("missed", error, "try again when the host is less busy")
-    } else if seen.connections.is_empty() {
+    } else if seen.connections.iter().all(is_idle) {
         let error = "not verified: no connection carries traffic".to_owned();
         ("no-connection", error, "see 'weft status connections'")
     } else {
@@ -71,8 +94,8 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
     })
 }
 
-/// The first few, and how many are left out.
-fn some(mut all: impl Iterator<Item = String>) -> String {
+/// Joins the first few items, and says how many are left out.
+pub fn some(mut all: impl Iterator<Item = String>) -> String {
     let first: Vec<_> = all.by_ref().take(NAMED_MAX).collect();
     match all.count() {
         0 => first.join(", "),
@@ -108,6 +131,30 @@ mod tests {
     }
 
     #[test]
+    fn on_demand_connections_are_counted_unless_they_fail() {
+        let mut seen = seen(&[Verdict::Sealed; 1024], 0, 0);
+        seen.connections
+            .iter_mut()
+            .for_each(|it| it.on_demand = true);
+        seen.connections[0].verdict = Verdict::Unseen;
+        assert!(text(&seen).starts_with("NOT SEEN   00:00:00:00:00:0b(b)"));
+        assert_eq!(failure(&seen).unwrap().code.unwrap(), "not-seen");
+
+        seen.connections[0].unicast = false;
+        assert_eq!(
+            text(&seen),
+            "encrypted  1023 on-demand connections; unicast only\n\
+             skipped    1 on-demand connection; no MAC address is known to send to\n"
+        );
+        assert!(failure(&seen).is_none());
+
+        seen.connections.truncate(1);
+        assert_eq!(failure(&seen).unwrap().code.unwrap(), "no-connection");
+        seen.connections[0].encrypted = false;
+        assert_eq!(failure(&seen).unwrap().code.unwrap(), "in-clear");
+    }
+
+    #[test]
     fn an_error_names_only_the_first_of_many_leaks() {
         let error = failure(&seen(&[], 100, 0)).unwrap().error;
         assert!(error.ends_with("192.0.2.7 by eth0 and 92 more"), "{error}");
@@ -123,6 +170,7 @@ mod tests {
             kind: "sleeve".to_owned(),
             encrypted: true,
             unicast: true,
+            on_demand: false,
         };
         let leak = |number| Leak {
             address: Some(format!("192.0.2.{number}")),

@@ -38,6 +38,8 @@ pub(crate) struct Neighbour {
     pub(crate) sleeve: Option<SocketAddr>,
     /// A MAC address that is reached through it, if one is known.
     pub(crate) machine: Option<MacAddr>,
+    /// False for an on-demand connection, which carries only unicast frames.
+    pub(crate) gets_floods: bool,
 }
 
 /// One verification. Send [`Self::next_frames`] and pass it the outgoing packets for a moment. Repeat until there are
@@ -75,8 +77,9 @@ impl Tripwire {
             lengths.insert(place, BTreeSet::new());
         }
         let open = || Evidence::Open(vec![1.0; usize::from(OVERHEAD_MAX_BYTES) + 1]);
-        let unicast = |of: &Neighbour| of.machine.map_or(Evidence::Enough, |_| open());
-        let with_evidence = |of: &Neighbour| (*of, [open(), unicast(of)]);
+        let needed = |is_sent| if is_sent { open() } else { Evidence::Enough };
+        let with_evidence =
+            |of: &Neighbour| (*of, [of.gets_floods, of.machine.is_some()].map(needed));
         Self {
             mark,
             us,
@@ -136,6 +139,7 @@ impl Tripwire {
     pub(crate) fn verdicts(&self) -> impl Iterator<Item = Verdict> {
         self.neighbours.iter().map(|(of, evidence)| match evidence {
             _ if self.has_leaked(of) => Verdict::Clear,
+            _ if !of.gets_floods && of.machine.is_none() => Verdict::Unseen,
             [Evidence::Enough, Evidence::Enough] => Verdict::Sealed,
             _ => Verdict::Unseen,
         })

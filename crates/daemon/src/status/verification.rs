@@ -43,16 +43,15 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
     };
     let missed_count = watch.carry_out(&Sender::open(bridge.index, ETHERTYPE)?)?;
 
+    let kinds: BTreeMap<_, _> = node.tunnels.iter().map(|it| (it.link, it.name)).collect();
     let judged = used.iter().zip(&neighbours).zip(watch.tripwire.verdicts());
-    let connections = judged.map(|((of, neighbour), verdict)| {
-        let tunnel = node.tunnels.iter().find(|tunnel| tunnel.link == of.link);
-        Connection {
-            peer: topology.named(of.remote),
-            verdict,
-            kind: tunnel.map_or("none", |tunnel| tunnel.name).to_owned(),
-            encrypted: of.data_encrypted,
-            unicast: neighbour.machine.is_some(),
-        }
+    let connections = judged.map(|((of, neighbour), verdict)| Connection {
+        peer: topology.named(of.remote),
+        verdict,
+        kind: kinds.get(&of.link).copied().unwrap_or("none").to_owned(),
+        encrypted: of.data_encrypted,
+        unicast: neighbour.machine.is_some(),
+        on_demand: !of.is_listed,
     });
     Ok(Verification {
         connections: connections.collect(),
@@ -72,14 +71,12 @@ fn neighbours(
         let last = behind.entry(topology.hop(peer)).or_insert((age, mac));
         *last = (age, mac).min(*last);
     }
-    let endpoints = plane.endpoints();
-    let neighbour = |of: &&ConnectionStatus| {
-        let sleeve = endpoints.iter().find(|(link, _)| *link == of.link);
-        Neighbour {
-            address: of.remote_address.ip().to_canonical(),
-            sleeve: sleeve.map(|(_, to)| canonical(*to)),
-            machine: behind.get(&Some(of.remote)).map(|(_, mac)| *mac),
-        }
+    let endpoints = BTreeMap::from_iter(plane.endpoints());
+    let neighbour = |of: &&ConnectionStatus| Neighbour {
+        address: of.remote_address.ip().to_canonical(),
+        sleeve: endpoints.get(&of.link).copied().map(canonical),
+        machine: behind.get(&Some(of.remote)).map(|(_, mac)| *mac),
+        gets_floods: of.is_listed,
     };
     used.iter().map(neighbour).collect()
 }

@@ -40,6 +40,28 @@ fn a_tunnel_that_drops_floods_or_unicast_is_not_taken_for_sealed() {
 }
 
 #[test]
+fn an_on_demand_connection_is_judged_by_unicast_alone_and_never_without_evidence() {
+    let to: SocketAddr = SLEEVE.parse().unwrap();
+    for (machine, expected) in [(Some(MACHINE), Verdict::Sealed), (None, Verdict::Unseen)] {
+        let neighbour = Neighbour {
+            address: to.ip(),
+            sleeve: Some(to),
+            machine,
+            gets_floods: false,
+        };
+        let mut tripwire = Tripwire::new(*b"0123456789abcdef", MacAddr([2; 6]), &[neighbour]);
+        for draw in 0..16 {
+            let frames = tripwire.next_frames(draw).into_iter().flatten();
+            for frame in frames.filter(|frame| frame.starts_with(&MACHINE.0)) {
+                tripwire.handle_packet(&packet(to, &sealed(&frame)), INTERFACE);
+            }
+        }
+        assert_eq!(tripwire.next_frames(0), None);
+        assert_eq!(Vec::from_iter(tripwire.verdicts()), [expected]);
+    }
+}
+
+#[test]
 fn other_traffic_is_not_taken_for_marked_frames_however_dense() {
     for count in [1, 5, 20, 100, 1000] {
         for seed in 0..20 {
@@ -96,6 +118,7 @@ fn towards(places: &[&str]) -> Tripwire {
         address: to.ip(),
         sleeve: Some(to),
         machine: Some(MACHINE),
+        gets_floods: true,
     });
     let (mark, us) = (*b"0123456789abcdef", MacAddr([2, 0, 0, 0, 0, 1]));
     Tripwire::new(mark, us, &neighbours.collect::<Vec<_>>())
