@@ -27,7 +27,10 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
         text += "no connection is encrypted\n";
     }
     let failure = (!pending.is_empty()).then(|| api::v1::Failure {
-        error: format!("no answer yet from {}", pending.join(", ")),
+        error: format!(
+            "no answer yet from {}",
+            report::verification::some(pending.into_iter())
+        ),
         code: None,
         hint: Some(
             "key_age in 'weft status connections' shows when the keys have been renewed".to_owned(),
