@@ -138,6 +138,7 @@ impl BlockedPeers {
 }
 
 fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerName, Condition)> {
+    let connections = BTreeMap::from_iter(status.mesh.connections.iter().map(|it| (it.link, it)));
     status.tunnels.iter().filter_map(move |tunnel| {
         let way = match tunnel.reason {
             Reason::BlockedOut => "to",
@@ -154,8 +155,7 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
             | Reason::Recovering(_)
             | Reason::Lost(_) => return None,
         };
-        let mut connections = status.mesh.connections.iter();
-        let connection = connections.find(|connection| connection.link == tunnel.link)?;
+        let connection = connections.get(&tunnel.link)?;
         let (name, nickname) = (connection.remote, &connection.remote_nickname);
         let address = connection.remote_address.ip();
         let is_theirs = connection.outbound && tunnel.reason != Reason::BlockedIn;
