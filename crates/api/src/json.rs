@@ -11,23 +11,27 @@ pub fn pretty<T: Serialize>(value: &T) -> String {
     value
         .serialize(&mut serializer)
         .expect("api types always serialize to memory");
-    escape_html(&String::from_utf8(bytes).expect("serde_json writes UTF-8"))
+    escape_html(String::from_utf8(bytes).expect("serde_json writes UTF-8"))
 }
 
 /// One line, HTML-significant characters escaped.
 pub fn compact<T: Serialize>(value: &T) -> String {
-    escape_html(&serde_json::to_string(value).expect("api types always serialize to memory"))
+    escape_html(serde_json::to_string(value).expect("api types always serialize to memory"))
 }
 
 /// Escapes the characters that would matter inside HTML. They occur in JSON only within strings.
-fn escape_html(json: &str) -> String {
+fn escape_html(json: String) -> String {
+    const SPECIAL: [char; 5] = ['<', '>', '&', '\u{2028}', '\u{2029}'];
+    // A large report is not copied needlessly.
+    if !SPECIAL.iter().any(|c| json.contains(*c)) {
+        return json;
+    }
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
-        match c {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
-            }
-            _ => escaped.push(c),
+        if SPECIAL.contains(&c) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            escaped.push(c);
         }
     }
     escaped

@@ -54,8 +54,9 @@ pub(super) fn routes() -> Router<Arc<Api>> {
 }
 
 async fn overview(State(app): Shared) -> Response {
-    match app.summaries.overview(&app.peers).await {
-        Ok(overview) => (HEADERS, Json(overview)).into_response(),
+    let respond = |overview| (HEADERS, Json(overview)).into_response();
+    match app.summaries.overview(&app.peers, respond).await {
+        Ok(response) => response,
         Err(error) => failure(503, &error),
     }
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use api::ping::{Ping, PingRequest};
 use api::v1::explain::{Explanation, Ports, PortsRequest, Request};
-use api::v1::{PassphraseFound, PassphraseProof, Pulse, Rotation, Status};
+use api::v1::{PassphraseFound, PassphraseProof, Pulse, Rotation};
 use api::verification::Verification;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
@@ -35,11 +36,12 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/passphrase", get(compare_passphrase))
 }
 
-async fn status(State(app): Shared) -> Answer<Status> {
-    let made = app.status.full(|status| crate::status::v1::status(&status));
-    made.await
-        .map(Json)
-        .map_err(|error| Refusal::stopping(&error))
+async fn status(State(app): Shared) -> Result<Response, Refusal> {
+    // The JSON of a large network has megabytes, so it is not written on a thread of the runtime.
+    let made = app
+        .status
+        .full(|status| Json(crate::status::v1::status(&status)).into_response());
+    made.await.map_err(|error| Refusal::stopping(&error))
 }
 
 /// The liveness probe: responds only if the node does.

@@ -33,8 +33,12 @@ struct Known {
 }
 
 impl Summaries {
-    /// Asks the peers whose turn it is, and builds the overview.
-    pub(crate) async fn overview(self: &Arc<Self>, peers: &Responder) -> Result<Overview, Stopped> {
+    /// Asks the peers whose turn it is, builds the overview, and formats it on a blocking thread.
+    pub(crate) async fn overview<T: Send + 'static>(
+        self: &Arc<Self>,
+        peers: &Responder,
+        format: fn(Overview) -> T,
+    ) -> Result<T, Stopped> {
         let ask = |peer| async move { (peer, peers.ask(peer, Query::Summary, TIMEOUT).await) };
         for (peer, summary) in join_all(self.take_turn().into_iter().map(ask)).await {
             self.with(|known| {
@@ -44,7 +48,10 @@ impl Summaries {
             });
         }
         let this = Arc::clone(self);
-        peers.status.full(move |status| this.build(status)).await
+        peers
+            .status
+            .full(move |status| format(this.build(status)))
+            .await
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut Known) -> T) -> T {
