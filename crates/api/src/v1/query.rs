@@ -177,6 +177,6 @@ pub struct Summary {
     pub attachments: usize,
     /// Its health conditions.
     pub troubles: Vec<Trouble>,
-    /// The names of its neighbours, each with the kind of tunnel.
+    /// The names of its neighbours in the topology, each with the kind of tunnel.
     pub tunnels: Vec<(String, String)>,
 }

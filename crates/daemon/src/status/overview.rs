@@ -17,6 +17,10 @@ use crate::cluster::driver::Stopped;
 /// However many pages are open, so many peers are asked in each period, those first that were asked longest ago.
 const ASKED_MAX: usize = 16;
 const PERIOD: Duration = Duration::from_millis(900);
+/// The overview of a large network has megabytes. For each so many peers, the page waits one more period between its
+/// requests, and each request asks correspondingly more peers.
+const PEERS_PER_PERIOD: usize = 250;
+const PERIODS_MAX: usize = 4;
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// The most health conditions that are shown for another peer.
 const TROUBLES_MAX: usize = 16;
@@ -30,6 +34,15 @@ struct Known {
     due: Option<Instant>,
     /// When each peer was last asked, and its reply.
     peers: BTreeMap<PeerName, (Option<Instant>, Option<Arc<Summary>>)>,
+}
+
+impl Known {
+    fn periods(&self) -> u32 {
+        self.peers
+            .len()
+            .div_ceil(PEERS_PER_PERIOD)
+            .clamp(1, PERIODS_MAX) as u32
+    }
 }
 
 impl Summaries {
@@ -64,11 +77,11 @@ impl Summaries {
             if known.due.is_some_and(|due| now < due) {
                 return Vec::new();
             }
-            known.due = Some(now + PERIOD);
+            known.due = Some(now + PERIOD * known.periods());
             let mut all = Vec::from_iter(known.peers.iter().map(|(peer, (at, _))| (*at, *peer)));
             all.sort_unstable();
             all.into_iter()
-                .take(ASKED_MAX)
+                .take(ASKED_MAX * known.periods() as usize)
                 .map(|(_, peer)| peer)
                 .collect()
         })
@@ -132,7 +145,39 @@ impl Summaries {
                 .into_iter()
                 .map(|((one, other), (ends, kind))| (one, other, ends == 2, kind))
                 .collect(),
-            status: super::v1::status(&status),
+            status: without_deprecated(super::v1::status(&status)),
+            period_secs: self.with(|known| known.periods()),
         }
+    }
+}
+
+fn without_deprecated(mut status: api::v1::Status) -> api::v1::Status {
+    status
+        .connections
+        .iter_mut()
+        .for_each(|it| it.deprecated = None);
+    status.peers.iter_mut().for_each(|it| it.deprecated = None);
+    if let Some(ipam) = &mut status.ipam {
+        ipam.deprecated = None;
+    }
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::responder::summary;
+    use crate::status::tests::thousand;
+
+    #[test]
+    fn a_large_network_is_polled_less_often_but_its_peers_are_asked_at_the_same_rate() {
+        let summaries = Summaries::default();
+        assert_eq!(summaries.build(thousand(0)).period_secs, 4);
+        assert_eq!(summaries.take_turn().len(), 4 * ASKED_MAX);
+    }
+
+    #[test]
+    fn a_summary_does_not_grow_with_on_demand_connections() {
+        assert_eq!(summary(&thousand(990)).tunnels.len(), 8);
     }
 }

@@ -182,8 +182,12 @@ impl Responder {
     }
 }
 
-fn summary(status: &Status) -> Summary {
-    let links = status.connections.ordered_links();
+pub(super) fn summary(status: &Status) -> Summary {
+    // The asker keeps every peer's summary, and uses only the links of the topology.
+    let links = status
+        .connections
+        .ordered_links()
+        .filter(|link| link.connection.is_listed);
     Summary {
         attachments: status.daemon.endpoints,
         troubles: status.conditions.iter().map(super::v1::trouble).collect(),

@@ -143,6 +143,51 @@ const CROWD: &str = "const real = window.fetch; window.fetch = async (...words) 
     return new Response(JSON.stringify(it));
 }";
 
+/// Replaces the daemon's answer by that of a sparse mesh of 1,000 peers. The last 100 have no working link, and this host has
+/// on-demand connections to 44 others.
+const SPARSE: &str = "const real = window.fetch; window.fetch = async (...words) => {
+    const it = await (await real(...words)).json(), peers = it.status.peers;
+    it.status.sparse = true;
+    for (let n = 0; n < 1000; n++) {
+        for (const step of [1, 131, 277, 419]) it.links.push([n, (n + step) % 900, n < 900, 'wireguard']);
+        if (n == 0) continue;
+        const name = `peer${n}`, tunnel = {kind: 'sleeve', traffic: {}};
+        peers.push({name, nickname: `node${n}`});
+        it.status.connections.push(n % 20 == 0 && n < 900 ? {name, state: 'established', on_demand: true, tunnel}
+            : {name, state: 'relayed', relay: peers[1], relay_reason: 'on-demand'});
+        for (let k = 0; k < 10; k++) it.status.dns.entries.push(
+            {hostname: `app${n}-${k}.weave.local.`, address: '10.33.0.1', container: 'c', peer_name: name});
+    }
+    return new Response(JSON.stringify(it));
+}";
+
+#[test]
+fn the_page_stays_small_with_a_sparse_mesh_of_1000_peers() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a] = lab.hosts(["a"]);
+    a.launch(&[]);
+    let browser = Browser::open(&a);
+    browser.run(SPARSE);
+    browser.wait_text("#summary", "1,000 peers, 4,000 backbone links");
+    browser.wait_text("#troubles", "node909 and 90 more");
+    browser.wait_text("#peers", "node999 (lost)");
+    browser.wait_text("#more-peers", "and 800 more");
+    browser.wait_text("#details td", "node20|sleeve, on demand");
+    browser.screenshot(lab.directory(), "sparse");
+    assert!(
+        browser
+            .count("*")
+            .as_u64()
+            .is_some_and(|elements| elements < 1500)
+    );
+    browser.press("/app777-7");
+    browser.wait_text(
+        "#details",
+        "node1 (the first packet opens a direct connection)",
+    );
+    browser.assert_tidy();
+}
+
 #[test]
 fn the_page_follows_three_daemons_and_stays_usable_with_200_peers() {
     let Some(lab) = Lab::encrypted() else { return };

@@ -6,13 +6,15 @@
  * @typedef {{name: string, nickname: string}} Named
  * @typedef {{kind: string, reason: ?string, encrypted: boolean, mtu_bytes: ?number, rtt_us: ?number,
  *   traffic: Record<string, number>}} Tunnel
- * @typedef {{name: ?string, address: ?string, state: string, tunnel: ?Tunnel, relay: ?Named, relay_reason?: string}} Connection
+ * @typedef {{name: ?string, address: ?string, state: string, tunnel: ?Tunnel, relay: ?Named, relay_reason?: string,
+ *   on_demand: boolean}} Connection
  * @typedef {{hostname: string, address: string, container: string, peer_name: string}} Entry
  * @typedef {{first: string, address_count: number, peer: Named, reachable: boolean}} Share
- * @typedef {Named & {version: string, encryption: boolean, attachments: number, troubles: Trouble[], peers: Named[],
+ * @typedef {Named & {version: string, encryption: boolean, sparse: boolean, attachments: number, troubles: Trouble[], peers: Named[],
  *   connections: Connection[], ipam: ?{ring: Share[]}, dns: ?{entries: Entry[]}}} Status
- * @typedef {{status: Status, links: [number, number, boolean, ?string][], hosts: Record<string, [number, Trouble[]]>}} Overview
- * @typedef {{peer: Peer, kind: string}} Link
+ * @typedef {{status: Status, links: [number, number, boolean, ?string][], hosts: Record<string, [number, Trouble[]]>,
+ *   period_secs: number}} Overview
+ * @typedef {{peer: Peer, kind: string, isOnDemand?: boolean}} Link
  * @typedef {Named & {label: string, state: string, attachments: ?number, troubles: Trouble[], connection?: Connection,
  *   entries: Entry[], shares: Share[], links: Link[]}} Peer
  */
@@ -21,6 +23,9 @@ const PERIOD_MS = 1000;
 /** With more peers than this, the map shows only the selected peer's links and those that do not work. */
 const CROWD = 24;
 const ROWS_MAX = 50;
+/** The most peers that have a button and a dot. The search finds the others. */
+const SHOWN_MAX = 200;
+const LOST_NAMED_MAX = 10;
 const KINDS = ["fastdp", "wireguard", "sleeve", "tcp"];
 
 /** @type {?Overview} */
@@ -91,6 +96,15 @@ function peersOf({ status, links, hosts }) {
     const kind = !works ? "down" : tunnel && KINDS.includes(tunnel) ? tunnel : "unknown";
     if (a && b) [a, b].forEach((end) => end.links.push({ peer: end === a ? b : a, kind }));
   }
+  // On-demand connections are not in the topology, so only this host's are known.
+  const own = peers.get(status.name);
+  for (const peer of peers.values()) {
+    const { on_demand, state, tunnel } = peer.connection ?? {};
+    if (!own || !on_demand || state !== "established") continue;
+    const kind = tunnel && KINDS.includes(tunnel.kind) ? tunnel.kind : "unknown";
+    own.links.push({ peer, kind, isOnDemand: true });
+    peer.links.push({ peer: own, kind, isOnDemand: true });
+  }
   // A host that has lost power stays in the topology until its links time out.
   for (const peer of peers.values()) {
     if (peer.name !== status.name && peer.links.every((link) => link.kind === "down")) peer.state = "lost";
@@ -117,6 +131,16 @@ function matching(peers, text) {
   return peers.filter((peer) => peer.shares.some(has));
 }
 
+/** Limits the peers that are shown, and keeps their order. The chosen one, its backbone neighbours and unhealthy ones are preferred.
+ * @param {Peer[]} peers @param {Peer} chosen */
+function limited(peers, chosen) {
+  const neighbours = new Set(chosen.links.filter((link) => !link.isOnDemand).slice(0, ROWS_MAX).map((link) => link.peer));
+  /** @param {Peer} peer */
+  const rank = (peer) => (peer === chosen ? 0 : neighbours.has(peer) ? 1 : peer.state !== "healthy" ? 2 : 3);
+  const kept = new Set([...peers].sort((a, b) => rank(a) - rank(b)).slice(0, SHOWN_MAX));
+  return peers.filter((peer) => kept.has(peer));
+}
+
 /** @param {Peer[]} peers */
 function troubleItems(peers) {
   /** @param {string} state @param {string} title @param {string} what @param {string} remedy */
@@ -124,13 +148,19 @@ function troubleItems(peers) {
     make("li", { class: state }, make("strong", {}, title), ` ${what}`, make("span", { class: "faint" }, remedy));
   if (failure) return [item("critical", "The daemon does not respond.", failure, "The page shows its last state. Run 'weft doctor' on that host.")];
   const lost = peers.filter((peer) => peer.state === "lost").map((peer) => peer.label);
-  const items = lost.length ? [item("critical", `${counted(lost.length, "peer")} lost:`, lost.join(", "), "No working link leads there.")] : [];
+  const more = lost.length > LOST_NAMED_MAX ? ` and ${lost.length - LOST_NAMED_MAX} more` : "";
+  const named = lost.slice(0, LOST_NAMED_MAX).join(", ") + more;
+  const items = lost.length ? [item("critical", `${counted(lost.length, "peer")} lost:`, named, "No working link leads there.")] : [];
   const all = peers.flatMap((peer) => peer.troubles.map((it) => ({ ...it, host: peer.label })));
   all.sort((a, b) => Number(b.severity === "critical") - Number(a.severity === "critical"));
   for (const it of all.slice(0, ROWS_MAX)) {
     items.push(item(it.severity === "critical" ? "critical" : "warning", `${it.host}: ${it.id}`, it.what, it.remedy));
   }
-  return items.length ? items : [make("li", { class: "healthy" }, "No peer reports a problem.")];
+  if (all.length > ROWS_MAX) items.push(make("li", { class: "warning" }, `and ${all.length - ROWS_MAX} more`));
+  // Asking a thousand peers takes a minute, and Weave Net never replies.
+  const silent = peers.filter((peer) => peer.attachments === null).length;
+  const caveat = silent ? ` No report yet from ${counted(silent, "peer")}.` : "";
+  return items.length ? items : [make("li", { class: "healthy" }, `No peer reports a problem.${caveat}`)];
 }
 
 /** @param {Peer[]} peers @param {Set<Peer>} found @param {Peer} chosen */
@@ -142,23 +172,29 @@ function drawMap(peers, found, chosen) {
   /** One path for each style keeps a large map cheap. @type {Map<string, string>} */
   const paths = new Map();
   for (const peer of peers) {
-    for (const { peer: other, kind } of peer.links) {
+    for (const { peer: other, kind, isOnDemand } of peer.links) {
       const isChosen = peer === chosen || other === chosen;
       if (peer.name > other.name || (isCrowded && !isChosen && kind !== "down")) continue;
-      const style = isChosen ? kind : `${kind} other`;
+      const style = isOnDemand ? `${kind} on-demand` : isChosen ? kind : `${kind} other`;
       paths.set(style, `${paths.get(style) ?? ""}M${place(peer, 200)}L${place(other, 200)}`);
     }
   }
-  const nodes = peers.map((peer) => {
+  // Where the dots would merge, a ring stands for the peers that need no attention.
+  const isRing = peers.length > SHOWN_MAX;
+  const neighbours = new Set(chosen.links.map((link) => link.peer));
+  /** @param {Peer} peer */
+  const standsOut = (peer) => peer === chosen || neighbours.has(peer) || peer.state !== "healthy" || (found.size <= SHOWN_MAX && found.has(peer));
+  const ring = isRing ? [make("circle", { class: "ring", r: 200 })] : [];
+  const nodes = (isRing ? limited(peers.filter(standsOut), chosen) : peers).map((peer) => {
     const [[cx, cy], [x, y]] = [place(peer, 200), place(peer, isCrowded ? 225 : 238)];
     const classes = [peer.state, peer === chosen ? "selected" : "", found.has(peer) ? "" : "dimmed"].join(" ");
-    const r = peer === chosen ? 16 / (isCrowded ? 2 : 1) : Math.min(16, 580 / peers.length);
+    const r = peer === chosen ? 16 / (isCrowded ? 2 : 1) : isRing ? 4 : Math.min(16, 580 / peers.length);
     const label = peer.label.length > 13 ? `${peer.label.slice(0, 12)}…` : peer.label;
     const text = !isCrowded || peer === chosen ? [make("text", { x, y }, label)] : [];
     return make("g", { class: classes, "data-peer": peer.name }, make("title", {}, peer.label), make("circle", { cx, cy, r }), ...text);
   });
   byId("map").classList.toggle("crowded", isCrowded);
-  update(byId("map"), [...[...paths].map(([style, d]) => make("path", { class: style, d })), ...nodes]);
+  update(byId("map"), [...ring, ...[...paths].map(([style, d]) => make("path", { class: style, d })), ...nodes]);
   byId("map-note").textContent = isCrowded ? "The map shows the links of the selected peer, and all that do not work." : "";
 }
 
@@ -173,16 +209,18 @@ function table(title, heads, rows) {
 
 /** @param {Peer} peer @param {Status} status @param {string} text */
 function details(peer, status, text) {
-  const { tunnel, relay, relay_reason, address } = peer.connection ?? {};
+  const { tunnel, relay, relay_reason, address, on_demand } = peer.connection ?? {};
   /** @param {Share[]} shares */
   const sum = (shares) => shares.reduce((total, it) => total + it.address_count, 0);
   const [owned, all] = [sum(peer.shares), sum(status.ipam?.ring ?? [])];
   const flows = tunnel && traffic.get(peer.name);
+  const why = relay_reason === "on-demand" ? "the first packet opens a direct connection" : (relay_reason ?? "no direct link");
   const facts = [
     ["State", peer.name === status.name ? `${peer.state}, this host` : peer.state],
     ["Peer name", peer.name],
     ["Address", address],
-    ["Relay", relay && `${relay.nickname || relay.name} (${relay_reason ?? "no direct link"})`],
+    ["Relay", relay && `${relay.nickname || relay.name} (${why})`],
+    ["Connection", on_demand && "on demand"],
     ["Tunnel", tunnel && `${tunnel.kind}${tunnel.encrypted ? ", encrypted" : ""}, MTU ${tunnel.mtu_bytes ?? "unknown"} (${tunnel.reason})`],
     ["Round trip", tunnel?.rtt_us && `${(tunnel.rtt_us / 1000).toFixed(2)} ms`],
     ["Received", flows && `${size(flows.bytes[0])}, now ${size(flows.rates[0])}/s`],
@@ -192,7 +230,7 @@ function details(peer, status, text) {
   ].filter(([, value]) => value);
   const found = peer.entries.filter((entry) => entryMatches(entry, text));
   const names = (found.length ? found : peer.entries).map((it) => [it.hostname.replace(/\.$/, ""), it.address, it.container.slice(0, 12)]);
-  const links = peer.links.map((link) => [link.peer.label, link.kind === "down" ? "not working" : link.kind]);
+  const links = peer.links.map((link) => [link.peer.label, link.kind === "down" ? "not working" : link.kind + (link.isOnDemand ? ", on demand" : "")]);
   return [
     make("h2", {}, peer.label),
     make("table", {}, ...facts.map(([name, value]) => make("tr", {}, make("th", { scope: "row" }, String(name)), make("td", {}, String(value))))),
@@ -213,9 +251,12 @@ function render() {
   const encryption = status.encryption ? "encrypted" : "not encrypted";
   document.title = `Weft: ${status.nickname}`;
   byId("summary").textContent =
-    `${counted(status.peers.length, "peer")}, ${counted(links.length, "link")}, ${encryption}; seen from ${status.nickname}, version ${status.version}`;
+    `${counted(status.peers.length, "peer")}, ${counted(links.length, status.sparse ? "backbone link" : "link")}, ${encryption}; seen from ${status.nickname}, version ${status.version}`;
   const hadFocus = byId("peers").contains(document.activeElement);
-  update(byId("peers"), found.map((peer) => {
+  const shown = limited(found, chosen);
+  byId("more-peers").hidden = shown.length === found.length;
+  byId("more-peers").textContent = `and ${found.length - shown.length} more; use the search to find them`;
+  update(byId("peers"), shown.map((peer) => {
     const attributes = { class: peer.state, "data-peer": peer.name, "aria-pressed": `${peer === chosen}`, tabindex: peer === chosen ? 0 : -1 };
     return make("button", attributes, peer.state === "healthy" ? peer.label : `${peer.label} (${peer.state})`);
   }));
@@ -260,7 +301,7 @@ async function poll() {
       failure = error instanceof Error ? error.message : String(error);
     }
   }
-  setTimeout(poll, PERIOD_MS);
+  setTimeout(poll, PERIOD_MS * (overview?.period_secs ?? 1));
   render();
 }
 
