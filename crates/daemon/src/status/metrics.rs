@@ -409,6 +409,7 @@ mod tests {
         status.runtimes.policy = Some(Default::default());
         status.datapath = datapath::sample();
         status.node = crate::status::tests::node(false);
+        status.node.tunnels[0].pulse.rtt = Some(std::time::Duration::from_millis(1));
         let peer = status.node.tunnels[0].remote.to_string();
         status.totals.traffic = BTreeMap::from([(peer, datapath::sample())]);
         let text = render(&status);
