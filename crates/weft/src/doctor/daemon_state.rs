@@ -17,6 +17,8 @@ use crate::variables::state_dir;
 use crate::{client, diagnose};
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
+/// The status of a large network has megabytes, so a daemon that is known to respond gets longer for it.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the check, the daemon's status and flags, and whether a daemon runs.
 pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
@@ -28,7 +30,8 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
             is_running,
         )
     };
-    let answer = get("/v1/status");
+    let answer = get("/v1/pulse")
+        .and_then(|_| client::send(|daemon| daemon.probe("/v1/status", STATUS_TIMEOUT)));
     if let Some(status) = answer
         .as_ref()
         .ok()
