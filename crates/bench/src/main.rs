@@ -8,6 +8,7 @@ mod attach;
 mod cni;
 mod container_start;
 mod crash;
+mod crowd;
 mod dns;
 mod figures;
 mod frame;
@@ -75,6 +76,10 @@ enum Command {
     Wireguard(Invocation<wireguard::Options>),
     /// Trial: kill daemons under traffic, time their recovery, check what `reset` leaves
     Crash(Invocation<crash::Options>),
+    /// Trial: a hundred or more daemons through start, partition, healing and a rolling upgrade
+    ///
+    /// Up to three of the hosts run Weave Net if WEFT_PEER_WEAVER names its `weaver`.
+    Crowd(Invocation<crowd::Options>),
     /// Trial: six peers under traffic and faults; nothing may be altered, leak or stay broken
     Soak(Invocation<soak::Options>),
     /// Trial: simulated histories of address allocation and of the mesh, from a new seed
@@ -111,6 +116,7 @@ fn main() -> ExitCode {
         Command::IdleCost(invocation) => invocation.run(),
         Command::Wireguard(invocation) => invocation.run(),
         Command::Crash(invocation) => invocation.run(),
+        Command::Crowd(invocation) => invocation.run(),
         Command::Soak(invocation) => invocation.run(),
         Command::Histories(options) => options.run(),
         Command::Guard { testbed } => guard::watch(&testbed),

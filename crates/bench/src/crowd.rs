@@ -1,0 +1,374 @@
+//! `cargo xtask bench crowd`: many real daemons through start, partition, healing and a rolling upgrade.
+//!
+//! The trial fails if an address is allocated twice, a daemon dies, a TCP connection breaks, or a phase does not
+//! converge. Daemons that get less CPU time than they need when idle never converge, so each phase shows the load.
+
+mod addresses;
+mod convergence;
+mod member;
+mod traffic;
+mod underlay;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use clap::Args;
+use lab::Outcome;
+use lab::chance::Chance;
+use lab::host::count_established;
+use lab::polling::{Stopwatch, since_1970};
+use lab::setup::{self, Program};
+use lab::testbed::{self, Testbed};
+
+use crate::figures::{cpu_seconds, resident_mb};
+use crate::frame::{self, Benchmark, between, binary};
+use addresses::Ledger;
+use convergence::Waiter;
+use member::Member;
+use traffic::{Pair, Pings, Stream};
+use underlay::Underlay;
+
+const WEAVE_HOSTS_MAX: usize = 3;
+/// Longer than the 60 s after which a silent link is closed.
+const PARTITION_MIN: Duration = Duration::from_secs(70);
+/// How many hosts of each half ask for a donation during the partition.
+const DONATIONS: usize = 4;
+/// How long traffic continues after the last change.
+const TRAFFIC_TAIL: Duration = Duration::from_secs(5);
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Hosts
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = between(4, 300))]
+    peers: u64,
+    /// Run without a passphrase
+    #[arg(long)]
+    plain: bool,
+    /// Launch the daemons with --full-mesh
+    #[arg(long)]
+    full_mesh: bool,
+    /// Run this binary until the rolling upgrade
+    #[arg(long, value_name = "PATH", value_parser = binary)]
+    before: Option<PathBuf>,
+    /// Pairs of hosts whose containers exchange traffic
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = between(1, 150))]
+    pairs: u64,
+    /// Pause after each start and each upgrade
+    #[arg(long, value_name = "MS", default_value_t = 300)]
+    pace: u64,
+    /// Time for surplus links to close before the idle cost is measured
+    #[arg(long, value_name = "SECONDS", default_value_t = 45)]
+    settle: u64,
+    /// Time over which the idle cost is measured; a round of gossip takes 30
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = between(1, 3600))]
+    idle: u64,
+    /// Longest wait for the hosts to converge
+    #[arg(long, value_name = "SECONDS", default_value_t = 180)]
+    deadline: u64,
+    /// Determines the pairs [default: a new one]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+}
+
+impl Benchmark for Options {
+    const TESTBED: &str = "weft_crowd";
+    const PROGRAMS: &[&[Program]] = &[setup::FOR_TEST];
+
+    fn measure(&self, testbed: &Testbed) -> Outcome<()> {
+        let seed = self.seed.unwrap_or_else(Chance::fresh_seed);
+        let (count, weaver) = (self.peers as usize, frame::weaver());
+        let weave_count = WEAVE_HOSTS_MAX.min(count / 4) * usize::from(weaver.is_some());
+        let secrecy = if self.plain {
+            "unencrypted"
+        } else {
+            "encrypted"
+        };
+        println!("{count} hosts, {weave_count} of them with Weave Net, {secrecy}, seed {seed}");
+        let underlay = Underlay::new(testbed)?;
+        let mut members = Vec::new();
+        for index in 0..count {
+            let weaver = weaver.clone().filter(|_| index >= count - weave_count);
+            let member = Member::new(testbed, index, weaver)?;
+            let host = &member.host;
+            underlay.connect(host, index)?;
+            host.set_password((!self.plain).then_some(lab::PASSWORD));
+            host.set_program(self.before.as_deref().unwrap_or_else(|| testbed.weft()));
+            members.push(member);
+        }
+        let mut trial = Trial {
+            options: self,
+            underlay: &underlay,
+            all: members.iter().collect(),
+            waiter: Waiter::new(&members, Duration::from_secs(self.deadline)),
+            ledger: Ledger::default(),
+        };
+        trial
+            .run(testbed, seed)
+            .map_err(|error| match keep_logs(&members) {
+                Ok(kept) => format!("{error}\nthe logs are in {}", kept.display()),
+                Err(why) => format!("{error}\ncannot keep the logs: {why}"),
+            })
+    }
+}
+
+struct Trial<'a> {
+    options: &'a Options,
+    underlay: &'a Underlay,
+    all: Vec<&'a Member>,
+    waiter: Waiter<'a>,
+    ledger: Ledger,
+}
+
+impl<'a> Trial<'a> {
+    fn run(&mut self, testbed: &Testbed, seed: u64) -> Outcome<()> {
+        let watch = Stopwatch::start();
+        let pairs = traffic::pairs(&self.all, self.options.pairs as usize, seed);
+        self.phase("start", |trial| trial.start())?;
+        self.phase("containers", Self::attach)?;
+        self.phase("idle", |trial| trial.idle())?;
+        self.phase("traffic", |trial| trial.talk(&pairs))?;
+        self.phase("partition", |trial| trial.partition(testbed))?;
+        self.phase("healing", Self::heal)?;
+        self.phase("upgrade", |trial| trial.upgrade(&pairs, testbed.weft()))?;
+        let count = self.ledger.addresses();
+        println!("passed in {watch}: {count} addresses, none in use twice; no daemon died");
+        Ok(())
+    }
+
+    /// Runs one phase, and prints the lines that it returns.
+    fn phase(
+        &mut self,
+        name: &str,
+        work: impl FnOnce(&mut Self) -> Outcome<Vec<String>>,
+    ) -> Outcome<()> {
+        let watch = Stopwatch::start();
+        let outcome = work(self);
+        let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+        let title = format!(
+            "{name} ({watch}, load {})",
+            load.split(' ').next().unwrap_or_default()
+        );
+        // A dead daemon is the cause of any other error.
+        let outcome = self.waiter.check_alive().and(outcome);
+        let lines = outcome.map_err(|error| format!("{title}: {error}"))?;
+        println!("{title}\n  {}", lines.join("\n  "));
+        Ok(())
+    }
+
+    fn wefts(&self) -> impl Iterator<Item = &'a Member> {
+        self.all.iter().copied().filter(|member| member.is_weft())
+    }
+
+    /// Reads one figure from each Weft host.
+    fn sample(&self, read: impl Fn(&Member) -> Outcome<f64>) -> Outcome<Vec<f64>> {
+        self.wefts().map(read).collect()
+    }
+
+    fn links(&self) -> Outcome<String> {
+        let links =
+            self.sample(|it| Ok(count_established(&it.get("/status/connections")?) as f64))?;
+        Ok(spread("links", &links))
+    }
+
+    fn memory(&self) -> Outcome<String> {
+        Ok(spread(
+            "resident memory, MiB",
+            &self.sample(|it| resident_mb(it.pid()))?,
+        ))
+    }
+
+    fn start(&self) -> Outcome<Vec<String>> {
+        for member in &self.all {
+            sleep(Duration::from_millis(self.options.pace));
+            member.launch(&self.all[0].host, self.options.full_mesh)?;
+        }
+        let routed = self.waiter.routes(&self.all, Stopwatch::start())?;
+        Ok(vec![
+            format!("all peers routed: {routed} after the last start"),
+            spread("CPU, s", &self.sample(|it| cpu_seconds(it.pid()))?),
+            self.links()?,
+        ])
+    }
+
+    fn attach(&mut self) -> Outcome<Vec<String>> {
+        let mut times = Vec::new();
+        for member in &self.all {
+            let watch = Stopwatch::start();
+            member.attach()?;
+            times.push(watch.elapsed().as_secs_f64());
+            self.ledger
+                .register(member, "container", member.address())?;
+        }
+        let named = self
+            .waiter
+            .names(&self.ledger.names(), Stopwatch::start())?;
+        Ok(vec![
+            spread("attach, s", &times),
+            format!("all names known: {named} after the last attach"),
+        ])
+    }
+
+    fn idle(&self) -> Outcome<Vec<String>> {
+        sleep(Duration::from_secs(self.options.settle));
+        let cpu = || self.sample(|it| Ok(100.0 * cpu_seconds(it.pid())?));
+        let sent = || self.sample(|it| Ok(underlay::sent_bytes(it.pid())? / 1000.0));
+        let watch = Stopwatch::start();
+        let before = (cpu()?, sent()?);
+        sleep(Duration::from_secs(self.options.idle));
+        let secs = watch.elapsed().as_secs_f64();
+        let rates = |old: &[f64], new: &[f64]| {
+            Vec::from_iter(old.iter().zip(new).map(|(old, new)| (new - old) / secs))
+        };
+        Ok(vec![
+            spread("CPU, % of a core", &rates(&before.0, &cpu()?)),
+            spread("sent on the cable, kB/s", &rates(&before.1, &sent()?)),
+            self.memory()?,
+            self.links()?,
+        ])
+    }
+
+    fn talk(&self, pairs: &[Pair<'_>]) -> Outcome<Vec<String>> {
+        let (mut pings, mut times) = (Pings::listen(pairs)?, Vec::new());
+        for pair @ &[from, to] in pairs {
+            let is_direct = || {
+                from.check_connected(to)
+                    .and_then(|()| to.check_connected(from))
+            };
+            // Weave Net makes no connections on demand.
+            let is_timed = from.is_weft() && to.is_weft() && is_direct().is_err();
+            let watch = Stopwatch::start();
+            pings.start(pair)?;
+            if is_timed {
+                self.waiter.until("a direct connection", is_direct)?;
+                times.push(watch.elapsed().as_secs_f64());
+            }
+        }
+        sleep(TRAFFIC_TAIL);
+        self.waiter.until("replies", pings.fresh_replies())?;
+        Ok(vec![
+            format!(
+                "pairs: {}, of which {} needed a new connection",
+                pairs.len(),
+                times.len()
+            ),
+            spread("until it was established, s", &times),
+            pings.finish(),
+        ])
+    }
+
+    fn partition(&mut self, testbed: &Testbed) -> Outcome<Vec<String>> {
+        self.underlay.set_partitioned(true)?;
+        let watch = Stopwatch::start();
+        let halves =
+            [0, 1].map(|half| Vec::from_iter(self.all.iter().copied().skip(half).step_by(2)));
+        let mut lines = Vec::new();
+        for (half, name) in halves.iter().zip(["even", "odd"]) {
+            let routed = self.waiter.routes(half, watch)?;
+            lines.push(format!(
+                "{name} hosts route to exactly their half: {routed}"
+            ));
+        }
+        sleep(PARTITION_MIN.saturating_sub(watch.elapsed()));
+        self.ledger.allocate_on(&self.all, "partition")?;
+        // Every host owns a range by now. Only a request in another host's subnet makes the two rings differ.
+        let (mut asked, mut granted) = (0, 0);
+        for half in &halves {
+            let pairs = half.windows(2).filter(|pair| pair[1].is_weft());
+            for pair in pairs.take(DONATIONS) {
+                asked += 1;
+                granted += usize::from(self.ledger.allocate_near(testbed, pair[1], pair[0])?);
+            }
+        }
+        lines.push(format!(
+            "addresses: one on each host, and {granted} of {asked} in another host's subnet"
+        ));
+        lines.push(self.links()?);
+        Ok(lines)
+    }
+
+    fn heal(&mut self) -> Outcome<Vec<String>> {
+        self.underlay.set_partitioned(false)?;
+        let mut lines = self.converge()?;
+        self.ledger.allocate_on(&self.all, "healed")?;
+        lines.push(self.links()?);
+        Ok(lines)
+    }
+
+    fn converge(&self) -> Outcome<Vec<String>> {
+        let (waiter, watch) = (&self.waiter, Stopwatch::start());
+        Ok(vec![
+            format!("all peers routed: {}", waiter.routes(&self.all, watch)?),
+            format!(
+                "all names known: {}",
+                waiter.names(&self.ledger.names(), watch)?
+            ),
+            format!("all rings equal: {}", waiter.rings(watch)?),
+        ])
+    }
+
+    fn upgrade(&mut self, pairs: &[Pair<'_>], weft: &Path) -> Outcome<Vec<String>> {
+        let mut pings = Pings::listen(pairs)?;
+        let streams: Vec<_> = pairs.iter().map(Stream::start).collect::<Outcome<_>>()?;
+        pairs.iter().try_for_each(|pair| pings.start(pair))?;
+        let times = self.sample(|member| {
+            sleep(Duration::from_millis(self.options.pace));
+            member.upgrade(weft).map(|time| time.as_secs_f64())
+        })?;
+        let mut lines = vec![spread("weft upgrade, s", &times)];
+        lines.extend(self.converge()?);
+        sleep(TRAFFIC_TAIL);
+        self.waiter.until("replies", pings.fresh_replies())?;
+        let stalls: Vec<_> = streams
+            .into_iter()
+            .map(Stream::finish)
+            .collect::<Outcome<_>>()?;
+        // A daemon that has forgotten an address would allocate it again now.
+        self.ledger.allocate_on(&self.all, "upgraded")?;
+        lines.extend([
+            pings.finish(),
+            spread("every TCP connection survived; longest stall, s", &stalls),
+            self.memory()?,
+            self.links()?,
+        ]);
+        Ok(lines)
+    }
+}
+
+/// Formats the mean and the maximum of a figure.
+fn spread(what: &str, values: &[f64]) -> String {
+    let Some(max) = values.iter().copied().reduce(f64::max) else {
+        return format!("{what}: -");
+    };
+    let mean = values.iter().sum::<f64>() / values.len() as f64;
+    format!("{what}: mean {mean:.2}, max {max:.2}")
+}
+
+/// Copies each host's log and connections out of the testbed, which is about to be removed.
+fn keep_logs(members: &[Member]) -> Outcome<PathBuf> {
+    let kept = testbed::directory(&format!("weft-crowd-logs-{}", since_1970().as_secs()));
+    testbed::claim(&kept)?;
+    let write = |member: &Member, extension, text: String| {
+        let path = kept.join(member.host.name()).with_extension(extension);
+        fs::write(path, text).map_err(|error| error.to_string())
+    };
+    members
+        .iter()
+        .try_for_each(|member| write(member, "log", member.log()))?;
+    // Overloaded daemons can take minutes to respond.
+    let watch = Stopwatch::start();
+    for member in members
+        .iter()
+        .take_while(|_| watch.elapsed().as_secs() < 30)
+    {
+        write(
+            member,
+            "connections",
+            member
+                .get("/status/connections")
+                .unwrap_or_else(|error| error),
+        )?;
+    }
+    Ok(kept)
+}
