@@ -174,7 +174,8 @@ function drawMap(peers, found, chosen) {
   for (const peer of peers) {
     for (const { peer: other, kind, isOnDemand } of peer.links) {
       const isChosen = peer === chosen || other === chosen;
-      if (peer.name > other.name || (isCrowded && !isChosen && kind !== "down")) continue;
+      const isFault = kind === "down" && peer.state !== "lost" && other.state !== "lost";
+      if (peer.name > other.name || (isCrowded && !isChosen && !isFault)) continue;
       const style = isOnDemand ? `${kind} on-demand` : isChosen ? kind : `${kind} other`;
       paths.set(style, `${paths.get(style) ?? ""}M${place(peer, 200)}L${place(other, 200)}`);
     }
@@ -195,7 +196,7 @@ function drawMap(peers, found, chosen) {
   });
   byId("map").classList.toggle("crowded", isCrowded);
   update(byId("map"), [...ring, ...[...paths].map(([style, d]) => make("path", { class: style, d })), ...nodes]);
-  byId("map-note").textContent = isCrowded ? "The map shows the links of the selected peer, and all that do not work." : "";
+  byId("map-note").textContent = isCrowded ? "The map shows the links of the selected peer, and broken links between reachable peers." : "";
 }
 
 /** @param {string} title @param {string[]} heads @param {string[][]} rows */
