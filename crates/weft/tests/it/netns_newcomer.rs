@@ -417,6 +417,8 @@ wg far-too-long-for-an-interface | 1 | /error
 takeover | 1 | /error
 setup-cni --bin-dir /dev/null/bin --conf-dir /dev/null/conf | 1 | /error
 kube | 2 | /error
+explain 10.32.0.5 10.32.0.5 | 1 | /error
+doctor --config /dev/null/weft.toml | 2 | /result | "broken"
 policy explain a b | 1 | /error
 status policy | 1 | /error
 upgrade | 0 | /pid
