@@ -322,7 +322,7 @@ fn frames_go_on_while_a_daemon_is_killed_and_comes_back() {
 }
 
 /// Kills everything of Weft on a host while a container pings another, and launches it again after `CONVERGED`.
-fn assert_no_loss_during_kill(killed: &Host, from: &Container, to: &str) {
+fn assert_no_loss_during_kill(killed: &Host, peers: &[&str], from: &Container, to: &str) {
     /// Later than a route through a relay would be trusted.
     const CONVERGED: Duration = Duration::from_secs(3);
     wait_ping(&from.namespace, to);
@@ -332,7 +332,7 @@ fn assert_no_loss_during_kill(killed: &Host, from: &Container, to: &str) {
         std::thread::sleep(Duration::from_secs(1));
         killed.kill_everything();
         std::thread::sleep(CONVERGED);
-        killed.launch(&[]);
+        killed.launch(peers);
         pings.join().expect("it ends")
     });
     assert_eq!(pings.received, 400, "{}", pings.text);
@@ -347,7 +347,7 @@ fn frames_go_on_among_four_hosts_while_one_has_no_daemon() {
     hosts.iter().for_each(|host| wait_by(host, "fastdp", 3));
     let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
     let _b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
-    assert_no_loss_during_kill(&hosts[1], &a, "10.32.0.2");
+    assert_no_loss_during_kill(&hosts[1], &[], &a, "10.32.0.2");
 }
 
 #[test]
@@ -363,7 +363,7 @@ fn relayed_frames_go_on_while_the_host_at_the_end_has_no_daemon() {
     // Only a route that has lasted for two seconds is kept.
     wait_ping(&a.namespace, "10.32.0.3");
     std::thread::sleep(Duration::from_secs(2));
-    assert_no_loss_during_kill(&hosts[2], &a, "10.32.0.3");
+    assert_no_loss_during_kill(&hosts[2], &[&hosts[1].address(1)], &a, "10.32.0.3");
 }
 
 #[test]

@@ -113,9 +113,12 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     assert!(second.said[0].contains("a previous demo was kept"));
 
     let steps = steps(&demo.said);
-    let [_, _, story @ .., stop, removal] = &steps[..] else {
+    let [_, _, story @ .., stop, page, removal] = &steps[..] else {
         panic!("too few commands: {steps:?}");
     };
+    let fetch = "curl -s --retry 5 --retry-connrefused http://127.0.0.1:16782/ui";
+    let (_, html) = paste(&exports, &format!("timeout 5 {} & {fetch}; wait", page.0));
+    assert!(html.contains("<html"), "{html}");
     let is_in_vain = |step: &&(String, String)| step.1.contains("100% packet loss");
     assert_eq!(story.iter().filter(is_in_vain).count(), 2);
     let cut = story
