@@ -72,6 +72,8 @@ pub struct MeshView {
     pub wefts: usize,
     /// Neighbours that do not.
     pub originals: usize,
+    /// Whether each peer has only a few neighbours in a large network.
+    pub is_sparse: bool,
     /// Neighbours with which a comparison is narrowed down by buckets first.
     pub bucket_neighbours: BTreeSet<PeerName>,
     /// Whether another machine has our name: then we contradict nobody.

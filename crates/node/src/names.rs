@@ -113,6 +113,7 @@ impl Names {
                 .collect(),
             wefts: mesh.listeners(WEFT_CHANNEL),
             originals: mesh.listeners(CHANNEL),
+            is_sparse: mesh.is_sparse(),
             bucket_neighbours: mesh.bucket_neighbours(),
             has_namesake: mesh.namesake().is_some(),
         };

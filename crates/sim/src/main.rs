@@ -85,7 +85,7 @@ fn main() -> ExitCode {
         return names(args);
     }
     let is_scale = args.next_if(|flag| flag == "--scale").is_some();
-    let args = match parse(args) {
+    let args = match parse(args, if is_scale { 4096 } else { 250 }) {
         Ok(args) => args,
         Err(error) => {
             eprintln!("sim: {error}\n{USAGE}");
@@ -150,7 +150,7 @@ fn say_total<S, T: Default + Debug + Send>(
 
 /// `--scale`: prints each figure with the real time so far.
 fn scale(setting: Setting) -> ExitCode {
-    let (peers, clock) = (setting.peers.unwrap_or(1000).clamp(90, 4096), stopwatch());
+    let (peers, clock) = (setting.peers.unwrap_or(1000).max(90), stopwatch());
     println!("{peers} peers");
     let report = |what, figure| println!("{figure:9.1} {what} [after {} s]", clock().as_secs());
     let result = sim::scale::run(peers, setting.seed, report);
@@ -476,7 +476,7 @@ fn print_line(at: Duration, line: &str) {
     println!("{:10.3} {line}", at.as_secs_f64());
 }
 
-fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
+fn parse(mut args: impl Iterator<Item = String>, peers_max: usize) -> Result<Args, String> {
     let setting = Setting {
         seed: 0,
         peers: None,
@@ -512,8 +512,8 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
         match flag.as_str() {
             "--seed" => parsed.setting.seed = number,
             "--histories" => parsed.histories = number,
-            "--peers" if (1..=250).contains(&count) => parsed.setting.peers = Some(count),
-            "--peers" => return Err(format!("--peers {value}: must be 1 to 250")),
+            "--peers" if (1..=peers_max).contains(&count) => parsed.setting.peers = Some(count),
+            "--peers" => return Err(format!("--peers {value}: must be 1 to {peers_max}")),
             "--events" => parsed.setting.events = Some(count),
             _ => return Err(format!("unknown flag {flag}")),
         }

@@ -17,8 +17,8 @@ use crate::world::World;
 const TICK: Duration = Duration::from_millis(100);
 /// How long anything may take.
 const DEADLINE: Duration = Duration::from_secs(300);
-/// The interval between two starts, which is that of a daemon's accept loop.
-const JOIN_EVERY: Duration = Duration::from_millis(50);
+/// The interval between two starts. The simulator does not have the rate limit of a daemon's accept loop.
+const JOIN_EVERY: Duration = Duration::from_millis(10);
 const NAMES_PER_PEER: u8 = 10;
 /// The peers that own no addresses at first, and need a donation during the partition.
 const OBSERVERS: std::ops::Range<usize> = 1..5;

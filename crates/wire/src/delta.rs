@@ -174,7 +174,8 @@ impl TopologyNews {
 }
 
 impl EntryNews {
-    fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends it to a message of entries.
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_known(out, self.name, self.uid, self.version);
         let is_change = matches!(self.content, EntryContent::Change { .. });
         out.push(

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use wire::delta::{EntryContent, EntryNews, TopologyNews};
+use wire::delta::TopologyNews;
 use wire::digest::{Narrowing, Next, Scope};
 use wire::{LinkId, PeerName};
 
@@ -31,9 +31,6 @@ const COMPARED: usize = 2;
 const WAITING_MAX: usize = 2048;
 /// Bytes of one message we aim to stay below.
 const MESSAGE_BYTES_AIM: usize = 1 << 20;
-/// Generous bound of what an entry takes besides its connections, and of one connection.
-const ENTRY_BYTES: usize = 300;
-const CONNECTION_BYTES: usize = 32;
 
 /// News to be passed on.
 #[derive(Default)]
@@ -50,8 +47,9 @@ pub(super) struct Spread {
     compare: Option<Instant>,
     /// Version of our own entry we told our neighbours last.
     announced: u64,
-    /// The last messages encoded: what goes to several neighbours is encoded once.
-    encoded: Option<(u64, Changes, Vec<Vec<u8>>)>,
+    /// The entries that were encoded at one revision of the table. What goes to several neighbours is encoded once.
+    encoded: BTreeMap<PeerName, (Base, Vec<u8>)>,
+    encoded_at: u64,
 }
 
 impl Spread {
@@ -323,16 +321,39 @@ impl Gossip<'_> {
     /// Tells one neighbour what it lacks.
     pub(super) fn send_changes(&mut self, id: LinkId, topic: &Topic, changes: Changes) {
         let revision = self.topology.peers.revision();
-        let cached = self.state.spread.encoded.take();
-        let cached = cached.filter(|(at, of, _)| *at == revision && *of == changes);
-        let (_, changes, messages) = cached.unwrap_or_else(|| {
-            let messages = batches(self.topology.peers.news_since(&changes));
-            (revision, changes, messages)
-        });
+        let spread = &mut self.state.spread;
+        if std::mem::replace(&mut spread.encoded_at, revision) != revision {
+            spread.encoded.clear();
+        }
+        let mut messages: Vec<Vec<u8>> = Vec::new();
+        for (name, base) in changes {
+            if spread
+                .encoded
+                .get(&name)
+                .is_none_or(|(since, _)| *since != base)
+            {
+                let Some(news) = self.topology.peers.news_since(&[(name, base)].into()).pop()
+                else {
+                    continue;
+                };
+                let mut bytes = Vec::new();
+                news.encode(&mut bytes);
+                spread.encoded.insert(name, (base, bytes));
+            }
+            let (_, entry) = &spread.encoded[&name];
+            match messages
+                .last_mut()
+                .filter(|last| last.len() + entry.len() <= MESSAGE_BYTES_AIM)
+            {
+                Some(last) => last.extend(entry),
+                None => {
+                    messages.push([&TopologyNews::Entries(Vec::new()).encode()[..], entry].concat())
+                }
+            }
+        }
         for message in &messages {
             self.send_gossip(id, topic, message);
         }
-        self.state.spread.encoded = Some((revision, changes, messages));
     }
 
     fn send_news(&mut self, id: LinkId, news: &TopologyNews) {
@@ -345,26 +366,4 @@ impl Gossip<'_> {
 fn merge(changes: &mut Changes, name: PeerName, base: Base) {
     let merged = changes.get(&name).map_or(base, |other| other.meet(base));
     changes.insert(name, merged);
-}
-
-/// Entries as messages of bounded size.
-fn batches(news: Vec<EntryNews>) -> Vec<Vec<u8>> {
-    let mut messages = Vec::new();
-    let mut batch = Vec::new();
-    let mut bytes = 0;
-    for entry in news {
-        let (EntryContent::Whole { connections, .. } | EntryContent::Change { connections, .. }) =
-            &entry.content;
-        let size = ENTRY_BYTES + CONNECTION_BYTES * connections.len();
-        if bytes + size > MESSAGE_BYTES_AIM && !batch.is_empty() {
-            messages.push(TopologyNews::Entries(std::mem::take(&mut batch)).encode());
-            bytes = 0;
-        }
-        bytes += size;
-        batch.push(entry);
-    }
-    if !batch.is_empty() {
-        messages.push(TopologyNews::Entries(batch).encode());
-    }
-    messages
 }

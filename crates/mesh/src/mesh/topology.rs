@@ -23,6 +23,9 @@ const COLLECT_DELAY: Duration = Duration::from_secs(1);
 /// How long after a change the data plane's routes are recalculated.
 const ROUTES_DELAY: Duration = Duration::from_millis(100);
 
+/// The shortest interval between two calculations in a sparse mesh, where the news of one event arrives over a second.
+const SPARSE_ROUTES_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How long after its first connection a peer waits for the whole table before it claims a short id anyway.
 const CLAIM_DELAY_MAX: Duration = Duration::from_secs(3);
 
@@ -32,6 +35,8 @@ pub(super) struct Topology {
     pub(super) merged_lately: MergedLately,
     /// Routes of the data plane, as of when they were last calculated.
     established: Routes,
+    /// When the last or the pending calculation is due.
+    routes_planned_at: Option<Instant>,
     /// Next hops of gossip, over all connections of the present topology; dropped when it changes,
     /// calculated for use.
     gossip_unicast: Option<BTreeMap<PeerName, PeerName>>,
@@ -67,6 +72,7 @@ impl Topology {
             merged_lately: MergedLately::new(rng.random()),
             gossip_unicast: None,
             member_unicast: None,
+            routes_planned_at: None,
             is_sparse: false,
 
             announced: BTreeSet::new(),
@@ -86,7 +92,14 @@ impl Topology {
         self.gossip_unicast = None;
         self.member_unicast = None;
 
-        self.due.routes.get_or_insert(now + ROUTES_DELAY);
+        if self.due.routes.is_none() {
+            let rested = self
+                .routes_planned_at
+                .filter(|_| self.is_sparse)
+                .map(|at| at + SPARSE_ROUTES_INTERVAL);
+            self.due.routes = rested.max(Some(now + ROUTES_DELAY));
+            self.routes_planned_at = self.due.routes;
+        }
     }
 
     /// A connection of ours that both ends call established is used at once, not when others have said
@@ -98,8 +111,12 @@ impl Topology {
             Some(adjacency.established)
         };
         let is_mutual = [says(us, neighbour), says(neighbour, us)] == [Some(true); 2];
-        if is_mutual && self.established.unicast().get(&neighbour) != Some(&neighbour) {
+        if is_mutual
+            && !(self.is_sparse && self.established.unicast().contains_key(&neighbour))
+            && self.established.unicast().get(&neighbour) != Some(&neighbour)
+        {
             self.due.routes = Some(now);
+            self.routes_planned_at = Some(now);
         }
     }
 

@@ -34,6 +34,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// How long after news others are shown our digest: what comes together is shown once.
 const SHOW_AFTER: Duration = Duration::from_millis(50);
+/// The same in a large network. A broadcast is much cheaper there than a comparison on every link, and must come first.
+const SHOW_AFTER_BROADCASTS: Duration = Duration::from_secs(2);
 /// Most neighbours remembered that differ.
 const DIFFERING_MAX: usize = 1024;
 
@@ -128,7 +130,12 @@ impl Registry {
     /// Others may know less than we do by now.
     pub(super) fn show_soon(&mut self, now: Instant) {
         if self.mesh.wefts > 0 {
-            self.comparing.show_at.get_or_insert(now + SHOW_AFTER);
+            let delay = if self.mesh.is_sparse {
+                SHOW_AFTER_BROADCASTS
+            } else {
+                SHOW_AFTER
+            };
+            self.comparing.show_at.get_or_insert(now + delay);
         }
     }
 

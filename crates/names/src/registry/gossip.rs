@@ -171,6 +171,17 @@ impl Registry {
             .split_off(&(now + Duration::from_nanos(1)));
         let due = std::mem::replace(&mut self.due.reminders, later);
         let names: BTreeSet<PeerName> = due.into_values().flatten().collect();
+        if self.mesh.is_sparse && names.len() > self.mesh.peers.len() * 3 / 4 {
+            // Nearly everybody is new, so it is this peer that has joined.
+            let own = self.seen().filter(|(name, _)| *name == self.us);
+            let own = own.flat_map(|(name, shelf)| {
+                shelf
+                    .live()
+                    .map(move |(key, state)| to_wire(name, key, state.told))
+            });
+            let own = Vec::from_iter(own);
+            self.untold.extend(own);
+        }
         let (shelves, zero) = (self.seen(), self.common_zero(now));
         let new = shelves.filter(|(name, shelf)| names.contains(name) && shelf.live_count() > 0);
         let new: Vec<_> = new.collect();
@@ -181,7 +192,11 @@ impl Registry {
         let entries = entries.flat_map(|(name, shelf)| told_of(name, shelf, zero));
         let entries: Vec<Entry> = entries.collect();
         self.spread(&entries, None);
-        self.outputs.push_back(NamesOutput::Compare);
+        if self.mesh.is_sparse {
+            self.show_soon(now);
+        } else {
+            self.outputs.push_back(NamesOutput::Compare);
+        }
     }
 
     /// What the time was to originals when the registry began.

@@ -547,6 +547,7 @@ impl<'a> World<'a> {
             wefts,
             originals: neighbours.len() - wefts,
             has_namesake: false,
+            is_sparse: false,
             // Both forms of comparison meet every fault.
             bucket_neighbours: neighbours
                 .iter()
