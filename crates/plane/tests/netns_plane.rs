@@ -461,13 +461,23 @@ fn two_hosts_carry_traffic_over_an_ipv6_underlay() {
 
 #[test]
 fn host_in_the_middle_relays_unicast_and_broadcast() {
-    let Some(lab) = Lab::new(Plan {
+    let Some(mut lab) = Lab::new(Plan {
         hosts: 3,
         ..ENCRYPTED
     }) else {
         return;
     };
     lab.container(1, "ping -c 3 -i 0.05 -W 2 10.32.0.3");
+    // Each end reports the other as a destination. The relay reports nobody.
+    for (host, expected) in [(1, vec![name(3)]), (2, vec![]), (3, vec![name(1)])] {
+        let mut reported = Vec::new();
+        while let Ok(Some(event)) = lab.planes[host - 1].1.try_next() {
+            if let PlaneEvent::SentTo(peers) = event {
+                reported.extend(peers);
+            }
+        }
+        assert_eq!(reported, expected);
+    }
     lab.container(1, "ping -c 1 -W 2 10.32.0.2");
     lab.assert_tcp_carries(1, 3, "10.32.0.3", 20_000_000);
     let frames = lab.counters(2).get("dropped_relay_loop").copied();

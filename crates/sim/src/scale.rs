@@ -189,7 +189,7 @@ impl Crowd {
         self.until(|it| {
             (it.world.addresses_used() == expected)
                 .then_some(())
-                .ok_or("an allocation waits".to_owned())
+                .ok_or_else(|| "an allocation waits".to_owned())
         })
     }
 

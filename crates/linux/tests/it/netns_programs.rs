@@ -280,6 +280,19 @@ fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_
         assert_eq!(told, [(one, None), (two, Some(one))]);
         (0..100).for_each(|_| rig.machine.send(&frame(1, 2)));
         assert_eq!(rig.news.busy(), [two].into());
+        assert_eq!(
+            rig.news.destinations().count(),
+            0,
+            "only IP packets ask for a direct link"
+        );
+        let mut ip = frame(1, 2);
+        ip[12..14].copy_from_slice(&[0x08, 0x00]);
+        // A header that a bridge with `br_netfilter` accepts.
+        ip[14..34].copy_from_slice(&[
+            0x45, 0, 0, 50, 0, 0, 0, 0, 64, 253, 0x65, 0xcd, 10, 0, 0, 1, 10, 0, 0, 2,
+        ]);
+        (0..100).for_each(|_| rig.machine.send(&ip));
+        assert_eq!(Vec::from_iter(rig.news.destinations()), [two]);
     });
 }
 

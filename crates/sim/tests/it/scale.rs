@@ -1,5 +1,7 @@
 //! Networks of more than 64 Weft peers, with whole nodes.
 
+#![expect(clippy::unwrap_used, reason = "a failure is the test's result")]
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
