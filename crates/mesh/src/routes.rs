@@ -20,14 +20,14 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn calculate(graph: Arc<Graph>) -> Self {
-        let edges = graph.established.symmetric();
+        let edges = graph.working();
         let neighbours = Vec::from_iter(edges.of(graph.us));
         let floods = neighbours
             .chunks(64)
-            .map(|group| (group.to_vec(), floods(&edges, graph.us, group)));
+            .map(|group| (group.to_vec(), floods(edges, graph.us, group)));
         Self {
             floods: floods.collect(),
-            unicast: next_hops(&graph, &edges, |_| true),
+            unicast: next_hops(&graph, edges, |_| true),
             graph,
         }
     }
@@ -145,11 +145,20 @@ pub(crate) fn next_hops(
 }
 
 /// Returns the neighbours that get a copy of the gossip that `origin` broadcasts.
+///
+/// A silent peer stays listed for a minute, and in a sparse mesh many others would hear through it. Members therefore use
+/// working links first. They can do so only among themselves, because trees that differ can form a loop.
 pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName> {
-    let mut copies = Vec::new();
-    if let Some(origin) = graph.index(origin) {
-        graph.listed.search(origin, |finder, found| {
+    let (mut copies, mut reached) = (Vec::new(), Vec::from_iter(graph.index(origin)));
+    let working = graph
+        .is_member
+        .iter()
+        .all(|it| *it)
+        .then(|| graph.working());
+    for edges in working.into_iter().chain([&graph.listed]) {
+        edges.search_from_all(reached.clone(), |finder, found| {
             copies.extend((finder == graph.us).then(|| graph.names[found]));
+            reached.push(found);
             true
         });
     }
@@ -160,7 +169,7 @@ pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName>
 pub(crate) fn has_established_route(graph: &Graph, to: PeerName) -> bool {
     graph
         .index(to)
-        .is_some_and(|to| graph.established.symmetric().reached_from(graph.us)[to])
+        .is_some_and(|to| graph.working().reached_from(graph.us)[to])
 }
 
 #[cfg(test)]

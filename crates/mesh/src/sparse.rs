@@ -39,8 +39,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 enum Mode {
     /// There are few, so each links to every other.
     Small,
-    /// There are many, and it is not known until then how many are members.
-    Undecided(Instant),
+    /// There are many, and it is not known until then how many are members. So many have marked their entries.
+    Undecided(Instant, Option<usize>),
     /// There are many, but few members, so the mesh is full too.
     Mixed,
     /// There are many members, or few until then.
@@ -95,6 +95,11 @@ impl Sparse {
     /// Returns whether every peer of a table of this size is to be dialled.
     pub(crate) fn dials_all(&self, peers: usize) -> bool {
         self.mode == Mode::Mixed || self.mode == Mode::Small && peers <= FULL_MESH_MAX
+    }
+
+    /// Continues the sparse mesh of the previous process.
+    pub(crate) fn resume(&mut self) {
+        self.mode = Mode::Sparse(None);
     }
 
     /// When the next review is due.
@@ -153,11 +158,14 @@ impl Sparse {
                 Mode::Sparse(until.or(Some(now + SHRINKING)))
             }
             _ if peers.len() <= FULL_MESH_MAX => Mode::Small,
-            Mode::Small => Mode::Undecided(now + MARKING),
-            Mode::Undecided(until) if now < until => self.mode,
-            Mode::Undecided(_) | Mode::Mixed | Mode::Sparse(_) => Mode::Mixed,
+            Mode::Small => Mode::Undecided(now + MARKING, members),
+            Mode::Undecided(_, marked) if members > marked => {
+                Mode::Undecided(now + MARKING, members)
+            }
+            Mode::Undecided(until, _) if now < until => self.mode,
+            Mode::Undecided(..) | Mode::Mixed | Mode::Sparse(_) => Mode::Mixed,
         };
-        if let Mode::Undecided(until) | Mode::Sparse(Some(until)) = self.mode {
+        if let Mode::Undecided(until, _) | Mode::Sparse(Some(until)) = self.mode {
             self.review_by(until);
         }
         self.dialled.clear();

@@ -54,6 +54,11 @@ impl Differences {
         })
     }
 
+    /// Frees the memory of a link that carries no gossip.
+    pub(crate) fn forget_bases(&mut self) {
+        (self.sent, self.received) = (Vec::new(), Vec::new());
+    }
+
     /// Stops sending differences. Returns whether that is a change.
     pub(crate) fn suspend(&mut self) -> bool {
         self.sent = Vec::new();

@@ -18,8 +18,8 @@ use super::table::LinkTable;
 use super::topology::Topology;
 use crate::MeshOutput;
 use crate::gossip::{Channels, GOSSIP_INTERVAL, TOPOLOGY, choose_neighbours};
+use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{Item, Topic};
-use crate::link::{CONGESTED_BYTES, is_for_wefts};
 use crate::peers::{Changes, EncodedLately, Merged, Novelty, Teller};
 
 /// What gossip keeps from one input to the next.
@@ -360,10 +360,11 @@ impl Gossip<'_> {
             .peers
             .own()
             .adjacencies
-            .contains_key(&destination);
+            .get(&destination)
+            .is_some_and(|link| link.established);
         let next_hop = is_neighbour
             .then_some(destination)
-            .or_else(|| is_for_wefts(channel).then(|| self.topology.member_hop(destination))?)
+            .or_else(|| self.topology.member_hop(destination))
             .or_else(|| self.topology.gossip_unicast().get(&destination).copied());
         let next_hop = next_hop.filter(|hop| !hop.is_unknown());
         let next_hop = next_hop.ok_or(UnicastError::UnknownDestination(destination))?;

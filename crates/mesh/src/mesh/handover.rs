@@ -179,6 +179,31 @@ impl Mesh {
         }
     }
 
+    /// What the table does not tell of a sparse mesh. It comes last in the record, because release 0.1.0 does not have it.
+    pub fn hand_over_sparse(&self, out: &mut Writer, now: Instant) {
+        out.put(&self.topology.is_sparse)
+            .put(&self.dials.sparse.healing.lost(now));
+    }
+
+    /// Takes that over, if it is there.
+    pub fn resume_sparse(&mut self, from: &mut Reader<'_>, now: Instant) {
+        if from.take() == Some(true) && self.config.may_be_sparse() {
+            self.topology.peers.become_member();
+            self.dials.sparse.resume();
+        }
+        let lost: Option<Vec<_>> = from.take();
+        for ((peer, address), age) in lost
+            .into_iter()
+            .flatten()
+            .filter(|_| self.config.may_be_sparse())
+        {
+            self.dials
+                .sparse
+                .healing
+                .note_lost(peer, address, now.checked_sub(age).unwrap_or(now));
+        }
+    }
+
     /// All links are there: routes are as they were, and neighbours hear of us. Returns the links that have ended because
     /// their passphrase is gone.
     pub fn finish_resuming(&mut self, version: u64, now: Instant) -> Vec<LinkId> {

@@ -559,7 +559,13 @@ impl Links<'_> {
         self.check_overlays(id)?;
         let name = self.table.introduced(id).remote();
         match self.table.connection_to(name) {
-            Some(old) => self.settle_duplicate(old, id, now)?,
+            Some(old) => {
+                if [old, id].map(|it| self.table.introduced(it).listing.is_listed) == [false, true]
+                {
+                    self.find_room(id, now)?;
+                }
+                self.settle_duplicate(old, id, now)?;
+            }
             None => self.find_room(id, now)?,
         }
         let connection = Box::new(self.join(id, now));

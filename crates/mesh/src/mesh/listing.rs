@@ -98,6 +98,9 @@ impl Links<'_> {
     }
 
     fn heal(&mut self, now: Instant) {
+        for (peer, address) in self.topology.lost_majority.drain(..) {
+            self.dials.sparse.healing.note_lost(peer, address, now);
+        }
         let outbound = self.table.connections().filter(|(_, id)| id.is_outbound());
         let situation = Situation {
             peers: &self.topology.peers,
@@ -126,7 +129,7 @@ impl Links<'_> {
             } else {
                 self.config.port
             };
-            self.dials.sparse.healing.note_silent(
+            self.dials.sparse.healing.note_lost(
                 introduced.remote(),
                 SocketAddr::new(link.remote.ip(), port),
                 now,
@@ -166,15 +169,13 @@ impl Links<'_> {
             return if may_connect {
                 Interest::Listed
             } else {
-                Interest::None
+                Interest::Traffic
             };
         }
         let graph = self.topology.peers.graph();
         // The members stay connected among themselves, because other peers do not relay all their messages.
         let forest = forest.get_or_insert_with(|| {
-            let is_member =
-                Vec::from_iter(self.topology.peers.iter().map(|(_, it)| it.is_member()));
-            let edges = graph.established.symmetric();
+            let (is_member, edges) = (&graph.is_member, graph.working());
             let links =
                 (0..edges.len()).flat_map(|one| edges.of(one).map(move |other| (one, other)));
             Forest::new(
@@ -205,9 +206,8 @@ impl Links<'_> {
             is_established: link.is_established && self.topology.is_sparse,
         };
         listing.is_listed = listing.interest() == Interest::Listed;
-        listing.unwanted_since = (listing.interest() == Interest::None
-            && !self.dials.sparse.backbone.contains(&peer))
-        .then(|| before.unwanted_since.unwrap_or(now));
+        listing.unwanted_since =
+            (listing.interest() == Interest::None).then(|| before.unwanted_since.unwrap_or(now));
         let is_new = listing.is_listed && !before.is_listed;
         if is_new
             && !self.dials.sparse.has_traffic(peer)
@@ -218,6 +218,7 @@ impl Links<'_> {
             return None;
         }
         let is_fresh = !listing.is_listed
+            && !self.dials.sparse.backbone.contains(&peer)
             && before.ours.interest == Interest::None
             && !before.ours.is_established
             && listing.interest() == Interest::Traffic;
@@ -246,6 +247,7 @@ impl Links<'_> {
             self.list(id, now);
         } else if before.is_listed && !listing.is_listed {
             self.topology.peers.release(peer);
+            self.table.introduced_mut(id).differences.forget_bases();
             self.unlist(peer, now);
         }
         if listing
@@ -297,6 +299,8 @@ impl Links<'_> {
         if before.is_established != wish.is_established {
             self.topology.request_routes(now);
         }
-        self.dials.sparse.review_by(now);
+        if before != wish {
+            self.dials.sparse.review_by(now);
+        }
     }
 }

@@ -39,7 +39,13 @@ impl Gossip<'_> {
             }) if channel == CHANNEL => payload,
             Ok(_) | Err(_) => return Some(received),
         };
-        match self.differences(id)?.receive(payload, now) {
+        let arrival = self.differences(id)?.receive(payload, now);
+        // Only links within the connection limit may cost us a base.
+        let link = self.links.introduced_mut(id);
+        if !link.added || link.listing.interest() != wire::reach::Interest::Listed {
+            link.differences.forget_bases();
+        }
+        match arrival {
             Arrival::Message(bytes) => {
                 return Some(Received::decode(bytes.into())).filter(|it| it.is_large_ring);
             }

@@ -1,10 +1,12 @@
 //! The table of peers with what follows from it: routes, announcements of ours, and who is forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 use tracing::info;
 use wire::PeerName;
 
@@ -45,6 +47,8 @@ pub(super) struct Topology {
     member_unicast: Option<BTreeMap<PeerName, PeerName>>,
     /// Whether the last review found the mesh to be sparse.
     pub(super) is_sparse: bool,
+    /// For the next review: some peers of a majority that was forgotten, and where they listen.
+    pub(super) lost_majority: Vec<(PeerName, SocketAddr)>,
     /// Peers whose entries go with the next announcement of ours.
     announced: BTreeSet<PeerName>,
     /// Whether another peer may have our short id without our knowing.
@@ -74,6 +78,7 @@ impl Topology {
             member_unicast: None,
             routes_planned_at: None,
             is_sparse: false,
+            lost_majority: Vec::new(),
 
             announced: BTreeSet::new(),
             is_short_id_unchecked: false,
@@ -154,16 +159,18 @@ impl Topology {
         })
     }
 
-    /// In a sparse mesh, returns the next hop on a path that only members relay. Weave Net peers have many links there, so
-    /// they lie on most shortest paths, but they get no message of a channel of Weft.
+    /// In a sparse mesh, returns the next hop on a path that only members relay, over working links if possible.
+    /// Weave Net peers lie on most shortest paths there, but they get no message of a channel of Weft.
     pub(super) fn member_hop(&mut self, to: PeerName) -> Option<PeerName> {
         if !self.is_sparse {
             return None;
         }
         let hops = self.member_unicast.get_or_insert_with(|| {
             let graph = self.peers.graph();
-            let is_member = Vec::from_iter(self.peers.iter().map(|(_, it)| it.is_member()));
-            next_hops(&graph, &graph.listed, |peer| is_member[peer])
+            let over = |edges| next_hops(&graph, edges, |peer| graph.is_member[peer]);
+            let mut hops = over(&graph.listed);
+            hops.append(&mut over(graph.working()));
+            hops
         });
         hops.get(&to).copied()
     }
@@ -214,6 +221,9 @@ impl Topology {
 
     /// Forgets peers that cannot be reached.
     pub(super) fn collect(&mut self, now: Instant, rng: &mut StdRng, outputs: &mut Outputs) {
+        if self.is_sparse {
+            self.sample_majority(rng);
+        }
         let removed = self.peers.collect_garbage();
         if removed.is_empty() {
             return;
@@ -226,6 +236,30 @@ impl Topology {
         outputs.push(MeshOutput::PeersRemoved(names));
         self.contest_short_id(now, rng);
         self.request_routes(now);
+    }
+
+    /// If most peers are about to be forgotten, keeps the ways to a few. Our neighbours may all have stopped together.
+    fn sample_majority(&mut self, rng: &mut StdRng) {
+        const SAMPLE: usize = 8;
+        let graph = self.peers.graph();
+        let all = graph.names.iter().zip(graph.listed.reached_from(graph.us));
+        let mut lost = Vec::from_iter(
+            all.filter(|(_, is_reached)| !is_reached)
+                .map(|(name, _)| *name),
+        );
+        if 2 * lost.len() > graph.names.len() {
+            lost.shuffle(rng);
+            let way = |peer: PeerName| {
+                Some((
+                    peer,
+                    self.peers
+                        .links_to(peer)
+                        .find(|link| link.outbound)?
+                        .listener(0)?,
+                ))
+            };
+            self.lost_majority = lost.into_iter().filter_map(way).take(SAMPLE).collect();
+        }
     }
 
     /// Before the first connection, withholds our short id. With the lower name we would take it from a peer that uses it.

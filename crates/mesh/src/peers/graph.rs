@@ -1,7 +1,7 @@
 //! The table of peers as adjacency lists of indexes, which searches walk without looking names up.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use wire::PeerName;
 
@@ -33,10 +33,19 @@ impl Rows {
 
     /// Searches breadth first: level by level, ascending within a level, and the first finder wins. `visit` gets the finder
     /// and the peer found, and returns whether the search continues through that peer.
-    pub(crate) fn search(&self, from: usize, mut visit: impl FnMut(usize, usize) -> bool) {
+    pub(crate) fn search(&self, from: usize, visit: impl FnMut(usize, usize) -> bool) {
+        self.search_from_all(vec![from], visit);
+    }
+
+    /// The same from several peers at once.
+    pub(crate) fn search_from_all(
+        &self,
+        mut level: Vec<usize>,
+        mut visit: impl FnMut(usize, usize) -> bool,
+    ) {
         let mut is_found = vec![false; self.len()];
-        is_found[from] = true;
-        let (mut level, mut missing) = (vec![from], self.len() - 1);
+        level.iter().for_each(|peer| is_found[*peer] = true);
+        let mut missing = self.len() - level.len();
         while !level.is_empty() {
             for finder in std::mem::take(&mut level) {
                 if missing == 0 {
@@ -65,7 +74,7 @@ impl Rows {
     }
 
     /// Returns the edges that exist in both directions.
-    pub(crate) fn symmetric(&self) -> Self {
+    fn symmetric(&self) -> Self {
         let size = self.len();
         let place =
             |from: usize, to: usize| ((from * size + to) / 64, 1 << ((from * size + to) % 64));
@@ -95,7 +104,10 @@ pub(crate) struct Graph {
     /// Whom each peer lists, in any state.
     pub(crate) listed: Rows,
     /// Whom each peer lists as established, whatever the other end says.
-    pub(crate) established: Rows,
+    established: Rows,
+    working: OnceLock<Rows>,
+    /// Whether each peer takes part in the backbone.
+    pub(crate) is_member: Vec<bool>,
     /// Whether each peer lists only peers that have an entry.
     is_complete: Vec<bool>,
     pub(super) revision: Option<u64>,
@@ -104,6 +116,11 @@ pub(crate) struct Graph {
 impl Graph {
     pub(crate) fn index(&self, name: PeerName) -> Option<usize> {
         self.names.binary_search(&name).ok()
+    }
+
+    /// The links that both ends list as established.
+    pub(crate) fn working(&self) -> &Rows {
+        self.working.get_or_init(|| self.established.symmetric())
     }
 
     /// Returns the graph of a later revision. Rows of entries that have not changed are only renumbered.
@@ -123,6 +140,7 @@ impl Graph {
             ..Self::default()
         };
         for (peer, old) in peers.values().zip(to_old) {
+            new.is_member.push(peer.is_member());
             let start = new.listed.neighbours.len();
             if let Some(old) =
                 old.filter(|old| self.is_complete[*old] && Some(peer.revision) <= self.revision)

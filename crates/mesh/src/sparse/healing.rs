@@ -69,8 +69,16 @@ impl Healing {
         self.next_round.into_iter().chain(self.next_step).min()
     }
 
-    /// A link has timed out. A peer that closed its link is not remembered, because it may have left for another network.
-    pub(crate) fn note_silent(&mut self, peer: PeerName, address: SocketAddr, now: Instant) {
+    /// The lost peers, each with its address and how long ago it was lost.
+    pub(crate) fn lost(&self, now: Instant) -> Vec<((PeerName, SocketAddr), Duration)> {
+        self.lost
+            .iter()
+            .map(|(peer, address, since)| ((*peer, *address), now - *since))
+            .collect()
+    }
+
+    /// Remembers a peer that was cut off. One that closed its link is not, because it may have left for another network.
+    pub(crate) fn note_lost(&mut self, peer: PeerName, address: SocketAddr, now: Instant) {
         self.lost.retain(|(lost, ..)| *lost != peer);
         self.lost.truncate(LOST_MAX - 1);
         self.lost.push_front((peer, address, now));

@@ -218,6 +218,9 @@ impl Net {
             new.resume_link(link, Reader::new(record.expose_bytes()), self.now)
                 .unwrap();
         }
+        let mut record = Writer::default();
+        self.meshes[n].hand_over_sparse(&mut record, self.now);
+        new.resume_sparse(&mut Reader::new(record.expose_bytes()), self.now);
         new.finish_resuming(version, self.now);
         self.meshes[n] = new;
     }

@@ -47,7 +47,9 @@ fn the_mesh_is_full_up_to_64_peers_and_a_reload_keeps_or_changes_the_choice() {
     net.run(secs(20));
     assert_eq!(links(&net, 9), 65);
     net.leave(65);
-    net.run(secs(290));
+    net.run(secs(5));
+    net.reload(20, config(20));
+    net.run(secs(285));
     assert!(links(&net, 20) <= 12, "it may only be restarting");
     net.run(secs(30));
     assert!((0..65).all(|n| links(&net, n) == 64));
@@ -155,4 +157,26 @@ fn links_beyond_the_limits_are_refused_and_none_in_use_makes_room() {
                 .all(|it| !it.is_closed(&net))
         );
     }
+}
+
+#[test]
+fn a_duplicate_of_an_unlisted_link_does_not_pass_the_connection_limit() {
+    let (mut net, _) = among_invented_members();
+    for n in 101..351 {
+        for (uid, words) in [(1, &[reach::SPARSE][..]), (2, &[])] {
+            Stranger::introduce(
+                &mut net,
+                0,
+                &Features {
+                    name: name(n),
+                    uid,
+                    ..Stranger::weft_features(words)
+                },
+            );
+        }
+    }
+    assert_eq!(
+        net.meshes[0].status(net.now).peers[0].connections.len(),
+        200
+    );
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! record   topology | names, as a part | count | for each connection: link id | link, as a part | tunnels, as a part
+//!          | the state of a sparse mesh
 //! ```
 //!
 //! Addresses are not in it: all that must be known of them is durable. A connection that is not in it, or cannot be taken
@@ -62,6 +63,7 @@ impl Node {
         for (id, link, tunnels) in &connections {
             out.put(id).part(Some(link)).part(Some(tunnels));
         }
+        self.mesh.hand_over_sparse(&mut out, now);
         (out, connections.iter().map(|(id, ..)| *id).collect())
     }
 
@@ -86,6 +88,7 @@ impl Node {
                 if is_whole { &mut links } else { &mut lost }.push(id);
             }
         }
+        node.mesh.resume_sparse(&mut from, now);
         let outdated = node.mesh.finish_resuming(version, now);
         links.retain(|link| !outdated.contains(link));
         for link in lost {

@@ -206,3 +206,29 @@ fn weave_net_and_full_mesh_peers_see_a_legal_topology_and_reach_everybody() {
         );
     }
 }
+
+#[test]
+fn gossip_avoids_silent_peers_and_a_peer_survives_the_stop_of_all_its_neighbours() {
+    let mut crowd = settled(&plan(80));
+    (70..80).for_each(|site| crowd.world.befall(&Fault::PowerOff(site)).unwrap());
+    crowd.until(Crowd::is_routed).unwrap();
+    crowd.pass(10).unwrap();
+    let named = sim::registries::plan::Named {
+        hostname: "late",
+        container: 99,
+        address: 99,
+    };
+    crowd.world.befall(&Fault::AddName(1, named)).unwrap();
+    crowd.pass(1).unwrap();
+    assert!(
+        crowd.world.hosts[..70]
+            .iter()
+            .all(|host| host.names == crowd.world.hosts[1].names)
+    );
+
+    crowd.pass(60).unwrap();
+    for site in Vec::from_iter((0..70).filter(|n| *n == 0 || is_direct(&crowd, 1, *n))) {
+        crowd.world.befall(&Fault::Leave(site)).unwrap();
+    }
+    assert!(crowd.until(Crowd::agrees).unwrap() < 45.0);
+}
