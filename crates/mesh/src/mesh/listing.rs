@@ -72,13 +72,15 @@ impl Links<'_> {
         {
             topology.announce_soon(now);
         }
-        let members = Vec::from_iter(
-            topology
-                .peers
-                .iter()
-                .filter(|(_, it)| it.is_member())
-                .map(|(name, _)| name),
+        // A newcomer that a full peer has turned away reaches nobody yet.
+        let (graph, is_outside) = (
+            topology.peers.graph(),
+            topology.peers.own().adjacencies.is_empty(),
         );
+        let is_reached = graph.listed.reached_from(graph.us);
+        let members = (0..graph.names.len())
+            .filter(|peer| graph.is_member[*peer] && (is_outside || is_reached[*peer]));
+        let members = Vec::from_iter(members.map(|peer| graph.names[peer]));
         sparse.follow_size(
             &topology.peers,
             self.config.may_be_sparse().then_some(members.len()),

@@ -251,7 +251,17 @@ impl Gossip<'_> {
         };
         self.state.spread.next = Some(now + interval);
         let echoes = std::mem::take(&mut self.state.spread.echoes);
-        let fresh = std::mem::take(&mut self.state.spread.fresh);
+        let mut fresh = std::mem::take(&mut self.state.spread.fresh);
+        // A newcomer's entry can overtake the link to it, so it waits until it is reachable or forgotten.
+        let mut early = Changes::new();
+        for (changes, _) in &mut fresh {
+            early.append(&mut self.topology.take_unreachable(changes));
+        }
+        early.retain(|name, _| self.topology.peers.get(*name).is_some());
+        self.state
+            .spread
+            .fresh
+            .extend((!early.is_empty()).then_some((early, None)));
         let has_originals = {
             let mut links = self.links.listed();
             links.any(|(_, link)| !self.links.understands_news(link))
@@ -319,7 +329,8 @@ impl Gossip<'_> {
     }
 
     /// Tells one neighbour what it lacks.
-    pub(super) fn send_changes(&mut self, id: LinkId, topic: &Topic, changes: Changes) {
+    pub(super) fn send_changes(&mut self, id: LinkId, topic: &Topic, mut changes: Changes) {
+        self.topology.take_unreachable(&mut changes);
         let revision = self.topology.peers.revision();
         let spread = &mut self.state.spread;
         if std::mem::replace(&mut spread.encoded_at, revision) != revision {

@@ -13,7 +13,7 @@ use wire::PeerName;
 use super::outputs::Outputs;
 use crate::MeshOutput;
 use crate::link::Introduced;
-use crate::peers::{MergedLately, PeerTable};
+use crate::peers::{Changes, MergedLately, PeerTable};
 use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
 /// How long after a change of ours it is announced, so that several go together.
@@ -178,6 +178,19 @@ impl Topology {
     /// The neighbours that get a copy of the gossip that `origin` broadcasts, likewise.
     pub(super) fn gossip_broadcast(&mut self, origin: PeerName) -> Vec<PeerName> {
         gossip_broadcast(&self.peers.graph(), origin)
+    }
+
+    /// In a sparse mesh, takes the new entries of unreachable peers out of some news. Hosts forget such entries at different
+    /// moments, and would otherwise tell them to each other for ever.
+    pub(super) fn take_unreachable(&mut self, changes: &mut Changes) -> Changes {
+        if !self.is_sparse {
+            return Changes::new();
+        }
+        changes
+            .extract_if(.., |name, base| {
+                base.version == 0 && !self.gossip_unicast().contains_key(name)
+            })
+            .collect()
     }
 
     /// Returns whether a comparison with a neighbour is narrowed down by buckets. Members understand that.

@@ -180,3 +180,28 @@ fn a_duplicate_of_an_unlisted_link_does_not_pass_the_connection_limit() {
         200
     );
 }
+
+#[test]
+fn entries_of_unreachable_peers_are_not_passed_on() {
+    let (mut net, teller) = among_invented_members();
+    net.add(MeshConfig {
+        discovery: false,
+        ..config(1)
+    });
+    net.connect(1, 0);
+    net.run(secs(3));
+    let ghost = PeerSummary {
+        name: name(2000),
+        nickname: String::new(),
+        uid: 1,
+        version: 1 << 16,
+        short_id: None,
+        connections: Vec::new(),
+    };
+    teller.gossip(&mut net, "topology", wire::topology::encode(&[ghost]));
+    net.run(secs(3));
+    assert_eq!(
+        [0, 1].map(|n| net.seen[n].peers_removed.contains(&name(2000))),
+        [true, false]
+    );
+}
