@@ -292,6 +292,13 @@ fn capture(lab: &Lab, name: &str, namespace: &Namespace) -> Capture {
     Capture::start(namespace, &directory)
 }
 
+/// Gives a container a permanent ARP entry, so that it keeps sending to another that no longer answers.
+fn pin_neighbour(from: &Container, to: &Container, address: &str) {
+    let mac = to.namespace.mac("ethwe");
+    from.namespace
+        .ip(&["neigh", "replace", address, "lladdr", &mac, "dev", "ethwe"]);
+}
+
 #[test]
 fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects() {
     for path in PATHS {
@@ -299,6 +306,8 @@ fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects(
         let ((hosts, containers), commands) = (network(&lab, path), Commands::of_guide());
         let (others, expelled) = (&hosts[..2], &hosts[2]);
         lab.attached(expelled, "owner", &[]);
+        pin_neighbour(&containers[2], &containers[0], "10.32.9.1");
+        pin_neighbour(&containers[0], &containers[2], "10.32.9.3");
         others[0].weft(&["connect", &expelled.address(0)]).ok();
         commands.distribute(others);
         let pid = expelled.daemon_pid().expect("it runs");
@@ -332,18 +341,10 @@ fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects(
         ping(&containers[0].namespace, "10.32.9.3", 3, &[]);
         assert_pings(&containers[1].namespace, "10.32.9.1");
         let address = expelled.address(0);
-        assert_ne!(
-            sent.matching(&format!(
-                "udp and src {address} and greater 777 and less 1000"
-            )),
-            "",
-            "{path}"
-        );
-        assert_eq!(
-            received.matching(&format!("(udp or esp) and dst {address}")),
-            "",
-            "{path}"
-        );
+        let pings = format!("udp and src {address} and greater 777 and less 1000");
+        assert_ne!(sent.matching(&pings), "", "{path}");
+        let tunnelled = format!("(udp or esp) and dst {address}");
+        assert_eq!(received.matching(&tunnelled), "", "{path}");
         assert_eq!(delivered.matching("src 10.32.9.3"), "", "{path}");
 
         expelled.namespace.run("nft", &["delete table inet lab"]);
