@@ -99,7 +99,7 @@ fn a_starved_daemon_does_not_blame_its_paths() {
     let log = during(|| drop(ping(near, "10.32.0.2", 3, &[])), starve);
     let news = &log[logged..];
     assert!(
-        !news.contains("is blocked") && !news.contains("overlay switched"),
+        !news.contains("is blocked") && !news.contains("overlay_switch "),
         "{news}"
     );
     wait_ping(near, "10.32.0.2");
