@@ -13,9 +13,9 @@
 #include "discovery.h"
 #include "flows.h"
 #include "kernel.h"
+#include "reverse_path.h"
 #include "values.h"
 
-#define PEERS 8192
 /* Short ids have 12 bits. */
 #define SHORT_IDS 4096
 /* Copies of all floods together. */
@@ -90,6 +90,7 @@ enum counter {
 	ANSWERS,
 	SHORTCUTS_OUT,
 	SHORTCUTS_IN,
+	REVERSE_PATH,
 };
 
 /* What went one way. A buffer with many segments is as many packets. */
@@ -178,7 +179,7 @@ struct label {
 	u32 local[4]; /* where it expects us */
 };
 
-enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4, AS_FROM_BRIDGE = 5, FOR_BRIDGE = 6 };
+enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4, AS_FROM_BRIDGE = 5, FOR_BRIDGE = 6, NOT_TO_FLOOD = 7 };
 
 MAP(settings, ARRAY, sizeof(u32), sizeof(struct settings), 1);
 MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS, GROWS);
@@ -567,16 +568,18 @@ INLINE int hand_in(struct __sk_buff *skb, u32 port)
 }
 
 /* Has a frame from the daemon, or out of a VXLAN packet with this tunnel id, reach a machine that is here. */
-INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const union header *header, u32 id, struct place *from,
-		   const struct place *to, u32 hook, u64 time)
+INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const union header *header, u32 id, u64 sender,
+		   struct place *from, const struct place *to, u32 hook, u64 time)
 {
 	u32 port = to->port;
 	struct flow *flow = slot(&flows_in, skb, header);
 	sample(port);
 	if (flow && from && !is_past(to->bridged, time, PORT_LIFE) && is_leased(&header->ethernet, port, time)) {
 		if (!is_past(from->reminded, time, REMINDER)) {
-			if (hook == AT_INWARD)
+			if (hook == AT_INWARD) {
 				keep(flow, header, id, port);
+				flow->sender = sender;
+			}
 			return hand_in(skb, port);
 		}
 		from->reminded = time;
@@ -630,9 +633,16 @@ int weft_outward(struct __sk_buff *skb)
 	return flood(skb, our, us, nowhere, AT_OUTWARD);
 }
 
-/* A frame from a peer: on to others, and to the bridge. `id` is that of its tunnel, if it came by one. */
+/* Whether a frame for another peer is relayed. The last hop needs no check unless floods of that origin pass through us. */
+INLINE int may_relay(u64 origin, u64 destination, u64 sender)
+{
+	return is_parent(origin, sender) || (is_parent(destination, destination) && !lookup(&floods, &origin));
+}
+
+/* A frame from a peer: on to others, and to the bridge. `sender` is the neighbour that it came from by VXLAN, and `id` its
+ * tunnel id. The daemon has checked the reverse path of its own frames, and says whether they may be flooded. */
 INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via, u32 id,
-		  u32 hook, u64 time)
+		  u64 sender, int may_flood, u32 hook, u64 time)
 {
 	union header header;
 	const struct ethernet *ethernet = &header.ethernet;
@@ -640,8 +650,13 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	if (load_bytes(skb, 0, &header, sizeof(*ethernet)))
 		return drop(MALFORMED_FRAME);
 	u64 us = our->us;
-	if (origin == us)
+	/* The daemon sends ICMP errors to other peers in our name. */
+	if (origin == us && (hook == AT_INWARD || destination == us))
 		return drop_from(via, OWN_ORIGIN);
+	u64 to = number(ethernet->destination);
+	if (hook == AT_INWARD &&
+	    !(destination == us ? accepts(origin, sender, is_group(to), time) : may_relay(origin, destination, sender)))
+		return drop(REVERSE_PATH);
 	if (destination != us) {
 		struct way *from = lookup(&ways, &origin);
 		u16 from_id = from ? from->short_id : NO_SHORT_ID;
@@ -651,11 +666,12 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	struct question question;
 	if (our->answers)
 		overhear(skb, ethernet, &question, time);
-	u64 to = number(ethernet->destination);
 	struct place *place = is_group(to) ? 0 : find(to, time);
-	if (!place || place->peer != us)
+	if (place && place->peer == us)
+		return deliver(skb, our, &header, id, sender, source, place, hook, time);
+	if (hook == AT_INWARD ? is_parent(origin, sender) : may_flood)
 		return flood(skb, our, origin, via, hook);
-	return deliver(skb, our, &header, id, source, place, hook, time);
+	return finish(skb, our, origin, 0, hook);
 }
 
 /* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */
@@ -692,7 +708,7 @@ int weft_inward(struct __sk_buff *skb)
 		return drop(MALFORMED_FRAME);
 	struct neighbour *neighbour = lookup(&neighbours, key.address);
 	struct flow *flow = slot(&flows_in, skb, &header);
-	if (__builtin_expect(neighbour && holds(flow, &header, key.id), 1)) {
+	if (__builtin_expect(neighbour && holds(flow, &header, key.id) && flow->sender == neighbour->peer, 1)) {
 		add(&neighbour->in, skb);
 		return hand_in(skb, flow->to);
 	}
@@ -716,7 +732,7 @@ int weft_inward(struct __sk_buff *skb)
 		return drop(UNKNOWN_SENDER);
 	add(&neighbour->in, skb);
 	neighbour->heard = now();
-	return arrive(skb, our, origin, destination, key.address, key.id, AT_INWARD, neighbour->heard);
+	return arrive(skb, our, origin, destination, key.address, key.id, neighbour->peer, 0, AT_INWARD, neighbour->heard);
 }
 
 /* A frame from the daemon: out of a datagram of sleeve, a probe to be sent, or one of its inquiries. */
@@ -744,7 +760,7 @@ int from_daemon(struct __sk_buff *skb)
 		return redirect(our->port, 0);
 	}
 	u32 nowhere[4] = { 0 };
-	return arrive(skb, our, origin, destination, nowhere, 0, AT_FROM_DAEMON, now());
+	return arrive(skb, our, origin, destination, nowhere, 0, 0, label.what != NOT_TO_FLOOD, AT_FROM_DAEMON, now());
 }
 
 /* A frame for the daemon gets its label. */

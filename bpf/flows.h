@@ -17,6 +17,7 @@ struct flow {
 	u32 more_addresses;
 	u32 from; /* out: the port; in: the tunnel id */
 	u64 to; /* out: the peer; in: the port */
+	u64 sender; /* in: the neighbour that passed the reverse path check */
 };
 
 MAP(flows_out, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);

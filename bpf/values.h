@@ -7,6 +7,8 @@
 
 #include "kernel.h"
 
+#define PEERS 8192
+
 struct ethernet {
 	u8 destination[6];
 	u8 source[6];

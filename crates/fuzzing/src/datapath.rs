@@ -8,10 +8,10 @@ use std::sync::{Arc, RwLock};
 
 use arbitrary::{Result, Unstructured};
 use nacl::SessionKey;
-use overlay::forward::{Compiler, Envelope, Framings, SleeveOpening, ThreadPlan, Tunnel};
+use overlay::forward::{Compiler, Framings, SleeveOpening, ThreadPlan, Tunnel};
 use overlay::frame::capture::CapturePath;
 use overlay::frame::counters::Counters;
-use overlay::frame::egress::Outlet;
+use overlay::frame::egress::{Injection, Outlet};
 use overlay::frame::plan::{Hop, UdpPath};
 use overlay::frame::receive::{ReceivePath, Scene};
 use overlay::frame::segment::{SuperFrame, VnetHeader};
@@ -105,6 +105,7 @@ impl World {
         let routes = Routes {
             peers,
             unicast: hops.map(|(to, hop)| (PEERS[to], PEERS[hop])).into(),
+            parents: hops.map(|(to, hop)| (PEERS[to], PEERS[hop])).into(),
             broadcast: [
                 (US, vec![PEERS[0], PEERS[1], PEERS[2]]),
                 (PEERS[0], vec![PEERS[1]]),
@@ -321,7 +322,7 @@ impl Outlet<Framings> for Far {
         }
     }
 
-    fn inject(&mut self, _: Envelope, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
+    fn inject(&mut self, _: Injection, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
         let frame: Vec<u8> = parts
             .iter()
             .flat_map(|part| &arena[part.clone()])

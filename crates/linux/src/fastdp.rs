@@ -31,7 +31,7 @@ pub use neighbours::Account;
 use neighbours::Neighbours;
 use object::{Table, failed, take, with_program};
 use shortcuts::Shortcuts;
-use values::{NO_SHORT_ID, Settings, key_of, number};
+use values::{NO_SHORT_ID, ReversePath, Settings, key_of, number};
 
 pub use learning::{Answer, Arrival, News, Places};
 pub use object::FastdpError;
@@ -42,7 +42,7 @@ pub use values::{Rest, Tables, Way};
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 
 /// What the programs count, in their order. Words of `overlay::frame::counters` where the threads count the same.
-const COUNTERS: [&str; 16] = [
+const COUNTERS: [&str; 17] = [
     "kernel_frames_out",
     "kernel_frames_in",
     "kernel_floods",
@@ -59,6 +59,7 @@ const COUNTERS: [&str; 16] = [
     "kernel_arp_answers",
     "kernel_shortcuts_out",
     "kernel_shortcuts_in",
+    "dropped_reverse_path",
 ];
 
 /// What a fast datapath is started with.
@@ -88,6 +89,7 @@ pub struct Fastdp {
     _shortcuts: Shortcuts,
     ways: Table<u64, Way>,
     floods: Floods,
+    reverse_paths: Table<u64, ReversePath>,
     attached: Table<[u8; 16], u8>,
     neighbours: Neighbours,
     short_ids: Array<MapData, u64>,
@@ -178,6 +180,7 @@ impl Fastdp {
             _shortcuts: Shortcuts::start(&mut ebpf, &link)?,
             ways: Table::of(&mut ebpf, "ways")?,
             floods: Floods::of(&mut ebpf)?,
+            reverse_paths: Table::of(&mut ebpf, "reverse_paths")?,
             attached: Table::of(&mut ebpf, "attached")?,
             neighbours: Neighbours::of(take(&mut ebpf, "neighbours"))
                 .map_err(|error| failed("neighbours", error))?,
@@ -286,6 +289,12 @@ impl Fastdp {
     pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
         let by_number = |(peer, way): (&PeerName, &Way)| (number(peer.to_bytes()), *way);
         let ways = self.ways.write(tables.ways.iter().map(by_number).collect());
+        let reverse_paths = tables.ways.keys().map(|origin| {
+            let parent = tables.parents.get(origin);
+            let parent = parent.map_or(0, |parent| number(parent.to_bytes()));
+            (number(origin.to_bytes()), [parent, 0, 0])
+        });
+        let reverse_paths = self.reverse_paths.write(reverse_paths.collect());
         let own = tables.ways.get(&tables.us).map(|way| way.short_id);
         let short_id = own.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
@@ -299,7 +308,7 @@ impl Fastdp {
         let done = self.neighbours.write(neighbours.collect());
         let neighbours = done.map_err(|error| failed("neighbours", error));
         let floods = self.floods.write(&tables.floods);
-        ways.and(neighbours).and(floods)?;
+        ways.and(reverse_paths).and(neighbours).and(floods)?;
         self.written = tables;
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! Gossip uses every connection that a peer lists. Frames use those that both ends list as established.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use wire::PeerName;
@@ -14,6 +14,8 @@ use crate::peers::{Graph, Rows};
 pub(crate) struct Routes {
     graph: Arc<Graph>,
     unicast: BTreeMap<PeerName, PeerName>,
+    /// By origin, the neighbour that brings us its frames.
+    parents: Vec<Option<usize>>,
     /// Our neighbours in groups of 64. Each group has, by origin, a bit for each neighbour that gets its floods from us.
     floods: Vec<(Vec<usize>, Vec<u64>)>,
 }
@@ -27,6 +29,7 @@ impl Routes {
             .map(|group| (group.to_vec(), floods(edges, graph.us, group)));
         Self {
             floods: floods.collect(),
+            parents: parents(edges, graph.us),
             unicast: next_hops(&graph, edges, |_| true),
             graph,
         }
@@ -44,6 +47,12 @@ impl Routes {
         &self.unicast
     }
 
+    /// Our parent in the broadcast tree of `origin`. Its unicast frames follow the same tree.
+    pub(crate) fn parent(&self, origin: PeerName) -> Option<PeerName> {
+        let parent = self.parents[self.graph.index(origin)?]?;
+        Some(self.graph.names[parent])
+    }
+
     /// The neighbours that get a copy of what `origin` broadcasts.
     pub(crate) fn broadcast(&self, origin: PeerName) -> Vec<PeerName> {
         let Some(origin) = self.graph.index(origin) else {
@@ -59,6 +68,23 @@ impl Routes {
         }
         copies
     }
+}
+
+/// Returns, by origin, the lowest-named of our neighbours that are on a shortest path to it.
+///
+/// The queue begins with our neighbours in ascending order, so within each level it stays ordered by the first hop.
+fn parents(edges: &Rows, us: usize) -> Vec<Option<usize>> {
+    let mut parents = vec![None; edges.len()];
+    let mut queue = VecDeque::from([us]);
+    while let Some(finder) = queue.pop_front() {
+        for found in edges.of(finder) {
+            if found != us && parents[found].is_none() {
+                parents[found] = parents[finder].or(Some(found));
+                queue.push_back(found);
+            }
+        }
+    }
+    parents
 }
 
 /// Sets of our neighbours, one bit each, whose shortest paths lead to some peer.

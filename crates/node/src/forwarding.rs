@@ -137,8 +137,12 @@ fn routes(mesh: &Mesh, us: PeerName) -> Routes {
         let copies = mesh.broadcast_established(origin);
         (!copies.is_empty()).then_some((origin, copies))
     });
+    let parents = peers
+        .iter()
+        .filter_map(|&origin| Some((origin, mesh.parent_established(origin)?)));
     Routes {
         broadcast: broadcast.collect(),
+        parents: parents.collect(),
         unicast,
         peers,
         short_ids: mesh.short_ids(),

@@ -24,6 +24,7 @@ pub mod path;
 pub mod plan;
 pub mod receive;
 pub mod replay;
+mod reverse_path;
 pub mod segment;
 pub mod train;
 pub mod ways;

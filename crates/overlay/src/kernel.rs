@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use wire::PeerName;
 
-use crate::kind::Lane;
+use crate::kind::{Kind, Lane};
 use crate::table::{ForwardingTable, Neighbour};
 
 /// Copies of one flood that the programs make; of larger ones the threads make all.
@@ -76,6 +76,8 @@ pub struct KernelTable {
     pub short_ids: BTreeMap<u16, PeerName>,
     /// By origin, if anybody gets a copy.
     pub floods: BTreeMap<PeerName, Flood>,
+    /// By origin, the neighbour whose frames are passed on.
+    pub parents: BTreeMap<PeerName, PeerName>,
     /// From where packets are taken.
     pub neighbours: BTreeMap<IpAddr, PeerName>,
 }
@@ -105,7 +107,10 @@ impl KernelTable {
             let ways = hops.iter().map(|hop| (short_ids.get(hop), way_by(hop)));
             (*origin, flood(short_ids.contains_key(origin), ways))
         });
-        let lanes = table.neighbours.iter().flat_map(|(peer, neighbour)| {
+        // Of several neighbours behind one NAT address, the last wins. It must be the one that sends VXLAN.
+        let mut neighbours = Vec::from_iter(&table.neighbours);
+        neighbours.sort_by_key(|(_, neighbour)| neighbour.chosen == Some(Kind::Fastdp));
+        let lanes = neighbours.into_iter().flat_map(|(peer, neighbour)| {
             let outside = neighbour
                 .lanes
                 .fastdp()
@@ -120,6 +125,7 @@ impl KernelTable {
             peers,
             short_ids: routes.short_ids.clone(),
             floods: floods.collect(),
+            parents: routes.parents.clone(),
             neighbours: lanes.collect(),
         }
     }
@@ -176,7 +182,6 @@ fn flood<'i>(is_numbered: bool, hops: impl Iterator<Item = (Option<&'i u16>, Way
 
 #[cfg(test)]
 mod tests {
-    use crate::kind::Kind;
     use std::sync::Arc;
 
     use wire::LinkId;
@@ -243,6 +248,7 @@ mod tests {
             peers: (1..=5).map(peer).collect(),
             unicast: hops.into(),
             broadcast: [(peer(1), vec![peer(2), peer(3)]), (peer(5), vec![peer(2)])].into(),
+            parents: hops.into(),
             short_ids: (1..=3).map(|n| (n as u16, peer(n))).collect(),
         };
         ForwardingTable {
@@ -276,6 +282,20 @@ mod tests {
         assert_eq!(
             kernel.neighbours,
             [(ip(2), peer(2)), (ip(3), peer(3))].into()
+        );
+    }
+
+    #[test]
+    fn an_address_that_two_neighbours_share_belongs_to_the_one_on_the_fast_datapath() {
+        let mut table = table();
+        let behind_same_nat = Neighbour {
+            lanes: table.neighbours[&peer(2)].lanes.clone(),
+            ..(*table.neighbours[&peer(3)]).clone()
+        };
+        table.neighbours.insert(peer(3), Arc::new(behind_same_nat));
+        assert_eq!(
+            KernelTable::new(&table).neighbours,
+            [(ip(2), peer(2))].into()
         );
     }
 

@@ -13,6 +13,8 @@ pub struct Routes {
     pub unicast: BTreeMap<PeerName, PeerName>,
     /// Origin to the neighbours that get a copy (docs/protocol/mesh.md 12.2), established and symmetric.
     pub broadcast: BTreeMap<PeerName, Vec<PeerName>>,
+    /// Origin to our parent in its broadcast tree: the only neighbour whose frames of that origin are passed on.
+    pub parents: BTreeMap<PeerName, PeerName>,
     /// Who owns each short id in use (docs/protocol/mesh.md 9).
     pub short_ids: BTreeMap<u16, PeerName>,
 }

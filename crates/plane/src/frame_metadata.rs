@@ -41,6 +41,8 @@ pub(crate) enum What {
     AsFromBridge = 5,
     /// To eBPF only: deliver the frame to the bridge without learning from it.
     ForBridge = 6,
+    /// To eBPF only: like `Frame`, but no copies are passed on, because it did not come from the parent in its origin's tree.
+    NotToFlood = 7,
 }
 
 /// The remote end of a probe.

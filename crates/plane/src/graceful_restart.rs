@@ -45,6 +45,8 @@ pub(crate) struct GracefulRestart {
 struct StaleRoute {
     way: Way,
     next_hop: (IpAddr, PeerName),
+    /// The neighbour from which the destination's own frames came.
+    parent: Option<PeerName>,
     until: Instant,
     /// Whether it leads directly to a neighbour whose connection has ended. Only such a route holds a current one down.
     is_to_gone: bool,
@@ -108,6 +110,7 @@ impl GracefulRestart {
             let route = StaleRoute {
                 way: *way,
                 next_hop: (ip, peer),
+                parent: before.parents.get(destination).copied(),
                 until: now + LASTS,
                 is_to_gone: is_direct && is_gone,
                 hold_down: None,
@@ -149,6 +152,12 @@ impl GracefulRestart {
                 hop.and_then(|ip| self.current.neighbours.get(&ip)) != Some(destination);
             if route.is_preferred_to(current, is_back, now) {
                 tables.ways.insert(*destination, route.way);
+            }
+            // The threads check against the current parent, and a host must not have two.
+            if current.is_none() {
+                tables
+                    .parents
+                    .extend(route.parent.map(|parent| (*destination, parent)));
             }
             if route.is_to_gone && !is_back && current.is_none() {
                 copies.push(route.way);
@@ -275,6 +284,7 @@ mod tests {
             .into(),
             short_ids: [(own_id, US), (20, OTHER), (30, BEHIND)].into(),
             floods: [(US, (vec![by_vxlan(20)], Rest::Nothing))].into(),
+            parents: [(OTHER, OTHER), (BEHIND, OTHER)].into(),
             neighbours: [(ip(), OTHER)].into(),
         }
     }
@@ -313,6 +323,7 @@ mod tests {
         let mut tables = both(10);
         tables.neighbours = [(relay, BEHIND)].into();
         tables.floods.clear();
+        tables.parents = [(OTHER, BEHIND), (BEHIND, BEHIND)].into();
         for (peer, id) in [(OTHER, 20), (BEHIND, 30)] {
             tables
                 .ways
@@ -323,6 +334,7 @@ mod tests {
 
     fn without_other(mut tables: Tables) -> Tables {
         tables.ways.remove(&OTHER);
+        tables.parents.remove(&OTHER);
         tables
     }
 
@@ -332,6 +344,7 @@ mod tests {
         let mut graceful_restart = GracefulRestart::after(&both(10));
         let told = graceful_restart.follow(relayed(), NOBODY, now);
         assert_eq!(told.ways[&OTHER], by_vxlan(20));
+        assert_eq!(told.parents, relayed().parents);
         assert_eq!(graceful_restart.next(), Some(now + CONVERGENCE));
         let told = graceful_restart.renew(now + CONVERGENCE);
         assert_eq!(told.ways, relayed().ways);
@@ -403,6 +416,7 @@ mod tests {
         let now = base();
         let mut near = both(10);
         near.ways.remove(&BEHIND);
+        near.parents.remove(&BEHIND);
         near.short_ids.remove(&30);
         let mut graceful_restart = GracefulRestart::default();
         graceful_restart.follow(both(10), NOBODY, now);

@@ -514,6 +514,7 @@ fn tables(table: &KernelTable) -> Tables {
             .collect(),
         short_ids: table.short_ids.clone(),
         floods: table.floods.iter().map(|(p, f)| (*p, flood(f))).collect(),
+        parents: table.parents.clone(),
         neighbours: table.neighbours.clone(),
     }
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use linux::control::Correspondent;
 use linux::tap::Tap;
 use linux::udp::{Fragmentation, UdpPair, is_batch_refused, is_batching_unavailable, is_too_big};
-use overlay::forward::{Envelope, Framings, Handshakes as _, Tunnel};
+use overlay::forward::{Framings, Handshakes as _, Tunnel};
 use overlay::frame::counters::{Counters, DropReason};
-use overlay::frame::egress::Outlet;
+use overlay::frame::egress::{Injection, Outlet};
 use overlay::frame::merge::PARTS_MAX;
 use overlay::frame::plan::{Hop, UdpPath};
 use overlay::frame::segment::VnetHeader;
@@ -319,15 +319,19 @@ impl Outlet<Framings> for Port {
 
     fn inject(
         &mut self,
-        envelope: Envelope,
+        injection: Injection,
         header: &VnetHeader,
         arena: &[u8],
         parts: &[Range<usize>],
     ) {
         if self.is_labelled {
             let label = FrameMetadata {
-                what: What::Frame,
-                envelope,
+                what: if injection.may_flood {
+                    What::Frame
+                } else {
+                    What::NotToFlood
+                },
+                envelope: injection.envelope,
                 address: None,
             };
             return self.inject_labelled(&label, header, arena, parts);

@@ -340,7 +340,7 @@ const fn left(label: FrameMetadata) -> Option<Left> {
         What::Frame => Some(Left::One(label.envelope)),
         What::Flood => Some(Left::Some { origin }),
         What::FloodAll => Some(Left::All { origin }),
-        What::Probe | What::AsFromBridge | What::ForBridge => None,
+        What::Probe | What::AsFromBridge | What::ForBridge | What::NotToFlood => None,
     }
 }
 

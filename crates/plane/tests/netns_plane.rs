@@ -226,9 +226,9 @@ impl Lab {
             table.neighbours.insert(name(m), Arc::new(neighbour));
         }
         for m in (1..=hosts).filter(|&m| m != n) {
-            routes
-                .unicast
-                .insert(name(m), name(if m < n { n - 1 } else { n + 1 }));
+            let next_hop = name(if m < n { n - 1 } else { n + 1 });
+            routes.unicast.insert(name(m), next_hop);
+            routes.parents.insert(name(m), next_hop);
             let onward = neighbours.iter().filter(|&&k| (k < n) != (m < n));
             routes
                 .broadcast

@@ -8,7 +8,7 @@ use wire::{Cidr, PeerName};
 
 use super::learning::{Place, all_places};
 use super::neighbours::Neighbours;
-use super::values::{NO_SHORT_ID, Settings, Tables, Way, ip_of, peer};
+use super::values::{NO_SHORT_ID, ReversePath, Settings, Tables, Way, ip_of, peer};
 
 /// What a killed daemon left running.
 pub(super) struct Leftover {
@@ -59,7 +59,7 @@ impl Leftover {
             .collect();
         let own_id = Some(our.short_id);
         ways.insert(us, Way::closed(own_id.filter(|id| *id != NO_SHORT_ID)));
-        let tables = Tables {
+        let mut tables = Tables {
             us,
             ways,
             short_ids: known_ids
@@ -67,17 +67,40 @@ impl Leftover {
                 .map(|(id, owner)| (id, peer(owner)))
                 .collect(),
             floods: BTreeMap::new(),
+            parents: BTreeMap::new(),
             neighbours: neighbours
                 .peers()
                 .iter()
                 .map(|(ip, name)| (ip_of(*ip), peer(*name)))
                 .collect(),
         };
+        tables.parents = parents(maps).unwrap_or_else(|| next_hops(&tables));
         // Another version may keep them in another form: they are learned again.
         let places = map_of(maps, "places", Map::LruHashMap).and_then(|map| map.try_into().ok());
         let places = places.as_ref().map(all_places).unwrap_or_default();
         Some(Self { tables, places })
     }
+}
+
+/// Reads the parent of each origin. Releases before 0.3.0 have no such map.
+fn parents(maps: &[u32]) -> Option<BTreeMap<PeerName, PeerName>> {
+    let paths: HashMap<_, u64, ReversePath> =
+        HashMap::try_from(map_of(maps, "reverse_paths", Map::HashMap)?).ok()?;
+    let paths = paths.iter().filter_map(Result::ok);
+    let known = paths.filter(|(_, [parent, ..])| *parent != 0);
+    Some(
+        known
+            .map(|(origin, [parent, ..])| (peer(origin), peer(parent)))
+            .collect(),
+    )
+}
+
+/// Returns the next hop to each peer, which is its parent unless there are several shortest paths.
+fn next_hops(tables: &Tables) -> BTreeMap<PeerName, PeerName> {
+    let next_hop = |(peer, way): (&PeerName, &Way)| {
+        Some((*peer, *tables.neighbours.get(&way.vxlan_address()?)?))
+    };
+    tables.ways.iter().filter_map(next_hop).collect()
 }
 
 /// The one of these maps that is called so.

@@ -128,9 +128,14 @@ pub struct Tables {
     pub short_ids: BTreeMap<u16, PeerName>,
     /// Who gets copies of what a peer floods.
     pub floods: BTreeMap<PeerName, (Vec<Way>, Rest)>,
+    /// By origin, the neighbour whose frames are passed on.
+    pub parents: BTreeMap<PeerName, PeerName>,
     /// From where packets are taken.
     pub neighbours: BTreeMap<IpAddr, PeerName>,
 }
+
+/// `struct reverse_path`: the parent or 0, and two words that only the programs write.
+pub(super) type ReversePath = [u64; 3];
 
 /// `struct settings`.
 #[repr(C)]

@@ -2,6 +2,7 @@
 #![allow(unreachable_pub, reason = "a benchmark shares the rig")]
 
 mod flows;
+mod reverse_path;
 mod rig;
 
 use std::net::Ipv4Addr;
@@ -240,13 +241,8 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
         }
         rig.fastdp.program(tables.clone()).unwrap();
         for at in [0, 500, 999] {
-            // By the cable of another, which gets none either.
-            rig.cable
-                .send(&packet((crowd[at].0, crowd[7].1), &frame(at as u32, 9999)));
-            for (_, ip) in crowd
-                .iter()
-                .filter(|one| ![crowd[at], crowd[7]].contains(one))
-            {
+            rig.cable.send(&packet(crowd[at], &frame(at as u32, 9999)));
+            for (_, ip) in crowd.iter().filter(|one| **one != crowd[at]) {
                 assert_eq!(rig.cable.next()[16..20], ip.octets());
             }
             assert_eq!(rig.cable.waiting(), None);

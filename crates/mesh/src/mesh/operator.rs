@@ -121,6 +121,11 @@ impl Mesh {
         self.topology.established().broadcast(origin)
     }
 
+    /// The neighbour from which the frames of `origin` are expected. As of the last `RoutesChanged`.
+    pub fn parent_established(&self, origin: PeerName) -> Option<PeerName> {
+        self.topology.established().parent(origin)
+    }
+
     /// The process incarnation of a peer, if it is known; 0 if only its name is.
     pub fn incarnation(&self, peer: PeerName) -> Option<u64> {
         self.topology.peers.get(peer).map(|peer| peer.uid)

@@ -141,6 +141,35 @@ fn assert_like_oracle(table: &mut PeerTable) {
 }
 
 proptest! {
+    /// Otherwise the reverse path check would drop frames in a network at rest.
+    #[test]
+    fn with_one_topology_floods_and_unicast_frames_come_from_the_parent(
+        size in 2..24_u64,
+        pairs in prop::collection::vec((any::<u64>(), any::<u64>()), 0..50),
+    ) {
+        let peer = |n: u64| PeerName::from_u64(n % size + 1);
+        let pairs = pairs.into_iter().map(|(one, other)| (peer(one), peer(other)));
+        let edges = pairs.filter(|(one, other)| one != other).flat_map(|(one, other)| [(one, other, true), (other, one, true)]);
+        let edges = Vec::from_iter(edges);
+        let all = BTreeMap::from_iter((0..size).map(|n| (peer(n), Routes::calculate(table(peer(n), &edges).graph()))));
+        for (&origin, of_origin) in &all {
+            prop_assert_eq!(of_origin.parent(origin), None);
+            for (&sender, routes) in &all {
+                for child in routes.broadcast(origin) {
+                    prop_assert_eq!(all[&child].parent(origin), Some(sender));
+                }
+            }
+            for &destination in of_origin.unicast().keys() {
+                let mut at = origin;
+                while at != destination {
+                    let next = all[&at].unicast()[&destination];
+                    prop_assert_eq!(all[&next].parent(origin), Some(at));
+                    at = next;
+                }
+            }
+        }
+    }
+
     #[test]
     fn routes_are_those_of_one_search_for_each_origin(
         size in 2..140_u64,

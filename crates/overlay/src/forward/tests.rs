@@ -55,6 +55,9 @@ fn table() -> ForwardingTable {
         broadcast: [(1, vec![2, 3]), (2, vec![3]), (3, vec![])]
             .map(|(from, hops)| (name(from), hops.into_iter().map(name).collect()))
             .into(),
+        parents: [(2, 2), (3, 3), (4, 3)]
+            .map(|(origin, parent)| (name(origin), name(parent)))
+            .into(),
         ..Routes::default()
     };
     ForwardingTable {
@@ -86,7 +89,7 @@ fn received<'w>(
         destination: name(destination),
     };
     let class = SleeveFraming::classify(bytes);
-    decide_received(ways, Some(macs), name(via), envelope, bytes, class)
+    decide_received(ways, Some(macs), name(via), envelope, bytes, class, 0)
 }
 
 fn frame(destination: MacAddr, source: MacAddr) -> Vec<u8> {
@@ -139,7 +142,7 @@ fn received_frame_for_us_is_delivered_and_passed_on_unless_its_destination_is_lo
     let bytes = frame(mac(1), mac(2));
     let decide = |macs: &MacTable| {
         let verdict = received(&ways, macs, 2, (2, US), &bytes);
-        let Received::Deliver { pass_on } = verdict else {
+        let Received::Deliver { pass_on, .. } = verdict else {
             panic!("{verdict:?}")
         };
         pass_on.to_vec()
@@ -147,6 +150,17 @@ fn received_frame_for_us_is_delivered_and_passed_on_unless_its_destination_is_lo
     assert_eq!(decide(&macs), [next(3)]);
     macs.learn(mac(1), name(US), 0);
     assert_eq!(decide(&macs), []);
+}
+
+#[test]
+fn broadcast_of_a_neighbour_is_accepted_only_from_that_neighbour() {
+    let (ways, macs) = (ways(), MacTable::new());
+    let is_dropped = |via, origin, to| {
+        let verdict = received(&ways, &macs, via, (origin, US), &frame(to, mac(2)));
+        verdict == Received::Drop(DropReason::ReversePath)
+    };
+    assert!(is_dropped(3, 2, MacAddr::BROADCAST));
+    assert!(!is_dropped(3, 2, mac(1)) && !is_dropped(2, 4, MacAddr::BROADCAST));
 }
 
 #[test]

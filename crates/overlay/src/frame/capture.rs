@@ -6,7 +6,7 @@ use wire::PeerName;
 use wire::ethernet::{EthernetView, MacAddr};
 
 use crate::frame::counters::{Counters, DropReason};
-use crate::frame::egress::{Egress, Outgoing, Outlet, inject_whole};
+use crate::frame::egress::{Egress, Injection, Outgoing, Outlet, inject_whole};
 use crate::frame::framing::Framing;
 use crate::frame::mss;
 use crate::frame::plan::{Hop, Plan, UdpPath};
@@ -213,14 +213,10 @@ impl<F: Framing> CapturePath<F> {
         let answer = self
             .egress
             .send(framing, way, envelope, outgoing, counters, outlet);
-        if let Some(answer) = answer {
+        if let Some(mut answer) = answer {
             tracing::debug!(mtu = way.0.limits.mtu_bytes, peer = %envelope.destination, "telling the sender what fits");
-            // As if the destination had sent it.
-            let back = Envelope {
-                origin: envelope.destination,
-                destination: envelope.origin,
-            };
-            inject_whole(back, answer.frame(), outlet);
+            let back = answer.address(plan.us(), envelope);
+            inject_whole(Injection::only_to(back), answer.frame(), outlet);
         }
     }
 }

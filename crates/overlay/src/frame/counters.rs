@@ -55,11 +55,13 @@ pub enum DropReason {
     EventQueueFull,
     /// The send queue of a TCP tunnel is full.
     TcpQueueFull,
+    /// The frame came from a neighbour that is not on the path from its origin.
+    ReversePath,
 }
 
 impl DropReason {
     /// All reasons, in the order of their numbers.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::MalformedFrame,
         Self::SpanningTree,
         Self::LocalDestination,
@@ -85,6 +87,7 @@ impl DropReason {
         Self::CounterExhausted,
         Self::EventQueueFull,
         Self::TcpQueueFull,
+        Self::ReversePath,
     ];
 
     /// What its counter is called in metrics and reports.
@@ -120,6 +123,7 @@ impl DropReason {
             Self::CounterExhausted => "counter-exhausted",
             Self::EventQueueFull => "event-queue-full",
             Self::TcpQueueFull => "tcp-queue-full",
+            Self::ReversePath => "reverse-path",
         }
     }
 }

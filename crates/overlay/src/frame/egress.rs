@@ -24,6 +24,25 @@ const TRAINS: usize = 8;
 /// A train with more datagrams than this makes it worth testing whether the path carries batches.
 const WORTH_BATCHING: usize = 3;
 
+/// What the eBPF programs are told about a frame that is written to the TAP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Injection {
+    /// Who it is from and for.
+    pub envelope: Envelope,
+    /// Whether they may pass copies on, if it is for this host and its destination address is not local.
+    pub may_flood: bool,
+}
+
+impl Injection {
+    /// Of a frame that goes only where its envelope says.
+    pub const fn only_to(envelope: Envelope) -> Self {
+        Self {
+            envelope,
+            may_flood: false,
+        }
+    }
+}
+
 /// What the pure paths need done: sockets and the TAP in a thread, vectors in a test.
 pub trait Outlet<F: Framing> {
     /// Sends datagrams, each of `datagram_bytes` but the last, which may be shorter.
@@ -35,11 +54,10 @@ pub trait Outlet<F: Framing> {
         bytes: &[u8],
         datagram_bytes: usize,
     );
-    /// Writes one frame, made of these ranges of the arena, to the TAP. Who it is from and for matters where the
-    /// kernel's programs take it.
+    /// Writes one frame, made of these ranges of the arena, to the TAP.
     fn inject(
         &mut self,
-        envelope: Envelope,
+        injection: Injection,
         header: &VnetHeader,
         arena: &[u8],
         parts: &[Range<usize>],
@@ -62,13 +80,13 @@ pub trait Outlet<F: Framing> {
 
 /// Writes an ordinary frame to the TAP.
 pub(crate) fn inject_whole<F: Framing>(
-    envelope: Envelope,
+    injection: Injection,
     frame: &[u8],
     outlet: &mut impl Outlet<F>,
 ) {
     let whole = 0..frame.len();
     let parts = std::slice::from_ref(&whole);
-    outlet.inject(envelope, &VnetHeader::default(), frame, parts);
+    outlet.inject(injection, &VnetHeader::default(), frame, parts);
 }
 
 /// A frame to send: as it is, or to be cut first.
@@ -90,6 +108,30 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Returns the answer to a frame that is too big for this MTU, if it may be answered.
+    pub(crate) fn too_big(frame: &[u8], mtu_bytes: usize) -> Option<Self> {
+        let mut bytes = [0; icmp::ANSWER_BYTES_MAX];
+        let len = icmp::too_big(frame, mtu_bytes, &mut bytes)?;
+        Some(Self { bytes, len })
+    }
+
+    /// Addresses the answer to the sender of the frame with this envelope, and returns its own envelope.
+    ///
+    /// The origin and the destination answer as the destination. A relay answers in its own name and with its bridge's MAC
+    /// address, because the destination's frames may take another path, and this one would fail the reverse path check.
+    pub(crate) fn address(&mut self, us: PeerName, offending: Envelope) -> Envelope {
+        let is_relay = us != offending.origin && us != offending.destination;
+        if is_relay {
+            self.bytes[6..12].copy_from_slice(&us.to_bytes());
+            // A peer name can look like a group address, which no bridge accepts as a source.
+            self.bytes[6] &= !1;
+        }
+        Envelope {
+            origin: if is_relay { us } else { offending.destination },
+            destination: offending.origin,
+        }
+    }
+
     /// The Ethernet frame to inject or send back.
     pub fn frame(&self) -> &[u8] {
         &self.bytes[..self.len]
@@ -175,9 +217,7 @@ impl<F: Framing> Egress<F> {
                         &self.scratch[..len]
                     }
                 };
-                let mut bytes = [0; icmp::ANSWER_BYTES_MAX];
-                let len = icmp::too_big(first, hop.limits.mtu_bytes, &mut bytes)?;
-                return Some(Answer { bytes, len });
+                return Answer::too_big(first, hop.limits.mtu_bytes);
             }
         }
         None

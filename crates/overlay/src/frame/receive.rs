@@ -8,10 +8,9 @@ use wire::PeerName;
 use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView, MacAddr};
 
 use crate::frame::counters::{Counters, DropReason};
-use crate::frame::egress::{Egress, Outgoing, Outlet, inject_whole};
+use crate::frame::egress::{Answer, Egress, Injection, Outgoing, Outlet, inject_whole};
 use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
-use crate::frame::icmp;
 use crate::frame::merge::{BRIDGED_BYTES_MAX, Merger};
 use crate::frame::mss;
 use crate::frame::opening::{Opened, Opening};
@@ -40,21 +39,11 @@ impl<F: Framing> Clone for Scene<'_, F> {
 
 impl<F: Framing> Copy for Scene<'_, F> {}
 
-impl<F: Framing> Scene<'_, F> {
-    /// Of a frame from this peer for our bridge.
-    fn for_us(&self, origin: PeerName) -> Envelope {
-        Envelope {
-            origin,
-            destination: self.plan.us(),
-        }
-    }
-}
-
 /// Addresses of the last frame of this batch that was for our bridge alone.
 #[derive(PartialEq, Eq)]
 struct Recent {
     via: PeerName,
-    origin: PeerName,
+    injection: Injection,
     addresses: [u8; 12],
 }
 
@@ -69,8 +58,8 @@ struct Relayed {
 pub struct ReceivePath<F: Framing> {
     egress: Egress<F>,
     merger: Merger,
-    /// Where the frames that it has are from.
-    merging: PeerName,
+    /// What the eBPF programs are told about the frames that it has.
+    merging: Injection,
     recent: Option<Recent>,
     relayed: Option<Relayed>,
     /// Largest IP packet the bridge takes, bytes.
@@ -85,7 +74,7 @@ impl<F: Framing> ReceivePath<F> {
         Self {
             egress: Egress::new(),
             merger: Merger::new(merge_udp, BRIDGED_BYTES_MAX),
-            merging: PeerName::default(),
+            merging: Injection::only_to(Envelope::default()),
             recent: None,
             relayed: None,
             bridge_mtu_bytes: usize::MAX,
@@ -123,15 +112,15 @@ impl<F: Framing> ReceivePath<F> {
     pub fn flush(&mut self, scene: Scene<'_, F>, arena: &mut [u8], outlet: &mut impl Outlet<F>) {
         self.recent = None;
         self.relayed = None;
-        self.flush_merger(scene, arena, outlet);
+        self.flush_merger(arena, outlet);
         self.egress.flush(scene.counters, outlet);
     }
 
-    fn flush_merger(&mut self, scene: Scene<'_, F>, arena: &mut [u8], outlet: &mut impl Outlet<F>) {
-        let envelope = scene.for_us(self.merging);
+    fn flush_merger(&mut self, arena: &mut [u8], outlet: &mut impl Outlet<F>) {
+        let injection = self.merging;
         self.merger
             .flush(arena, &mut |header: &_, arena: &_, parts: &_| {
-                outlet.inject(envelope, header, arena, parts);
+                outlet.inject(injection, header, arena, parts);
             });
     }
 
@@ -184,13 +173,9 @@ impl<F: Framing> ReceivePath<F> {
         outlet: &mut impl Outlet<F>,
     ) {
         let Scene { plan, counters, .. } = scene;
-        let Envelope {
-            origin,
-            destination,
-        } = envelope;
-        if destination == plan.us() && self.is_recent(via, origin, &arena[range.clone()]) {
+        if let Some(injection) = self.recent(via, envelope, &arena[range.clone()]) {
             via.hop.tally.received(range.len(), scene.now_millis);
-            return self.deliver(scene, origin, arena, range, outlet);
+            return self.deliver(scene, injection, arena, range, outlet);
         }
         let frame = &arena[range.clone()];
         let verdict = if let Some(next_hop) = self.relayed_to(via, envelope, frame) {
@@ -200,7 +185,15 @@ impl<F: Framing> ReceivePath<F> {
             let macs = scene.macs.map(RwLock::read);
             let macs = macs.map(|macs| macs.unwrap_or_else(PoisonError::into_inner));
             let (macs, via) = (macs.as_deref(), via.hop.remote);
-            decide_received(plan.ways(), macs, via, envelope, frame, class)
+            decide_received(
+                plan.ways(),
+                macs,
+                via,
+                envelope,
+                frame,
+                class,
+                scene.now_millis,
+            )
         };
         if matches!(verdict, Received::Relay { .. } | Received::Deliver { .. }) {
             via.hop.tally.received(frame.len(), scene.now_millis);
@@ -227,8 +220,12 @@ impl<F: Framing> ReceivePath<F> {
                 };
                 self.relay(scene, next_hop, envelope, outgoing, outlet);
             }
-            Received::Deliver { pass_on } => {
-                self.hand_in(scene, via, origin, pass_on, arena, range, outlet);
+            Received::Deliver { pass_on, may_flood } => {
+                let injection = Injection {
+                    envelope,
+                    may_flood,
+                };
+                self.hand_in(scene, via, injection, pass_on, arena, range, outlet);
             }
         }
     }
@@ -239,13 +236,13 @@ impl<F: Framing> ReceivePath<F> {
         &mut self,
         scene: Scene<'_, F>,
         via: Via<'_, F>,
-        origin: PeerName,
+        injection: Injection,
         pass_on: &[NextHop],
         arena: &mut [u8],
         range: Range<usize>,
         outlet: &mut impl Outlet<F>,
     ) {
-        let frame = &arena[range.clone()];
+        let (frame, origin) = (&arena[range.clone()], injection.envelope.origin);
         learn(scene, origin, frame, outlet);
         let remote = via.hop.remote;
         for &hop in pass_on.iter().filter(|hop| hop.peer != remote) {
@@ -265,22 +262,21 @@ impl<F: Framing> ReceivePath<F> {
         {
             self.recent = Some(Recent {
                 via: via.hop.remote,
-                origin,
+                injection,
                 addresses: *addresses,
             });
         }
-        self.deliver(scene, origin, arena, range, outlet);
+        self.deliver(scene, injection, arena, range, outlet);
     }
 
-    /// Whether the frame has the addresses of the last one delivered to the bridge alone, and tells nothing new of them.
-    fn is_recent(&self, via: Via<'_, F>, origin: PeerName, frame: &[u8]) -> bool {
-        let (Some(recent), Some(header)) = (&self.recent, frame.first_chunk::<14>()) else {
-            return false;
-        };
-        recent.via == via.hop.remote
-            && recent.origin == origin
+    /// How the last frame for the bridge alone was delivered, if this one has its addresses and tells nothing new of them.
+    fn recent(&self, via: Via<'_, F>, envelope: Envelope, frame: &[u8]) -> Option<Injection> {
+        let (recent, header) = (self.recent.as_ref()?, frame.first_chunk::<14>()?);
+        let is_same = recent.via == via.hop.remote
+            && recent.injection.envelope == envelope
             && recent.addresses == header[..12]
-            && !is_announcement(frame)
+            && !is_announcement(frame);
+        is_same.then_some(recent.injection)
     }
 
     /// Where the last frame went on to, if this one is of the same kind.
@@ -296,24 +292,23 @@ impl<F: Framing> ReceivePath<F> {
     fn deliver(
         &mut self,
         scene: Scene<'_, F>,
-        origin: PeerName,
+        injection: Injection,
         arena: &mut [u8],
         range: Range<usize>,
         outlet: &mut impl Outlet<F>,
     ) {
-        let envelope = scene.for_us(origin);
-        if self.settle_too_big(scene, envelope, &arena[range.clone()], outlet) {
+        if self.settle_too_big(scene, injection, &arena[range.clone()], outlet) {
             return;
         }
-        if self.merging != origin {
+        if self.merging != injection {
             if scene.macs.is_none() {
-                self.flush_merger(scene, arena, outlet);
+                self.flush_merger(arena, outlet);
             }
-            self.merging = origin;
+            self.merging = injection;
         }
         self.merger
             .push(arena, range, &mut |header: &_, arena: &_, parts: &_| {
-                outlet.inject(envelope, header, arena, parts);
+                outlet.inject(injection, header, arena, parts);
             });
     }
 
@@ -322,7 +317,7 @@ impl<F: Framing> ReceivePath<F> {
     fn settle_too_big(
         &mut self,
         scene: Scene<'_, F>,
-        envelope: Envelope,
+        injection: Injection,
         frame: &[u8],
         outlet: &mut impl Outlet<F>,
     ) -> bool {
@@ -330,8 +325,10 @@ impl<F: Framing> ReceivePath<F> {
             return false;
         }
         match IpClass::of(frame) {
-            IpClass::DontFragment | IpClass::Ipv6 => self.refuse(scene, envelope, frame, outlet),
-            IpClass::MayFragment => self.inject_pieces(scene, envelope, frame, outlet),
+            IpClass::DontFragment | IpClass::Ipv6 => {
+                self.refuse(scene, injection.envelope, frame, outlet)
+            }
+            IpClass::MayFragment => self.inject_pieces(scene, injection, frame, outlet),
             IpClass::NonIp => return false,
         }
         true
@@ -346,13 +343,8 @@ impl<F: Framing> ReceivePath<F> {
         outlet: &mut impl Outlet<F>,
     ) {
         scene.counters.count(DropReason::TooBig);
-        let mut answer = [0; icmp::ANSWER_BYTES_MAX];
-        if let Some(len) = icmp::too_big(frame, self.bridge_mtu_bytes, &mut answer) {
-            let back = Envelope {
-                origin: envelope.destination,
-                destination: envelope.origin,
-            };
-            self.answer(scene, back, &answer[..len], outlet);
+        if let Some(answer) = Answer::too_big(frame, self.bridge_mtu_bytes) {
+            self.answer(scene, envelope, answer, outlet);
         }
     }
 
@@ -360,7 +352,7 @@ impl<F: Framing> ReceivePath<F> {
     fn inject_pieces(
         &mut self,
         scene: Scene<'_, F>,
-        envelope: Envelope,
+        injection: Injection,
         frame: &[u8],
         outlet: &mut impl Outlet<F>,
     ) {
@@ -370,7 +362,7 @@ impl<F: Framing> ReceivePath<F> {
         while let Some(len) = cut.next_bytes() {
             self.piece.resize(len, 0);
             cut.write_next(frame, &mut self.piece);
-            inject_whole(envelope, &self.piece, outlet);
+            inject_whole(injection, &self.piece, outlet);
         }
     }
 
@@ -386,8 +378,9 @@ impl<F: Framing> ReceivePath<F> {
         let way = match plan.way(next_hop) {
             Ok(way) => way,
             Err(DropReason::NoTunnel) if scene.macs.is_none() => {
-                if !self.settle_too_big(scene, envelope, outgoing.frame, outlet) {
-                    inject_whole(envelope, outgoing.frame, outlet);
+                let injection = Injection::only_to(envelope);
+                if !self.settle_too_big(scene, injection, outgoing.frame, outlet) {
+                    inject_whole(injection, outgoing.frame, outlet);
                 }
                 return;
             }
@@ -397,24 +390,22 @@ impl<F: Framing> ReceivePath<F> {
         let answer = self
             .egress
             .send(framing, way, envelope, outgoing, counters, outlet);
-        let Some(answer) = answer else { return };
-        // As if the destination had sent it: back to the origin, which is never us.
-        let back = Envelope {
-            origin: envelope.destination,
-            destination: envelope.origin,
-        };
-        self.answer(scene, back, answer.frame(), outlet);
+        if let Some(answer) = answer {
+            self.answer(scene, envelope, answer, outlet);
+        }
     }
 
-    /// Sends a frame of our own making to where its envelope says.
+    /// Sends an ICMP error to the origin of the offending frame, which is never us.
     fn answer(
         &mut self,
         scene: Scene<'_, F>,
-        back: Envelope,
-        frame: &[u8],
+        offending: Envelope,
+        mut answer: Answer,
         outlet: &mut impl Outlet<F>,
     ) {
         let Scene { plan, counters, .. } = scene;
+        let back = answer.address(plan.us(), offending);
+        let frame = answer.frame();
         let Some(next) = plan.ways().next(back.destination) else {
             return counters.count(DropReason::NoRoute);
         };
@@ -429,7 +420,9 @@ impl<F: Framing> ReceivePath<F> {
                 self.egress
                     .send(framing, way, back, outgoing, counters, outlet);
             }
-            Err(DropReason::NoTunnel) if scene.macs.is_none() => inject_whole(back, frame, outlet),
+            Err(DropReason::NoTunnel) if scene.macs.is_none() => {
+                inject_whole(Injection::only_to(back), frame, outlet)
+            }
             Err(reason) => counters.count(reason),
         }
     }

@@ -1,5 +1,5 @@
-//! Where a frame goes: decisions over routes made ready for lookups, without I/O and without state
-//! (docs/protocol/sleeve.md 9). Data-plane threads and the simulator decide with the same functions.
+//! Where a frame goes: decisions over routes made ready for lookups, without I/O
+//! (docs/internals/forwarding.md). Data-plane threads and the simulator decide with the same functions.
 //!
 //! A captured frame: [`decide_captured`]. A frame out of a datagram: [`decide_received`]. Each costs
 //! the same whether ten peers are known or a thousand.
@@ -10,6 +10,7 @@ use wire::PeerName;
 use wire::ethernet::{EthernetView, MacAddr};
 
 use crate::frame::counters::DropReason;
+use crate::frame::reverse_path::ReversePath;
 use crate::mac::MacTable;
 use crate::routes::Routes;
 
@@ -47,6 +48,8 @@ struct Way {
     next: Option<NextHop>,
     /// The hops that get a copy of its broadcasts.
     copies: Box<[NextHop]>,
+    /// The neighbours from which its frames are accepted.
+    reverse_path: ReversePath,
 }
 
 impl Ways {
@@ -74,6 +77,9 @@ impl Ways {
         for (&origin, hops) in &routes.broadcast {
             let copies = hops.iter().map(|&hop| ways.add_hop(hop)).collect();
             ways.peers.entry(origin).or_default().copies = copies;
+        }
+        for (&origin, &parent) in &routes.parents {
+            ways.peers.entry(origin).or_default().reverse_path = ReversePath::new(parent);
         }
         ways
     }
@@ -118,7 +124,7 @@ impl Ways {
 }
 
 /// Who a frame is from and for, as its header in the datagram says.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Envelope {
     /// Where it entered the overlay.
     pub origin: PeerName,
@@ -170,6 +176,8 @@ pub enum Received<'w, S> {
     Deliver {
         /// Neighbours that get a copy; empty unless this is a broadcast.
         pass_on: &'w [NextHop],
+        /// Whether it came from our parent in the origin's tree. Only then may the eBPF programs flood it.
+        may_flood: bool,
     },
 }
 
@@ -208,6 +216,7 @@ pub fn decide_received<'w, S>(
     envelope: Envelope,
     frame: &[u8],
     class: Class<S>,
+    now_millis: u64,
 ) -> Received<'w, S> {
     let Some(ethernet) = EthernetView::new(frame) else {
         return Received::Drop(DropReason::MalformedFrame);
@@ -230,19 +239,32 @@ pub fn decide_received<'w, S>(
     if origin == ways.us {
         return Received::Drop(DropReason::OwnOrigin);
     }
+    let is_from_parent = from.reverse_path.is_parent(via);
     if destination != ways.us {
+        // The last hop cannot close a loop, unless the destination floods the frame and we then pass it on.
+        let may_relay =
+            is_from_parent || to.reverse_path.is_parent(destination) && from.copies.is_empty();
         return match to.next {
             None => Received::Drop(DropReason::NoRoute),
             Some(next_hop) if next_hop.peer == via => Received::Drop(DropReason::RelayLoop),
+            Some(_) if !may_relay => Received::Drop(DropReason::ReversePath),
             Some(next_hop) => Received::Relay { next_hop },
         };
     }
+    if !is_from_parent && via != origin {
+        // An origin that is our neighbour sends us its own copy.
+        let is_surplus = ethernet.destination().is_group() && from.reverse_path.is_parent(origin);
+        if is_surplus || !from.reverse_path.accepts_alternate(via, now_millis) {
+            return Received::Drop(DropReason::ReversePath);
+        }
+    }
     let is_local = |macs: &MacTable| macs.lookup(ethernet.destination()) == Some(ways.us);
     Received::Deliver {
-        pass_on: if macs.is_none_or(is_local) {
+        pass_on: if !is_from_parent || macs.is_none_or(is_local) {
             &[]
         } else {
             &from.copies
         },
+        may_flood: is_from_parent,
     }
 }

@@ -4,6 +4,7 @@
 mod allocator;
 mod encrypted_paths;
 mod framings;
+mod loops;
 mod no_allocation;
 mod pair;
 mod paths;

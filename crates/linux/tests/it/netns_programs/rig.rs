@@ -101,6 +101,7 @@ pub fn tables(own_id: u16, others: &[(u16, Ipv4Addr)]) -> Tables {
             .ways
             .insert(name, Way::by_vxlan(id, ip.into(), None, false));
         tables.short_ids.insert(id, name);
+        tables.parents.insert(name, name);
         tables.neighbours.insert(IpAddr::V4(ip), name);
     }
     let all: Vec<Way> = tables.ways.values().copied().collect();

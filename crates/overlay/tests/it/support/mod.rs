@@ -13,12 +13,10 @@ use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
 use nacl::SessionKey;
-use overlay::forward::{
-    Compiler, Envelope, Framings, SleeveOpening, ThreadPlan, Tunnel, WireguardOpening,
-};
+use overlay::forward::{Compiler, Framings, SleeveOpening, ThreadPlan, Tunnel, WireguardOpening};
 use overlay::frame::capture::CapturePath;
 use overlay::frame::counters::{Counters, DropReason};
-use overlay::frame::egress::Outlet;
+use overlay::frame::egress::{Injection, Outlet};
 use overlay::frame::plan::{Hop, UdpPath};
 use overlay::frame::receive::{ReceivePath, Scene};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
@@ -127,7 +125,7 @@ impl Outlet<Framings> for Buffers {
         });
     }
 
-    fn inject(&mut self, _: Envelope, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
+    fn inject(&mut self, _: Injection, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
         self.injected_frames += 1;
         self.injected_bytes += parts.iter().map(ExactSizeIterator::len).sum::<usize>();
         if let Some(injected) = &mut self.injected {
@@ -191,6 +189,7 @@ fn line(us: u64, peers: u64) -> (Routes, Vec<u64>) {
             std::cmp::Ordering::Equal | std::cmp::Ordering::Greater => us + 1,
         };
         routes.unicast.insert(name(other), name(next_hop));
+        routes.parents.insert(name(other), name(next_hop));
         let onward = near.iter().filter(|&&n| (n < us) != (other < us));
         let onward = onward.filter(|_| other <= LINE).map(|&n| name(n)).collect();
         routes.broadcast.insert(name(other), onward);
