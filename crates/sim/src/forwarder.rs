@@ -32,6 +32,17 @@ pub enum Body {
     },
 }
 
+/// Where a frame has been. Only the simulator's checks read it.
+#[derive(Clone, Default)]
+pub struct Trail {
+    /// Identifies the frame, whose number a test may use twice.
+    pub serial: u64,
+    /// The sites that sent it or passed it on, each with its `Forwarder::routes_version` at the time.
+    pub hops: Vec<(usize, u64)>,
+    /// Whether the underlay duplicated it on the way.
+    pub is_duplicate: bool,
+}
+
 /// A datagram under way.
 #[derive(Clone)]
 pub struct Datagram {
@@ -51,6 +62,8 @@ pub struct Datagram {
     pub link: LinkId,
     /// What it carries.
     pub body: Body,
+    /// Where that has been, if it is a frame.
+    pub trail: Trail,
 }
 
 /// What came of a datagram that arrived.
@@ -73,6 +86,8 @@ pub enum Arrival {
 pub struct Forwarder {
     /// The newest snapshot.
     pub table: Arc<ForwardingTable>,
+    /// How often its routes have changed.
+    pub routes_version: u64,
     ways: Arc<Ways>,
     macs: MacTable,
     learned: Vec<Sighting>,
@@ -81,6 +96,7 @@ pub struct Forwarder {
 impl Forwarder {
     /// Takes a new snapshot.
     pub fn program(&mut self, table: Arc<ForwardingTable>) {
+        self.routes_version += u64::from(!Arc::ptr_eq(&self.table.routes, &table.routes));
         self.ways = Arc::new(forward::ways_of(&table));
         self.table = table;
     }
@@ -151,7 +167,7 @@ impl Forwarder {
     }
 
     /// A datagram arrived.
-    pub fn receive(&mut self, datagram: Datagram, from: SocketAddr) -> Arrival {
+    pub fn receive(&mut self, datagram: Datagram, from: SocketAddr, now_millis: u64) -> Arrival {
         let table = Arc::clone(&self.table);
         let Some(neighbour) = table.neighbours.get(&datagram.sender) else {
             return Arrival::Dropped;
@@ -173,19 +189,26 @@ impl Forwarder {
                     origin,
                     destination,
                 };
-                self.receive_frame(neighbour, envelope, &bytes)
+                self.receive_frame(neighbour, envelope, &bytes, now_millis)
             }
         }
     }
 
-    fn receive_frame(&mut self, via: &Neighbour, envelope: Envelope, bytes: &Arc<[u8]>) -> Arrival {
+    fn receive_frame(
+        &mut self,
+        via: &Neighbour,
+        envelope: Envelope,
+        bytes: &Arc<[u8]>,
+        now_millis: u64,
+    ) -> Arrival {
         let Envelope {
             origin,
             destination,
         } = envelope;
         let (ways, traffic) = (Arc::clone(&self.ways), Class::<()>::Traffic);
         let (macs, via) = (Some(&self.macs), via.remote);
-        let received = forward::decide_received(&ways, macs, via, envelope, bytes, traffic);
+        let received =
+            forward::decide_received(&ways, macs, via, envelope, bytes, traffic, now_millis);
         match received {
             Received::Drop(_) | Received::Special(()) => Arrival::Dropped,
             Received::Relay { next_hop } => Arrival::Frame {
@@ -195,7 +218,7 @@ impl Forwarder {
                     .into_iter()
                     .collect(),
             },
-            Received::Deliver { pass_on } => {
+            Received::Deliver { pass_on, .. } => {
                 let copy = |hop: &NextHop| self.copy(origin, hop.peer, hop.peer, bytes);
                 let copies = pass_on.iter().filter_map(copy).collect();
                 let source = bytes[6..12].try_into().expect("six bytes");
@@ -252,6 +275,7 @@ impl Forwarder {
             packet_bytes: frame_bytes - forward::ETHERNET_BYTES + overhead,
             link,
             body,
+            trail: Trail::default(),
         })
     }
 }

@@ -3,8 +3,8 @@
 //! The routers are the real ones (`node::Node`); clock, TCP, UDP, disk and data plane are simulated.
 //! A history is drawn from a seed (`plan`), happens (`world`), becomes calm, and then has to come to
 //! rest in a state that is right (`check`). Some rules hold after every single step: timers make
-//! progress, outputs are bounded, a probe never precedes its tunnel, and no tunnel that should be
-//! encrypted is ever published without its key.
+//! progress, outputs are bounded, a probe never precedes its tunnel, no tunnel that should be
+//! encrypted is ever published without its key, and no frame loops or arrives too often.
 //!
 //! The same seed always gives the same history; a failure names the command that repeats it.
 
@@ -166,6 +166,7 @@ pub fn shrink(failure: Failure) -> Failure {
 }
 
 fn live(world: &mut World, plan: &Plan, setting: Setting) -> Result<Summary, Violation> {
+    world.set_traffic(true);
     world.run_until(plan.calm_at)?;
     world.calm_down()?;
     let calm_at = world.now();

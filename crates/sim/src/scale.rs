@@ -47,6 +47,7 @@ impl Crowd {
     /// Starts all peers of a plan, and gives each ten names.
     pub fn start(plan: &Plan, seed: u64) -> Result<Self, Violation> {
         let mut world = World::new(plan, Setting::seeded(seed), None);
+        world.set_traffic(true);
         for host in &mut world.hosts {
             host.alive.extend((0..NAMES_PER_PEER).map(|n| Named {
                 hostname: "service",
@@ -167,7 +168,10 @@ impl Crowd {
     ) -> Result<f64, Violation> {
         let sent = |world: &World| world.sent.iter().map(|it| it.wire_bytes).sum::<u64>();
         let (before, start) = (sent(&self.world), self.world.now());
+        // The figure is that of the control plane.
+        self.world.set_traffic(false);
         work(self)?;
+        self.world.set_traffic(true);
         let peer_seconds = self.world.hosts.len() as f64 * (self.world.now() - start).as_secs_f64();
         Ok((sent(&self.world) - before) as f64 / peer_seconds)
     }

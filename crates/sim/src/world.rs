@@ -5,10 +5,12 @@ mod naming;
 mod reach;
 pub mod requests;
 mod tcp;
+mod traffic;
 mod udp;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipam::address::Subnet;
@@ -31,6 +33,7 @@ use crate::queue::Queue;
 use crate::violation::Violation;
 use hostile::Liar;
 use requests::Answered;
+use traffic::Traffic;
 
 /// Timer calls in a row that may leave a timer due: more is a busy loop.
 const TIMER_REPEATS_MAX: usize = 8;
@@ -83,6 +86,7 @@ enum Event {
     Fault(Fault),
     Start(usize),
     SentTo(usize, PeerName),
+    Traffic,
 }
 
 /// What one site has sent.
@@ -116,6 +120,7 @@ pub struct World {
     users: BTreeMap<u32, usize>,
     /// The addresses all sites share, if they allocate any.
     universe: Option<Subnet>,
+    traffic: Traffic,
     streams: Streams,
     reach: crate::crossings::Crossings,
     sites_by_ip: BTreeMap<IpAddr, usize>,
@@ -147,6 +152,7 @@ impl World {
             users: BTreeMap::new(),
             universe: plan.universe,
             sites_by_name: by_name(plan),
+            traffic: Traffic::new(setting.seed),
             streams: Streams::default(),
             reach: crate::crossings::Crossings::default(),
             queue: Queue::new(),
@@ -244,17 +250,6 @@ impl World {
         Ok(())
     }
 
-    /// A container at `site` sends a test frame.
-    pub fn send_frame(&mut self, site: usize, destination: MacAddr, number: u64) {
-        let copies = self.hosts[site]
-            .forwarder
-            .capture(mac(site), destination, number);
-        if let Some(peer) = self.hosts[site].forwarder.peer_of(destination) {
-            self.queue.push(self.now, Event::SentTo(site, peer));
-        }
-        self.transmit_all(site, copies);
-    }
-
     fn happen(&mut self, event: Event) -> Result<(), Violation> {
         match event {
             Event::Timer { site, run } => self.timer(site, run),
@@ -284,6 +279,10 @@ impl World {
             Event::News { site, run, event } => self.input(site, run, Input::Tunnel(event)),
             Event::SentTo(site, peer) => {
                 self.input(site, self.hosts[site].run, Input::SentTo(vec![peer]))
+            }
+            Event::Traffic => {
+                self.send_traffic();
+                Ok(())
             }
             Event::Fault(fault) => self.fault(&fault),
             Event::Start(site) => self.start(site),
@@ -353,6 +352,7 @@ impl World {
         let now = self.local(site);
         self.trace(|| format!("start {site} {:?}", self.hosts[site].site));
         self.hosts[site].start(self.universe, seed, now)?;
+        self.traffic.newcomer = site;
         self.drain(site)?;
         self.add_names_again(site)?;
         self.command(site, Command::SetAddresses(vec![self.hosts[site].site.ip]))?;
@@ -566,6 +566,9 @@ impl World {
             }
             Output::Program(table) => {
                 self.check_table(site, &table)?;
+                if !Arc::ptr_eq(&self.hosts[site].forwarder.table.routes, &table.routes) {
+                    self.note_new_routes();
+                }
                 self.hosts[site].forwarder.program(table);
             }
             Output::Correct(correction) => self.hosts[site].forwarder.correct(&correction),

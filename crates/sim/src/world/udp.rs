@@ -71,8 +71,10 @@ impl World {
         if datagram.to.ip() != ends[1].ip || ends.iter().any(|end| end.blocks_udp) {
             return;
         }
-        for delay in self.network.copies(&mut self.rng, site, to) {
-            let datagram = Box::new(datagram.clone());
+        let delays = self.network.copies(&mut self.rng, site, to);
+        for (copy, delay) in delays.into_iter().enumerate() {
+            let mut datagram = Box::new(datagram.clone());
+            datagram.trail.is_duplicate |= copy > 0;
             let event = Event::Datagram {
                 from,
                 datagram,
@@ -101,7 +103,7 @@ impl World {
     pub(super) fn datagram(
         &mut self,
         from: SocketAddr,
-        datagram: Datagram,
+        mut datagram: Datagram,
         site: usize,
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[site];
@@ -110,19 +112,20 @@ impl World {
         if host.power != Power::Running || is_misdirected {
             return Ok(());
         }
-        match host.forwarder.receive(datagram, from) {
+        let trail = std::mem::take(&mut datagram.trail);
+        match host
+            .forwarder
+            .receive(datagram, from, self.now.as_millis() as u64)
+        {
             Arrival::Dropped => Ok(()),
             Arrival::Event(event) => {
                 let run = host.run;
                 self.input(site, run, Input::Tunnel(event))
             }
             Arrival::Frame { delivered, copies } => {
-                if let Some(number) = delivered {
-                    *self.delivered.entry((number, site)).or_default() += 1;
-                }
                 let learned = host.forwarder.take_learned();
                 let run = host.run;
-                self.transmit_all(site, copies);
+                self.follow_frame(site, trail, delivered, copies)?;
                 if learned.is_empty() {
                     return Ok(());
                 }

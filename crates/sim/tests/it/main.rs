@@ -10,3 +10,4 @@ mod reach;
 mod scale;
 mod second_kind;
 mod seeds;
+mod transitions;
