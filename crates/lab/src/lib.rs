@@ -47,6 +47,8 @@ pub mod capture;
 #[cfg(feature = "harness")]
 pub mod contained;
 #[cfg(feature = "harness")]
+pub mod copies;
+#[cfg(feature = "harness")]
 pub mod docker;
 #[cfg(feature = "harness")]
 pub mod guide;

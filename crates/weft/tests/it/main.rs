@@ -85,6 +85,7 @@ mod netns_status_page;
 mod netns_supervision;
 mod netns_switch;
 mod netns_targets;
+mod netns_transitions;
 mod netns_troubles;
 mod netns_two_names;
 mod netns_underlay;
