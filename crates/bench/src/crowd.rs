@@ -1,7 +1,8 @@
-//! `cargo xtask bench crowd`: many real daemons through start, partition, healing and a rolling upgrade.
+//! `cargo xtask bench crowd`: many real daemons through start, restarts, partition, healing and a rolling upgrade.
 //!
-//! The trial fails if an address is allocated twice, a daemon dies, a TCP connection breaks, or a phase does not
-//! converge. Daemons that get less CPU time than they need when idle never converge, so each phase shows the load.
+//! The trial fails if an address is allocated twice, a daemon dies, a TCP connection breaks, a broadcast arrives too often,
+//! two Weft hosts lose a ping, or a phase does not converge. Daemons that get less CPU time than they need when idle never
+//! converge, so each phase shows the load.
 
 mod addresses;
 mod convergence;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use clap::Args;
 use lab::Outcome;
 use lab::chance::Chance;
+use lab::copies::{Copies, Pattern};
 use lab::host::count_established;
 use lab::polling::{Stopwatch, since_1970};
 use lab::setup::{self, Program};
@@ -35,6 +37,10 @@ const WEAVE_HOSTS_MAX: usize = 3;
 const PARTITION_MIN: Duration = Duration::from_secs(70);
 /// How many hosts of each half ask for a donation during the partition.
 const DONATIONS: usize = 4;
+/// How many hosts are stopped and launched again.
+const RESTARTS: usize = 3;
+/// The interval between two broadcasts, of all containers together. Each costs every daemon some CPU time.
+const BROADCAST_INTERVAL: Duration = Duration::from_millis(200);
 /// How long traffic continues after the last change.
 const TRAFFIC_TAIL: Duration = Duration::from_secs(5);
 
@@ -129,9 +135,10 @@ impl<'a> Trial<'a> {
         self.phase("containers", Self::attach)?;
         self.phase("idle", |trial| trial.idle())?;
         self.phase("traffic", |trial| trial.talk(&pairs))?;
-        self.phase("partition", |trial| trial.partition(testbed))?;
-        self.phase("healing", Self::heal)?;
-        self.phase("upgrade", |trial| trial.upgrade(&pairs, testbed.weft()))?;
+        self.change("restarts", |trial| trial.restart(&pairs))?;
+        self.change("partition", |trial| trial.partition(testbed))?;
+        self.change("healing", Self::heal)?;
+        self.change("upgrade", |trial| trial.upgrade(&pairs, testbed.weft()))?;
         let count = self.ledger.addresses();
         println!("passed in {watch}: {count} addresses, none in use twice; no daemon died");
         Ok(())
@@ -155,6 +162,24 @@ impl<'a> Trial<'a> {
         let lines = outcome.map_err(|error| format!("{title}: {error}"))?;
         println!("{title}\n  {}", lines.join("\n  "));
         Ok(())
+    }
+
+    /// Runs a phase in which the topology changes, while the containers broadcast in turn.
+    fn change(
+        &mut self,
+        name: &str,
+        work: impl FnOnce(&mut Self) -> Outcome<Vec<String>>,
+    ) -> Outcome<()> {
+        self.phase(name, |trial| {
+            let containers = trial.all.iter().map(|it| (&it.container, it.address()));
+            let containers = Vec::from_iter(containers);
+            let broadcasts = Copies::start(&containers, Pattern::Broadcasts, BROADCAST_INTERVAL)?;
+            let mut lines = work(trial)?;
+            let tally = broadcasts.finish();
+            tally.check_copies()?;
+            lines.push(format!("broadcasts: {tally}"));
+            Ok(lines)
+        })
     }
 
     fn wefts(&self) -> impl Iterator<Item = &'a Member> {
@@ -254,8 +279,28 @@ impl<'a> Trial<'a> {
                 times.len()
             ),
             spread("until it was established, s", &times),
-            pings.finish(),
+            pings.finish()?,
         ])
+    }
+
+    /// Restarts a few hosts, while pairs of other hosts exchange pings.
+    fn restart(&self, pairs: &[Pair<'_>]) -> Outcome<Vec<String>> {
+        let restarted = Vec::from_iter(self.wefts().skip(1).take(RESTARTS));
+        let is_restarted = |member| restarted.iter().any(|it| std::ptr::eq(*it, member));
+        let others = pairs
+            .iter()
+            .filter(|pair| !pair.iter().any(|it| is_restarted(*it)));
+        let others = Vec::from_iter(others.copied());
+        let mut pings = Pings::listen(&others)?;
+        others.iter().try_for_each(|pair| pings.start(pair))?;
+        for member in &restarted {
+            member.relaunch(&self.all[0].host, self.options.full_mesh)?;
+            addresses::add_name(member, "container", member.address())?;
+        }
+        let mut lines = self.converge()?;
+        sleep(TRAFFIC_TAIL);
+        lines.push(pings.finish()?);
+        Ok(lines)
     }
 
     fn partition(&mut self, testbed: &Testbed) -> Outcome<Vec<String>> {
@@ -327,7 +372,7 @@ impl<'a> Trial<'a> {
         // A daemon that has forgotten an address would allocate it again now.
         self.ledger.allocate_on(&self.all, "upgraded")?;
         lines.extend([
-            pings.finish(),
+            pings.finish()?,
             spread("every TCP connection survived; longest stall, s", &stalls),
             self.memory()?,
             self.links()?,

@@ -3,12 +3,12 @@
 //! ```text
 //!   w1  w2  w3  o4  o5  o6     six hosts on one switch, a router and a container each: three Weft and
 //!    │   │   │   │   │   │     three Weave Net where WEFT_PEER_WEAVER names one, else six Weft
-//!   ─┴───┴───┴───┴───┴───┴─    every container sends datagrams and streams to all others all the time
+//!   ─┴───┴───┴───┴───┴───┴─    every container sends datagrams, broadcasts and streams all the time
 //! ```
 //!
 //! Peers are restarted and killed in turn, pairs of hosts are cut from each other so that others have
-//! to relay, and cables are pulled. Then everything is healed and has to be well again; memory of each
-//! Weft has to be flat, and descriptors, threads and interfaces as many as before.
+//! to relay, and cables are pulled. No datagram may loop meanwhile. Then everything is healed and has to be well
+//! again; memory of each Weft has to be flat, and descriptors, threads and interfaces as many as before.
 
 mod memory;
 mod peer;
@@ -22,6 +22,7 @@ use std::time::Duration;
 use clap::Args;
 use lab::Outcome;
 use lab::chance::Chance;
+use lab::copies::{Copies, Pattern};
 use lab::generator::agent::{self, Counts, PEERS};
 use lab::polling::{Stopwatch, try_for};
 use lab::program::Reporter;
@@ -41,6 +42,10 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// After the last fault is healed everything has to be well within this: peers that could not reach
 /// each other for long try again every minute or two.
 const WELL_WITHIN: Duration = Duration::from_secs(180);
+/// How long routes may take to follow the last connection.
+const ROUTES_SETTLE: Duration = Duration::from_secs(3);
+/// The interval between two broadcasts, of all containers together.
+const BROADCAST_INTERVAL: Duration = Duration::from_millis(20);
 /// How often memory is looked at.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 /// How often the table is printed.
@@ -78,11 +83,12 @@ impl Benchmark for Options {
         let cables = switch.network(UNDERLAY, &hosts)?;
         let mut chance = Chance::new(seed);
         let mut soak = Soak::start(cables, peers, (seed, length), &mut chance)?;
+        let broadcasts = soak.broadcast()?;
         for (at, action) in schedule(length, PEERS, &mut chance) {
             soak.go_on_until(at)?;
             soak.act(action)?;
         }
-        let verdict = soak.end(length)?;
+        let verdict = soak.end(length, broadcasts)?;
         print!("\n{verdict}");
         verdict
             .is_good()
@@ -145,6 +151,15 @@ impl<'a> Soak<'a> {
             last_counts: Counts::default(),
             standing: BTreeMap::new(),
         })
+    }
+
+    fn broadcast(&self) -> Outcome<Copies> {
+        let mut containers = Vec::new();
+        for peer in &self.peers {
+            let address = peer.address().parse().map_err(|error| format!("{error}"))?;
+            containers.push((peer.member.container(1), address));
+        }
+        Copies::start(&containers, Pattern::Broadcasts, BROADCAST_INTERVAL)
     }
 
     /// Watches until that time has come.
@@ -256,7 +271,7 @@ impl<'a> Soak<'a> {
     }
 
     /// Everything is healed: waits until all is well, goes on for the rest of the time, and judges.
-    fn end(mut self, length: Duration) -> Outcome<Verdict> {
+    fn end(mut self, length: Duration, broadcasts: Copies) -> Outcome<Verdict> {
         let healed = Stopwatch::start();
         let mut state = is_well(&self.peers);
         while state.is_err() && healed.elapsed() < WELL_WITHIN {
@@ -269,8 +284,12 @@ impl<'a> Soak<'a> {
                 .verdict
                 .problem(format!("not well after {healed}: {error}")),
         }
-        let before = self.counts();
+        thread::sleep(ROUTES_SETTLE);
+        let during_faults = broadcasts.finish();
+        let (before, broadcasts) = (self.counts(), self.broadcast()?);
         self.go_on_until(length.max(self.watch.elapsed() + Duration::from_secs(30)))?;
+        self.verdict
+            .judge_broadcasts(&during_faults, &broadcasts.finish());
         let pairs = self.counts().into_iter().zip(&before);
         self.verdict.calm = pairs.map(|(now, before)| now.since(before)).collect();
         for agent in &mut self.agents {

@@ -1,6 +1,7 @@
 //! The faults of the crash loop, and how long it takes until all is well again.
 
 use std::fmt;
+use std::ops::Range;
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
@@ -53,6 +54,8 @@ pub(super) struct Recovery {
     pub(super) back_secs: f64,
     /// From the first kill to the first packets across, seconds.
     pub(super) outage_secs: f64,
+    /// The probes between hosts that had an end on a struck host, each from the first kill until it was answered again.
+    pub(super) outages: Vec<(usize, Range<f64>)>,
     /// What should not have been.
     pub(super) problems: Vec<String>,
 }
@@ -286,7 +289,7 @@ impl<'a> Faults<'a> {
     fn recover(&mut self, fault: Fault) -> Outcome<Recovery> {
         let count = self.hosts.len();
         let (mut back_secs, mut outage_secs) = (0.0_f64, 0.0_f64);
-        let mut slowest = String::new();
+        let (mut slowest, mut outages) = (String::new(), Vec::new());
         for (from, (name, probe)) in self.talk.cross.iter().enumerate() {
             let ends = [from, (from + 1) % count];
             if !ends.iter().any(|end| fault.struck.contains(end)) {
@@ -304,6 +307,7 @@ impl<'a> Faults<'a> {
             }
             back_secs = back_secs.max(first - started);
             outage_secs = outage_secs.max(first - fault.first_secs);
+            outages.push((from, fault.first_secs..first));
         }
         for (name, probe) in &self.talk.same_host {
             let now = uptime_secs();
@@ -323,6 +327,7 @@ impl<'a> Faults<'a> {
             what,
             back_secs,
             outage_secs,
+            outages,
             problems,
         })
     }

@@ -1,6 +1,7 @@
 //! What a crash loop has shown, in words and as pass or fail.
 
 use std::fmt::{self, Write as _};
+use std::ops::Range;
 use std::time::Duration;
 
 use lab::generator::probe::Heard;
@@ -9,6 +10,10 @@ use super::faults::Recovery;
 
 /// Containers of different hosts have to talk again so soon after the start of the daemon, seconds.
 const BACK_WITHIN_SECS: f64 = 5.0;
+
+/// How long before a kill a datagram may have been sent that is lost by it, and how long after the first answer routes may
+/// still change, seconds.
+const MARGINS_SECS: (f64, f64) = (0.5, 3.0);
 
 /// Everything that was seen.
 pub(super) struct Verdict {
@@ -20,6 +25,8 @@ pub(super) struct Verdict {
     back_secs: Vec<f64>,
     /// From its end to the first packet across, seconds.
     outage_secs: Vec<f64>,
+    /// When each of the `cross` probes had a reason to lose datagrams.
+    outages: Vec<(usize, Range<f64>)>,
     problems: Vec<String>,
     pub(super) same_host: Vec<(String, Heard)>,
     pub(super) cross: Vec<(String, Heard)>,
@@ -35,6 +42,7 @@ impl Verdict {
             kinds: Vec::new(),
             back_secs: Vec::new(),
             outage_secs: Vec::new(),
+            outages: Vec::new(),
             problems: Vec::new(),
             same_host: Vec::new(),
             cross: Vec::new(),
@@ -58,6 +66,21 @@ impl Verdict {
             self.problems.push(format!("too late: {recovery}"));
         }
         self.problems.extend(recovery.problems.iter().cloned());
+        self.outages.extend(recovery.outages.iter().cloned());
+    }
+
+    /// Counts the datagrams that were lost between two hosts while no fault struck either.
+    fn lost_by_bystanders(&self) -> usize {
+        let is_explained = |probe: usize, sent: f64| {
+            let mut outages = self.outages.iter().filter(|(of, _)| *of == probe);
+            outages
+                .any(|(_, it)| (it.start - MARGINS_SECS.0..it.end + MARGINS_SECS.1).contains(&sent))
+        };
+        let lost = self.cross.iter().enumerate().map(|(probe, (_, heard))| {
+            let times = heard.lost_secs.iter();
+            times.filter(|sent| !is_explained(probe, **sent)).count()
+        });
+        lost.sum()
     }
 
     pub(super) fn is_good(&self) -> bool {
@@ -67,6 +90,7 @@ impl Verdict {
         self.problems.is_empty()
             && self.left_over.is_empty()
             && self.same_host.iter().all(lossless)
+            && self.lost_by_bystanders() == 0
             && !self.back_secs.is_empty()
     }
 }
@@ -113,6 +137,11 @@ impl fmt::Display for Verdict {
             f,
             "between hosts: interrupted for {middle:.2} s (median), {most:.2} s (longest)"
         )?;
+        writeln!(
+            f,
+            "between hosts that were not struck: {} lost",
+            self.lost_by_bystanders()
+        )?;
         match self.left_over.as_slice() {
             [] => writeln!(f, "left over after reset: nothing")?,
             things => writeln!(f, "left over after reset:\n  {}", things.join("\n  "))?,
@@ -129,12 +158,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_return_and_a_leftover_fail_the_loop() {
+    fn a_late_return_a_leftover_and_a_loss_between_other_hosts_fail_the_loop() {
         let recovery = |back_secs| Recovery {
             kind: "killed",
             what: "a killed".to_owned(),
             back_secs,
             outage_secs: back_secs + 0.2,
+            outages: vec![(0, 10.0..11.0)],
             problems: Vec::new(),
         };
         let mut verdict = Verdict::new(1);
@@ -143,6 +173,13 @@ mod tests {
         verdict.left_over.push("a: ip weave".to_owned());
         assert!(!verdict.is_good());
         verdict.left_over.clear();
+        let mut heard = Heard::default();
+        heard.lost_secs.push(10.5);
+        verdict.cross.push(("a1 to b1".to_owned(), heard.clone()));
+        assert!(verdict.is_good(), "{verdict}");
+        verdict.cross.push(("b1 to c1".to_owned(), heard));
+        assert!(!verdict.is_good());
+        verdict.cross.clear();
         verdict.add(&recovery(5.1));
         assert!(!verdict.is_good());
         assert!(verdict.to_string().contains("2 killed"));

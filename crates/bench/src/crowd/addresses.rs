@@ -39,12 +39,7 @@ impl Ledger {
     ) -> Outcome<()> {
         let name = format!("{owner}-{}", member.host.name());
         self.record(address, &name)?;
-        member
-            .request(
-                "PUT",
-                &format!("/name/{owner}/{address}?fqdn={name}.weave.local"),
-            )
-            .map(drop)
+        add_name(member, owner, address)
     }
 
     /// Allocates one address on each host.
@@ -87,6 +82,13 @@ impl Ledger {
             None => Ok(()),
         }
     }
+}
+
+/// Gives an address of a host its DNS name. `weft stop` forgets the name.
+pub(super) fn add_name(member: &Member, owner: &str, address: Ipv4Addr) -> Outcome<()> {
+    let host = member.host.name();
+    let path = format!("/name/{owner}/{address}?fqdn={owner}-{host}.weave.local");
+    member.request("PUT", &path).map(drop)
 }
 
 #[cfg(test)]

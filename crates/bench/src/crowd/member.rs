@@ -79,6 +79,13 @@ impl Member {
         Ok(())
     }
 
+    /// Stops the daemon, and launches it as [`Self::launch`] does.
+    pub(super) fn relaunch(&self, first: &Host, is_full_mesh: bool) -> Outcome<()> {
+        self.check_alive()?;
+        self.host.try_weft(&["stop"])?;
+        self.launch(first, is_full_mesh)
+    }
+
     /// Replaces the daemon, and returns how long that took.
     pub(super) fn upgrade(&self, weft: &Path) -> Outcome<Duration> {
         self.check_alive()?;

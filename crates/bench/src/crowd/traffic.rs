@@ -41,7 +41,8 @@ fn label([from, to]: &Pair<'_>) -> String {
 
 /// The pings of several pairs.
 pub(super) struct Pings {
-    senders: Vec<(String, Reporter<Heard>)>,
+    /// Each with its label, and whether both of its hosts run Weft.
+    senders: Vec<(String, bool, Reporter<Heard>)>,
     _echoes: Vec<Running>,
 }
 
@@ -66,7 +67,8 @@ impl Pings {
 
     pub(super) fn start(&mut self, pair @ [from, to]: &Pair<'_>) -> Outcome<()> {
         let sender = probe::start(&from.container, &to.address().to_string(), INTERVAL)?;
-        self.senders.push((label(pair), sender));
+        self.senders
+            .push((label(pair), from.is_weft() && to.is_weft(), sender));
         Ok(())
     }
 
@@ -74,7 +76,7 @@ impl Pings {
     pub(super) fn fresh_replies(&self) -> impl Fn() -> Outcome<()> {
         let now = uptime_secs();
         move || {
-            self.senders.iter().try_for_each(|(label, sender)| {
+            self.senders.iter().try_for_each(|(label, _, sender)| {
                 let reply = sender.read(|heard| heard.first_after(now));
                 reply
                     .map(drop)
@@ -83,17 +85,20 @@ impl Pings {
         }
     }
 
-    /// Stops the senders, and describes the losses.
-    pub(super) fn finish(mut self) -> String {
+    /// Stops the senders, and describes the losses. Fails if a ping between two Weft hosts was lost.
+    pub(super) fn finish(mut self) -> Outcome<String> {
         // Each sender waits two seconds for its last replies.
         thread::scope(|scope| {
-            for (_, sender) in &mut self.senders {
+            for (_, _, sender) in &mut self.senders {
                 scope.spawn(|| sender.finish());
             }
         });
         let (mut sent, mut lost, mut worst) = (0, 0, (0.0, ""));
-        for (label, sender) in &self.senders {
+        for (label, is_weft, sender) in &self.senders {
             let heard = sender.read(Heard::clone);
+            if *is_weft && !heard.lost_secs.is_empty() {
+                return Err(format!("{} pings {label} were lost", heard.lost_secs.len()));
+            }
             sent += heard.sent.unwrap_or_default();
             lost += heard.lost_secs.len();
             if heard.longest_gap_secs > worst.0 {
@@ -101,7 +106,9 @@ impl Pings {
             }
         }
         let (gap, label) = worst;
-        format!("pings lost: {lost} of {sent}; longest gap {gap:.2} s, {label}")
+        Ok(format!(
+            "pings lost: {lost} of {sent}; longest gap {gap:.2} s, {label}"
+        ))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use lab::copies::Tally;
 use lab::generator::agent::{Counts, Event};
 
 use super::memory::{Trend, Vitals};
@@ -34,6 +35,7 @@ pub(super) struct Verdict {
     pub(super) trends: Vec<(String, Trend)>,
     /// What each Weft used at rest, before and after.
     pub(super) rests: Vec<(String, Vitals, Vitals)>,
+    broadcasts: String,
     problems: Vec<String>,
 }
 
@@ -52,6 +54,7 @@ impl Verdict {
             calm: Vec::new(),
             trends: Vec::new(),
             rests: Vec::new(),
+            broadcasts: String::new(),
             problems: Vec::new(),
         }
     }
@@ -75,13 +78,35 @@ impl Verdict {
         self.well = Some((time, limit));
     }
 
-    /// Nothing may ever arrive altered, and when all is well everything has to arrive.
+    /// Judges broadcasts: none may loop, and when all is well each arrives at most once.
+    pub(super) fn judge_broadcasts(&mut self, during_faults: &Tally, calm: &Tally) {
+        self.broadcasts = format!("{during_faults}; after the faults {calm}");
+        for problem in [during_faults, calm].map(Tally::check_copies) {
+            if let Err(problem) = problem {
+                self.problem(format!("broadcasts: {problem}"));
+            }
+        }
+        if calm.surplus() > 0 {
+            self.problem(format!("broadcasts after the faults: {calm}"));
+        }
+    }
+
+    /// Nothing may ever arrive altered or loop, and when all is well everything has to arrive once.
     pub(super) fn judge_traffic(&mut self) {
         if self.all.of(Event::Altered) > 0 {
             self.problem(format!("{} arrived altered", self.all.of(Event::Altered)));
         }
+        if self.all.of(Event::Looped) > 0 {
+            let count = self.all.of(Event::Looped);
+            self.problem(format!(
+                "{count} datagrams arrived as often as there are hosts"
+            ));
+        }
         let calm = sum(&self.calm);
-        if calm.of(Event::StreamFailed) > 0 || calm.of(Event::StreamDone) == 0 {
+        if calm.of(Event::Repeated) > 0
+            || calm.of(Event::StreamFailed) > 0
+            || calm.of(Event::StreamDone) == 0
+        {
             self.problem(format!("after the faults: {}", describe(&calm)));
         }
         for (loss, most, whose) in [
@@ -162,6 +187,7 @@ impl fmt::Display for Verdict {
             self.restarts, self.kills, self.cuts, self.pulled
         )?;
         writeln!(f, "traffic: {}", describe(&self.all))?;
+        writeln!(f, "broadcasts: {}", self.broadcasts)?;
         match self.well {
             Some((time, limit)) => writeln!(
                 f,
@@ -241,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_loss_alteration_and_never_being_well_fail_it() {
+    fn growth_loss_alteration_copies_and_never_being_well_fail_it() {
         let mut growing = good();
         let trend = Trend {
             minutes: 20.0,
@@ -255,9 +281,15 @@ mod tests {
         let mut altered = good();
         altered.all = Counts::default().with(Event::Altered, 1);
         altered.judge_traffic();
+        let mut looped = good();
+        looped.all = Counts::default().with(Event::Looped, 1);
+        looped.judge_traffic();
+        let mut repeated = good();
+        repeated.calm[0] = exchange(1, 1000).with(Event::Repeated, 1);
+        repeated.judge_traffic();
         let mut never = good();
         never.well = None;
-        for verdict in [growing, lossy, altered, never] {
+        for verdict in [growing, lossy, altered, looped, repeated, never] {
             assert!(!verdict.is_good(), "{verdict}");
         }
     }

@@ -41,7 +41,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const WINDOW: usize = 4096;
 
 /// Numbers that one agent counts.
-const COUNTED: usize = 5 + 2 * PEERS;
+const COUNTED: usize = 6 + 2 * PEERS;
 
 /// What agents have counted, one or all of them together.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +52,8 @@ pub struct Counts([u64; COUNTED]);
 pub enum Event {
     /// A datagram that came before.
     Repeated,
+    /// A datagram that has come as often as there are hosts, which only a loop explains.
+    Looped,
     /// A stream whose checksum the receiver confirmed.
     StreamDone,
     /// A stream that broke or stalled.
@@ -74,8 +76,9 @@ impl Event {
             Self::StreamFailed => 2,
             Self::StreamByte => 3,
             Self::Altered => 4,
-            Self::SentTo(peer) => 5 + peer,
-            Self::ReceivedFrom(peer) => 5 + PEERS + peer,
+            Self::Looped => 5,
+            Self::SentTo(peer) => 6 + peer,
+            Self::ReceivedFrom(peer) => 6 + PEERS + peer,
         }
     }
 }
@@ -250,25 +253,29 @@ fn receive_datagrams(socket: &UdpSocket, counters: &Counters) {
                 counters.add(Event::Altered, 1);
             }
             None => counters.add(Event::Altered, 1),
-            Some((sender, number)) if seen.entry(sender).or_default().is_new(number) => {
-                counters.add(Event::ReceivedFrom(sender as usize - 1), 1);
-            }
-            Some(_) => counters.add(Event::Repeated, 1),
+            Some((sender, number)) => match seen.entry(sender).or_default().count(number) {
+                1 => counters.add(Event::ReceivedFrom(sender as usize - 1), 1),
+                count => {
+                    counters.add(Event::Repeated, 1);
+                    counters.add(Event::Looped, u64::from(count == PEERS));
+                }
+            },
         }
     }
 }
 
-/// The numbers seen last of one sender.
+/// The numbers seen last of one sender, and how often each came.
 #[derive(Default)]
-struct Seen(std::collections::BTreeSet<u64>);
+struct Seen(BTreeMap<u64, usize>);
 
 impl Seen {
-    fn is_new(&mut self, number: u64) -> bool {
-        let new = self.0.insert(number);
+    /// Notes an arrival, and returns how many there have been.
+    fn count(&mut self, number: u64) -> usize {
+        let count = *self.0.entry(number).and_modify(|it| *it += 1).or_insert(1);
         if self.0.len() > WINDOW {
             self.0.pop_first();
         }
-        new
+        count
     }
 }
 
@@ -387,8 +394,8 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_number_is_not_new() {
+    fn the_arrivals_of_each_number_are_counted() {
         let mut seen = Seen::default();
-        assert!(seen.is_new(5) && seen.is_new(4) && !seen.is_new(5));
+        assert_eq!([5, 4, 5, 5].map(|number| seen.count(number)), [1, 1, 2, 3]);
     }
 }
