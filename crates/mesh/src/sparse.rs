@@ -1,6 +1,7 @@
 //! Whether the mesh is sparse, and to whom this peer then wants links: its neighbours in the [backbone](crate::backbone), and
 //! the peers that its containers send to. `mesh::listing` acts on it.
 
+mod growth;
 mod healing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use wire::PeerName;
 use crate::TokenBucket;
 use crate::backbone::{Circles, FULL_MESH_MAX, View};
 use crate::peers::PeerTable;
+use growth::Growth;
 pub(crate) use healing::{Healing, Situation};
 
 /// The most links that are not listed in our entry. They do not count towards the connection limit.
@@ -51,6 +53,7 @@ enum Mode {
 #[derive(Debug)]
 pub(crate) struct Sparse {
     mode: Mode,
+    growth: Growth,
     /// Our neighbours in the backbone.
     pub(crate) backbone: BTreeSet<PeerName>,
     /// When our containers last sent to each peer.
@@ -75,6 +78,7 @@ impl Sparse {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             mode: Mode::Small,
+            growth: Growth::new(now),
             backbone: BTreeSet::new(),
             traffic: BTreeMap::new(),
             invitations: BTreeMap::new(),
@@ -94,7 +98,8 @@ impl Sparse {
 
     /// Returns whether every peer of a table of this size is to be dialled.
     pub(crate) fn dials_all(&self, peers: usize) -> bool {
-        self.mode == Mode::Mixed || self.mode == Mode::Small && peers <= FULL_MESH_MAX
+        self.mode == Mode::Mixed
+            || self.mode == Mode::Small && peers <= FULL_MESH_MAX && !self.growth.is_paused(peers)
     }
 
     /// Continues the sparse mesh of the previous process.
@@ -151,6 +156,7 @@ impl Sparse {
         self.traffic
             .retain(|peer, at| now < *at + IDLE_TIMEOUT && peers.get(*peer).is_some());
         self.invitations.retain(|_, at| now < *at + INVITATION);
+        let paused_until = self.growth.follow(peers.len(), now);
         self.mode = match self.mode {
             _ if members.is_none() => Mode::Mixed,
             _ if members > Some(FULL_MESH_MAX) => Mode::Sparse(None),
@@ -159,13 +165,16 @@ impl Sparse {
             }
             _ if peers.len() <= FULL_MESH_MAX => Mode::Small,
             Mode::Small => Mode::Undecided(now + MARKING, members),
-            Mode::Undecided(_, marked) if members > marked => {
+            Mode::Undecided(_, marked) if members > marked || paused_until.is_some() => {
                 Mode::Undecided(now + MARKING, members)
             }
             Mode::Undecided(until, _) if now < until => self.mode,
             Mode::Undecided(..) | Mode::Mixed | Mode::Sparse(_) => Mode::Mixed,
         };
         if let Mode::Undecided(until, _) | Mode::Sparse(Some(until)) = self.mode {
+            self.review_by(until);
+        }
+        if let Some(until) = paused_until.filter(|_| self.mode == Mode::Small) {
             self.review_by(until);
         }
         self.dialled.clear();

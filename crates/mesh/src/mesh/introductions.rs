@@ -52,9 +52,10 @@ impl Links<'_> {
     pub(super) fn search(&mut self, now: Instant) {
         // A simultaneous open whose tunnels have stopped working has probably lost its mappings, and only a new one helps.
         let table = &*self.table;
+        let is_paused = !self.topology.is_sparse && self.is_restricted();
         let must_wait = |peer| {
             let link = table.connection_to(peer).map(|id| table.introduced(id));
-            link.is_some_and(|it| it.punched.is_none() || it.blocked_at.is_none())
+            is_paused || link.is_some_and(|it| it.punched.is_none() || it.blocked_at.is_none())
         };
         for peer in self
             .dials

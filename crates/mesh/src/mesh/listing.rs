@@ -139,6 +139,11 @@ impl Links<'_> {
         }
     }
 
+    /// Returns whether only chosen peers are dialled, because the mesh is sparse or may be about to become so.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.config.may_be_sparse() && !self.dials.sparse.dials_all(self.topology.peers.len())
+    }
+
     /// Returns what the connection maker may dial.
     pub(super) fn restriction(&self) -> Restriction {
         let (sparse, peers) = (&self.dials.sparse, &self.topology.peers);
@@ -152,9 +157,8 @@ impl Links<'_> {
                 .filter_map(|link| link.listener(self.config.port));
             BTreeSet::from_iter(all).into_iter().take(ADDRESSES_MAX)
         });
-        let is_restricted = self.config.may_be_sparse() && !sparse.dials_all(peers.len());
         Restriction {
-            discovered: is_restricted.then(|| addresses.collect()),
+            discovered: self.is_restricted().then(|| addresses.collect()),
             spared: sparse.healing.spared.clone(),
         }
     }
