@@ -12,6 +12,7 @@ pub fn run(bytes: &[u8]) {
     if let Ok(message) = wire::reach::Message::decode(bytes) {
         assert_eq!(wire::reach::Message::decode(&message.encode()), Ok(message));
     }
+    read_identity(bytes);
     read_difference(bytes);
     if let Ok(Some(message)) = wire::passphrase::Message::decode(bytes) {
         assert_eq!(
@@ -24,6 +25,16 @@ pub fn run(bytes: &[u8]) {
     };
     read_frames(stream, usize::from(piece).max(1));
     read_frames_v1(stream);
+}
+
+fn read_identity(bytes: &[u8]) {
+    use wire::identity::{Age, Message};
+    if let Ok(message) = Message::decode(bytes) {
+        assert_eq!(Message::decode(&message.encode()), Ok(message));
+    }
+    if let Some(age) = Age::from_word(&String::from_utf8_lossy(bytes)) {
+        assert_eq!(Age::from_word(&age.word()), Some(age));
+    }
 }
 
 fn read_message(bytes: &[u8]) {

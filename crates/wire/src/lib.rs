@@ -21,6 +21,7 @@ pub mod fastdp;
 pub mod gob;
 pub mod handover;
 pub mod handshake;
+pub mod identity;
 mod intake;
 pub mod ipam;
 mod link;

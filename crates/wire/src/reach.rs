@@ -215,14 +215,14 @@ impl Offer {
 }
 
 /// Writes 16 bytes, with IPv4 mapped.
-fn put_ip(out: &mut Vec<u8>, ip: IpAddr) {
+pub(crate) fn put_ip(out: &mut Vec<u8>, ip: IpAddr) {
     out.extend(match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
         IpAddr::V6(ip) => ip.octets(),
     });
 }
 
-fn read_ip(from: &mut Reader<'_>) -> Result<IpAddr, CompactError> {
+pub(crate) fn read_ip(from: &mut Reader<'_>) -> Result<IpAddr, CompactError> {
     Ok(IpAddr::from(from.array::<16>()?).to_canonical())
 }
 
