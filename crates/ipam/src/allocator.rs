@@ -131,6 +131,8 @@ struct Event {
     is_leaving: bool,
     /// Another machine that claims our name, while there is one.
     namesake: Option<Namesake>,
+    /// Whether requests for new addresses wait until a peer has accepted our name.
+    is_paused: bool,
     /// Why rows cannot be written, while that is so.
     write_failure: Option<String>,
     unpolled: Unpolled,
@@ -362,6 +364,13 @@ impl Ipam {
     pub fn handle_namesake(&mut self, namesake: Option<Namesake>, now: Instant) {
         self.event.namesake = namesake;
         self.event.should_retry = true;
+        self.finish(now);
+    }
+
+    /// Makes requests for new addresses wait while a peer decides whether our name is taken, or lets them continue.
+    pub fn handle_pause(&mut self, is_paused: bool, now: Instant) {
+        self.event.is_paused = is_paused;
+        self.event.should_retry |= !is_paused;
         self.finish(now);
     }
 

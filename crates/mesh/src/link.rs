@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use nacl::SessionKey;
 use wire::PeerName;
 use wire::handshake::Features;
+use wire::identity::Age;
 use wire::message::{Message, MessageError};
 
 use crate::maker::{Ending, Welcome};
@@ -35,6 +36,8 @@ pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(60);
 pub const DEATH_KNOWN_MAX: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
 /// How often we send a heartbeat, whatever else we send.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// A live link is never silent for longer: everybody sends a heartbeat whatever else is sent.
+const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
 /// Bytes that may wait in the shell before we drop what we relay for others.
 pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
 
@@ -79,6 +82,17 @@ pub(crate) enum Phase {
     Introduced(Box<Introduced>),
 }
 
+/// What the check of a link's peer name means for its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// They are read.
+    Open,
+    /// They stay unread until the check is over.
+    Held,
+    /// They are discarded, because another daemon has the name of one end.
+    Denied,
+}
+
 /// A link after its introduction.
 pub(crate) struct Introduced {
     pub(crate) session: Session,
@@ -97,6 +111,11 @@ pub(crate) struct Introduced {
     pub(crate) uses_control_index: bool,
     /// Whether it is one of the connections that we keep.
     pub(crate) added: bool,
+    pub(crate) admission: Admission,
+    /// The age that we announced.
+    pub(crate) our_age: Option<Age>,
+    /// How many messages have arrived.
+    pub(crate) received: u64,
     pub(crate) listing: Listing,
     /// Whether the overlay says that its path works.
     pub(crate) is_established: bool,
@@ -136,6 +155,9 @@ impl Introduced {
             is_established: false,
             features: Arc::new(features),
             added: false,
+            admission: Admission::Open,
+            our_age: Age::announced(&our_features),
+            received: 0,
             heartbeat_at: now + HEARTBEAT_INTERVAL,
             blocked_at: None,
             udp_address: None,
@@ -239,9 +261,13 @@ impl Link {
         let Phase::Introduced(introduced) = &mut self.phase else {
             return Ok(None);
         };
+        if introduced.admission == Admission::Held {
+            return Ok(None);
+        }
         let Some(bytes) = introduced.session.next_message()? else {
             return Ok(None);
         };
+        introduced.received += 1;
         if self.farewell.is_none() {
             self.deadline = now + READ_DEADLINE;
         }
@@ -263,6 +289,11 @@ impl Link {
     pub(crate) fn is_deserted(&self, now: Instant) -> bool {
         let blocked_at = self.introduced().and_then(|link| link.blocked_at);
         blocked_at.is_some_and(|at| self.silence(now) > now.saturating_duration_since(at))
+    }
+
+    /// Whether the other end is probably gone, although the link has not reached its deadline.
+    pub(crate) fn seems_dead(&self, now: Instant) -> bool {
+        self.silence(now) > SILENCE_MAX || self.is_deserted(now)
     }
 
     /// How log lines name it.

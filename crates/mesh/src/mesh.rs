@@ -12,6 +12,7 @@
 //!
 //! What one of them has to tell another comes back as a value, and `Mesh` passes it on.
 
+mod admission;
 mod change;
 mod clones;
 mod dials;
@@ -28,6 +29,7 @@ mod operator;
 mod outputs;
 mod ring;
 mod roll_call;
+mod seniority;
 mod snapshot;
 mod table;
 mod timers;
@@ -54,6 +56,7 @@ use gossiping::{Gossip, GossipState, Malformed};
 use links::{Links, Progress};
 use outputs::Outputs;
 use roll_call::RollCall;
+use seniority::Seniority;
 use table::LinkTable;
 use timers::{Duty, Timers};
 use topology::Topology;
@@ -77,6 +80,7 @@ pub struct Mesh {
     superseded: Superseded,
     /// Others with our name.
     clones: Clones,
+    seniority: Seniority,
     gossip: GossipState,
     change: ChangeState,
     outputs: Outputs,
@@ -117,6 +121,7 @@ impl Mesh {
             roll_call: RollCall::default(),
             superseded: Superseded::default(),
             clones: Clones::default(),
+            seniority: Seniority::new(now),
             gossip: GossipState::new(now),
             outputs: Outputs::default(),
         }
@@ -176,7 +181,13 @@ impl Mesh {
 
     /// Bytes arrived on a link, cut anywhere.
     pub fn handle_link_bytes(&mut self, link: LinkId, bytes: &[u8], now: Instant) {
-        match self.links().push(link, bytes, now) {
+        let progress = self.links().push(link, bytes, now);
+        self.follow_progress(link, progress, now);
+        self.settle(now);
+    }
+
+    fn follow_progress(&mut self, link: LinkId, progress: Progress, now: Instant) {
+        match progress {
             Progress::Awaited => {}
             Progress::Messages => self.receive_all(link, now),
             Progress::Joined { is_news } => {
@@ -194,7 +205,6 @@ impl Mesh {
                 self.receive_all(link, now);
             }
         }
-        self.settle(now);
     }
 
     /// Everything queued on a link has been written.
@@ -377,6 +387,7 @@ impl Mesh {
             table: &mut self.table,
             dials: &mut self.dials,
             clones: &mut self.clones,
+            seniority: &mut self.seniority,
             superseded: &mut self.superseded,
             keys: &mut self.keys,
             rng: &mut self.rng,
@@ -412,6 +423,7 @@ impl Mesh {
             roll_call: &self.roll_call,
             dials: &self.dials,
             clones: &self.clones,
+            seniority: &self.seniority,
             topology: &self.topology,
             gossip: &self.gossip,
             change: &self.change,
@@ -426,6 +438,8 @@ impl Mesh {
             Duty::RollCall => self.roll_call.call_next(&mut self.table, now, outputs),
             Duty::Dials => self.links().make_room(now),
             Duty::Clone => self.clones.forget(self.config.name),
+            // Checks and the pause end in `settle`.
+            Duty::Seniority => self.seniority.expire_copy(now),
             Duty::Routes => self.calculate_routes(now),
             Duty::Collection => self.topology.collect_as_due(now, rng, outputs),
             Duty::ShortId => self.topology.contest_short_id(now, rng),
@@ -462,10 +476,18 @@ impl Mesh {
     fn receive_all(&mut self, id: LinkId, now: Instant) {
         while let Some(link) = self.table.get_mut(id) {
             let error = match link.next_message(now) {
-                Ok(Some(received)) => match self.receive(id, received, now) {
-                    Ok(()) => continue,
-                    Err(malformed) => malformed.to_string(),
-                },
+                Ok(Some(received)) => {
+                    if !self
+                        .links()
+                        .filter_message(id, received.message.as_ref().ok(), now)
+                    {
+                        continue;
+                    }
+                    match self.receive(id, received, now) {
+                        Ok(()) => continue,
+                        Err(malformed) => malformed.to_string(),
+                    }
+                }
                 Ok(None) => return,
                 Err(error) => error.to_string(),
             };
@@ -536,6 +558,17 @@ impl Mesh {
 
     /// What follows every input: dial, tell about short ids, send what waits.
     fn settle(&mut self, now: Instant) {
+        while let Some((link, progress)) = self.links().conclude_check(now) {
+            self.follow_progress(link, progress, now);
+        }
+        let has_reached_peer = || {
+            let mut links = self
+                .table
+                .iter()
+                .filter(|(_, link)| link.farewell.is_none());
+            links.any(|(id, link)| id.is_outbound() || link.introduced().is_some())
+        };
+        self.seniority.update_pause(has_reached_peer, now);
         self.links().judge_rivals(now);
         self.roll_call.follow(&self.table, now);
         self.change.follow(&self.table, now);

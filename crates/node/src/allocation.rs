@@ -32,6 +32,8 @@ pub(crate) struct Allocation {
     targets_stale: bool,
     /// What it was told about another machine with our name.
     namesake: Option<Namesake>,
+    /// Whether it was told to wait for a peer to accept our name.
+    is_paused: bool,
     /// Whether it has rows in the turn. Its other outputs and its state wait for the result of that write.
     awaits_write: bool,
     /// The channels whose state the mesh waits for.
@@ -53,6 +55,7 @@ impl Allocation {
             peers_stale: true,
             targets_stale: true,
             namesake: None,
+            is_paused: false,
             awaits_write: false,
             states_wanted: Vec::new(),
             pass_on_at: None,
@@ -169,6 +172,12 @@ impl Allocation {
         if namesake != self.namesake.as_ref() {
             self.namesake = namesake.cloned();
             self.ipam.handle_namesake(self.namesake.clone(), now);
+            is_news = true;
+        }
+        // After the namesake, so that requests that waited are refused if the name is taken.
+        if mesh.awaits_admission() != self.is_paused {
+            self.is_paused = !self.is_paused;
+            self.ipam.handle_pause(self.is_paused, now);
             is_news = true;
         }
         is_news

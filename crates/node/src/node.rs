@@ -329,7 +329,7 @@ impl Node {
             wrong_passphrases: mesh.wrong_passphrases,
             ipam: self.ipam().map(Ipam::counts),
             names: self.names().map(Registry::counts),
-            has_clone: self.mesh.namesake().is_some(),
+            has_clone: self.mesh.namesake().is_some() || self.mesh.has_refused_copy(),
             addresses: mesh.addresses,
             sure: mesh.sure,
             told: mesh.told,

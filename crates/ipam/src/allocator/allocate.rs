@@ -41,6 +41,9 @@ impl Ipam {
         if let Some(refusal) = self.write_refusal() {
             return Some(Err(refusal));
         }
+        if self.event.is_paused {
+            return None;
+        }
         self.establish();
         if self.ring.is_empty() {
             return None;

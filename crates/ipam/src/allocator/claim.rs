@@ -52,6 +52,9 @@ impl Ipam {
             let holder = user.to_owned();
             return Some(Err(Refusal::OwnedHere { cidr, holder }));
         }
+        if self.event.is_paused && !claim.is_recovery {
+            return None;
+        }
         self.establish();
         let Some(owner) = self.ring.owner(address) else {
             // Who was found to use the address already gains nothing by waiting for a ring.

@@ -354,3 +354,21 @@ fn two_machines_of_one_name_give_nothing_out() {
     c.at(1, |ipam, now| ipam.handle_namesake(None, now));
     assert_eq!(c.allocate(1, "b"), ip(10, 32, 0, 2));
 }
+
+#[test]
+fn requests_wait_for_the_check_of_the_peer_name_and_follow_its_result() {
+    for is_taken in [false, true] {
+        let mut c = Cluster::of(2, "10.32.0.0/12");
+        c.allocate(1, "a");
+        c.at(1, |ipam, now| ipam.handle_pause(true, now));
+        let requests = [allocate("b"), cluster::claim("c", "10.32.0.9/12")];
+        let tickets = requests.map(|request| c.ask(1, request));
+        assert!(tickets.iter().all(|it| c.answer(1, *it).is_none()));
+        let copy = is_taken.then(|| cluster::copy_of(1));
+        c.at(1, |ipam, now| ipam.handle_namesake(copy, now));
+        c.at(1, |ipam, now| ipam.handle_pause(false, now));
+        for ticket in tickets {
+            assert_eq!(c.answer(1, ticket).unwrap().is_err(), is_taken);
+        }
+    }
+}

@@ -1,5 +1,8 @@
 //! Another live machine with our name: a copied disk, or one `--name` given twice.
 //!
+//! Between current Weft peers, `admission` decides which of the two keeps the name, and only the other records a clone
+//! here. With Weave Net or an older Weft on the way nothing is decided, and both record one.
+//!
 //! A link that introduces itself with our name and is not us is proof. So is an entry of our name in
 //! the topology, but only one that goes on growing: what an earlier incarnation of ours left behind
 //! is outrun once, perhaps once more where it lay longest, and then no more. Whoever answers each of

@@ -6,14 +6,12 @@
 //! overlay's path ceased to work is taken for dead: a host that lost the address it came from cannot even refuse it.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use wire::PeerName;
 
-use crate::link::{HEARTBEAT_INTERVAL, Introduced, Link};
+use crate::link::{Introduced, Link};
 
-/// A live link is never silent for longer: everybody sends a heartbeat whatever else is sent.
-const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
 /// Most incarnations remembered.
 pub(super) const SUPERSEDED_MAX: usize = 256;
 
@@ -43,6 +41,11 @@ impl Superseded {
         }
     }
 
+    /// Lets an incarnation displace another again, because a check has found that it has the name.
+    pub(super) fn forget(&mut self, name: PeerName, uid: u64) {
+        self.latest_first.retain(|known| *known != (name, uid));
+    }
+
     fn has(&self, name: PeerName, uid: u64) -> bool {
         self.latest_first.contains(&(name, uid))
     }
@@ -53,7 +56,7 @@ impl Superseded {
         if !new.is_name_proved() {
             return Survivor::Old;
         }
-        let is_silent = old.silence(now) > SILENCE_MAX || old.is_deserted(now);
+        let is_silent = old.seems_dead(now);
         let old = old.introduced().expect("our connections are introduced");
         if !old.is_name_proved() {
             return Survivor::New;

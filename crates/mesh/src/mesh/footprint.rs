@@ -2,6 +2,7 @@
 //! beyond.
 
 use super::Mesh;
+use super::admission::HELD_MAX;
 use super::duplicates::SUPERSEDED_MAX;
 use super::links::{FAREWELLS_MAX, INBOUND_HANDSHAKES_MAX};
 use crate::gossip::{
@@ -57,7 +58,7 @@ impl Mesh {
         let handshakes = INBOUND_HANDSHAKES_MAX + attempts;
         let peers = PEERS_MAX.saturating_add(connections);
         Footprint {
-            links: (handshakes + FAREWELLS_MAX).saturating_add(connections),
+            links: (handshakes + HELD_MAX + FAREWELLS_MAX).saturating_add(connections),
             inbound_handshakes: INBOUND_HANDSHAKES_MAX,
             outbound_handshakes: attempts,
             connections,

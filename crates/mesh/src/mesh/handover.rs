@@ -3,12 +3,13 @@
 //! Gossip that waits is not handed over: the successor tells each neighbour all it knows, as on a new link.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use wire::handover::{Reader, Writer};
 use wire::handshake::Features;
+use wire::identity::Standing;
 use wire::reach::{Interest, Wish};
-use wire::{LinkId, topology};
+use wire::{LinkId, Namesake, Trace, topology};
 
 use super::Mesh;
 use super::links::announced_words;
@@ -17,7 +18,7 @@ use crate::link::differences::Differences;
 use crate::link::listing::Listing;
 use crate::link::outbox::Outbox;
 use crate::link::session::Session;
-use crate::link::{HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
+use crate::link::{Admission, HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
 use crate::maker::Welcome;
 use crate::peers::{Peer, PeerTable, SHORT_IDS};
 use crate::{Connection, MeshConfig};
@@ -119,6 +120,10 @@ impl Mesh {
             between_wefts: from.take()?,
             uses_control_index: from.take()?,
             added: false,
+            admission: Admission::Open,
+            our_age: None,
+            // Only the first message of a link can refuse our name.
+            received: 1,
             listing: Listing::new(Wish::default(), Wish::default()),
             is_established: false,
             // The last may have been almost a whole interval ago.
@@ -202,6 +207,41 @@ impl Mesh {
                 .healing
                 .note_lost(peer, address, now.checked_sub(age).unwrap_or(now));
         }
+    }
+
+    /// Our claim to our name, and the machine that we have left it to. It follows the state of a sparse mesh in the record.
+    pub fn hand_over_seniority(&self, out: &mut Writer, now: Instant) {
+        let age = self.seniority.age(now);
+        let other = self.namesake().filter(|_| self.seniority.was_refused());
+        let (met, heard) = match other.map(|it| it.trace.clone()) {
+            Some(Trace::Met { nickname, address }) => (Some((nickname, address)), None),
+            Some(Trace::Heard { uid }) => (None, Some(uid)),
+            None => (None, None),
+        };
+        out.put(&(age.standing as u8, age.millis))
+            .put(&(met, heard));
+    }
+
+    /// Takes that over. Releases up to 0.2.0 do not write it, so their successor counts as accepted if it has a connection.
+    pub fn resume_seniority(&mut self, from: &mut Reader<'_>, now: Instant) {
+        let age = from.take::<(u8, u64)>();
+        match age.and_then(|(standing, millis)| Some((Standing::from_byte(standing)?, millis))) {
+            Some((standing, millis)) => {
+                let since = now.checked_sub(Duration::from_millis(millis));
+                self.seniority.set(standing, since.unwrap_or(now));
+            }
+            None if self.table.connection_count() > 0 => {
+                self.seniority.set(Standing::Accepted, now)
+            }
+            None => {}
+        }
+        let trace = match from.take() {
+            Some((Some((nickname, address)), _)) => Trace::Met { nickname, address },
+            Some((None, Some(uid))) => Trace::Heard { uid },
+            Some((None, None)) | None => return,
+        };
+        let name = self.config.name;
+        self.clones.find(Namesake { name, trace }, now);
     }
 
     /// All links are there: routes are as they were, and neighbours hear of us. Returns the links that have ended because

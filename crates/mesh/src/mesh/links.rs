@@ -10,19 +10,22 @@ use wire::handshake::{Features, WeftFeature};
 use wire::message::Message;
 use wire::quote::{printable, quote};
 use wire::reach::{Interest, SPARSE};
-use wire::{LinkId, Namesake, PeerName, Trace, canonical};
+use wire::{LinkId, PeerName, canonical};
 
 use super::clones::Clones;
 use super::dials::Dials;
 use super::duplicates::{Superseded, Survivor};
 use super::listing::UNUSED;
 use super::outputs::Outputs;
+use super::seniority::Seniority;
 use super::table::LinkTable;
 use super::topology::Topology;
 use crate::failure::{Cause, FULL_THERE};
 use crate::keys::{KeySource, LinkSeed};
 use crate::link::handshake::{Handshake, Introduction, Offer, VERSION_3};
-use crate::link::{DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE};
+use crate::link::{
+    Admission, DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE,
+};
 use crate::maker::{Attempt, Ending, Welcome};
 use crate::peers::{Adjacency, PEERS_MAX, peer_label};
 use crate::{Connection, MeshConfig, MeshOutput};
@@ -44,6 +47,7 @@ pub(super) struct Links<'a> {
     pub(super) table: &'a mut LinkTable,
     pub(super) dials: &'a mut Dials,
     pub(super) clones: &'a mut Clones,
+    pub(super) seniority: &'a mut Seniority,
     pub(super) superseded: &'a mut Superseded,
     pub(super) keys: &'a mut KeySource,
     pub(super) rng: &'a mut StdRng,
@@ -110,7 +114,7 @@ impl Links<'_> {
             self.end(oldest, error, Ending::Ordinary, now);
         }
         let addresses = (canonical(local), canonical(remote));
-        let offer = self.offer(id, addresses.1, seed, false);
+        let offer = self.offer(id, addresses.1, seed, false, now);
         self.start(id, addresses, Welcome::Anybody, offer, now);
         let conn = self.table.label(id);
         info!(%conn, "connection accepted");
@@ -135,7 +139,7 @@ impl Links<'_> {
         self.dials.await_header(id, now);
         // Everybody is told the address that was dialled, and its target is found by it.
         let addresses = (canonical(local), attempt.address);
-        let offer = self.offer(id, addresses.1, seed, with_secondary);
+        let offer = self.offer(id, addresses.1, seed, with_secondary, now);
         self.start(id, addresses, attempt.welcome, offer, now);
     }
 
@@ -262,15 +266,6 @@ impl Links<'_> {
         }
     }
 
-    /// Looks at what the topology said about our name since last time.
-    pub(super) fn judge_rivals(&mut self, now: Instant) {
-        if let Some(rival) = self.topology.peers.take_rival()
-            && self.clones.hear(rival, now)
-        {
-            self.find_clone(Trace::Heard { uid: rival.uid }, now);
-        }
-    }
-
     /// Bytes arrived on a link, cut anywhere.
     pub(super) fn push(&mut self, id: LinkId, bytes: &[u8], now: Instant) -> Progress {
         let Some(link) = self.table.get_mut(id) else {
@@ -280,6 +275,9 @@ impl Links<'_> {
         let handshake = match &mut link.phase {
             Phase::Introduced(introduced) => {
                 introduced.session.push(bytes);
+                if introduced.admission == Admission::Held {
+                    self.limit_held(id, now);
+                }
                 return Progress::Messages;
             }
             Phase::Handshake(handshake) => handshake,
@@ -369,16 +367,18 @@ impl Links<'_> {
         remote: SocketAddr,
         seed: LinkSeed,
         with_secondary: bool,
+        now: Instant,
     ) -> Offer {
         let config = self.config;
         let own = self.topology.peers.own();
         let versions = config.versions();
+        let mut capabilities = announced_words(config);
+        capabilities.push(self.seniority.age(now).word());
+        capabilities.extend(self.topology.is_sparse.then(|| SPARSE.to_owned()));
+        capabilities.sort_unstable();
         let weft = WeftFeature {
             version: WEFT_FEATURE_VERSION,
-            capabilities: announced_words(config)
-                .into_iter()
-                .chain(self.topology.is_sparse.then(|| SPARSE.to_owned()))
-                .collect(),
+            capabilities,
         };
         let (key_seed, conn_id) = self.keys.draw(seed);
         Offer {
@@ -419,14 +419,11 @@ impl Links<'_> {
             self.end(id, &error, Ending::Ordinary, now);
             return Progress::Awaited;
         }
-        let is_restarted = known.is_some_and(|known| known.uid != introduction.features.uid);
-        let version = introduction.version;
         self.topology.peers.hold(&introduction.features);
         link.deadline = now + READ_DEADLINE;
         let mut introduced = Introduced::new(introduction, now);
         introduced.punched = self.dials.searches.punched(name, link.remote);
         link.phase = Phase::Introduced(Box::new(introduced));
-        let conn = link.label();
         if let Err(refused) = self.check_identity(id) {
             if refused.is_clone {
                 self.meet_clone(id, now);
@@ -435,6 +432,15 @@ impl Links<'_> {
             self.end_with_twin(id, &refused, now);
             return Progress::Awaited;
         }
+        self.screen(id, now)
+    }
+
+    /// Makes a link whose peer name is not in dispute a connection, unless something else is wrong with it.
+    pub(super) fn admit(&mut self, id: LinkId, now: Instant) -> Progress {
+        let (link, conn) = (self.table.introduced(id), self.table.label(id));
+        let (name, version) = (link.remote(), link.version);
+        let known = self.topology.peers.get(name);
+        let is_restarted = known.is_some_and(|known| known.uid != link.features.uid);
         info!(%conn, "connection ready; using protocol version {version}");
         if let Err(refused) = self.add_connection(id, now) {
             return self.refuse(id, refused, now);
@@ -461,29 +467,46 @@ impl Links<'_> {
             error,
             is_clone,
         } = refused;
-        let is_leaving = |(_, link): &(LinkId, &Link)| link.farewell.is_some();
-        let has_room = self.table.iter().filter(is_leaving).count() < FAREWELLS_MAX;
         let is_visitor = ending == Ending::Full && self.is_newcomer(id);
         if is_visitor {
             self.note_visit(id);
         }
-        if !(is_clone || is_visitor) || !has_room {
+        if !(is_clone || is_visitor) {
             self.end(id, &error, ending, now);
             return Progress::Awaited;
         }
         // It ends a little later, so that the other end reads why: our entry of its name, which
         // another incarnation of it told.
+        if !self.end_soon(id, error, ending, now) {
+            return Progress::Awaited;
+        }
+        if is_visitor {
+            Progress::Visiting
+        } else {
+            Progress::Parting
+        }
+    }
+
+    /// Ends a link after a moment, or at once if too many are waiting for that. Returns whether it is still there.
+    pub(super) fn end_soon(
+        &mut self,
+        id: LinkId,
+        error: String,
+        ending: Ending,
+        now: Instant,
+    ) -> bool {
+        let is_leaving = |(_, link): &(LinkId, &Link)| link.farewell.is_some();
+        if self.table.iter().filter(is_leaving).count() >= FAREWELLS_MAX {
+            self.end(id, &error, ending, now);
+            return false;
+        }
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");
         link.farewell = Some(Farewell { error, ending });
         link.deadline = now + FAREWELL;
         let due = link.due();
         self.table.due_at(due);
-        if is_visitor {
-            Progress::Visiting
-        } else {
-            Progress::Parting
-        }
+        true
     }
 
     /// Ends a link, and if it leads to ourselves its other end too: else whichever end is told of a
@@ -532,26 +555,6 @@ impl Links<'_> {
             error,
             is_clone: true,
         })
-    }
-
-    /// A link introduced itself with our name, and it is not us.
-    fn meet_clone(&mut self, id: LinkId, now: Instant) {
-        let Some(link) = self.table.get(id) else {
-            return;
-        };
-        let trace = Trace::Met {
-            address: link.remote.ip(),
-            nickname: self.table.introduced(id).features.nickname.clone(),
-        };
-        self.find_clone(trace, now);
-    }
-
-    fn find_clone(&mut self, trace: Trace, now: Instant) {
-        let name = self.config.name;
-        if self.clones.find(Namesake { name, trace }, now) {
-            // Those who cannot tell us apart shall hear what we are.
-            self.topology.announce_soon(now);
-        }
     }
 
     /// Makes an introduced link one of our connections, unless it is one too many.

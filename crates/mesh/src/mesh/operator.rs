@@ -45,9 +45,19 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Another live machine with our name, while there is one.
+    /// Another live machine with our name, unless we know that we had the name first.
     pub fn namesake(&self) -> Option<&Namesake> {
         self.clones.namesake()
+    }
+
+    /// Whether a machine with our name has recently been refused because we had the name first.
+    pub fn has_refused_copy(&self) -> bool {
+        self.seniority.copy().is_some()
+    }
+
+    /// Whether this daemon has just reached its first peer, which may still say that our name is taken.
+    pub fn awaits_admission(&self) -> bool {
+        self.seniority.paused_until().is_some()
     }
 
     /// Our own name.

@@ -175,7 +175,11 @@ impl SharedConnection {
             data_encrypted: self.data_encrypted,
             protocol_version: self.protocol_version,
             weft: features.weft.as_ref().map(|weft| {
-                let words = weft.capabilities.iter();
+                // The age is that of the handshake, and no capability.
+                let words = weft
+                    .capabilities
+                    .iter()
+                    .filter(|word| !wire::identity::Age::is_word(word));
                 words.map(|word| printable(word)).collect()
             }),
         }

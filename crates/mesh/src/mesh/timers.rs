@@ -7,6 +7,7 @@ use super::clones::Clones;
 use super::dials::Dials;
 use super::gossiping::GossipState;
 use super::roll_call::RollCall;
+use super::seniority::Seniority;
 use super::table::LinkTable;
 use super::topology::Topology;
 
@@ -16,6 +17,7 @@ pub(super) struct Timers<'a> {
     pub(super) roll_call: &'a RollCall,
     pub(super) dials: &'a Dials,
     pub(super) clones: &'a Clones,
+    pub(super) seniority: &'a Seniority,
     pub(super) topology: &'a Topology,
     pub(super) gossip: &'a GossipState,
     pub(super) change: &'a ChangeState,
@@ -32,6 +34,8 @@ pub(super) enum Duty {
     Dials,
     /// A clone there was no sign of.
     Clone,
+    /// Checks of peer names.
+    Seniority,
     /// Routes of the data plane.
     Routes,
     /// Which links a large network needs.
@@ -56,11 +60,12 @@ pub(super) enum Duty {
 
 impl Duty {
     /// All of them, in the order in which they are done.
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Links,
         Self::RollCall,
         Self::Dials,
         Self::Clone,
+        Self::Seniority,
         Self::Routes,
         Self::Review,
         Self::Collection,
@@ -80,6 +85,7 @@ impl Duty {
             Self::RollCall => "roll call",
             Self::Dials => "dial deadline",
             Self::Clone => "a clone that is gone",
+            Self::Seniority => "check of a peer name",
             Self::Routes => "route calculation",
             Self::Review => "review of links",
             Self::Collection => "garbage collection",
@@ -114,6 +120,7 @@ impl Timers<'_> {
             Duty::RollCall => self.roll_call.due(),
             Duty::Dials => self.dials.deadline(),
             Duty::Clone => self.clones.due(self.links.connection_count() == 0),
+            Duty::Seniority => self.seniority.due(),
             Duty::Routes => topology.routes,
             Duty::Review => self.dials.sparse.due(),
             Duty::Collection => topology.collection,

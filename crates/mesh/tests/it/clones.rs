@@ -1,9 +1,10 @@
-//! Two machines with one peer name hear of each other; a restarted machine is no clone of itself.
+//! Of two machines with one peer name, the later one stays outside; a restarted machine is no copy of itself.
 
 use std::collections::BTreeSet;
 
-use crate::net::{Net, config, encrypted, name, secs};
+use crate::net::{Net, Stranger, config, encrypted, name, original, secs};
 use mesh::MeshConfig;
+use wire::message::Message;
 
 /// A machine with the name of the first one.
 fn copy() -> MeshConfig {
@@ -14,75 +15,220 @@ fn is_told(net: &Net, n: usize) -> bool {
     net.meshes[n].namesake().is_some()
 }
 
-#[test]
-fn namesakes_that_meet_both_say_so_and_take_it_back_when_one_is_gone() {
-    let mut net = Net::new(vec![config(0), copy()]);
-    net.connect(0, 1);
-    net.run(secs(2));
-    let text = net.meshes[0].namesake().unwrap().to_string();
-    assert!(
-        text.contains("02:00:00:00:00:01(copy) at 10.0.0.2"),
-        "{text}"
-    );
-    assert!(is_told(&net, 1));
-    net.run(secs(3600));
-    assert!(is_told(&net, 0) && is_told(&net, 1), "they are still there");
-    net.leave(1);
-    // Long without any connection.
-    net.run(secs(1200));
-    assert!(!is_told(&net, 0));
+/// A chain of peers that has run for a minute. Only with `discovery` does it become a full mesh.
+fn chain(count: usize, discovery: bool) -> Net {
+    let settings = |n| MeshConfig {
+        discovery,
+        ..config(n)
+    };
+    let mut net = Net::new((0..count).map(settings).collect());
+    (1..count).for_each(|n| net.connect(n - 1, n));
+    net.run(secs(60));
+    net
 }
 
-/// Namesakes that can only hear of each other by what lies between, and how many of them did within an hour. Which
-/// one is refused there, and when it gets through, depends on what they draw.
-fn apart(between: MeshConfig, draw: u8) -> (Net, usize) {
-    let mut net = Net::new(vec![config(0), between, copy()]);
-    net.restart(0, config(0), 100 + draw);
-    net.connect(0, 1);
-    net.run(secs(60));
-    assert!(!is_told(&net, 0));
-    net.connect(2, 1);
-    let mut told = BTreeSet::new();
-    for waited in 0..3600 {
-        told.extend([0, 2].into_iter().filter(|n| is_told(&net, *n)));
-        assert!(waited < 60 || !told.is_empty(), "one hears soon");
-        if told.len() == 2 {
-            break;
+/// Lets time pass, and checks every second that the first peer keeps its name and its connections, and the copy has none.
+fn assert_kept_out(net: &mut Net, copy: usize, seconds: u64) {
+    let (uid, removed) = (net.meshes[0].uid(), net.seen[0].removed.len());
+    for _ in 0..seconds {
+        assert!(is_told(net, copy) && !is_told(net, 0));
+        assert_eq!(net.neighbours(copy), []);
+        assert_eq!(net.seen[0].removed.len(), removed);
+        for n in 0..copy {
+            assert_eq!(net.meshes[n].incarnation(name(0)), Some(uid), "at {n}");
+            net.assert_bounded(n);
         }
         net.run(secs(1));
     }
-    (net, told.len())
 }
 
 #[test]
-fn namesakes_that_never_meet_hear_of_each_other_through_those_between() {
-    // An original does not tell whom it refuses, and may do so for ever if the link it has drew a very small UID.
-    for (announce_weft, least) in [(true, 40), (false, 35)] {
-        let mut told = 0;
-        for draw in 0..20 {
-            let between = MeshConfig {
-                announce_weft,
-                ..config(1)
-            };
-            let (net, count) = apart(between, draw);
-            told += count;
-            assert!(!is_told(&net, 1), "nobody else");
-            net.assert_bounded(1);
+fn a_copy_stays_outside_whomever_it_meets_and_whoever_dials() {
+    // The original itself, its neighbour, and peers that know it only through others.
+    for met in 0..4 {
+        for is_dialled in [false, true] {
+            let mut net = chain(4, false);
+            let copy = net.add(copy());
+            net.meshes[copy].register_channel("names");
+            net.states.insert((copy, "names".to_owned()), vec![1]);
+            (0..4).for_each(|n| net.meshes[n].register_channel("names"));
+            if is_dialled {
+                net.connect(met, copy);
+            } else {
+                net.connect(copy, met);
+            }
+            assert_kept_out(&mut net, copy, 1000);
+            let text = net.meshes[copy].namesake().unwrap().to_string();
+            assert!(text.ends_with("01(peer0) at 10.0.0.1"), "{text}");
+            assert!((0..4).all(|n| net.seen[n].gossip.is_empty()));
+            assert_eq!(net.seen[0].removed, []);
+            net.assert_agreement_of(4);
         }
-        assert!(told >= least, "{told}");
     }
 }
 
 #[test]
-fn a_clone_that_is_gone_is_forgotten_and_the_other_connects() {
+fn a_copy_stays_outside_a_sparse_mesh() {
+    let mut net = Net::new((0..70).map(config).collect());
+    (1..70).for_each(|n| net.connect(n, n / 2));
+    net.run(secs(90));
+    assert!(net.meshes[0].is_sparse());
+    let is_far = |n: &usize| net.neighbours(*n).iter().all(|(peer, _)| *peer != name(0));
+    let far = (1..70).find(is_far).unwrap();
+    let copy = net.add(copy());
+    net.connect(copy, far);
+    assert_kept_out(&mut net, copy, 5);
+}
+
+#[test]
+fn a_copy_stays_outside_when_either_host_is_reloaded_or_restarted() {
+    let mut net = chain(3, true);
+    let n = net.add(copy());
+    net.connect(n, 1);
+    net.reload(n, copy());
+    assert_kept_out(&mut net, n, 5);
+    net.reload(0, config(0));
+    net.reload(1, config(1));
+    net.restart(n, copy(), 100);
+    net.connect(n, 1);
+    assert_kept_out(&mut net, n, 100);
+    // The original reboots, which takes three minutes.
+    net.unreachable.insert(0);
+    net.restart(0, config(0), 101);
+    net.run(secs(180));
+    net.connect(0, 1);
+    assert_eq!(net.neighbours(0)[0], (name(1), true));
+    net.run(secs(5));
+    assert_kept_out(&mut net, n, 1000);
+}
+
+#[test]
+fn a_copy_is_accepted_once_the_original_is_gone_for_good() {
+    let mut net = chain(3, true);
+    let copy = net.add(copy());
+    net.connect(copy, 1);
+    assert_kept_out(&mut net, copy, 100);
+    net.leave(0);
+    net.run(secs(370));
+    assert!(!is_told(&net, copy));
+    assert_eq!(net.neighbours(copy), [(name(1), true), (name(2), true)]);
+}
+
+#[test]
+fn a_copy_that_joined_while_the_original_was_cut_off_gives_way_to_it() {
+    let mut net = chain(3, true);
+    net.answers_half_open = false;
+    net.unreachable.insert(0);
+    net.unanswered.insert(0);
+    net.vanish(0);
+    let copy = net.add(copy());
+    net.connect(copy, 1);
+    net.run(secs(70));
+    assert_eq!(net.neighbours(copy).len(), 2);
+    net.unreachable.clear();
+    net.unanswered.clear();
+    net.run(secs(120));
+    assert_eq!(net.neighbours(0).len(), 2);
+    assert_kept_out(&mut net, copy, 400);
+}
+
+#[test]
+fn a_copy_that_ran_for_longer_without_peers_is_still_the_newcomer() {
+    let mut net = Net::new(vec![config(0), config(1), copy()]);
+    net.run(secs(600));
+    net.restart(0, config(0), 100);
+    net.connect(0, 1);
+    net.run(secs(5));
+    net.connect(2, 0);
+    net.connect(2, 1);
+    assert_kept_out(&mut net, 2, 100);
+}
+
+#[test]
+fn a_restarted_host_is_accepted_without_delay_while_the_topology_still_shows_it() {
+    for (discovery, met) in [(true, 1), (true, 3), (false, 1), (false, 3)] {
+        let mut net = chain(4, discovery);
+        net.restart(0, config(0), 100);
+        net.connect(0, met);
+        assert!(net.neighbours(met).contains(&(name(0), true)));
+    }
+}
+
+#[test]
+fn a_host_that_lost_power_is_accepted_at_another_address_within_two_seconds() {
+    for met in [1, 3] {
+        let mut net = chain(4, false);
+        net.answers_half_open = false;
+        net.vanish(0);
+        net.leave(0);
+        let moved = net.add(config(0));
+        net.connect(moved, met);
+        net.run(secs(2));
+        assert!(net.neighbours(met).contains(&(name(0), true)));
+        assert!(!is_told(&net, moved));
+    }
+}
+
+#[test]
+fn an_original_of_an_older_release_is_kept_if_it_answers_a_digest() {
+    for is_alive in [true, false] {
+        let mut net = Net::new(vec![config(0)]);
+        let original = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+        let copy = net.add(MeshConfig::new(name(100), "copy"));
+        net.connect(copy, 0);
+        if is_alive {
+            original.say(&mut net, &Message::Heartbeat);
+        }
+        net.run(secs(2));
+        assert_eq!(original.is_closed(&net), !is_alive);
+        assert_eq!(is_told(&net, copy), is_alive);
+    }
+}
+
+#[test]
+fn a_new_daemon_awaits_the_first_word_of_its_first_peer_for_at_most_three_seconds() {
+    for is_answered in [true, false] {
+        let mut net = Net::new(vec![config(0)]);
+        assert!(!net.meshes[0].awaits_admission());
+        let peer = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+        net.run(secs(2));
+        assert!(net.meshes[0].awaits_admission());
+        if is_answered {
+            peer.say(&mut net, &Message::Heartbeat);
+        } else {
+            net.run(secs(1));
+        }
+        assert!(!net.meshes[0].awaits_admission());
+    }
+}
+
+/// Weave Net refuses one of the two at random, and does not say why.
+#[test]
+fn namesakes_with_only_weave_net_between_them_hear_of_each_other_by_the_topology() {
+    let mut told = 0;
     for draw in 0..20 {
-        let (mut net, told) = apart(config(1), draw);
-        assert_eq!(told, 2);
+        let mut net = Net::new(vec![config(0), original(2, config(1)), copy()]);
+        net.restart(0, config(0), 100 + draw);
+        net.connect(0, 1);
+        net.run(secs(60));
+        net.connect(2, 1);
+        let mut both = BTreeSet::new();
+        for waited in 0..3600 {
+            both.extend([0, 2].into_iter().filter(|n| is_told(&net, *n)));
+            assert!(waited < 60 || !both.is_empty(), "one hears soon");
+            if both.len() == 2 {
+                break;
+            }
+            net.run(secs(1));
+        }
+        told += both.len();
+        assert!(!is_told(&net, 1), "nobody else");
         net.leave(2);
         net.run(secs(1800));
         assert!(!is_told(&net, 0));
         assert_eq!(net.neighbours(0), [(name(1), true)]);
     }
+    assert!(told >= 35, "{told}");
 }
 
 #[test]

@@ -220,7 +220,10 @@ impl Net {
         }
         let mut record = Writer::default();
         self.meshes[n].hand_over_sparse(&mut record, self.now);
-        new.resume_sparse(&mut Reader::new(record.expose_bytes()), self.now);
+        self.meshes[n].hand_over_seniority(&mut record, self.now);
+        let mut rest = Reader::new(record.expose_bytes());
+        new.resume_sparse(&mut rest, self.now);
+        new.resume_seniority(&mut rest, self.now);
         new.finish_resuming(version, self.now);
         self.meshes[n] = new;
     }

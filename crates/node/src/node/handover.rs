@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! record   topology | names, as a part | count | for each connection: link id | link, as a part | tunnels, as a part
-//!          | the state of a sparse mesh
+//!          | the state of a sparse mesh | the claim to the peer name
 //! ```
 //!
 //! Addresses are not in it: all that must be known of them is durable. A connection that is not in it, or cannot be taken
@@ -64,6 +64,7 @@ impl Node {
             out.put(id).part(Some(link)).part(Some(tunnels));
         }
         self.mesh.hand_over_sparse(&mut out, now);
+        self.mesh.hand_over_seniority(&mut out, now);
         (out, connections.iter().map(|(id, ..)| *id).collect())
     }
 
@@ -89,6 +90,7 @@ impl Node {
             }
         }
         node.mesh.resume_sparse(&mut from, now);
+        node.mesh.resume_seniority(&mut from, now);
         let outdated = node.mesh.finish_resuming(version, now);
         links.retain(|link| !outdated.contains(link));
         for link in lost {

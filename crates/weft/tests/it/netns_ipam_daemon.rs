@@ -104,7 +104,7 @@ fn a_caller_that_hangs_up_takes_its_request_along() {
 }
 
 #[test]
-fn two_machines_of_one_name_both_say_so_and_give_nothing_out() {
+fn of_two_machines_with_one_name_only_the_first_allocates() {
     let Some(lab) = Lab::plain() else {
         return;
     };
@@ -120,16 +120,15 @@ fn two_machines_of_one_name_both_say_so_and_give_nothing_out() {
         "--ipalloc-init=consensus=1",
         &first.address(0),
     ]);
-    for (host, other) in [(&first, "copy"), (&copy, "first")] {
-        let says = |status: &str| {
-            status.contains("another machine has our peer name") && status.contains(other)
-        };
-        host.wait_status("ipam", says);
-        let answer = host.weft(&["expose", "net:10.40.9.0/24"]);
-        assert_ne!(answer.code, 0, "{answer:?}");
-        assert!(answer.err.contains("peer name"), "{answer:?}");
-        assert!(host.story().contains("another machine has our peer name"));
-    }
+    copy.wait_status("ipam", |status| {
+        status.contains("another machine has our peer name") && status.contains("first")
+    });
+    let answer = copy.weft(&["expose", "net:10.40.9.0/24"]);
+    assert_ne!(answer.code, 0, "{answer:?}");
+    assert!(answer.err.contains("peer name"), "{answer:?}");
+    assert!(copy.story().contains("another machine has our peer name"));
+    first.weft(&["expose", "net:10.40.9.0/24"]).ok();
+    assert!(first.story().contains("tried to join and was refused"));
     copy.wait_status("connections", |status| {
         status.contains("peer names collision")
     });

@@ -271,23 +271,21 @@ fn gossip_that_makes_no_sense_closes_no_link() {
 }
 
 #[test]
-fn two_machines_of_one_name_both_say_so_and_give_nothing_out() {
+fn of_two_machines_with_one_name_only_one_allocates() {
     let mut pair = Pair::new([1, 1].map(|n| allocating(n, Init::Seed(vec![peer(1), peer(3)]))));
     pair.run_for(Duration::from_secs(3));
-    for (n, id) in [(0, 10), (1, 11)] {
-        let status = pair.nodes[n].status(pair.now);
-        let text = status.namesake.expect("both know").to_string();
-        assert!(text.contains("another machine has our peer name"), "{text}");
-        pair.ask(n, id, allocate("a", WaitPolicy::Short));
-        pair.run_for(Duration::from_secs(6));
-        match pair.answer(id) {
-            Some(Reply::Ipam(Err(why))) => {
-                assert!(why.to_string().contains("peer name"), "{why}");
-            }
-            other => panic!("{other:?}"),
-        }
-        pair.nodes[n].ipam().unwrap().assert_invariants();
+    let is_refused = |n: &usize| pair.nodes[*n].status(pair.now).namesake.is_some();
+    let [copy] = Vec::from_iter((0..2).filter(is_refused))[..] else {
+        panic!("exactly one is refused");
+    };
+    pair.ask(copy, 10, allocate("a", WaitPolicy::Short));
+    match pair.answer(10) {
+        Some(Reply::Ipam(Err(why))) => assert!(why.to_string().contains("peer name"), "{why}"),
+        other => panic!("{other:?}"),
     }
+    pair.ask(1 - copy, 11, allocate("a", WaitPolicy::Short));
+    assert_eq!(pair.address(11).to_string(), "10.32.0.1/24");
+    assert!(pair.nodes.iter().all(|node| node.counts().has_clone));
 }
 
 #[test]

@@ -1,0 +1,399 @@
+//! Admission: a link whose peer name belongs to another running daemon does not become a connection
+//! (docs/internals/mesh.md).
+//!
+//! A restarted host and a booted copy of its disk look alike: both have a known name and a new UID. So the link is held,
+//! with its messages unread, while the daemon that we know under that name (the *holder*) is asked.
+//!
+//! ```text
+//!   newcomer ── handshake ──► peer ── check ──► … ──► holder   compares the two ages
+//!   newcomer ◄── taken ────── peer ◄── verdict ── … ◄─┘
+//! ```
+
+use std::time::{Duration, Instant};
+
+use tracing::{debug, info, warn};
+use wire::delta::TopologyNews;
+use wire::identity::{Age, CHANNEL, Claimant, Content, Message, Standing};
+use wire::message::{FRAME_BYTES_MAX, Message as LinkMessage};
+use wire::quote::printable;
+use wire::{LinkId, Namesake, PeerName, Trace};
+
+use super::links::{Links, Progress};
+use super::news::NEWS;
+use super::seniority::Check;
+use crate::link::{Admission, CONGESTED_BYTES};
+use crate::maker::Ending;
+
+/// The most links that are held at once. Further ones are closed, and their peers dial again.
+pub(super) const HELD_MAX: usize = 64;
+/// How long the holder has to answer. A host that lost power waits this long if nothing resets its old links.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How many peers may pass a message on.
+const HOPS_MAX: u8 = 32;
+/// Why a refused daemon ends its links.
+const OUR_NAME_IS_TAKEN: &str = "another machine has our peer name";
+/// Why a peer ends the link of such a daemon.
+const ITS_NAME_IS_TAKEN: &str = "another machine already has its peer name";
+
+impl Links<'_> {
+    /// Admits, holds or refuses a link whose handshake is complete.
+    pub(super) fn screen(&mut self, id: LinkId, now: Instant) -> Progress {
+        if self.seniority.age(now).standing == Standing::Refused {
+            // The link only serves to learn whether the name is still taken.
+            self.turn_away(id, OUR_NAME_IS_TAKEN, now);
+            return Progress::Messages;
+        }
+        let Some((check, next_hop)) = self.plan_check(id, now) else {
+            return self.admit_unless_refused(id, now);
+        };
+        if self.seniority.checks.len() >= HELD_MAX {
+            let error = "too many peer names are being checked";
+            self.end(id, error, Ending::Ordinary, now);
+            return Progress::Awaited;
+        }
+        let link = self.table.introduced(id);
+        let ends = (self.config.name, link.remote());
+        let content = Content::Check(self.claimant(id), Age::announced(&link.features));
+        self.send_identity(next_hop, ends, HOPS_MAX, content);
+        if check.connection.is_some() && self.may_ignore_check(next_hop) {
+            self.provoke_reply(next_hop);
+        }
+        self.table.introduced_mut(id).admission = Admission::Held;
+        self.seniority.checks.insert(id, check);
+        Progress::Awaited
+    }
+
+    /// Returns the check that a link needs and the link to send it on, if another daemon may have its name and can be asked.
+    fn plan_check(&mut self, id: LinkId, now: Instant) -> Option<(Check, LinkId)> {
+        let link = self.table.introduced(id);
+        let (name, uid) = (link.remote(), link.features.uid);
+        let connection = self.table.connection_to(name);
+        let holder = match connection {
+            Some(old) if self.table.get(old)?.seems_dead(now) => return None,
+            Some(old) => self.claimant(old),
+            None => {
+                let peers = &self.topology.peers;
+                let entry = peers.get(name).filter(|entry| entry.uid != uid)?;
+                let mut addresses = peers.links_to(name);
+                Claimant {
+                    uid: entry.uid,
+                    nickname: entry.nickname.clone(),
+                    address: addresses.find_map(|it| Some(it.remote_address.parsed()?.ip())),
+                }
+            }
+        };
+        if holder.uid == uid || !link.is_name_proved() {
+            return None;
+        }
+        let next_hop = self.identity_hop(name)?;
+        let check = Check {
+            holder,
+            connection: connection.map(|old| (old, self.table.introduced(old).received)),
+            deadline: now + CHECK_TIMEOUT,
+            is_taken: None,
+        };
+        Some((check, next_hop))
+    }
+
+    /// Returns the daemon at the other end of a link.
+    fn claimant(&self, id: LinkId) -> Claimant {
+        let features = &self.table.introduced(id).features;
+        Claimant {
+            uid: features.uid,
+            nickname: printable(&features.nickname),
+            address: self.table.get(id).map(|link| link.remote.ip()),
+        }
+    }
+
+    /// Returns whether a neighbour announced no age: it runs an older release, or the link comes from a handover.
+    fn may_ignore_check(&self, id: LinkId) -> bool {
+        Age::announced(&self.table.introduced(id).features).is_none()
+    }
+
+    /// Sends a topology digest that does not match, to which every Weft release replies.
+    fn provoke_reply(&mut self, id: LinkId) {
+        if self.table.understands_news(id) {
+            let message = LinkMessage::GossipNeighbour {
+                channel: NEWS.to_owned(),
+                sender: self.config.name,
+                payload: TopologyNews::Digest(u64::MAX).encode(),
+            };
+            self.table.send_message(id, &message, self.outputs);
+        }
+    }
+
+    /// Admits a link, unless its daemon says that it stays outside.
+    fn admit_unless_refused(&mut self, id: LinkId, now: Instant) -> Progress {
+        let age = Age::announced(&self.table.introduced(id).features);
+        if age.is_some_and(|age| age.standing == Standing::Refused) {
+            self.end(id, ITS_NAME_IS_TAKEN, Ending::NameCollision, now);
+            return Progress::Awaited;
+        }
+        self.admit(id, now)
+    }
+
+    /// Ends a link in a moment. Until then it is read only for a refusal of our name.
+    fn turn_away(&mut self, id: LinkId, error: &str, now: Instant) {
+        self.table.introduced_mut(id).admission = Admission::Denied;
+        self.end_soon(id, error.to_owned(), Ending::NameCollision, now);
+    }
+
+    /// Ends a held link that has sent more than a connection may have unread.
+    pub(super) fn limit_held(&mut self, id: LinkId, now: Instant) {
+        if self.table.introduced(id).session.buffered_bytes() > FRAME_BYTES_MAX {
+            let error = "too much data arrived while the peer name was checked";
+            self.end(id, error, Ending::Ordinary, now);
+        }
+    }
+
+    /// Concludes one check that is over. Returns its link, and what became of it.
+    pub(super) fn conclude_check(&mut self, now: Instant) -> Option<(LinkId, Progress)> {
+        let (table, checks) = (&*self.table, &mut self.seniority.checks);
+        checks.retain(|id, _| table.get(*id).is_some());
+        let is_over = |check: &Check| {
+            let is_gone = |(old, _)| table.get(old).is_none();
+            check.is_taken.is_some()
+                || check.deadline <= now
+                || check.connection.is_some_and(is_gone)
+        };
+        let (id, check) = checks.extract_if(.., |_, check| is_over(check)).next()?;
+        let has_replied = check.connection.is_some_and(|(old, received)| {
+            let link = self.table.find_introduced(old);
+            link.is_some_and(|it| it.received > received) && self.may_ignore_check(old)
+        });
+        let link = self.table.introduced_mut(id);
+        link.admission = Admission::Open;
+        let (name, uid, age) = (
+            link.remote(),
+            link.features.uid,
+            Age::announced(&link.features),
+        );
+        if !check.is_taken.unwrap_or(has_replied) {
+            self.superseded.forget(name, uid);
+            return Some((id, self.admit_unless_refused(id, now)));
+        }
+        // A holder that only replied has not compared the ages, so a daemon that others have accepted may be the older one.
+        if age.is_some_and(|age| check.is_taken.is_some() || age.standing != Standing::Accepted) {
+            let content = Content::Taken(check.holder);
+            self.send_identity(id, (self.config.name, name), 0, content);
+        }
+        info!(conn = %self.table.label(id), "refusing the connection: {ITS_NAME_IS_TAKEN}");
+        self.turn_away(id, ITS_NAME_IS_TAKEN, now);
+        Some((id, Progress::Messages))
+    }
+
+    /// Looks at each message first. Returns whether it is left for the rest of the mesh.
+    pub(super) fn filter_message(
+        &mut self,
+        id: LinkId,
+        message: Option<&LinkMessage>,
+        now: Instant,
+    ) -> bool {
+        let link = self.table.introduced(id);
+        let (is_first, is_added) = (link.received == 1, link.added);
+        let is_denied = link.admission == Admission::Denied;
+        let identity = match message {
+            Some(LinkMessage::GossipUnicast {
+                channel,
+                source,
+                destination,
+                payload,
+            }) if channel == CHANNEL && link.between_wefts => {
+                Some(((*source, *destination), Message::decode(payload)))
+            }
+            Some(_) | None => None,
+        };
+        if let Some((
+            _,
+            Ok(Message {
+                content: Content::Taken(holder),
+                ..
+            }),
+        )) = identity
+        {
+            if is_first {
+                self.step_aside(trace(holder), now);
+            }
+            return false;
+        }
+        // A peer sends nothing else on a link until it has accepted us.
+        if is_added && self.seniority.age(now).standing == Standing::New {
+            if self.seniority.was_refused() && self.clones.namesake().is_some() {
+                self.clones.forget(self.config.name);
+            }
+            self.seniority.set(Standing::Accepted, now);
+        }
+        match identity {
+            Some((ends, Ok(message))) if is_added => self.receive_identity(id, ends, message, now),
+            Some((_, Err(error))) => debug!(%error, "ignoring a message about a peer name"),
+            Some(_) => {}
+            None => return !is_denied,
+        }
+        false
+    }
+
+    fn receive_identity(
+        &mut self,
+        id: LinkId,
+        (source, destination): (PeerName, PeerName),
+        Message { hops_left, content }: Message,
+        now: Instant,
+    ) {
+        let us = self.config.name;
+        let onward = (destination != us && hops_left > 0).then(|| self.identity_hop(destination));
+        // Routes that lead back are out of date: the neighbours of the destination have lost it.
+        let is_ahead = |next: &LinkId| *next != id && self.table.remote(*next) != Some(source);
+        if let Some(next) = onward.flatten().filter(is_ahead) {
+            return self.send_identity(next, (source, destination), hops_left - 1, content);
+        }
+        match content {
+            Content::Check(newcomer, age) => {
+                let (name, uid) = (destination, newcomer.uid);
+                let is_other = name == us && uid != self.topology.peers.own().uid;
+                let ours = self.seniority.age(now);
+                let is_taken = is_other && self.contend(newcomer, (ours, age), now);
+                let verdict = Content::Verdict {
+                    name,
+                    uid,
+                    is_taken,
+                };
+                self.send_identity(id, (us, source), HOPS_MAX, verdict);
+            }
+            Content::Verdict {
+                name,
+                uid,
+                is_taken,
+            } if destination == us => {
+                for (held, check) in &mut self.seniority.checks {
+                    let link = self.table.find_introduced(*held);
+                    if link.is_some_and(|it| it.remote() == name && it.features.uid == uid) {
+                        check.is_taken = Some(is_taken);
+                    }
+                }
+            }
+            Content::Verdict { .. } | Content::Taken(_) => {}
+        }
+    }
+
+    /// Compares our age with that of another daemon with our name, and acts on it. Returns whether we keep the name.
+    fn contend(
+        &mut self,
+        other: Claimant,
+        (ours, theirs): (Age, Option<Age>),
+        now: Instant,
+    ) -> bool {
+        let (name, uid) = (self.config.name, other.uid);
+        if (theirs, uid) > (Some(ours), self.topology.peers.own().uid) {
+            self.step_aside(trace(other), now);
+            return false;
+        }
+        if self.seniority.was_refused() {
+            return true;
+        }
+        if self.seniority.note_copy(uid, now) {
+            let whom = Namesake {
+                name,
+                trace: trace(other),
+            }
+            .whom();
+            warn!(
+                whom,
+                "a machine with this host's peer name tried to join and was refused; run 'weft status' there"
+            );
+        }
+        if self
+            .clones
+            .namesake()
+            .is_some_and(|it| it.trace == Trace::Heard { uid })
+        {
+            self.clones.forget(name);
+        }
+        true
+    }
+
+    /// Leaves our name to another daemon: ends all connections, and makes no new ones for a while.
+    fn step_aside(&mut self, trace: Trace, now: Instant) {
+        self.seniority.set(Standing::Refused, now);
+        self.find_clone(trace, now);
+        let held = std::mem::take(&mut self.seniority.checks).into_keys();
+        let links = Vec::from_iter(self.table.connections().map(|(_, id)| id).chain(held));
+        for id in links {
+            self.end(id, OUR_NAME_IS_TAKEN, Ending::NameCollision, now);
+        }
+    }
+
+    /// A link introduced itself with our name, and it is not us.
+    pub(super) fn meet_clone(&mut self, id: LinkId, now: Instant) {
+        let (link, other) = (self.table.introduced(id), self.claimant(id));
+        // Both ends compare the ages of the handshake, so they reach the same result.
+        match link.our_age.zip(Age::announced(&link.features)) {
+            Some((ours, theirs)) => {
+                self.contend(other, (ours, Some(theirs)), now);
+            }
+            None => self.find_clone(trace(other), now),
+        }
+    }
+
+    /// Looks at what the topology said about our name since last time.
+    pub(super) fn judge_rivals(&mut self, now: Instant) {
+        if let Some(rival) = self.topology.peers.take_rival()
+            && self.seniority.copy() != Some(rival.uid)
+            && self.clones.hear(rival, now)
+        {
+            self.find_clone(Trace::Heard { uid: rival.uid }, now);
+        }
+    }
+
+    fn find_clone(&mut self, trace: Trace, now: Instant) {
+        let name = self.config.name;
+        if self.clones.find(Namesake { name, trace }, now) {
+            // Those who cannot tell us apart shall hear what we are.
+            self.topology.announce_soon(now);
+        }
+    }
+
+    /// Returns the next link on the way to a peer, if it leads to a Weft peer.
+    fn identity_hop(&mut self, to: PeerName) -> Option<LinkId> {
+        let link = self.table.connection_to(to).or_else(|| {
+            let hop = self.topology.member_hop(to);
+            let hop = hop.or_else(|| self.topology.gossip_unicast().get(&to).copied())?;
+            self.table.connection_to(hop)
+        });
+        link.filter(|id| self.table.may_hear(*id, CHANNEL))
+    }
+
+    fn send_identity(
+        &mut self,
+        id: LinkId,
+        (source, destination): (PeerName, PeerName),
+        hops_left: u8,
+        content: Content,
+    ) {
+        if self
+            .table
+            .get(id)
+            .is_some_and(|link| link.unflushed_bytes <= CONGESTED_BYTES)
+        {
+            let message = LinkMessage::GossipUnicast {
+                channel: CHANNEL.to_owned(),
+                source,
+                destination,
+                payload: Message { hops_left, content }.encode(),
+            };
+            self.table.send_message(id, &message, self.outputs);
+        }
+    }
+}
+
+fn trace(
+    Claimant {
+        uid,
+        nickname,
+        address,
+    }: Claimant,
+) -> Trace {
+    address.map_or(Trace::Heard { uid }, |address| Trace::Met {
+        nickname,
+        address,
+    })
+}
