@@ -3,7 +3,8 @@
 //! A name, once given, stays, whatever becomes of the bridge. So the name given by the user wins, then
 //! the remembered one, unless it came here from another machine. Without either it is as in `docs/protocol/cli-api.md`
 //! section 8, reproduced exactly so that an upgraded host keeps its name: the address of a bridge that
-//! exists; a remembered name of the old style; a hash of the machine's identity; a random one.
+//! exists; a remembered name of the old style; a hash of the machine's identity; a random one. A host
+//! that was reset because another machine had its name mixes a salt into that hash.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,8 @@ pub struct PeerNameSources {
     pub bridge: Option<MacAddr>,
     /// What identifies the machine.
     pub identity: MachineIdentity,
+    /// What distinguishes this host from another machine with the same identity; zero unless one was found.
+    pub salt: [u8; 6],
     /// Six random bytes, for a machine without identity.
     pub random: [u8; 6],
 }
@@ -84,7 +87,10 @@ impl PeerNameSources {
         let name = match self.given.or(kept).or(self.bridge).or(old_style) {
             Some(name) => name,
             None if self.identity.is_absent() => MacAddr::local_unicast(self.random),
-            None => self.identity.mark().ok_or(PeerNameError::AllBlank)?,
+            None => {
+                let mark = self.identity.mark().ok_or(PeerNameError::AllBlank)?;
+                MacAddr::local_unicast(std::array::from_fn(|n| mark.0[n] ^ self.salt[n]))
+            }
         };
         Ok(Choice {
             name,
@@ -185,6 +191,7 @@ mod tests {
                 machine_id: Some(b"0123456789abcdef0123456789abcdef\n".to_vec()),
                 uuid: Some(b"12345678-1234-1234-1234-123456789ABC\n".to_vec()),
             },
+            salt: [0; 6],
             random: [0xff; 6],
         }
     }

@@ -211,6 +211,10 @@ pub(crate) fn not_handed_over(program: CalledAs, count: u64, peer: &str) -> Stri
     )
 }
 
+/// The message for the reset of a host whose peer name another machine has.
+pub(crate) const NAME_IS_GIVEN_UP: &str = "Another machine has this host's peer name, and keeps the name and its \
+    addresses. The next launch without --name takes a new peer name.";
+
 /// Returns the message for a reset that cannot notify the other peers.
 pub(crate) fn reset_needs_force(program: CalledAs) -> String {
     match program {

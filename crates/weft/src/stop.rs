@@ -6,6 +6,7 @@ use api::report::Report;
 use api::v1::Guests;
 use daemon::base::store::Lock;
 use daemon::lifecycle::supervise::{SUPERVISOR_LOCK, end_process};
+use report::health::Kind;
 use serde_json::json;
 
 use crate::args::ResetArgs;
@@ -87,7 +88,12 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         let message = hints::reset_needs_force(client.program);
         return Err(Failure::exit(1, message));
     }
-    if leave_docker(client) {
+    let is_answering = leave_docker(client);
+    if is_answering && has_name_clash(client) {
+        // The addresses of this name are in use on the other machine.
+        daemon::lifecycle::peer_name::renew(&state_dir())?;
+        eprintln!("{}", hints::NAME_IS_GIVEN_UP);
+    } else if is_answering {
         hand_over(client);
     } else if running {
         eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
@@ -100,6 +106,14 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         return client.say(&json!({ "stopped": running }), "");
     }
     Err(Failure::exit(1, failures.join("\n")))
+}
+
+/// Returns whether the daemon reports that another machine has its peer name.
+fn has_name_clash(client: &Client) -> bool {
+    client.get_json("/report").is_ok_and(|report: Report| {
+        let mut troubles = report.troubles.iter();
+        troubles.any(|trouble| trouble.id == Kind::NameClash.id())
+    })
 }
 
 /// Gives our addresses to another peer, and the word of it the time to leave this host. A reset goes

@@ -3,10 +3,12 @@
 //! [`linux::peer_name`] decides which source wins. State that came from another machine (a copied disk) is moved aside,
 //! and is used again as soon as this peer takes its name.
 
+use std::fs::File;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use api::client::{Endpoint, encode_form};
 use linux::bridge::existing_mac;
 use linux::netlink::{LinkKind, Netlink};
@@ -23,6 +25,9 @@ use crate::base::store::{Store, StoreError};
 pub(crate) const PEER_NAME: &str = "peer_name";
 /// Name of the record with the fingerprint of the machine on which the peer name was used.
 const MACHINE: &str = "machine";
+/// The file in the state directory with the salt of the peer name. It outlasts a reset, because the other machine
+/// still has the same identity.
+pub(crate) const SALT_FILE: &str = "weft.name-salt";
 /// The timeout for asking a running daemon for its name.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -62,6 +67,30 @@ pub fn derive(config: &Config) -> anyhow::Result<PeerName> {
     };
     let sources = sources(&config.mesh, &config.host, store.as_ref())?;
     Ok(peer(sources.choose()?.name))
+}
+
+/// Changes the name that this host derives from its machine's identity, because another machine derives the same.
+pub fn renew(state_dir: &Path) -> anyhow::Result<()> {
+    let salt: [u8; 6] = random::bytes()?;
+    let write = || {
+        let mut file = File::create(state_dir.join(SALT_FILE))?;
+        file.write_all(&salt)?;
+        file.sync_all()?;
+        File::open(state_dir)?.sync_all()
+    };
+    write().with_context(|| format!("cannot write {SALT_FILE} in {}", state_dir.display()))
+}
+
+/// Returns the salt of the peer name, or zeros if there is none. A file that a crash left incomplete counts as none.
+fn salt(state_dir: &Path) -> anyhow::Result<[u8; 6]> {
+    let path = state_dir.join(SALT_FILE);
+    match linux::file::read(&path, 6) {
+        Ok(bytes) => Ok(bytes.try_into().unwrap_or_default()),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok([0; 6])
+        }
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
 }
 
 /// Returns the name of the daemon that runs on this host, if there is one.
@@ -121,6 +150,7 @@ fn sources(
         remembered: name.map(|name| Remembered { name, machine }),
         bridge: existing_mac(&host.bridge)?,
         identity: identity(&host.host_root)?,
+        salt: salt(&host.state_dir)?,
         random: random::bytes()?,
     })
 }

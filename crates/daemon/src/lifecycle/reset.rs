@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::base::config::DEFAULT_RUN_DIR;
 use crate::base::store::{Lock, Store};
 use crate::lifecycle::directories;
+use crate::lifecycle::peer_name::SALT_FILE;
 use crate::runtime::docker::proxy;
 
 /// Name of the record with the name of the bridge, so that `reset` finds one of another name.
@@ -44,14 +45,14 @@ fn remembered_bridge(state_dir: &Path) -> String {
     read().unwrap_or_else(|| linux::bridge::DEFAULT_BRIDGE.to_owned())
 }
 
-/// Removes our files, and the directory if nothing else is in it.
+/// Removes our files except the salt of the peer name, and the directory if nothing else is in it.
 fn remove_files(directory: &Path, failures: &mut Vec<String>) {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return;
     };
     for entry in entries.flatten() {
         let name = entry.file_name();
-        if !directories::is_ours(&name) {
+        if !directories::is_ours(&name) || name == SALT_FILE {
             continue;
         }
         let path = entry.path();

@@ -174,6 +174,55 @@ fn a_copied_disk_makes_another_peer_and_loses_nothing() {
 }
 
 #[test]
+fn a_copy_with_the_same_identity_harms_nobody_and_has_its_own_name_after_a_reset() {
+    let Some(lab) = Lab::plain() else { return };
+    let [peer, original, copy] = lab.hosts(["peer", "original", "copy"]);
+    let taken = on_machine(&copy, "machine one; echo name=$(predict)")
+        .remove("name")
+        .unwrap();
+    peer.launch(&[]);
+    original
+        .weft(&["launch", "--name", &taken, &peer.address(0)])
+        .ok();
+    peer.wait_established(1);
+    original.weft(&["expose"]).ok();
+    original
+        .weft(&["dns-add", "10.32.9.9", "-h", "kept.weave.local"])
+        .ok();
+    let script = r#"
+        echo first=$(up --ipalloc-init consensus=1 PEER)
+        for n in $(seq 100); do "$WEFT" status | grep -q name-clash && break; sleep 0.1; done
+        "$WEFT" reload >/dev/null
+        echo refusal=$("$WEFT" expose 2>&1)
+        echo reset=$("$WEFT" reset 2>&1); "$WEFT" reset
+        echo predicted=$(predict); echo second=$(up PEER); echo address=$("$WEFT" expose)
+        "$WEFT" reset; echo later=$(predict)
+        machine two; echo other=$(predict)
+        "#;
+    let said = on_machine(&copy, &script.replace("PEER", &peer.address(0)));
+    assert_eq!(said["first"], taken, "{said:?}");
+    assert!(said["refusal"].contains("run 'weft reset'"), "{said:?}");
+    assert!(said["reset"].contains("takes a new peer name"), "{said:?}");
+    assert!(!said["reset"].contains("rmpeer"), "{said:?}");
+    assert!(said["address"].starts_with("10."), "{said:?}");
+    assert_ne!(said["second"], taken, "{said:?}");
+    assert_ne!(said["second"], said["other"], "{said:?}");
+    for same in ["predicted", "later"] {
+        assert_eq!(said[same], said["second"], "{same}: {said:?}");
+    }
+    let lost = format!("|{}(peer)] connection deleted", peer.peer_name());
+    assert!(
+        log(&peer).contains("already has its peer name"),
+        "{}",
+        log(&peer)
+    );
+    assert!(!log(&original).contains(&lost), "{}", log(&original));
+    assert!(!original.weft(&["status"]).ok().contains("name-clash"));
+    assert!(peer.weft(&["status", "ipam"]).ok().contains(&taken));
+    assert!(peer.weft(&["status", "dns"]).ok().contains("kept"));
+}
+
+#[test]
 fn the_bridge_of_another_original_is_not_taken_over() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -80,15 +80,15 @@ fn a_host_with_a_namesake_says_so_and_is_not_ready() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
     a.launch(&[]);
-    let _container = lab.attached(&a, "c", &[]);
-    b.launch(&["--name", &a.peer_name(), &a.address(0)]);
-    wait_trouble(&b, "name-clash");
-    let status = wait_trouble(&a, "name-clash");
+    b.launch(&["--name", &a.peer_name()]);
+    let _container = lab.attached(&b, "c", &[]);
+    b.weft(&["connect", &a.address(0)]).ok();
+    let status = wait_trouble(&b, "name-clash");
     assert!(
         status.contains("Status: refusing - see [name-clash]\n"),
         "{status}"
     );
-    let json = a.weft(&["status", "--json"]).ok();
+    let json = b.weft(&["status", "--json"]).ok();
     let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!(json["ready"], false);
     assert_eq!(json["troubles"][0]["id"], "name-clash");
