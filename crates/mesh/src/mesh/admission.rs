@@ -172,12 +172,19 @@ impl Links<'_> {
             self.superseded.forget(name, uid);
             return Some((id, self.admit_unless_refused(id, now)));
         }
-        // A holder that only replied has not compared the ages, so a daemon that others have accepted may be the older one.
-        if age.is_some_and(|age| check.is_taken.is_some() || age.standing != Standing::Accepted) {
-            let content = Content::Taken(check.holder);
-            self.send_identity(id, (self.config.name, name), 0, content);
-        }
         info!(conn = %self.table.label(id), "refusing the connection: {ITS_NAME_IS_TAKEN}");
+        // A holder that only replied has not compared the ages, so a daemon that others have accepted may be the older one.
+        if age.is_none_or(|age| check.is_taken.is_none() && age.standing == Standing::Accepted) {
+            // A link that lasted would be dialled again every second.
+            self.end(id, ITS_NAME_IS_TAKEN, Ending::NameCollision, now);
+            return Some((id, Progress::Awaited));
+        }
+        self.send_identity(
+            id,
+            (self.config.name, name),
+            0,
+            Content::Taken(check.holder),
+        );
         self.turn_away(id, ITS_NAME_IS_TAKEN, now);
         Some((id, Progress::Messages))
     }

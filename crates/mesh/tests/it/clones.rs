@@ -186,6 +186,17 @@ fn an_original_of_an_older_release_is_kept_if_it_answers_a_digest() {
 }
 
 #[test]
+fn a_copy_that_cannot_be_told_why_it_is_refused_backs_off() {
+    let mut net = chain(2, true);
+    let copy = net.add(original(2, copy()));
+    net.connect(copy, 1);
+    net.run(secs(300));
+    assert!(net.seen[copy].dials < 20, "{}", net.seen[copy].dials);
+    assert_eq!(net.seen[0].removed, []);
+    assert!(!is_told(&net, 0));
+}
+
+#[test]
 fn a_new_daemon_awaits_the_first_word_of_its_first_peer_for_at_most_three_seconds() {
     for is_answered in [true, false] {
         let mut net = Net::new(vec![config(0)]);
