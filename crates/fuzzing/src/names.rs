@@ -162,6 +162,7 @@ impl Scene {
             wefts: usize::from(mask >> 6),
             originals: usize::from(mask >> 5 & 1),
             bucket_neighbours: [name(1)].into(),
+            run_neighbours: [name(1), name(2)].into(),
             is_sparse: mask >> 6 == 3,
             has_namesake: mask & 0x11 == 0x11,
         };

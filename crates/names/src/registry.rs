@@ -10,6 +10,7 @@
 mod compare;
 mod gossip;
 mod handover;
+mod runs;
 mod suspend;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,6 +28,7 @@ use crate::{
     Add, Change, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Refusal, Remove, Retain,
 };
 use compare::Comparing;
+use runs::Runs;
 
 pub use compare::for_wefts;
 
@@ -76,6 +78,8 @@ pub struct MeshView {
     pub is_sparse: bool,
     /// Neighbours with which a comparison is narrowed down by buckets first.
     pub bucket_neighbours: BTreeSet<PeerName>,
+    /// Neighbours that are told from which incarnation of its origin each entry is.
+    pub run_neighbours: BTreeSet<PeerName>,
     /// Whether another machine has our name: then we contradict nobody.
     pub has_namesake: bool,
 }
@@ -103,6 +107,7 @@ pub struct Registry {
     /// Where the table ended that originals were told last, if it was not all.
     told_until: usize,
     comparing: Comparing,
+    runs: Runs,
     due: Due,
     owed: Owed,
     /// Our own entries that changed since others were told.
@@ -171,6 +176,7 @@ impl Registry {
             floor: 0,
             told_until: 0,
             comparing: Comparing::default(),
+            runs: Runs::default(),
             due: Due::default(),
             owed: Owed::default(),
             untold: Vec::new(),
@@ -312,6 +318,7 @@ impl Registry {
             self.due.doubt = Some(now + LONG_PATIENCE);
         }
         let before = std::mem::replace(&mut self.mesh, mesh).peers;
+        self.follow_restarts(&before, now);
         self.show_and_hide(now);
         let peers = self.mesh.peers.iter();
         let new = peers.filter(|(name, incarnation)| {
@@ -379,6 +386,7 @@ impl Registry {
         if is_due(self.due.doubt) {
             self.due.doubt = None;
         }
+        self.end_lingering(now);
         self.tend_comparing(now);
         self.finish(now);
     }
@@ -392,6 +400,7 @@ impl Registry {
             self.due.hush,
             self.due.doubt,
             self.comparing.due(),
+            self.runs.due(),
         ];
         all.into_iter().flatten().min()
     }

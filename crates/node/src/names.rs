@@ -115,6 +115,7 @@ impl Names {
             originals: mesh.listeners(CHANNEL),
             is_sparse: mesh.is_sparse(),
             bucket_neighbours: mesh.bucket_neighbours(),
+            run_neighbours: mesh.neighbours_with(wire::names::RUNS_CAPABILITY),
             has_namesake: mesh.namesake().is_some(),
         };
         let is_news = known != self.known;

@@ -145,7 +145,8 @@ impl Node {
         let capabilities = capabilities.with(&renews.into_iter().chain(always).collect());
         mesh_config.overlays = Overlay::announced(&kinds);
         mesh_config.weft_capabilities = capabilities.words();
-        let of_names = names.iter().map(|_| CAPABILITY.to_owned());
+        let of_names = [CAPABILITY, wire::names::RUNS_CAPABILITY].map(str::to_owned);
+        let of_names = of_names.into_iter().filter(|_| names.is_some());
         mesh_config.weft_capabilities.extend(of_names);
         mesh_config
             .weft_capabilities

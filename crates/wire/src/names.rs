@@ -14,7 +14,7 @@
 //! A *shelf* is all that one peer registered and has not deleted; a *mark* is a hash of one entry of it,
 //! 6 bytes. Names are 6 bytes, hashes 8, addresses 4; clocks, versions, tombstones and counts are
 //! varints; texts have their length in front. A container that is a hexadecimal number takes half its
-//! digits.
+//! digits. An entry without a hostname is a [`run_marker`].
 
 use std::net::Ipv4Addr;
 
@@ -22,6 +22,9 @@ use crate::PeerName;
 use crate::compact::{CompactError, Reader, flag, put_text, put_varint};
 use crate::digest::{Narrowing, Scope};
 use crate::nameserver::Entry;
+
+/// The capability of peers that read [`run_marker`]s.
+pub const RUNS_CAPABILITY: &str = "name-runs";
 
 const DIGEST: u8 = 0;
 const SHELVES: u8 = 1;
@@ -92,6 +95,27 @@ pub struct Marks {
     pub origin: PeerName,
     /// One for each entry; below 2^48.
     pub marks: Vec<u64>,
+}
+
+/// Returns the entry which says that the following entries of `origin` are from this incarnation of it.
+///
+/// It has the form of an invalid entry, which every release skips. A link can therefore lose the capability for it in a
+/// rollback without the other end knowing.
+pub fn run_marker(origin: PeerName, incarnation: u64) -> Entry {
+    Entry {
+        container: String::new(),
+        origin,
+        address: Ipv4Addr::UNSPECIFIED,
+        hostname: String::new(),
+        version: incarnation.cast_signed(),
+        tombstone: 0,
+    }
+}
+
+/// Returns the incarnation that an entry names, if it is a [`run_marker`].
+pub fn marked_run(entry: &Entry) -> Option<u64> {
+    let is_marker = entry.hostname.is_empty();
+    is_marker.then_some(entry.version.cast_unsigned())
 }
 
 impl NamesNews {

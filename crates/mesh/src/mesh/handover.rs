@@ -66,9 +66,10 @@ impl Mesh {
         let (is_established, listing) = (introduced.is_established, introduced.listing);
         // A successor that knows no unlisted links must not take over one that the other end may unlist.
         let is_optional = |word: &mut String| {
-            OPTIONAL.contains(&word.as_str())
-                && (listing.ours.interest == Interest::Listed
-                    || !introduced.understands(wire::reach::CAPABILITY))
+            let may_go_to_first_release = listing.ours.interest == Interest::Listed
+                || !introduced.understands(wire::reach::CAPABILITY);
+            word == wire::names::RUNS_CAPABILITY
+                || (OPTIONAL.contains(&word.as_str()) && may_go_to_first_release)
         };
         let mut features = in_common(&introduced.features, &self.config);
         let words = features.weft.iter_mut().map(|weft| &mut weft.capabilities);

@@ -111,6 +111,15 @@ impl Mesh {
             .collect()
     }
 
+    /// The neighbours that have announced a capability.
+    pub fn neighbours_with(&self, capability: &str) -> BTreeSet<PeerName> {
+        self.table
+            .listed()
+            .filter(|(_, id)| self.table.introduced(*id).understands(capability))
+            .map(|(name, _)| name)
+            .collect()
+    }
+
     /// The nickname of a peer, if it is known.
     pub fn nickname(&self, peer: PeerName) -> Option<&str> {
         self.topology

@@ -111,7 +111,7 @@ impl Registry {
                 self.tell_entries(from, &entries);
             }
             (_, NamesNews::Entries(entries)) => {
-                let count = entries.len();
+                let (entries, count) = self.of_current_runs(entries);
                 let heard = self.hear(entries, Teller::Weft, now);
                 let better = heard.of(|worth| matches!(worth, Worth::Outdated | Worth::LongDead));
                 self.tell_entries(from, &better);
@@ -340,7 +340,7 @@ impl Registry {
 
     fn tell_entries(&mut self, to: PeerName, entries: &[Entry]) {
         for entries in entries.chunks(BATCH) {
-            self.tell(to, &NamesNews::Entries(entries.to_vec()));
+            self.tell(to, &NamesNews::Entries(self.with_runs(to, entries)));
         }
     }
 

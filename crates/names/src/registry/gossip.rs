@@ -228,6 +228,7 @@ impl Registry {
                 None => {}
                 Some(Merged::News(change)) => {
                     self.changes.extend(change);
+                    self.replace_lingering(entry.origin, &key);
                     heard.push((Worth::News, entry));
                 }
                 Some(Merged::Same) => heard.push((Worth::Nothing, entry)),

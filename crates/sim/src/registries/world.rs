@@ -554,6 +554,12 @@ impl<'a> World<'a> {
                 .filter(|to| self.peers.len() < 10 && (n + **to).is_multiple_of(2))
                 .map(|to| self.peers[*to].site.name)
                 .collect(),
+            // So do links of earlier releases, in networks of five or more.
+            run_neighbours: neighbours
+                .iter()
+                .filter(|to| n + **to != 7)
+                .map(|to| self.peers[*to].site.name)
+                .collect(),
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sim::registries::plan::{Event, Named, Plan, Setting};
 use sim::registries::world::World;
-use sim::registries::{self, Summary, cost};
+use sim::registries::{self, Summary, check, cost};
 use sim::violation::Violation;
 
 use crate::seeds;
@@ -174,6 +174,68 @@ fn names_of_a_peer_that_was_started_anew_resolve_everywhere_soon() {
         for site in [0, plan.sites.len() - 1] {
             if !plan.sites[site].is_original {
                 start_anew(&plan, site).expect("soon");
+            }
+        }
+    }
+}
+
+/// The first site restarts without one of its two names, while the last is out of contact. Nobody may serve that name
+/// again after dropping it, and a peer that never saw the first site disappear must serve the other name throughout.
+fn restart_unnoticed(plan: &Plan, seed: u64) -> Result<(), Violation> {
+    let setting = Setting {
+        seed,
+        ..Setting::default()
+    };
+    let mut world = World::new(plan, &setting, None);
+    let last = plan.sites.len() - 1;
+    let (kept, lost) = (named("kept"), named("lost"));
+    world.befall(&Event::Add(0, kept.clone()))?;
+    world.befall(&Event::Add(0, lost.clone()))?;
+    world.run_until(LINKED_AFTER + RESOLVED_AFTER)?;
+    world.check_names()?;
+
+    world.befall(&Event::Split((0..=last).map(|site| site == last).collect()))?;
+    let heal_at = world.now() + Duration::from_millis(seed % 6 * 250);
+    for event in [
+        Event::Crash(0),
+        Event::Remove(0, lost.clone()),
+        Event::Restart(0),
+    ] {
+        world.befall(&event)?;
+    }
+    let (kept, lost) = (check::live(0, &kept), check::live(0, &lost));
+    let (mut has_dropped, mut saw_it_go) = (vec![false; last + 1], vec![false; last + 1]);
+    while world.now() < heal_at + Duration::from_secs(10) {
+        if world.now() == heal_at {
+            world.befall(&Event::Heal)?;
+        }
+        world.run_until(world.now() + Duration::from_millis(2))?;
+        for (site, peer) in world.peers.iter().enumerate() {
+            let serves = |name| peer.book.names().any(|(live, _)| live == name);
+            if has_dropped[site] && serves(&lost) {
+                return Err(format!("{site} serves the lost name again"));
+            }
+            has_dropped[site] = !serves(&lost);
+            saw_it_go[site] |= !peer.known.contains_key(&0);
+            if !saw_it_go[site] && !serves(&kept) {
+                return Err(format!("{site} interrupts the kept name"));
+            }
+        }
+    }
+    world.check_names()
+}
+
+#[test]
+fn a_name_of_an_earlier_run_never_comes_back() {
+    let plans = [
+        Plan::line(&[false; 3]),
+        Plan::line(&[false; 4]),
+        Plan::full_mesh(4),
+    ];
+    for (number, plan) in plans.iter().enumerate() {
+        for seed in seeds::sample(0..200) {
+            if let Err(violation) = restart_unnoticed(plan, seed) {
+                panic!("{violation} (plan {number}, seed {seed})");
             }
         }
     }

@@ -244,13 +244,8 @@ fn t215_the_names_of_a_peer_that_died_stay_dead_whoever_tells_of_them() {
             .ok_or_else(|| format!("{who:?}"))
     };
     wait_for("the name to be gone everywhere", gone);
-    // A known fault (docs/internals/dns.md): it may come back once, for a moment. When that is mended, it must stay away.
     let watched = std::time::Duration::from_secs(3);
-    let back = || gone().err().ok_or_else(String::new);
-    if let Ok(who) = lab::polling::try_for("its return", watched, back) {
-        wait_for(&format!("its owner to contradict {who}"), gone);
-        lab::polling::holds_for(watched, "its absence", || gone().is_ok());
-    }
+    lab::polling::holds_for(watched, "its absence", || gone().is_ok());
 }
 
 #[test]
