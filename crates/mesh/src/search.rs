@@ -46,8 +46,9 @@ pub(crate) struct Search {
     followed_at: Option<Instant>,
     /// The punch port of our offer that awaits its reply.
     pub(crate) offered: Option<u16>,
-    /// The remote address of the last simultaneous open, and the peer's UDP port behind it.
-    pub(crate) punched: Option<(SocketAddr, u16)>,
+    /// The remote addresses of the last two simultaneous opens, each with the peer's UDP port behind it. There are two at
+    /// once if the peers' offers cross.
+    punched: [Option<(SocketAddr, u16)>; 2],
     /// The addresses that were dialled, and whether somebody else answered there.
     tried: BTreeMap<IpAddr, bool>,
     forget_at: Instant,
@@ -158,8 +159,8 @@ impl Searches {
 
     /// Returns the UDP port of a peer, if a link to this address of it is a simultaneous open.
     pub(crate) fn punched(&self, peer: PeerName, remote: SocketAddr) -> Option<u16> {
-        let (address, udp_port) = self.by_peer.get(&peer)?.punched?;
-        (address == remote).then_some(udp_port)
+        let mut punched = self.by_peer.get(&peer)?.punched.into_iter().flatten();
+        punched.find_map(|(address, udp_port)| (address == remote).then_some(udp_port))
     }
 
     pub(crate) fn reasons(&self) -> impl Iterator<Item = (PeerName, RelayReason)> {
@@ -178,11 +179,16 @@ impl Search {
             attempts: 0,
             followed_at: None,
             offered: None,
-            punched: None,
+            punched: [None; 2],
             tried: BTreeMap::new(),
             forget_at: due + TRIED_MEMORY,
             reason: RelayReason::Searching,
         }
+    }
+
+    /// Records a simultaneous open with this address, and the peer's UDP port behind it.
+    pub(crate) fn note_punch(&mut self, remote: SocketAddr, udp_port: u16) {
+        self.punched = [Some((remote, udp_port)), self.punched[0]];
     }
 
     fn count_attempt(&mut self, stagger: Duration, now: Instant) {
@@ -208,4 +214,23 @@ pub fn is_routable(ip: IpAddr) -> bool {
         IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.is_unspecified(),
     };
     !is_special && !ip.is_loopback() && !ip.is_multicast()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise one end takes the link for an ordinary one, and the two disagree about its tunnels.
+    #[test]
+    fn both_simultaneous_opens_of_crossing_offers_are_recognised() {
+        let (now, peer) = (crate::testing::base(), PeerName::from_u64(2));
+        let mut searches = Searches::new(now);
+        searches.begin(PeerName::from_u64(1), peer, now);
+        let remotes = [20_001, 20_002].map(|port| SocketAddr::from(([192, 0, 2, 2], port)));
+        for remote in remotes {
+            searches.get_mut(peer).unwrap().note_punch(remote, 6783);
+        }
+        let ports = remotes.map(|remote| searches.punched(peer, remote));
+        assert_eq!(ports, [Some(6783); 2]);
+    }
 }

@@ -311,7 +311,7 @@ impl Links<'_> {
         }
         let remote = SocketAddr::new(theirs, offer.punch_port);
         if let Some(search) = self.dials.searches.get_mut(peer) {
-            search.punched = Some((remote, if udp_port == 0 { offer.port } else { udp_port }));
+            search.note_punch(remote, if udp_port == 0 { offer.port } else { udp_port });
         }
         info!(conn = %format!("->[{remote}]"), %peer, "attempting connection through NAT");
         let link = offer
