@@ -26,5 +26,6 @@ pub mod receive;
 pub mod replay;
 mod reverse_path;
 pub mod segment;
+mod streak;
 pub mod train;
 pub mod ways;

@@ -220,8 +220,9 @@ pub struct Switch {
     remote_label: String,
     /// The remote announced no list: one tunnel, no indices on the wire.
     compatibility: bool,
-    /// How many kinds both ends know.
-    common: usize,
+    /// How many indices the peer may use. The TCP tunnel's is among them even if this end has none: a reload can take
+    /// it from a link without the peer knowing.
+    indices: usize,
     /// The first choice first.
     entries: Vec<Entry>,
     probation: Option<Duration>,
@@ -245,6 +246,7 @@ impl Switch {
             Some(theirs) => common_kinds(ours, theirs)?,
             None => vec![Kind::COMPATIBLE],
         };
+        let indices = kinds.len() + 1;
         kinds.extend(config.tcp_seed.map(|_| Kind::Tcp));
         let ranking = Ranking::new(&kinds, config);
         let entry = |kind: &Kind| {
@@ -261,7 +263,7 @@ impl Switch {
         let mut switch = Self {
             remote_label: config.remote_label.clone(),
             compatibility: theirs.is_none(),
-            common: kinds.len(),
+            indices,
             entries: ranking.kinds.iter().map(entry).collect(),
             probation: ranking.probation,
             best: None,
@@ -296,7 +298,7 @@ impl Switch {
         let Some(entry) = entries.find(|entry| entry.index == control.index) else {
             let index = control.index;
             // Not all of that list are used by every connection.
-            if index.is_some_and(|index| usize::from(index) >= self.common) {
+            if index.is_some_and(|index| usize::from(index) >= self.indices) {
                 warn!(
                     peer,
                     index, "ignoring overlay control beyond the common list"
@@ -572,7 +574,13 @@ impl Switch {
             }
             MachineOutput::Blocked(direction) => self.follow_blocked(index, direction),
             MachineOutput::OnHold => {
-                self.entries[index].health.on_hold = true;
+                let entry = &mut self.entries[index];
+                let is_news = !std::mem::replace(&mut entry.health.on_hold, true);
+                let blocked = entry.health.blocked;
+                if let Some(direction) = blocked.filter(|_| is_news && entry.may_await_handshake())
+                {
+                    warn_blocked(&self.remote_label, entry.kind, direction);
+                }
                 self.choose_or_fail(None);
             }
             MachineOutput::Released => {
@@ -591,7 +599,12 @@ impl Switch {
         (entry.health.established, entry.trusted_at) = (false, None);
         if !entry.is_last_resort() {
             entry.health.blocked = Some(direction);
-            warn_blocked(&self.remote_label, entry.kind, direction);
+            if entry.may_await_handshake() {
+                let (peer, overlay) = (&self.remote_label, entry.kind.name());
+                info!(peer, overlay, "the tunnel does not work yet");
+            } else {
+                warn_blocked(&self.remote_label, entry.kind, direction);
+            }
         }
         self.choose_again();
         self.say_whether_established();
@@ -659,6 +672,12 @@ impl Switch {
 impl Entry {
     fn is_last_resort(&self) -> bool {
         self.machine.as_ref().is_some_and(Machine::is_last_resort)
+    }
+
+    /// WireGuard repeats a handshake only after 5 s, and the first is lost if the other end is still settling on this link.
+    /// Until it has worked once, its silence is therefore worth a warning only when it is put on hold.
+    fn may_await_handshake(&self) -> bool {
+        self.kind == Kind::Wireguard && !self.has_worked
     }
 
     fn begin(&mut self, now: Instant) {

@@ -452,8 +452,13 @@ impl Plane {
     pub fn set_stream(&self, link: LinkId, socket: Option<std::net::TcpStream>) {
         self.streams.retain(|other| other != link);
         let socket = socket.filter(|_| self.shared.plan.load().link(link).is_some());
-        if let Some(Err(error)) = socket.map(|socket| self.streams.add(link, socket)) {
-            tracing::warn!(%error, "cannot use the connection of a TCP tunnel");
+        match socket.map(|socket| self.streams.add(link, socket)) {
+            // The peer has reset it already, because it has lost the link or asks for a new connection.
+            Some(Err(error)) if error.kind() == io::ErrorKind::NotConnected => {
+                tracing::info!(%error, "TCP tunnel closed");
+            }
+            Some(Err(error)) => tracing::warn!(%error, "cannot use the connection of a TCP tunnel"),
+            Some(Ok(())) | None => {}
         }
     }
 

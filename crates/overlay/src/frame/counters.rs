@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::frame::streak::Streak;
+
 /// Why a frame or datagram was not passed on. Each has a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DropReason {
@@ -190,6 +192,8 @@ pub struct Tally {
     drops: [AtomicU64; DropReason::ALL.len()],
     sent: Volume,
     received: Volume,
+    /// For how long datagrams have failed to decrypt.
+    pub(crate) undecryptable: Streak,
 }
 
 /// Each way has its own threads, and so its own line of the cache.

@@ -141,7 +141,10 @@ impl<F: Framing> ReceivePath<F> {
             Opened::Replayed(hop) => return hop.tally.count(DropReason::Replayed, counters),
             Opened::Forged(hop, error) => {
                 hop.tally.count(DropReason::Undecryptable, counters);
-                return outlet.complain(hop.remote, &error);
+                if hop.tally.undecryptable.is_lasting(scene.now_millis) {
+                    outlet.complain(hop.remote, &error);
+                }
+                return;
             }
         };
         let from = opening.source();

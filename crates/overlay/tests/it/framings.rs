@@ -111,6 +111,7 @@ fn replayed_tampered_and_foreign_datagrams_are_dropped() {
     let last = spoilt.arena.len() - 1;
     spoilt.arena[last] ^= 1;
     foreign.arena[4] = 77;
+    let mut still_spoilt = copy(&spoilt);
     let mut out = Buffers::new(true);
     for input in [&mut first, &mut again, &mut spoilt, &mut foreign] {
         hosts[1].receive(input, &mut out);
@@ -121,6 +122,8 @@ fn replayed_tampered_and_foreign_datagrams_are_dropped() {
         (DropReason::Replayed, 1),
     ];
     assert_eq!(hosts[1].drops(), dropped);
+    assert!(out.complaints.is_empty(), "one failure is only counted");
+    hosts[1].receive_at(10_000, &mut still_spoilt, &mut out);
     assert_eq!(out.complaints, ["not authentic"]);
     assert_eq!(out.runs.len(), 1);
 }

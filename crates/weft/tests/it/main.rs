@@ -77,6 +77,7 @@ mod netns_policy;
 mod netns_ports;
 mod netns_reach;
 mod netns_real_hosts;
+mod netns_recovery_log;
 mod netns_released;
 mod netns_security;
 mod netns_stale_links;

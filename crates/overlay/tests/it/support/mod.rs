@@ -266,11 +266,16 @@ impl Host {
 
     /// One batch of everything in `input`, whoever it was sent to.
     pub(crate) fn receive(&mut self, input: &mut Buffers, out: &mut Buffers) {
+        self.receive_at(0, input, out);
+    }
+
+    /// The same at a later time.
+    pub(crate) fn receive_at(&mut self, now_millis: u64, input: &mut Buffers, out: &mut Buffers) {
         let (plan, macs, counters) = (&self.plan, &self.macs, &self.counters);
         let scene = Scene {
             plan,
             macs: (!self.has_programs).then_some(macs),
-            now_millis: 0,
+            now_millis,
             counters,
         };
         for run in input.runs.drain(..) {
