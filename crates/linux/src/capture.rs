@@ -32,12 +32,23 @@ impl Capture {
     /// Begins to keep frames of one type, and IP packets of `least_bytes` to `most_bytes`. The kernel leaves out the rest, so
     /// bulk traffic and its acknowledgements need not crowd these out.
     pub fn open(ethertype: u16, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
+        Self::bind(0, ethertype, least_bytes, most_bytes)
+    }
+
+    /// Begins to keep the IP packets of `least_bytes` to `most_bytes` that one interface sends. On a bridge, these are the
+    /// packets that the host itself sends or routes into it.
+    pub fn open_on(index: u32, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
+        // No frame has the type 0.
+        Self::bind(index, 0, least_bytes, most_bytes)
+    }
+
+    fn bind(index: u32, ethertype: u16, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
         // Without a protocol it hears nothing until it is bound, so nothing gets past the filter.
         let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_DGRAM.into(), None)?;
         socket.attach_filter(&filter(ethertype, least_bytes, most_bytes))?;
         set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
         socket.set_nonblocking(true)?;
-        socket.bind(&link_address(0, libc::ETH_P_ALL)?)?;
+        socket.bind(&link_address(index, libc::ETH_P_ALL)?)?;
         let packet = vec![0; most_bytes.into()];
         Ok(Self { socket, packet })
     }

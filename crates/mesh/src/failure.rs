@@ -22,6 +22,9 @@ pub(crate) const PROBABLY_WRONG_PASSPHRASE: &str =
 pub(crate) const FULL_HERE: &str = "Connection limit reached";
 pub(crate) const FULL_THERE: &str = "the peer has reached its connection limit";
 
+/// How the error ends for a link whose packets would be carried by Weft itself.
+pub const INSIDE_OVERLAY: &str = "the path to this address leads through Weft's own network";
+
 /// Why a connection failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
@@ -35,6 +38,8 @@ pub enum Cause {
     FullHere,
     /// The other host has.
     FullThere,
+    /// The path to the address leads through Weft's own network.
+    InsideOverlay,
     /// The TCP connection was refused.
     Refused,
     /// Nothing responded, or an ICMP error did.
@@ -54,6 +59,8 @@ impl Cause {
             Some(Self::FullHere)
         } else if error.starts_with(FULL_THERE) {
             Some(Self::FullThere)
+        } else if error.ends_with(INSIDE_OVERLAY) {
+            Some(Self::InsideOverlay)
         } else if error.ends_with(": connect: connection refused") {
             Some(Self::Refused)
         } else {
@@ -70,7 +77,8 @@ pub(crate) struct Rejections(BTreeMap<IpAddr, (Cause, Range<Instant>)>);
 impl Rejections {
     /// Records a failed handshake, if its cause is a common one.
     pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
-        if let Some(cause) = Cause::of(error) {
+        // Introductions lead to such paths by themselves, and the operator has nothing to fix.
+        if let Some(cause) = Cause::of(error).filter(|cause| *cause != Cause::InsideOverlay) {
             self.insert(remote, cause, now);
         }
     }

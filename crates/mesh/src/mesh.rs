@@ -287,6 +287,12 @@ impl Mesh {
         }
     }
 
+    /// Returns whether a link is a connection whose tunnels work.
+    pub fn is_established(&self, link: LinkId) -> bool {
+        let introduced = self.table.find_introduced(link);
+        introduced.is_some_and(|it| it.is_established)
+    }
+
     /// How log lines name a link: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. Empty for a link
     /// that ended.
     pub fn log_label(&self, link: LinkId) -> String {

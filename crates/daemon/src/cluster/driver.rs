@@ -497,7 +497,11 @@ impl Driver {
                 return self.links.send(link, bytes).is_err().then_some(link);
             }
             Output::Close { link } => self.links.part(link),
-            Output::Program(table) => self.plane.program(table),
+            Output::Program(table) => {
+                self.plane.program(table);
+                let mesh = self.node.mesh();
+                self.links.follow_tunnels(|link| mesh.is_established(link));
+            }
             Output::Correct(correction) => self.plane.correct(&correction),
             Output::Probe(probe) => self.plane.probe(probe),
             Output::Query(peer, bytes) => self.shared.queries.receive(peer, &bytes),

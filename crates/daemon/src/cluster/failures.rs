@@ -106,6 +106,10 @@ fn condition(cause: Cause, peer: &str, error: &str) -> Condition {
             Kind::ConnLimit,
             format!("{peer} has reached its connection limit"),
         ),
+        Cause::InsideOverlay => (
+            Kind::PeerInsideOverlay,
+            format!("the path to {peer} leads through Weft's own network"),
+        ),
         Cause::Refused => (
             Kind::PeerNotListening,
             format!("{peer} refused the TCP connection, so Weft is probably not running there"),

@@ -6,6 +6,7 @@
 //! dropped.
 
 mod accept_queue;
+mod nesting;
 mod stale;
 mod streams;
 
@@ -23,6 +24,7 @@ use wire::LinkId;
 use linux::inherited;
 use linux::path::TcpPath;
 use mesh::TokenBucket;
+use mesh::failure::INSIDE_OVERLAY;
 use mesh::status::no_answer;
 use overlay::tunnel::Token;
 use rustix::io::Errno;
@@ -34,6 +36,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::base::clock::{self, sleep_until};
 use crate::base::task::{Pause, Task, Tasks, wait_to_be_stopped};
 use accept_queue::AcceptQueue;
+use nesting::{Detector, Origin, Path};
 
 /// The capacity of the driver's event queue. At `READ_BYTES` per event, it holds at most 4 MiB.
 const EVENTS_MAX: usize = 256;
@@ -131,6 +134,7 @@ pub struct Links {
     /// The addresses that have not responded since they were last dialled.
     unanswered: BTreeSet<SocketAddr>,
     streams: streams::Awaited,
+    nesting: Detector,
 }
 
 /// The state of one link. It has no queue while it is being dialled.
@@ -148,6 +152,9 @@ struct Entry {
     _task: Task,
     writer: Option<Task>,
     stream: Weak<TcpStream>,
+    /// Whether the link's tunnels worked when routes last changed, and how its reader hears that they have stopped.
+    is_established: bool,
+    tunnels_failed: Arc<Notify>,
 }
 
 /// The link's send queue is full.
@@ -168,9 +175,25 @@ impl Links {
                 accepted: 0,
                 unanswered: BTreeSet::new(),
                 streams: streams::Awaited::default(),
+                nesting: Detector::default(),
             },
             receiver,
         )
+    }
+
+    /// Refuses and ends links whose packets would enter this bridge.
+    pub fn keep_outside(&mut self, bridge: &str) {
+        self.nesting = Detector::new(bridge, &self.tasks);
+    }
+
+    /// Has the path of each link checked whose tunnels have stopped working since the last call.
+    pub fn follow_tunnels(&mut self, is_established: impl Fn(LinkId) -> bool) {
+        for (link, entry) in &mut self.entries {
+            let works = is_established(*link);
+            if std::mem::replace(&mut entry.is_established, works) && !works {
+                entry.tunnels_failed.notify_one();
+            }
+        }
     }
 
     /// Returns the channel on which listeners send accepted connections.
@@ -206,8 +229,10 @@ impl Links {
 
     fn start_dial(&mut self, link: LinkId, remote: SocketAddr, port: u16, timeout: Duration) {
         let (events, from) = (self.events.clone(), (self.bind, port));
+        let nesting = self.nesting.clone();
         let task = self.tasks.spawn("dial", async move {
-            let result = dial(remote, from, timeout).await;
+            let dialled = dial(remote, from, timeout);
+            let result = nesting.dial(from.0, remote, dialled).await;
             let _ = events.send(LinkEvent::Dialled(link, result)).await;
         });
         self.entries.insert(link, Entry::dialling(remote, task));
@@ -240,18 +265,29 @@ impl Links {
     pub fn adopt(&mut self, stream: TcpStream) -> LinkId {
         let link = LinkId::inbound(self.accepted);
         self.accepted += 1;
-        self.run(link, stream);
+        self.start(link, stream, Origin::Accepted);
         link
     }
 
-    /// Starts reading and writing a link.
+    /// Starts reading and writing a link that was dialled.
     pub fn run(&mut self, link: LinkId, stream: TcpStream) {
+        self.start(link, stream, Origin::Dialled);
+    }
+
+    fn start(&mut self, link: LinkId, stream: TcpStream, origin: Origin) {
         let stream = Arc::new(stream);
         let (queue, receiver) = mpsc::channel(QUEUE_MESSAGES_MAX);
-        let reader = self.tasks.spawn(
-            "link reader",
-            read(link, stream.clone(), self.events.clone()),
-        );
+        let tunnels_failed = Arc::<Notify>::default();
+        let reading = read(link, stream.clone(), self.events.clone());
+        let path = Path::of(&stream);
+        let reading = (self.nesting.clone()).guard(path, origin, tunnels_failed.clone(), reading);
+        let events = self.events.clone();
+        let reader = self.tasks.spawn("link reader", async move {
+            if reading.await.is_err() {
+                let error = INSIDE_OVERLAY.to_owned();
+                let _ = events.send(LinkEvent::Ended(link, error)).await;
+            }
+        });
         let written_bytes = Arc::<AtomicUsize>::default();
         let writer = self.tasks.spawn(
             "link writer",
@@ -271,6 +307,8 @@ impl Links {
             _task: reader,
             writer: Some(writer),
             stream: Arc::downgrade(&stream),
+            is_established: false,
+            tunnels_failed,
         };
         let before = self.entries.insert(link, entry);
         if let Some(remote) = before.and_then(|entry| entry.dialled) {
@@ -331,7 +369,7 @@ impl Links {
         unsent: Vec<u8>,
     ) -> Result<(), QueueFull> {
         self.accepted = self.accepted.max(link.next());
-        self.run(link, stream);
+        self.start(link, stream, Origin::Resumed);
         self.send(link, unsent)
     }
 
@@ -366,6 +404,8 @@ impl Entry {
             _task: task,
             writer: None,
             stream: Weak::new(),
+            is_established: false,
+            tunnels_failed: Arc::default(),
         }
     }
 }

@@ -174,7 +174,23 @@ impl Netlink {
 
     /// The index of the interface that packets to an address leave by; `None` if there is no way.
     pub fn way_to(&mut self, ip: IpAddr) -> Result<Option<u32>, LinkError> {
-        let query = RouteNetlinkMessage::GetRoute(lookup(ip));
+        self.way_between(None, ip)
+    }
+
+    /// The same for packets from one of this host's addresses, which routing rules can send another way.
+    pub fn way_between(
+        &mut self,
+        source: Option<IpAddr>,
+        ip: IpAddr,
+    ) -> Result<Option<u32>, LinkError> {
+        let mut query = lookup(ip);
+        if let Some(source) = source {
+            query.header.source_prefix_length = query.header.destination_prefix_length;
+            query
+                .attributes
+                .push(RouteAttribute::Source(address(source)));
+        }
+        let query = RouteNetlinkMessage::GetRoute(query);
         let answer = match self.get(query, "find the route to", &ip.to_string()) {
             Ok(answer) => answer,
             Err(LinkError::Refused { .. }) => return Ok(None),

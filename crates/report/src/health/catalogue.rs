@@ -126,6 +126,9 @@ catalogue! {
     /// A configured peer refuses the TCP connection.
     PeerNotListening, "peer-not-listening", Warning,
         "run 'weft launch' on that host and check its port and firewall, or remove the peer with 'weft forget'";
+    /// The address of a configured peer is reached through Weft's own network.
+    PeerInsideOverlay, "peer-inside-overlay", Warning,
+        "name the peer by an address that works without Weft, or keep the VPN from using exposed addresses";
     /// This host or a configured peer has reached its connection limit.
     ConnLimit, "conn-limit", Warning,
         "raise --conn-limit on the full host, or give the other host another peer";

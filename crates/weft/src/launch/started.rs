@@ -25,13 +25,14 @@ const PEER_WAIT: Duration = Duration::from_secs(2);
 const PEER_POLL: Duration = Duration::from_millis(25);
 
 /// The health conditions that `launch` itself prints.
-const SHOWN: [Kind; 10] = [
+const SHOWN: [Kind; 11] = [
     Kind::RangesDiffer,
     Kind::FirewallBlocks,
     Kind::PassphraseWrong,
     Kind::PassphraseOneSided,
     Kind::TcpBlocked,
     Kind::PeerNotListening,
+    Kind::PeerInsideOverlay,
     Kind::PeersUnresolved,
     Kind::ProxyUnauthenticated,
     Kind::WaitProgramUnusable,

@@ -1,6 +1,7 @@
 //! `weft wg` as others use it: by `wg`, `ip` and `wg-quick`, in real namespaces.
 
 mod ifupdown_and_networkd;
+mod nesting;
 mod surroundings;
 
 use std::cell::Cell;

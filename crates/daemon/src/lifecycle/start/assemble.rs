@@ -166,6 +166,7 @@ fn open_links(
     tasks: &Tasks,
 ) -> anyhow::Result<(Links, mpsc::Receiver<LinkEvent>)> {
     let (mut links, events) = Links::new(config.mesh.listen, tasks.clone());
+    links.keep_outside(&config.host.bridge);
     for (link, stream, unsent) in resumed {
         links.resume(link, tokio::net::TcpStream::from_std(stream)?, unsent)?;
     }
