@@ -205,11 +205,11 @@ fn restart_unnoticed(plan: &Plan, seed: u64) -> Result<(), Violation> {
     }
     let (kept, lost) = (check::live(0, &kept), check::live(0, &lost));
     let (mut has_dropped, mut saw_it_go) = (vec![false; last + 1], vec![false; last + 1]);
-    while world.now() < heal_at + Duration::from_secs(10) {
+    while world.now() < heal_at + Duration::from_secs(7) {
         if world.now() == heal_at {
             world.befall(&Event::Heal)?;
         }
-        world.run_until(world.now() + Duration::from_millis(2))?;
+        world.run_until(world.now() + Duration::from_millis(1))?;
         for (site, peer) in world.peers.iter().enumerate() {
             let serves = |name| peer.book.names().any(|(live, _)| live == name);
             if has_dropped[site] && serves(&lost) {

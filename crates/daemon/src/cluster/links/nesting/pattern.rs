@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn arbitrary_packets_cause_no_panic_and_take_bounded_memory() {
         let mut sightings = Sightings::default();
-        for seed in 0..20_000 {
+        for seed in 0..40_000 {
             let bytes = (0..mix(seed) % 48).map(|at| mix(seed << 8 | at).to_le_bytes()[0]);
             sightings.add(&bytes.collect::<Vec<u8>>());
         }
