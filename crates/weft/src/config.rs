@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::passphrase::Files;
 use daemon::base::config::{
     AdminGroup, Config, EncryptedPath, HostOptions, HttpOptions, MTU_WITHOUT_FASTDP_BYTES,
     MeshOptions, PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
@@ -72,15 +73,15 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// Returns the value of `--password-file`, unless `--password` overrides it.
+    fn password_file_flag(&self) -> Option<&str> {
+        let path = self.args.encryption.password_file.as_deref();
+        path.filter(|_| !self.is_password_given())
+    }
+
     /// Returns the absolute path of the passphrase's file, if that can be read again.
     pub(crate) fn password_file(&self) -> Option<String> {
-        match self
-            .args
-            .encryption
-            .password_file
-            .as_deref()
-            .filter(|_| !self.is_password_given())?
-        {
+        match self.password_file_flag()? {
             "-" => variables::read(variables::LAUNCHED_PASSWORD_FILE),
             path => passphrase::lasting_path(path),
         }
@@ -109,8 +110,15 @@ impl<'a> Options<'a> {
                          the flags, the environment or the settings file";
             return Err(Failure::exit(1, wrong));
         }
-        config.mesh.secondary =
-            passphrase::read_secondary(self.secondary_file().as_deref(), password)?;
+        let secondary_file = self.secondary_file();
+        let secondary = passphrase::read_secondary_file(secondary_file.as_deref(), password)?;
+        let secondary_is_primary = passphrase::are_same(secondary.as_ref(), password);
+        config.passphrase_files = password.map(|_| Files {
+            primary: passphrase::source(self.password_file_flag()),
+            secondary: secondary_file.filter(|_| secondary.is_some()),
+            secondary_is_primary,
+        });
+        config.mesh.secondary = secondary.filter(|_| !secondary_is_primary);
         config.mesh.password = password.cloned();
         Ok(config)
     }
@@ -136,6 +144,7 @@ impl<'a> Options<'a> {
             proxy: self.proxy()?,
             plugin: self.plugin()?,
             kubernetes: None,
+            passphrase_files: None,
             shown_options: self.given.shown(),
             flags: self.given.redacted(),
         })

@@ -1,10 +1,13 @@
 //! `upgrade` and `reload`: another process takes the daemon's place (docs/internals/upgrade.md).
 
+mod passphrase;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
+use api::passphrase::{FILES_ROUTE, Files};
 use api::v1::Status;
 use daemon::base::store::Lock;
 use serde_json::json;
@@ -12,8 +15,10 @@ use wire::quote::printable;
 
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
+use crate::hints;
 use crate::privilege::need_root;
 use crate::variables::{run_dir, state_dir};
+use passphrase::{Reading, round};
 
 /// The flags and peers of a daemon, by name.
 type Settings = BTreeMap<String, String>;
@@ -21,71 +26,83 @@ type Settings = BTreeMap<String, String>;
 pub(crate) fn upgrade(client: &Client) -> Outcome {
     let program = std::env::current_exe().context("locating the weft binary")?;
     let (path, version) = (program.display(), env!("CARGO_PKG_VERSION"));
-    let before = client.get_json::<Status>("/v1/status").ok();
+    let before = status(client);
     hand_over(client, Some(&program))?;
-    let done = match before.filter(|before| before.version != version) {
+    let mut done = match before.as_ref().filter(|before| before.version != version) {
         Some(before) => format!(
             "upgraded from {} to {version}: the daemon now runs {path}",
             before.version
         ),
         None => format!("upgraded: the daemon now runs {path}, version {version}"),
     };
+    let now = status(client);
+    if let Some(round) = round(before.as_ref(), now.as_ref()) {
+        done += &format!("; {round}");
+    }
+    // The upgrade itself has succeeded, whatever became of the passphrase files.
+    let reading = reading(client, now.as_ref());
+    hints::warn(
+        reading
+            .problem
+            .map(|it| format!("{}; {}", it.cause, it.fix)),
+    );
     confirm(client, &done)
 }
 
 pub(crate) fn reload(client: &Client) -> Outcome {
     let settings = || client.get_json::<Settings>("/v1/settings").ok();
-    let status = || client.get_json::<Status>("/v1/status").ok();
-    let (before, status_before) = (settings(), status());
+    let (settings_before, before) = (settings(), status(client));
     hand_over(client, None)?;
-    let status_now = status();
-    let round = status_before
-        .zip(status_now.as_ref())
-        .and_then(|(before, now)| round(&before, now));
-    let changed = before
+    let now = status(client);
+    let round = round(before.as_ref(), now.as_ref());
+    let changed = settings_before
         .zip(settings())
-        .map(|(before, now)| Vec::from_iter(changes(&before, &now).into_iter().chain(round)));
+        .map(|(before, now)| changes(&before, &now));
+    let changed = changed.map(|changed| Vec::from_iter(changed.into_iter().chain(round)));
+    let Reading { remark, problem } = reading(client, now.as_ref());
+    let is_unchanged = changed.as_ref().is_some_and(Vec::is_empty);
+    let has_lost_secondary = before.is_some_and(|it| it.secondary_passphrase.is_some())
+        && now.is_some_and(|it| it.secondary_passphrase.is_none());
     let done = match changed {
-        Some(changed) if changed.is_empty() => {
-            let hint = format!(
-                "the arguments of '{} launch' override the settings file, and a passphrase that is not in a file needs a restart",
-                client.program
-            );
-            let is_encrypted = status_now.is_some_and(|it| it.encryption);
-            let files = if is_encrypted {
-                "; any passphrase files were read again"
-            } else {
-                ""
-            };
-            format!(
-                "reloaded: no setting changed{files}\n{}",
-                crate::hints::line(&hint)
-            )
-        }
+        Some(_) if is_unchanged => "reloaded: no setting changed".to_owned(),
         Some(changed) => format!("reloaded: {}", changed.join(", ")),
         // Release 0.1.0 does not report its settings.
         None => "reloaded: the daemon now runs with the current settings".to_owned(),
     };
-    confirm(client, &done)
+    if let Some(problem) = problem {
+        // Such a reload can only have been meant to change the passphrase.
+        if problem.may_hide_change && (is_unchanged || has_lost_secondary) {
+            let (program, cause, fix) = (client.program, problem.cause, hints::line(&problem.fix));
+            return Err(Failure::exit(
+                1,
+                format!("{program}: {cause} ({done})\n{fix}"),
+            ));
+        }
+        hints::warn([format!("{}; {}", problem.cause, problem.fix)]);
+    }
+    if !is_unchanged {
+        return confirm(client, &done);
+    }
+    let hint = hints::line(&format!(
+        "the arguments of '{} launch' override the settings file, and a passphrase that is not in a file needs a restart",
+        client.program
+    ));
+    let remark = remark.map(|it| format!("; {it}")).unwrap_or_default();
+    confirm(client, &format!("{done}{remark}\n{hint}"))
 }
 
-/// Names the round of a change of the passphrase that lies between two states of this host.
-fn round(before: &Status, now: &Status) -> Option<String> {
-    let done = match (
-        before.secondary_passphrase.as_deref(),
-        now.secondary_passphrase.as_deref(),
-    ) {
-        (_, Some("old")) if now.passphrase_replaced => "swapped the passphrases",
-        (Some("old"), Some("new")) if now.passphrase_replaced => {
-            "swapped the passphrases back: the old one is the primary again"
-        }
-        _ if now.passphrase_replaced => "replaced the primary passphrase",
-        (None, Some(_)) => "added the secondary passphrase",
-        (Some("old"), None) => "removed the old passphrase",
-        (Some(_), None) => "removed the new passphrase: the old one stays in use",
-        _ => return None,
-    };
-    Some(done.to_owned())
+fn status(client: &Client) -> Option<Status> {
+    client.get_json("/v1/status").ok()
+}
+
+/// Asks the daemon which passphrase files it has read.
+fn reading(client: &Client, status: Option<&Status>) -> Reading {
+    match client.get_json::<Option<Files>>(FILES_ROUTE) {
+        Ok(Some(files)) => Reading::of(&files, client.program),
+        Ok(None) => Reading::default(),
+        Err(_) if status.is_some_and(|it| !it.encryption) => Reading::default(),
+        Err(_) => Reading::unreported(client.program),
+    }
 }
 
 /// Describes each setting that differs, such as `dns-ttl 1 -> 5`.
@@ -146,6 +163,6 @@ fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
     };
     Err(Failure::exit(
         code,
-        format!("{program}: {why}\n{}", crate::hints::line(&hint)),
+        format!("{program}: {why}\n{}", hints::line(&hint)),
     ))
 }

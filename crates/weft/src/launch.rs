@@ -189,7 +189,9 @@ fn start_supervisor(
     if args.launch.no_restart {
         command.arg("--no-restart");
     }
-    let file = Options::new(&args.daemon, given).password_file();
+    // An adopted daemon keeps its file. Without it, a crash would undo any later change of the passphrase.
+    let adopted = orphan().and_then(|it| it.variable(LAUNCHED_PASSWORD_FILE));
+    let file = adopted.or_else(|| Options::new(&args.daemon, given).password_file());
     command.env(
         LAUNCHED_PASSWORD_FILE,
         file.filter(|_| password.is_some()).unwrap_or_default(),

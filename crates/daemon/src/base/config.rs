@@ -47,6 +47,8 @@ pub struct Config {
     pub plugin: Option<PluginOptions>,
     /// Present if the daemon runs as `weft kube`.
     pub kubernetes: Option<KubernetesOptions>,
+    /// The passphrase files that were read, if there is a passphrase.
+    pub passphrase_files: Option<api::passphrase::Files>,
     /// The flags that were given or read from the settings file, without secrets.
     pub flags: BTreeMap<String, String>,
     /// The flags, formatted for the log.

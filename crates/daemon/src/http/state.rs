@@ -33,6 +33,8 @@ pub(crate) struct Api {
     pub(crate) commands: Arc<Commands>,
     /// The passphrase, to compare with that of a second `launch`.
     pub(crate) password: Option<Password>,
+    /// The passphrase files that this daemon has read.
+    pub(crate) passphrase_files: Option<api::passphrase::Files>,
     /// The flags and peers of this daemon, without secrets.
     pub(crate) settings: BTreeMap<String, String>,
 }

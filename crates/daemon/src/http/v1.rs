@@ -34,6 +34,10 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/rotate-keys", post(rotate_keys))
         .route("/verify-encryption", post(verify_encryption))
         .route("/passphrase", get(compare_passphrase))
+        .route(
+            "/passphrase-files",
+            get(async |State(app): Shared| Json(app.passphrase_files.clone())),
+        )
 }
 
 async fn status(State(app): Shared) -> Result<Response, Refusal> {

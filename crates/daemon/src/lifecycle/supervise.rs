@@ -86,6 +86,19 @@ impl Orphan {
         let words = words.trim_end_matches('\0').split('\0').skip(1);
         Some(words.map(str::to_owned).collect())
     }
+
+    /// Returns the value of one of the daemon's environment variables, unless it is empty.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let environment = std::fs::read(format!("/proc/{}/environ", self.id)).ok()?;
+        let mut entries = environment.split(|byte| *byte == 0);
+        let value = entries.find_map(|it| {
+            str::from_utf8(it)
+                .ok()?
+                .strip_prefix(name)?
+                .strip_prefix('=')
+        });
+        value.filter(|it| !it.is_empty()).map(str::to_owned)
+    }
 }
 
 /// The signals that stop a supervisor and its daemon.
@@ -278,6 +291,11 @@ pub fn orphan(state_dir: &Path, run_dir: &Path) -> Option<Orphan> {
     let has = |wanted: &[u8]| environment.split(|byte| *byte == 0).any(|v| v == wanted);
     let restart = !has([NO_RESTART, "=1"].concat().as_bytes());
     has(&ours).then_some(Orphan { id, restart })
+}
+
+/// Returns whether this process descends from the supervisor of a run directory.
+pub fn is_supervised(run_dir: &Path) -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| path == run_dir.join(NOTIFY_NAME))
 }
 
 /// Adopts a process that is not our child. Returns `None` if it has exited.

@@ -7,13 +7,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
+use api::passphrase::Source;
 use daemon::base::passphrase::CHANGED_MARK;
+use daemon::lifecycle::supervise::is_supervised;
 use mesh::Password;
 use zeroize::Zeroizing;
 
 use crate::encoding::take_text;
 use crate::error::Failure;
-use crate::variables::run_dir;
+use crate::variables::{LAUNCHED_PASSWORD_FILE, run_dir};
 
 /// Size limit of a passphrase with its line end. That is the capacity of the pipe through which a daemon gets it.
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -68,11 +70,16 @@ fn read_line(path: &str) -> anyhow::Result<Option<Password>> {
 /// no other user can have put there.
 pub(crate) fn lasting_path(path: &str) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
+    let is_lasting = is_common_file(&path) && !path.ancestors().any(is_planted);
+    is_lasting.then(|| path.into_os_string().into_string().ok())?
+}
+
+/// Returns whether an absolute path names a regular file, and the same one in every process.
+fn is_common_file(path: &Path) -> bool {
     let is_own = ["/dev/stdin", "/dev/fd", "/proc"]
         .iter()
         .any(|it| path.starts_with(it));
-    let is_lasting = path.is_file() && !is_own && !path.ancestors().any(is_planted);
-    is_lasting.then(|| path.into_os_string().into_string().ok())?
+    path.is_file() && !is_own
 }
 
 /// Returns whether another user owns this entry of a directory that anybody can write to, such as `/tmp`.
@@ -102,10 +109,33 @@ pub(super) fn read_launched(file: Option<&str>) -> Result<Option<Password>, Fail
         return Ok(piped);
     }
     let found = read_file(file)?;
-    if found.as_ref().map(Password::id) != piped.as_ref().map(Password::id) {
+    if !are_same(found.as_ref(), piped.as_ref()) {
         std::fs::write(changed_mark(), "").context("recording that the passphrase has changed")?;
     }
     Ok(found)
+}
+
+/// Returns where a daemon with this value of `--password-file` gets its passphrase.
+pub(super) fn source(flag: Option<&str>) -> Source {
+    match flag {
+        None => Source::Fixed,
+        Some("-") => match std::env::var(LAUNCHED_PASSWORD_FILE) {
+            Err(_) if is_supervised(&run_dir()) => Source::Unknown,
+            Err(_) => Source::Fixed,
+            Ok(file) if file.is_empty() => Source::Fixed,
+            Ok(file) if lasting_path(&file).is_some() => Source::File(file),
+            Ok(file) if Path::new(&file).exists() => Source::Untrusted(file),
+            Ok(file) => Source::Missing(file),
+        },
+        Some(path) => std::path::absolute(path)
+            .ok()
+            .filter(|path| is_common_file(path))
+            .map_or(Source::Fixed, |it| Source::File(it.display().to_string())),
+    }
+}
+
+pub(super) fn are_same(one: Option<&Password>, other: Option<&Password>) -> bool {
+    one.map(Password::id) == other.map(Password::id)
 }
 
 /// Returns the path of [`CHANGED_MARK`], which a launch removes.
@@ -115,6 +145,14 @@ pub(crate) fn changed_mark() -> PathBuf {
 
 /// Reads the secondary passphrase. There is none if its file is missing or empty, or has the primary.
 pub(crate) fn read_secondary(
+    path: Option<&str>,
+    primary: Option<&Password>,
+) -> anyhow::Result<Option<Password>> {
+    Ok(read_secondary_file(path, primary)?.filter(|it| !are_same(Some(it), primary)))
+}
+
+/// Reads the file of the secondary passphrase, which may also have the primary.
+pub(super) fn read_secondary_file(
     path: Option<&str>,
     primary: Option<&Password>,
 ) -> anyhow::Result<Option<Password>> {
@@ -136,7 +174,7 @@ pub(crate) fn read_secondary(
         secondary.is_none() || primary.is_some(),
         "a secondary passphrase needs a primary one: give --password-file too"
     );
-    Ok(secondary.filter(|it| Some(it.id()) != primary.map(Password::id)))
+    Ok(secondary)
 }
 
 /// Reads into the memory that the passphrase stays in, so that no copy is left behind.

@@ -6,12 +6,13 @@ use std::rc::Rc;
 use lab::capture::Capture;
 use lab::guide::Guide;
 use lab::host::{Container, Host};
-use lab::namespace::Namespace;
+use lab::namespace::{Namespace, signal};
 use lab::polling::{wait_for, wait_until};
 use lab::steady::{self, Load, Seen};
 use lab::traffic::{assert_pings, ping, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 use lab::{Lab, PASSWORD, say};
+use rustix::process::Signal;
 
 const PATHS: [&str; 2] = ["sleeve", "wireguard"];
 /// The file in which the guide keeps the new passphrase.
@@ -169,11 +170,8 @@ fn three_rounds_keep_connections_between_containers() {
 fn hosts_restart_and_crash_in_the_middle_of_a_change() {
     let Some(lab) = Lab::encrypted() else { return };
     let ((hosts, containers), commands) = (network(&lab, "sleeve"), Commands::of_guide());
-    let crash = |host: &Host| {
-        let pid = host.kill_daemon();
-        wait_until("another daemon", || {
-            host.daemon_pid().is_some_and(|it| it != pid)
-        });
+    let crash_and_recover = |host: &Host| {
+        crash(host);
         wait_paths(&hosts, "sleeve");
     };
     commands.distribute(&hosts);
@@ -183,7 +181,7 @@ fn hosts_restart_and_crash_in_the_middle_of_a_change() {
             .for_each(|host| drop(run(host, &commands.rounds[0])));
         // The host that can only dial out needs its secondary for the first host, and later for the second.
         run(&hosts[0], &commands.rounds[1]);
-        crash(&hosts[2]);
+        crash_and_recover(&hosts[2]);
         run(&hosts[2], &commands.rounds[1]);
         hosts[2].weft(&["stop"]).ok();
         launch(&hosts[2], &hosts[0], "sleeve");
@@ -197,7 +195,7 @@ fn hosts_restart_and_crash_in_the_middle_of_a_change() {
             .iter()
             .for_each(|host| drop(run(host, &commands.rounds[2])));
         // Its supervisor was started with the old passphrase.
-        crash(&hosts[0]);
+        crash_and_recover(&hosts[0]);
     });
     assert_no_passphrase_trouble(&hosts);
 }
@@ -281,9 +279,110 @@ fn a_file_that_another_user_puts_in_a_shared_directory_is_not_read() {
         "{refused:?}"
     );
     plant("weft.passphrase");
-    let said = run(&a, "rm /etc/weft/weft.passphrase.secondary; weft reload");
-    assert!(said.contains("no setting changed"), "{said}");
+    run(&a, "rm /etc/weft/weft.passphrase.secondary");
+    assert_reload_fails(&a, "give the file to root");
     a.wait_established(1);
+    let said = run(&a, "chown 0 /etc/weft/weft.passphrase; weft reload");
+    assert!(said.contains("replaced the primary passphrase"), "{said}");
+}
+
+fn assert_reload_fails(host: &Host, why: &str) {
+    let answer = host.weft(&["reload"]);
+    assert!(answer.code == 1 && answer.err.contains(why), "{answer:?}");
+}
+
+/// Kills the daemon, and waits for the one that its supervisor starts.
+fn crash(host: &Host) {
+    let pid = host.kill_daemon();
+    wait_until("another daemon", || {
+        host.daemon_pid().is_some_and(|it| it != pid) && host.weft(&["status"]).code == 0
+    });
+}
+
+/// Returns a host with a passphrase file, and with the new passphrase beside it.
+fn prepared(lab: &Lab, commands: &Commands) -> Rc<Host> {
+    let hosts = lab.hosts(["a"]);
+    hosts[0].set_password(None);
+    write_secret(&hosts[0], "weft.passphrase", PASSWORD);
+    commands.distribute(&hosts);
+    Rc::clone(&hosts[0])
+}
+
+#[test]
+fn no_round_succeeds_on_a_daemon_that_was_not_told_its_passphrase_file() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let commands = Commands::of_guide();
+    let host = prepared(&lab, &commands);
+    launch(&host, &host, "sleeve");
+    // The launch of release 0.1.0 does not set this variable. The supervisor runs the script after a crash too.
+    let (program, weft) = (host.path("successor"), host.program());
+    let script = format!(
+        "#!/bin/sh\nunset WEFT_LAUNCHED_PASSWORD_FILE\nexec {} \"$@\"\n",
+        weft.display()
+    );
+    std::fs::write(&program, script).expect("written");
+    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o700)).expect("our file");
+    let answer = daemon::lifecycle::handover::request(&host.path("run"), Some(&program));
+    assert_eq!(answer.expect("it answers"), Ok(()));
+
+    let upgraded = run(&host, "weft upgrade");
+    assert!(upgraded.contains("release 0.1.0 launched"), "{upgraded}");
+    for lines in &commands.rounds[..2] {
+        run(&host, &lines.replace("weft reload", "true"));
+        assert_reload_fails(&host, "run 'weft stop', and launch it again");
+    }
+    host.weft(&["stop"]).ok();
+    launch(&host, &host, "sleeve");
+    let said = run(&host, &commands.rounds[2]);
+    assert!(said.contains("removed the old passphrase"), "{said}");
+    let said = run(&host, "weft reload");
+    let read = format!("read {} again", host.path("weft.passphrase").display());
+    assert!(said.contains(&read), "{said}");
+}
+
+#[test]
+fn a_reload_says_when_the_passphrase_has_no_file_and_a_swap_then_fails() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let commands = Commands::of_guide();
+    let host = prepared(&lab, &commands);
+    host.set_password(Some(PASSWORD));
+    let secondary = host.path("weft.passphrase.secondary");
+    host.launch(&[&format!(
+        "--secondary-password-file={}",
+        secondary.display()
+    )]);
+    let said = run(&host, "weft reload");
+    assert!(said.contains("the passphrase was not read again"), "{said}");
+    let said = run(&host, &commands.rounds[0]);
+    assert!(said.contains("added the secondary"), "{said}");
+    run(&host, &commands.rounds[1].replace("weft reload", "true"));
+    assert_reload_fails(&host, "the passphrases were not swapped");
+}
+
+#[test]
+fn a_supervisor_that_adopts_a_daemon_does_not_bring_the_old_passphrase_back() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let commands = Commands::of_guide();
+    let host = prepared(&lab, &commands);
+    launch(&host, &host, "sleeve");
+    signal(host.supervisor_pid().expect("it runs"), Signal::KILL);
+    wait_until("the supervisor to end", || host.supervisor_pid().is_none());
+    host.set_password(Some(PASSWORD));
+    wait_until("another supervisor", || {
+        host.try_launch(&[]);
+        host.supervisor_pid().is_some()
+    });
+    run(&host, &commands.rounds[2]);
+    crash(&host);
+
+    let new = std::fs::read_to_string(host.path("weft.passphrase")).expect("our file");
+    let new = mesh::Password::new(new.trim()).expect("not empty");
+    let url = format!(
+        "127.0.0.1:6784/v1/passphrase?salt=s&proof={}",
+        new.proof("s")
+    );
+    let found = host.shell(&format!("curl -sSf '{url}'")).ok();
+    assert!(found.contains("true"), "{found}");
 }
 
 fn capture(lab: &Lab, name: &str, namespace: &Namespace) -> Capture {

@@ -36,10 +36,11 @@ pub(super) fn restart_only(config: &Config) -> Vec<(String, String)> {
         plugin,
         // Such a daemon runs in the foreground, and never hands over.
         kubernetes: _,
+        passphrase_files,
         flags,
         shown_options,
     } = config;
-    reloadable!(flags, shown_options);
+    reloadable!(passphrase_files, flags, shown_options);
     if let Some(ProxyOptions {
         listen,
         tls,

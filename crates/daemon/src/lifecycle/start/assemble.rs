@@ -244,6 +244,7 @@ impl Core {
             bridge: config.host.bridge.clone(),
             commands: Arc::default(),
             password: config.mesh.password.clone(),
+            passphrase_files: config.passphrase_files.clone(),
             settings: config.settings(),
         });
         let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
