@@ -4,6 +4,7 @@
 //! authorises each request and `origin` refuses those from web pages. On a Unix socket, the file's permissions decide.
 
 mod attach;
+pub(crate) mod body;
 mod commands;
 mod control;
 mod descriptor;
@@ -25,25 +26,15 @@ mod v1;
 mod write_timeout;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Request};
-use axum::middleware::Next;
-use axum::response::Response;
-use http_body_util::LengthLimitError;
+use axum::middleware::from_fn;
 
 pub(crate) use commands::Commands;
 pub(crate) use error::{Answer, Refusal};
 pub(crate) use state::Api;
-use text::failure;
 pub(crate) use text::not_found;
 pub(crate) use text::text;
-
-/// The maximum size of a request body, in bytes. Thousands of peers fit.
-const BODY_BYTES_MAX: usize = 1 << 20;
-/// The timeout for reading a request body.
-const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Returns the routes of the control listener, with those of the container runtimes.
 pub(crate) fn control(api: Arc<Api>, runtime_routes: Router) -> Router {
@@ -62,7 +53,8 @@ pub(crate) fn control(api: Arc<Api>, runtime_routes: Router) -> Router {
         .route_layer(axum::middleware::from_fn_with_state(
             Arc::clone(&api.commands),
             commands::track,
-        ));
+        ))
+        .route_layer(from_fn(body::read));
     finish(routes, api)
 }
 
@@ -81,27 +73,10 @@ pub(crate) fn policy_metrics_only(api: Arc<Api>) -> Router {
     finish(status::policy_metrics_route(), api)
 }
 
+/// Authorises each request before any of the routes' own layers sees it. Only those of the control listener read a body.
 fn finish(routes: Router<Arc<Api>>, app: Arc<Api>) -> Router {
     routes
-        .route_layer(axum::middleware::from_fn(control::check))
+        .route_layer(from_fn(control::check))
         .fallback(not_found)
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(axum::middleware::from_fn(await_body))
         .with_state(app)
-}
-
-/// Reads the whole body before anything is done, so that no handler waits for a slow client.
-async fn await_body(request: Request, next: Next) -> Response {
-    let (parts, body) = request.into_parts();
-    let reading = axum::body::to_bytes(body, BODY_BYTES_MAX);
-    match tokio::time::timeout(BODY_TIME_MAX, reading).await {
-        Ok(Ok(bytes)) => next.run(Request::from_parts(parts, bytes.into())).await,
-        Ok(Err(error)) if is_too_large(&error) => failure(413, &"request body is too large"),
-        Ok(Err(error)) => failure(400, &error),
-        Err(_) => failure(408, &"request body did not arrive"),
-    }
-}
-
-fn is_too_large(error: &axum::Error) -> bool {
-    std::error::Error::source(error).is_some_and(|cause| cause.is::<LengthLimitError>())
 }

@@ -72,7 +72,8 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
     if is_open(&request) {
-        return counted(next.run(request).await).await;
+        // No open route takes a body, so it is not read.
+        return counted(next.run(request.map(|_| Body::empty())).await).await;
     }
     let error = "permission denied: only root on this host may do this";
     let hint = Kind::ControlDenied.remedy();

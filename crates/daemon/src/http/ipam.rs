@@ -303,6 +303,9 @@ impl From<Holding> for Owner {
 }
 
 async fn list(State(app): Shared) -> Response {
+    // Any client may ask, and each request gets its own copy of all addresses.
+    static LISTS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+    let _turn = LISTS.acquire().await;
     let list = async {
         let holdings = app.ask(List).await?;
         let owners: Vec<Owner> = holdings.into_iter().map(Owner::from).collect();

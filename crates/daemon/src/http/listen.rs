@@ -25,8 +25,9 @@ use linux::socket_owner::Connection;
 use rustix::fs::{Mode, fchmod};
 use rustix::net::sockopt::set_tcp_user_timeout;
 use socket2::{Domain, SockAddr, Socket, Type};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::control::Caller;
@@ -42,12 +43,22 @@ const CONNECTIONS_MAX: usize = 1024;
 const HEADER_MAX: Duration = Duration::from_secs(10);
 /// The maximum size of a request head, in bytes. A template in the URL fits.
 const HEADER_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a head without a place in [`LARGE_HEADS`], in bytes. It is the smallest buffer that hyper allows.
+const SMALL_HEADER_BYTES_MAX: usize = 8 << 10;
+/// For how long, and up to how many bytes, the input is discarded before a connection is closed.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+const LINGER_BYTES_MAX: u64 = 2 << 20;
 /// How long a client may read nothing of a response.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// How long a client may take to read a whole response.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// The listen backlog of a Unix socket.
 const BACKLOG: i32 = 1024;
+
+/// The connections of unprivileged clients, on all listeners together, that may send heads of the full size.
+static LARGE_HEADS: Semaphore = Semaphore::const_new(64);
+/// The lookups of a client's user that run at once. Each occupies a thread.
+static LOOKUPS: Semaphore = Semaphore::const_new(2);
 
 /// A bound socket that does not serve yet.
 #[derive(Debug)]
@@ -157,7 +168,10 @@ pub(crate) fn serve(
                         // The connection is already closed.
                         Err(_) => Caller::Visitor,
                     });
-                    async { Some((stream, caller.await, Passed::default())) }
+                    async {
+                        let _turn = LOOKUPS.acquire().await;
+                        Some((stream, caller.await, Passed::default()))
+                    }
                 };
                 run(listener, super::origin::guarded(router, loopback), who).await
             }
@@ -217,7 +231,7 @@ where
 
 /// Answers the requests of one connection.
 async fn answer(
-    stream: WriteTimeout<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
+    mut stream: WriteTimeout<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
     caller: Caller,
     passed: Passed,
     router: Router,
@@ -228,15 +242,30 @@ async fn answer(
         request.extensions_mut().insert(passed.clone());
         router.call(request)
     });
+    let place = (caller == Caller::Visitor).then(|| LARGE_HEADS.try_acquire());
+    let buffer_bytes = match place {
+        None | Some(Ok(_)) => HEADER_BYTES_MAX,
+        Some(Err(_)) => SMALL_HEADER_BYTES_MAX,
+    };
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_MAX)
-        .max_buf_size(HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service)
+        .max_buf_size(buffer_bytes)
+        .serve_connection(TokioIo::new(&mut stream), service)
         .await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "HTTP connection ended early");
+    drop(place);
+    match served {
+        Ok(()) => linger(stream).await,
+        Err(error) => tracing::debug!(%error, "HTTP connection ended early"),
     }
+}
+
+/// Discards what the client still sends. Closing at once would reset the connection of a client whose body was not read,
+/// and it might never see the response.
+async fn linger(stream: impl AsyncRead + Unpin) {
+    let (mut rest, mut sink) = (stream.take(LINGER_BYTES_MAX), tokio::io::sink());
+    // The connection is closed whatever the outcome.
+    let _ = tokio::time::timeout(LINGER_MAX, tokio::io::copy(&mut rest, &mut sink)).await;
 }
 
 #[cfg(test)]
@@ -247,9 +276,8 @@ mod tests {
     use rustix::fs::inotify;
     use rustix::io::Errno;
     use rustix::process::umask;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpStream;
-    use tokio::sync::Semaphore;
 
     use super::super::response_budget::budgeted;
     use super::*;

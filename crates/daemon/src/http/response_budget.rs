@@ -13,7 +13,7 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Budgeted<T, R> {
     }
 }
 
-/// Returns the bytes of a response, which release `room` when they are dropped.
+/// Returns the bytes of a body, which release `room` when they are dropped.
 pub(super) fn budgeted<T, R>(content: T, room: R) -> Bytes
 where
     T: AsRef<[u8]> + Send + 'static,

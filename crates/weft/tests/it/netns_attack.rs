@@ -12,6 +12,7 @@ mod datagrams;
 mod liar;
 mod links;
 mod requests;
+mod uploads;
 
 use lab::host::Host;
 

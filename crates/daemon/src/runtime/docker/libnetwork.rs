@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use anyhow::Context;
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -35,8 +35,6 @@ use drivers::{Complaint, NETWORKS};
 
 /// The content type of the plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";
-/// The size limit of a request body, in bytes.
-const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// The scope of the driver behind a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +98,7 @@ impl Bound {
         for (listener, kind) in self.sockets {
             let router = Router::new()
                 .fallback(post(answer))
-                .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+                .layer(axum::middleware::from_fn(crate::http::body::read))
                 .with_state((Arc::clone(&plugin), kind));
             kept.push(listen::serve(
                 tasks,
