@@ -14,7 +14,7 @@ use std::time::Duration;
 use names::upstream::ExchangeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -33,6 +33,9 @@ const QUESTION_BYTES_MAX: usize = 4096;
 const ANSWER_TIME: Duration = Duration::from_secs(10);
 /// The backoff after a failed accept, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The budget for all responses that wait for their client to read, in bytes.
+static UNSENT: Semaphore = Semaphore::const_new(8 << 20);
 
 /// A TCP query to an upstream resolver.
 #[derive(Debug)]
@@ -173,14 +176,14 @@ async fn converse(mut stream: TcpStream, from: IpAddr, feed: &Feed) -> io::Resul
         let Ok(answer) = answer.await else {
             return Ok(());
         };
-        timeout(ANSWER_TIME, write(&mut stream, &answer)).await??;
+        timeout(ANSWER_TIME, respond(&mut stream, answer, &UNSENT)).await??;
     }
 }
 
 /// Sends a query to an upstream resolver and returns the response.
 async fn ask(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    write(&mut stream, message).await?;
+    stream.write_all(&framed(message)?).await?;
     read(&mut stream, usize::from(u16::MAX)).await
 }
 
@@ -195,10 +198,52 @@ async fn read(stream: &mut TcpStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-/// Writes a length-prefixed message from a single buffer.
-async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+/// Writes a response. Fails if the client is not reading, and the response does not fit into `budget`.
+async fn respond(stream: &mut TcpStream, response: Vec<u8>, budget: &Semaphore) -> io::Result<()> {
+    let bytes = framed(&response)?;
+    drop(response);
+    // An error other than a full socket buffer recurs below.
+    let sent = stream.try_write(&bytes).unwrap_or(0);
+    if sent == bytes.len() {
+        return Ok(());
+    }
+    let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+    let _share = budget
+        .try_acquire_many(size)
+        .map_err(|_| io::ErrorKind::OutOfMemory)?;
+    stream.write_all(&bytes[sent..]).await
+}
+
+/// Returns a message with its length prefix, in a single buffer.
+fn framed(message: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
-    stream
-        .write_all(&[&length.to_be_bytes(), message].concat())
-        .await
+    Ok([&length.to_be_bytes(), message].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn without_a_budget_only_a_client_that_does_not_read_is_refused() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let client = TcpStream::connect(listener.local_addr().expect("bound")).await;
+        let mut client = client.expect("connect");
+        let (mut server, _) = listener.accept().await.expect("accept");
+        server.writable().await.expect("it is open");
+        let exhausted = Semaphore::new(0);
+        respond(&mut server, vec![7; 1000], &exhausted)
+            .await
+            .expect("the kernel takes it");
+        assert_eq!(
+            read(&mut client, 1000).await.expect("a response"),
+            [7; 1000]
+        );
+        let error = loop {
+            if let Err(error) = respond(&mut server, vec![0; 60_000], &exhausted).await {
+                break error;
+            }
+        };
+        assert_eq!(error.kind(), io::ErrorKind::OutOfMemory);
+    }
 }
