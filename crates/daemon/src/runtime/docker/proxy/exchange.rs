@@ -100,8 +100,9 @@ impl Connection {
                     tracing::warn!("refused a client: {error}");
                     framing::http2_refusal()
                 } else {
+                    let status = if is_busy(&error) { 503 } else { 400 };
                     let words = error.to_string();
-                    Refusal { status: 400, words }.message("", None)
+                    Refusal { status, words }.message("", None)
                 };
                 send(&mut self.to_client, &response).await?;
                 return Ok(Next::End);
@@ -113,7 +114,7 @@ impl Connection {
             match self.change(&asked.call, &request, &head).await? {
                 Ok(message) => (message, Rest::new(Body::Length(0))),
                 Err(refusal) => {
-                    let is_whole = refusal.status != 413;
+                    let is_whole = !matches!(refusal.status, 413 | 503);
                     let next = if is_whole { Next::Request } else { Next::End };
                     refuse(&mut self.to_client, &refusal, &request.method, &asked).await?;
                     return Ok(next);
@@ -140,7 +141,14 @@ impl Connection {
             self.to_client.flush().await?;
         }
         let body = self.client.body(Rest::new(request.body), CHANGED_BYTES_MAX);
-        let Some(body) = body.await? else {
+        let body = match body.await {
+            Err(error) if is_busy(&error) => {
+                let words = error.to_string();
+                return Ok(Err(Refusal { status: 503, words }));
+            }
+            read => read?,
+        };
+        let Some(body) = body else {
             return Ok(Err(Refusal {
                 status: 413,
                 words: format!("a request of more than {CHANGED_BYTES_MAX} bytes"),
@@ -209,6 +217,11 @@ impl Connection {
         let is_sent = talk.sent.load(Ordering::Acquire);
         Ok(if is_sent { next } else { Next::End })
     }
+}
+
+/// Returns whether a read failed because other connections have used up the budget for large messages.
+fn is_busy(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::OutOfMemory
 }
 
 /// Returns whether a request may have to be rewritten.

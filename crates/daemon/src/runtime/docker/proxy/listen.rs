@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rustix::net::sockopt::set_socket_keepalive;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::Error as TlsError;
@@ -27,10 +27,15 @@ use crate::runtime::docker::proxy_access::{Access, Follower, RETRY_PAUSE, TcpPor
 const CONNECTIONS_MAX: usize = 4096;
 /// The timeout of a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// How long a TLS handshake may take while other clients wait to begin theirs.
+const CROWDED_HANDSHAKE_MAX: Duration = Duration::from_secs(1);
 /// The backoff after a failed accept, as when there are no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The mode of a socket that only root may use.
 const OWN_MODE: u32 = 0o600;
+
+/// The TLS handshakes that run at once. Each buffers up to 64 KiB for a client that is not authenticated yet.
+static HANDSHAKES: Semaphore = Semaphore::const_new(256);
 
 /// The proxy's listening sockets, bound but not serving yet.
 pub(super) struct Sockets {
@@ -162,7 +167,7 @@ async fn serve_client(
     access: Option<watch::Receiver<Access>>,
 ) {
     let Some(mut access) = access else {
-        return Connection::new(changes, halves).run().await;
+        return converse(changes, halves).await;
     };
     // The Engine may have started since it was last inspected.
     let opened = tokio::time::timeout(2 * RETRY_PAUSE, access.wait_for(Access::is_open)).await;
@@ -173,7 +178,7 @@ async fn serve_client(
     };
     let serving = async {
         if let Some(halves) = secured(halves, tls).await {
-            Connection::new(changes, halves).run().await;
+            converse(changes, halves).await;
         }
     };
     // A restarted Engine may have stricter TLS settings, so a connection ends when the policy changes.
@@ -181,6 +186,11 @@ async fn serve_client(
         () = serving => {}
         _ = access.changed() => {}
     }
+}
+
+/// Serves an admitted client. The state is boxed, so that clients which are not admitted yet cost little.
+async fn converse(changes: Arc<Changes>, halves: Halves) {
+    Box::pin(Connection::new(changes, halves).run()).await;
 }
 
 async fn accept(listener: &Listener) -> io::Result<Halves> {
@@ -206,12 +216,13 @@ async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
         return Some(halves);
     };
     let plain = tokio::io::join(halves.0, halves.1);
-    match tokio::time::timeout(HANDSHAKE_MAX, tls.accept(plain)).await {
-        Ok(Ok(stream)) => {
+    let handshake = in_turn(&HANDSHAKES, || Box::pin(tls.accept(plain)));
+    match handshake.await? {
+        Ok(stream) => {
             let (reader, writer) = tokio::io::split(stream);
             Some((Box::new(reader), Box::new(writer)))
         }
-        Ok(Err(error)) => {
+        Err(error) => {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
             match cause {
                 Some(TlsError::InvalidCertificate(_)) => tracing::warn!(
@@ -223,6 +234,45 @@ async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
             }
             None
         }
-        Err(_) => None,
+    }
+}
+
+/// Runs a handshake when it has one of the `places`. Returns `None` at its timeout, which is shorter while no place is
+/// free, so that silent clients cannot keep the others out.
+async fn in_turn<F: Future>(places: &Semaphore, begin: impl FnOnce() -> F) -> Option<F::Output> {
+    let _place = places.acquire().await.ok()?;
+    let crowded = async {
+        tokio::time::sleep(CROWDED_HANDSHAKE_MAX).await;
+        while places.available_permits() > 0 {
+            tokio::time::sleep(CROWDED_HANDSHAKE_MAX).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        finished = tokio::time::timeout(HANDSHAKE_MAX, begin()) => finished.ok(),
+        () = crowded => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+    use crate::base::clock;
+
+    #[tokio::test]
+    async fn a_silent_client_gives_its_place_to_one_that_waits() {
+        let (places, start) = (Semaphore::new(1), clock::now());
+        let (silent, waited) = tokio::join!(
+            in_turn(&places, pending::<()>),
+            in_turn(&places, || ready(clock::now() - start))
+        );
+        assert_eq!(silent, None);
+        let waited = waited.expect("it had its turn");
+        assert!(
+            (CROWDED_HANDSHAKE_MAX..HANDSHAKE_MAX).contains(&waited),
+            "{waited:?}"
+        );
     }
 }

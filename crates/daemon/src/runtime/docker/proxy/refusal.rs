@@ -50,6 +50,7 @@ impl Refusal {
             400 => "Bad Request",
             404 => "Not Found",
             413 => "Payload Too Large",
+            503 => "Service Unavailable",
             _ => "Internal Server Error",
         };
         let is_old = version.is_some_and(|version| version < COMPLAINS_IN_JSON);

@@ -4,15 +4,46 @@ use std::io;
 
 use docker::framing::{FramingError, HEAD_BYTES_MAX, Rest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// The initial size of the read buffer, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// The budget of all connections for the growth of their read buffers, and for bodies that are being read, in bytes.
+static BUDGET: Semaphore = Semaphore::const_new(128 << 20);
+
+/// The part of a budget that one buffer holds. The first [`PIECE_BYTES`] are free, so ordinary messages always pass.
+struct Share {
+    budget: &'static Semaphore,
+    held: Option<SemaphorePermit<'static>>,
+}
+
+impl Share {
+    const fn new(budget: &'static Semaphore) -> Self {
+        Self { budget, held: None }
+    }
+
+    /// Grows to cover a buffer of this size, or fails with `OutOfMemory`.
+    fn cover(&mut self, bytes: usize) -> io::Result<()> {
+        let covered = PIECE_BYTES + self.held.as_ref().map_or(0, SemaphorePermit::num_permits);
+        let missing = u32::try_from(bytes.saturating_sub(covered)).unwrap_or(u32::MAX);
+        let mut more = self.budget.try_acquire_many(missing).map_err(|_| {
+            let words = "too many large messages are in progress: try again later";
+            io::Error::new(io::ErrorKind::OutOfMemory, words)
+        })?;
+        if let Some(held) = self.held.take() {
+            more.merge(held);
+        }
+        self.held = Some(more);
+        Ok(())
+    }
+}
 
 /// A buffered reader.
 pub(super) struct Source {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     buffer: Vec<u8>,
+    share: Share,
     /// The bounds of the bytes that were read but not consumed yet.
     start: usize,
     end: usize,
@@ -26,6 +57,7 @@ impl Source {
         Self {
             reader,
             buffer: vec![0; PIECE_BYTES],
+            share: Share::new(&BUDGET),
             start: 0,
             end: 0,
         }
@@ -55,6 +87,7 @@ impl Source {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
             if self.end * 2 > self.buffer.len() {
+                self.share.cover(self.buffer.len() * 2)?;
                 self.buffer.resize(self.buffer.len() * 2, 0);
             }
         }
@@ -90,13 +123,14 @@ impl Source {
         mut rest: Rest,
         bytes_max: usize,
     ) -> io::Result<Option<Vec<u8>>> {
-        let mut body = Vec::new();
+        let (mut body, mut share) = (Vec::new(), Share::new(self.share.budget));
         loop {
             let read = rest.read(self.bytes(), |content| body.extend_from_slice(content));
             self.use_up(read.map_err(io::Error::other)?);
             if body.len() > bytes_max {
                 return Ok(None);
             }
+            share.cover(body.len())?;
             if rest.is_over() {
                 return Ok(Some(body));
             }
@@ -161,5 +195,33 @@ pub(super) async fn speak(from: &mut Source, to: &mut Sink, rest: Rest, talk: &T
     let endless = Rest::new(docker::framing::Body::UntilEnd);
     if !is_over && relay(from, to, endless).await.is_ok() {
         let _ = to.shutdown().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use docker::framing::Body;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn large_messages_share_a_budget_and_small_ones_need_none() {
+        static SMALL_BUDGET: Semaphore = Semaphore::const_new(3 * PIECE_BYTES);
+        let source = || Source {
+            share: Share::new(&SMALL_BUDGET),
+            ..Source::new(Box::new(tokio::io::repeat(b'x')))
+        };
+        let body = async |length: usize| {
+            let rest = Rest::new(Body::Length(length as u64));
+            let read = source().body(rest, usize::MAX).await;
+            read.map(drop).map_err(|error| error.kind())
+        };
+        let mut endless = source();
+        let error = endless.head(|_| Ok(None::<((), usize)>)).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::OutOfMemory);
+        assert_eq!(body(PIECE_BYTES).await, Ok(()));
+        assert_eq!(body(2 * PIECE_BYTES).await, Err(io::ErrorKind::OutOfMemory));
+        drop(endless);
+        assert_eq!(body(4 * PIECE_BYTES).await, Ok(()));
     }
 }
