@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::v1::overview::Overview;
 use api::v1::query::{Query, Summary};
+use api::v1::status::Trouble;
 use futures_util::future::join_all;
 use wire::PeerName;
 
@@ -24,6 +25,12 @@ const PERIODS_MAX: usize = 4;
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// The most health conditions that are shown for another peer.
 const TROUBLES_MAX: usize = 16;
+/// The memory for the summaries of all peers, which share it equally, and for that of one, in bytes.
+const ALL_BYTES_MAX: usize = 16 << 20;
+const PEER_BYTES_MAX: usize = 64 << 10;
+/// The longest sentence and the longest name that are kept of a summary, in bytes.
+const SENTENCE_BYTES_MAX: usize = 768;
+const NAME_BYTES_MAX: usize = 64;
 
 /// The summaries of other peers.
 #[derive(Default)]
@@ -33,10 +40,89 @@ pub(crate) struct Summaries(Mutex<Known>);
 struct Known {
     due: Option<Instant>,
     /// When each peer was last asked, and its reply.
-    peers: BTreeMap<PeerName, (Option<Instant>, Option<Arc<Summary>>)>,
+    peers: BTreeMap<PeerName, (Option<Instant>, Option<Arc<Kept>>)>,
+}
+
+/// The part of a summary that fits into its peer's share of the memory.
+struct Kept {
+    attachments: usize,
+    troubles: Vec<Trouble>,
+    tunnels: Vec<(PeerName, String)>,
+    bytes: usize,
+}
+
+impl Kept {
+    /// Keeps tunnels up to half of `bytes_max`, and health conditions up to the rest.
+    fn new(summary: &Summary, bytes_max: usize) -> Self {
+        let mut bytes = 0;
+        let mut fits = |size: usize, limit: usize| {
+            let is_fitting = bytes + size <= limit;
+            bytes += if is_fitting { size } else { 0 };
+            is_fitting
+        };
+        let tunnels = summary.tunnels.iter();
+        let tunnels = tunnels
+            .filter_map(|(peer, kind)| Some((peer.parse().ok()?, cut(kind, 16))))
+            .take_while(|it| fits(size_of_val(it) + it.1.len(), bytes_max / 2))
+            .collect();
+        let troubles = summary
+            .troubles
+            .iter()
+            .take(TROUBLES_MAX)
+            .map(|it| Trouble {
+                id: cut(&it.id, NAME_BYTES_MAX),
+                what: cut(&it.what, SENTENCE_BYTES_MAX),
+                remedy: cut(&it.remedy, SENTENCE_BYTES_MAX),
+                severity: it.severity.as_ref().map(|it| cut(it, NAME_BYTES_MAX)),
+            });
+        let size = |it: &Trouble| {
+            let texts = [&it.id, &it.what, &it.remedy]
+                .into_iter()
+                .chain(&it.severity);
+            size_of_val(it) + texts.map(String::len).sum::<usize>()
+        };
+        let troubles = troubles
+            .take_while(|it| fits(size(it), bytes_max))
+            .collect();
+        Self {
+            attachments: summary.attachments,
+            troubles,
+            tunnels,
+            bytes,
+        }
+    }
+}
+
+/// Returns the characters of a text that end within so many bytes.
+fn cut(text: &str, bytes_max: usize) -> String {
+    let end = (0..=bytes_max).rfind(|end| text.is_char_boundary(*end));
+    text[..end.unwrap_or(0)].to_owned()
 }
 
 impl Known {
+    /// Returns each peer's share of the memory, in bytes.
+    fn share(&self) -> usize {
+        (ALL_BYTES_MAX / self.peers.len().max(1)).min(PEER_BYTES_MAX)
+    }
+
+    fn keep(&mut self, peer: PeerName, summary: Option<&Summary>) {
+        let kept = summary.map(|it| Arc::new(Kept::new(it, self.share())));
+        self.peers.insert(peer, (Some(clock::now()), kept));
+    }
+
+    /// Follows the topology. A summary that exceeds the share of a larger network is dropped, and asked for again first.
+    fn set_peers(&mut self, peers: impl Iterator<Item = PeerName>) {
+        self.peers = peers
+            .map(|peer| (peer, self.peers.remove(&peer).unwrap_or_default()))
+            .collect();
+        let share = self.share();
+        for entry in self.peers.values_mut() {
+            if entry.1.as_ref().is_some_and(|it| it.bytes > share) {
+                *entry = (None, None);
+            }
+        }
+    }
+
     fn periods(&self) -> u32 {
         self.peers
             .len()
@@ -52,14 +138,11 @@ impl Summaries {
         peers: &Responder,
         format: fn(Overview) -> T,
     ) -> Result<T, Stopped> {
-        let ask = |peer| async move { (peer, peers.ask(peer, Query::Summary, TIMEOUT).await) };
-        for (peer, summary) in join_all(self.take_turn().into_iter().map(ask)).await {
-            self.with(|known| {
-                known
-                    .peers
-                    .insert(peer, (Some(clock::now()), summary.map(Arc::new)))
-            });
-        }
+        let ask = |peer| async move {
+            let summary: Option<Summary> = peers.ask(peer, Query::Summary, TIMEOUT).await;
+            self.with(|known| known.keep(peer, summary.as_ref()));
+        };
+        join_all(self.take_turn().into_iter().map(ask)).await;
         let this = Arc::clone(self);
         peers
             .status
@@ -92,10 +175,7 @@ impl Summaries {
         let indexes: BTreeMap<PeerName, usize> =
             mesh.peers.iter().map(|it| it.name).zip(0..).collect();
         let summaries = self.with(|known| {
-            let others = indexes.keys().filter(|peer| **peer != mesh.name);
-            known.peers = others
-                .map(|peer| (*peer, known.peers.remove(peer).unwrap_or_default()))
-                .collect();
+            known.set_peers(indexes.keys().copied().filter(|peer| *peer != mesh.name));
             Vec::from_iter(
                 known
                     .peers
@@ -119,7 +199,7 @@ impl Summaries {
         let theirs = summaries.iter().flat_map(|(peer, it)| {
             it.tunnels
                 .iter()
-                .filter_map(|(other, kind)| Some((pair(*peer, other.parse().ok()?), kind.as_str())))
+                .map(|(other, kind)| (pair(*peer, *other), kind.as_str()))
         });
         let ours = status
             .connections
@@ -127,18 +207,12 @@ impl Summaries {
             .map(|link| (pair(mesh.name, link.connection.remote), link.tunnel_name()));
         for (pair, kind) in theirs.chain(ours) {
             if let Some(link) = pair.and_then(|pair| links.get_mut(&pair)) {
-                link.1 = Some(kind.chars().take(16).collect());
+                link.1 = Some(kind.to_owned());
             }
         }
-        let hosts = summaries.iter().map(|(peer, it)| {
-            (
-                peer.to_string(),
-                (
-                    it.attachments,
-                    it.troubles.iter().take(TROUBLES_MAX).cloned().collect(),
-                ),
-            )
-        });
+        let hosts = summaries
+            .iter()
+            .map(|(peer, it)| (peer.to_string(), (it.attachments, it.troubles.clone())));
         Overview {
             hosts: hosts.collect(),
             links: links
@@ -174,6 +248,37 @@ mod tests {
         let summaries = Summaries::default();
         assert_eq!(summaries.build(thousand(0)).period_secs, 4);
         assert_eq!(summaries.take_turn().len(), 4 * ASKED_MAX);
+    }
+
+    #[test]
+    fn the_summaries_of_all_peers_have_a_total_also_while_the_network_grows() {
+        let trouble = Trouble {
+            id: "id".to_owned(),
+            what: "€".repeat(2000),
+            remedy: "x".repeat(2000),
+            severity: None,
+        };
+        let large = Summary {
+            attachments: 1,
+            troubles: vec![trouble; 16],
+            tunnels: vec![("00:00:00:00:00:01".to_owned(), "sleeve".to_owned()); 200],
+        };
+        let mut known = Known::default();
+        for (count, is_whole) in [(200, true), (4096, false)] {
+            known.set_peers((0..count).map(PeerName::from_u64));
+            let unasked = known.peers.iter().filter(|it| it.1.0.is_none());
+            for peer in Vec::from_iter(unasked.map(|it| *it.0)) {
+                known.keep(peer, Some(&large));
+            }
+            let kept = Vec::from_iter(known.peers.values().map(|it| it.1.clone().unwrap()));
+            let texts = kept.iter().flat_map(|it| &it.troubles);
+            let bytes: usize = texts.map(|it| it.what.len() + it.remedy.len()).sum();
+            assert!(bytes <= ALL_BYTES_MAX, "{bytes}");
+            for it in kept {
+                assert!(!it.troubles.is_empty() && it.tunnels.len() >= 8);
+                assert_eq!((it.troubles.len(), it.tunnels.len()) == (16, 200), is_whole);
+            }
+        }
     }
 
     #[test]

@@ -233,7 +233,7 @@ impl Handle {
         let (number, reply) = self.shared.queries.expect(peer)?;
         self.send_query(peer, &Message::Query(number, query))
             .await?;
-        reply.await.ok()
+        reply.await.ok()?.parse()
     }
 
     /// Sends a query or a reply.

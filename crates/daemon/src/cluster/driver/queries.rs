@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::v1::query::{Message, Query};
+use api::v1::query::Query;
 use mesh::TokenBucket;
+use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::sync::{mpsc, oneshot};
 use wire::PeerName;
 
@@ -21,10 +23,28 @@ const QUERY_BYTES_MAX: usize = 1024;
 /// A query of another peer, with its number.
 pub(crate) type Incoming = (PeerName, u64, Query);
 
+/// A [`api::v1::query::Message`] whose reply is not parsed yet.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Received {
+    Query(u64, Query),
+    Reply(u64, Box<RawValue>),
+}
+
+/// A reply as it arrived. Parsed, it can be fifty times as large, so it stays text until the asker takes it.
+#[derive(Debug)]
+pub(super) struct Reply(Box<RawValue>);
+
+impl Reply {
+    pub(super) fn parse(self) -> Option<Value> {
+        serde_json::from_str(self.0.get()).ok().map(printable)
+    }
+}
+
 /// The queries in both directions.
 #[derive(Debug)]
 pub(crate) struct Queries {
-    awaited: Mutex<BTreeMap<(PeerName, u64), oneshot::Sender<Value>>>,
+    awaited: Mutex<BTreeMap<(PeerName, u64), oneshot::Sender<Reply>>>,
     budget: Mutex<TokenBucket>,
     admitted: mpsc::Sender<Incoming>,
     incoming: Mutex<Option<mpsc::Receiver<Incoming>>>,
@@ -49,7 +69,7 @@ impl Queries {
     }
 
     /// Returns a number for a query to a peer, and the receiver of its reply.
-    pub(super) fn expect(&self, peer: PeerName) -> Option<(u64, oneshot::Receiver<Value>)> {
+    pub(super) fn expect(&self, peer: PeerName) -> Option<(u64, oneshot::Receiver<Reply>)> {
         let number = u64::from_be_bytes(random::bytes().ok()?);
         let (sender, receiver) = oneshot::channel();
         let mut awaited = lock(&self.awaited);
@@ -68,12 +88,12 @@ impl Queries {
             return;
         }
         match serde_json::from_slice(bytes) {
-            Ok(Message::Reply(number, value)) => {
+            Ok(Received::Reply(number, text)) => {
                 let _ = awaited
                     .remove(&(peer, number))
-                    .map(|it| it.send(printable(value)));
+                    .map(|it| it.send(Reply(text)));
             }
-            Ok(Message::Query(number, query)) => {
+            Ok(Received::Query(number, query)) => {
                 if lock(&self.budget).take(clock::now()).is_ok() {
                     let _ = self.admitted.try_send((peer, number, query));
                 }
@@ -102,6 +122,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use api::v1::query::Message;
+
     use super::*;
 
     fn encoded(message: &Message) -> Vec<u8> {
@@ -136,6 +158,7 @@ mod tests {
         queries.receive(asked, b"{\"reply\":");
         assert!(reply.try_recv().is_err());
         queries.receive(asked, &message);
-        assert_eq!(reply.try_recv(), Ok(serde_json::json!({"a": [" [2J "]})));
+        let value = reply.try_recv().ok().and_then(Reply::parse);
+        assert_eq!(value, Some(serde_json::json!({"a": [" [2J "]})));
     }
 }
