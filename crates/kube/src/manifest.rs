@@ -1,5 +1,6 @@
 //! The objects that run Weft in a cluster.
 
+mod input;
 mod live;
 mod objects;
 mod replace;

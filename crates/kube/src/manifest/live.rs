@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::input::find_daemon_set;
 use super::objects::items_of;
 use crate::{NAME, NAMESPACE};
 
@@ -22,35 +23,21 @@ pub struct Live {
 impl Live {
     /// Parses JSON or YAML: objects, or lists of them.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let documents: Vec<Value> = match serde_json::from_str(text) {
-            Ok(document) => vec![document],
-            Err(_) => serde_saphyr::from_multiple(text).map_err(|error| {
-                // The parser's own message quotes the input, which may have a passphrase.
-                let line = error.location().map(|at| format!(" at line {}", at.line()));
-                Error(format!(
-                    "the input is too complex or not valid YAML{}: give the output of 'kubectl get -o json'",
-                    line.unwrap_or_default()
-                ))
-            })?,
-        };
-        let mut objects = documents
-            .iter()
-            .flat_map(|it| items_of(&it["items"]).chain([it]));
-        let is_meant = |it: &&Value| {
-            let metadata = &it["metadata"];
-            it["kind"] == "DaemonSet"
-                && metadata["name"] == NAME
-                && metadata["namespace"] == NAMESPACE
-        };
-        let daemon_set = objects.find(is_meant).ok_or_else(|| {
+        let found = find_daemon_set(text).map_err(|error| {
+            // The parser's own message quotes the input, which may have a passphrase.
+            let line = error.location().map(|at| format!(" at line {}", at.line()));
+            Error(format!(
+                "the input is too complex or not valid YAML{}: give the output of 'kubectl -n kube-system get daemonset weave-net -o json'",
+                line.unwrap_or_default()
+            ))
+        })?;
+        let daemon_set = found.ok_or_else(|| {
             Error(format!(
                 "the input has no DaemonSet {NAMESPACE}/{NAME}: give the output of 'kubectl -n kube-system get daemonset weave-net -o json'"
             ))
         })?;
-        check_shape(daemon_set)?;
-        Ok(Self {
-            daemon_set: daemon_set.clone(),
-        })
+        check_shape(&daemon_set)?;
+        Ok(Self { daemon_set })
     }
 }
 

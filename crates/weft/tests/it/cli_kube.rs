@@ -98,3 +98,25 @@ fn input_selects_between_a_new_cluster_and_a_replacement() {
     };
     assert_eq!([kinds(""), kinds(&daemon_set("CONN_LIMIT", "5"))], [6, 1]);
 }
+
+#[test]
+fn the_largest_input_needs_little_memory() {
+    let zeros = |count: usize| "0,".repeat(count) + "0";
+    let set = r#"{"kind":"DaemonSet","metadata":{"name":"weave-net","namespace":"kube-system"},
+        "spec":{"template":{"spec":{"containers":[{"name":"weave"}]}}}}"#;
+    let others = format!(r#"{{"data":[{}]}},"#, zeros(1000)).repeat(2000);
+    for (input, expected) in [
+        (format!("[{}]", zeros(8_000_000)), "too complex"),
+        (format!("a: [{}]", zeros(8_000_000)), "too complex"),
+        (format!(r#"{{"items":[{others}{set}]}}"#), "kind: DaemonSet"),
+    ] {
+        let mut command = Command::new("sh");
+        // Limits the heap to 96 MiB.
+        command.args(["-c", "ulimit -d 98304 && exec \"$0\" kube manifest"]);
+        let answer = call(command.arg(built_weft()), &input).expect("weft starts");
+        assert!(
+            answer.out.contains(expected) || answer.err.contains(expected),
+            "{answer:?}"
+        );
+    }
+}
