@@ -348,16 +348,20 @@ fn each_fault_is_found_where_it_is_on_encrypted_paths() {
 }
 
 #[test]
-fn behind_a_host_that_does_not_reply_nothing_is_blamed() {
+fn a_fault_behind_an_earlier_release_is_blamed_only_if_that_replies() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
-    // Like Weave Net, the previous release ignores queries.
     let Some(previous) = lab::require::given("WEFT_PREVIOUS") else {
         return;
     };
     b.set_program(&previous);
     a.launch(&[]);
     b.join(&[&a]);
+    // Like Weave Net, release 0.1.0 ignores queries.
+    let (verdict, summary) = match b.weft(&["report", "-f", "{{.Version}}"]).ok().trim() {
+        "0.1.0" => (Verdict::Unknown, "last seen leaving a"),
+        _ => (Verdict::Stopped, "no reply leaves the container"),
+    };
     let (web, db) = (
         lab.attached(&a, "web", &["10.32.0.1/24"]),
         lab.attached(&b, "db", &["10.32.0.2/24"]),
@@ -366,8 +370,8 @@ fn behind_a_host_that_does_not_reply_nothing_is_blamed() {
     wait_for("the probes to pass", || a.try_weft(&["explain", WEB, DB]));
     with_rule(&db.namespace, ("inet", "input", "drop"), || {
         let said = explain(&a, &[WEB, DB]).expect("it answers");
-        assert_eq!(said.result, Verdict::Unknown, "{said:#?}");
-        assert!(said.summary.contains("last seen leaving a"), "{said:#?}");
+        assert_eq!(said.result, verdict, "{said:#?}");
+        assert!(said.summary.contains(summary), "{said:#?}");
     });
 }
 
