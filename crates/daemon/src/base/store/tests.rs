@@ -216,7 +216,7 @@ fn one_step_back_works_two_are_refused_by_name_and_no_backup_comes_back_by_itsel
 
 #[test]
 fn records_that_release_0_1_0_does_not_update_are_dropped_after_it_has_run() {
-    for (between, is_kept) in [("0.1.0", false), ("0.3.0", true)] {
+    for (between, is_kept) in [("0.1.0", false), ("0.2.0", true)] {
         let directory = Scratch::new("step-back");
         Store::open(directory.path())
             .expect("open")
