@@ -47,6 +47,9 @@ const READ_BYTES: usize = 16 << 10;
 const QUEUE_MESSAGES_MAX: usize = 1024;
 /// The maximum number of bytes queued on one link.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The maximum for all links together. A link with no more than its share is never refused for that.
+const ALL_QUEUES_BYTES_MAX: usize = 256 << 20;
+const QUEUE_SHARE_BYTES: usize = 1 << 20;
 /// The dial timeout. The kernel's own timeout is two minutes.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The dial timeout unless the previous dial timed out. The operator learns quickly of a blocked port, and a slow path
@@ -318,6 +321,14 @@ impl Links {
 
     /// Queues bytes. On an error the caller must treat the link as ended.
     pub fn send(&mut self, link: LinkId, bytes: Vec<u8>) -> Result<(), QueueFull> {
+        let backlog = self
+            .entries
+            .get(&link)
+            .map_or(0, |entry| entry.queued_bytes);
+        let all = self.entries.values().map(|entry| entry.queued_bytes);
+        if backlog > QUEUE_SHARE_BYTES && all.sum::<usize>() > ALL_QUEUES_BYTES_MAX {
+            return Err(QueueFull);
+        }
         let Some(entry) = self.entries.get_mut(&link) else {
             return Ok(());
         };

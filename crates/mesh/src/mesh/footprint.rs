@@ -1,25 +1,52 @@
 //! What the mesh keeps, counted, and how much it may be: nothing a stranger or a peer does goes
 //! beyond.
 
+use std::time::Instant;
+
 use super::Mesh;
 use super::admission::HELD_MAX;
 use super::duplicates::SUPERSEDED_MAX;
-use super::links::{FAREWELLS_MAX, INBOUND_HANDSHAKES_MAX};
+use super::links::{FAREWELLS_MAX, INBOUND_HANDSHAKES_MAX, Links};
 use crate::gossip::{
     ALL_REMEMBERED_BYTES_MAX, REMEMBERED_BYTES_MAX, REMEMBERED_MAX, SURROGATES_MAX,
 };
 use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{BYTES_MAX, ITEMS_MAX};
-use crate::maker::{DISCOVERED_MAX, URGENT_MAX};
+use crate::maker::{DISCOVERED_MAX, Ending, URGENT_MAX};
 use crate::peers::{ADJACENCIES_MAX, PEERS_MAX};
 use crate::search::DIALS_BURST;
 use crate::sparse::UNLISTED_MAX;
 use crate::status::Footprint;
+use wire::LinkId;
 use wire::handshake::FEATURES_BYTES_MAX;
 use wire::message::{FRAME_BYTES_MAX, FRAME_PREFIX_BYTES};
 
 /// Bytes the shell reads from a link at once, at most.
 const READ_BYTES_MAX: usize = 256 << 10;
+/// The most bytes of incomplete messages on all links together. A link with no more than its share is never ended for that.
+const ALL_UNREAD_BYTES_MAX: usize = 128 << 20;
+const UNREAD_SHARE_BYTES: usize = 512 << 10;
+
+impl Links<'_> {
+    /// Bytes have arrived on a link. Ends the one with the most unread bytes if all together have too many.
+    pub(super) fn limit_unread(&mut self, id: LinkId, now: Instant) {
+        let link = self.table.find_introduced(id);
+        if link.is_none_or(|link| link.session.buffered_bytes() <= UNREAD_SHARE_BYTES) {
+            return;
+        }
+        let links = self.table.iter();
+        let unread = Vec::from_iter(
+            links.filter_map(|(id, link)| Some((link.introduced()?.session.buffered_bytes(), id))),
+        );
+        let total: usize = unread.iter().map(|(bytes, _)| bytes).sum();
+        if let Some((_, largest)) = unread.into_iter().max()
+            && total > ALL_UNREAD_BYTES_MAX
+        {
+            let error = "too many large messages are arriving at once";
+            self.end(largest, error, Ending::Ordinary, now);
+        }
+    }
+}
 
 impl Mesh {
     /// Counts what is kept.

@@ -278,6 +278,7 @@ impl Links<'_> {
                 if introduced.admission == Admission::Held {
                     self.limit_held(id, now);
                 }
+                self.limit_unread(id, now);
                 return Progress::Messages;
             }
             Phase::Handshake(handshake) => handshake,

@@ -215,3 +215,21 @@ fn targets_that_accept_and_say_nothing_give_way_to_those_that_wait() {
     }
     panic!("the last one is not dialled before {:?}", now - start);
 }
+
+#[test]
+fn unfinished_messages_of_all_links_together_are_limited() {
+    let mut net = Net::new(vec![net::config(0)]);
+    let mut unfinished = encode_frame(&vec![0; 10 << 20]).expect("it is just small enough");
+    unfinished.truncate(9 << 20);
+    let strangers = Vec::from_iter((100..120).map(|n| {
+        let features = Features {
+            name: name(n),
+            ..Stranger::features()
+        };
+        let stranger = Stranger::introduce(&mut net, 0, &features);
+        net.inject(0, stranger.link, &unfinished);
+        stranger
+    }));
+    let open = strangers.iter().filter(|it| !it.is_closed(&net));
+    assert_eq!(open.count(), 128 / 9);
+}

@@ -154,6 +154,23 @@ async fn a_peer_that_does_not_read_fills_its_queue() {
 }
 
 #[tokio::test]
+async fn many_peers_that_do_not_read_share_one_limit() {
+    let (mut links, _events) = Links::new(None, Tasks::default());
+    let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
+    let mut all = Vec::new();
+    for _ in 0..8 {
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await;
+        all.push(links.adopt(stream.expect("connect")));
+    }
+    let fill = |link: LinkId| {
+        let sends = (0..100).take_while(|_| links.send(link, vec![0; 1 << 20]).is_ok());
+        sends.count()
+    };
+    let megabytes = Vec::from_iter(all.into_iter().map(fill));
+    assert_eq!(megabytes, [64, 64, 64, 64, 2, 2, 2, 2]);
+}
+
+#[tokio::test]
 async fn a_link_that_is_handed_over_in_the_middle_of_a_message_says_every_byte_once() {
     let (mut old, _events) = Links::new(None, Tasks::default());
     let listener = open_listener("127.0.0.1:0".parse().expect("an address")).expect("listen");
