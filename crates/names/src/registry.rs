@@ -28,7 +28,6 @@ use crate::{
     Add, Change, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Refusal, Remove, Retain,
 };
 use compare::Comparing;
-use runs::Runs;
 
 pub use compare::for_wefts;
 
@@ -82,6 +81,16 @@ pub struct MeshView {
     pub run_neighbours: BTreeSet<PeerName>,
     /// Whether another machine has our name: then we contradict nobody.
     pub has_namesake: bool,
+}
+
+/// What is pending because of restarts.
+#[derive(Debug, Default)]
+struct Runs {
+    /// For each restarted peer, until when its old names are served, and those that have not been heard of again. They
+    /// are on no shelf, so no other peer is told of them.
+    lingering: BTreeMap<PeerName, (Instant, BTreeSet<Given>)>,
+    /// The origins of entries that were ignored. Tables are compared again when the mesh has news of one.
+    ignored: BTreeSet<PeerName>,
 }
 
 /// One peer's part of the table of names that all peers share (docs/protocol/dns.md 2 and 3).
@@ -400,7 +409,7 @@ impl Registry {
             self.due.hush,
             self.due.doubt,
             self.comparing.due(),
-            self.runs.due(),
+            self.runs.lingering.values().map(|(until, _)| *until).min(),
         ];
         all.into_iter().flatten().min()
     }

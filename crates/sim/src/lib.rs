@@ -26,6 +26,7 @@ pub mod registries;
 pub mod report;
 pub mod ring;
 pub mod scale;
+mod traffic;
 pub mod violation;
 pub mod world;
 

@@ -30,10 +30,10 @@ use crate::host::{Host, Power, direct_peer};
 use crate::network::{Network, StreamId, Streams};
 use crate::plan::{Fault, Plan, Setting, Weather};
 use crate::queue::Queue;
+use crate::traffic::Traffic;
 use crate::violation::Violation;
 use hostile::Liar;
 use requests::Answered;
-use traffic::Traffic;
 
 /// Timer calls in a row that may leave a timer due: more is a busy loop.
 const TIMER_REPEATS_MAX: usize = 8;

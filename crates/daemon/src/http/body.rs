@@ -27,7 +27,7 @@ static BUDGET: Semaphore = Semaphore::const_new(16 << 20);
 /// Middleware that reads the whole body before anything is done, so that no handler waits for a slow client.
 pub(crate) async fn read(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
-    let declared = body.size_hint().upper().unwrap_or(BYTES_MAX.into());
+    let declared = body.size_hint().upper().unwrap_or_else(|| BYTES_MAX.into());
     let Some(size) = u32::try_from(declared).ok().filter(|it| *it <= BYTES_MAX) else {
         return failure(413, &TOO_LARGE);
     };

@@ -21,22 +21,6 @@ const LINGER: Duration = Duration::from_secs(3);
 /// The same in a large network, where comparisons are delayed.
 const LINGER_SPARSE: Duration = Duration::from_secs(10);
 
-/// What is pending because of restarts.
-#[derive(Debug, Default)]
-pub(super) struct Runs {
-    /// For each restarted peer, until when its old names are served, and those that have not been heard of again. They
-    /// are on no shelf, so no other peer is told of them.
-    lingering: BTreeMap<PeerName, (Instant, BTreeSet<Given>)>,
-    /// The origins of entries that were ignored. Tables are compared again when the mesh has news of one.
-    ignored: BTreeSet<PeerName>,
-}
-
-impl Runs {
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.lingering.values().map(|(until, _)| *until).min()
-    }
-}
-
 impl Registry {
     /// Returns entries as they are sent to a peer: with the incarnation of each origin, if the peer reads that.
     pub(super) fn with_runs(&self, to: PeerName, entries: &[Entry]) -> Vec<Entry> {

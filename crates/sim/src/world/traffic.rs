@@ -1,12 +1,10 @@
 //! Frames that are sent while routes change, and the rules that hold for every frame: it does not loop, and no host gets
 //! too many copies.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rand::rngs::StdRng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
-use rand::{RngExt, SeedableRng};
 use wire::ethernet::MacAddr;
 
 use super::{Event, World, mac};
@@ -22,34 +20,6 @@ const DELAY: Duration = Duration::from_millis(20);
 const FIRST_NUMBER: u64 = 1 << 40;
 /// An address that no host has, so that frames for it are flooded.
 const NOBODY: MacAddr = MacAddr([0x3a, 0xff, 0, 0, 0, 0]);
-
-/// The frames of a simulation.
-pub(super) struct Traffic {
-    /// Whether changes of routes cause frames.
-    is_on: bool,
-    /// Whether an `Event::Traffic` is queued.
-    is_due: bool,
-    /// The site that started last, about which the others disagree most.
-    pub(super) newcomer: usize,
-    rng: StdRng,
-    /// How many frames have been sent.
-    sent: u64,
-    /// How often each frame has reached each site, by `Trail::serial`. Duplicates of the underlay do not count.
-    copies: BTreeMap<(u64, usize), u32>,
-}
-
-impl Traffic {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            is_on: false,
-            is_due: false,
-            newcomer: 0,
-            rng: StdRng::seed_from_u64(seed),
-            sent: 0,
-            copies: BTreeMap::new(),
-        }
-    }
-}
 
 impl World {
     /// Sets whether each change of a host's routes is followed by floods and a unicast frame.

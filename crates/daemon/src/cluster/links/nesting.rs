@@ -77,17 +77,16 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Inside;
 
+/// Answers a question about a group of paths, given the name of the bridge.
+type Answer<T> = fn(&str, &[Path]) -> io::Result<BTreeMap<Path, T>>;
+
 /// A task that answers one question about paths, for a group of them at a time.
 #[derive(Debug, Clone)]
 struct Service<T>(mpsc::Sender<(Path, oneshot::Sender<T>)>);
 
 impl<T: Copy + Send + 'static> Service<T> {
     /// Spawns the task, which ends with the last clone of the result. `answer` may block, and may leave paths out.
-    fn spawn(
-        bridge: &str,
-        answer: fn(&str, &[Path]) -> io::Result<BTreeMap<Path, T>>,
-        tasks: &Tasks,
-    ) -> Self {
+    fn spawn(bridge: &str, answer: Answer<T>, tasks: &Tasks) -> Self {
         let (requests, mut waiting) = mpsc::channel::<(_, oneshot::Sender<T>)>(WAITING_MAX);
         let bridge = Arc::<str>::from(bridge);
         tasks.detach("path check", async move {

@@ -248,14 +248,13 @@ impl Core {
             settings: config.settings(),
         });
         let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
-        let state_dir = config.host.state_dir.clone();
         let context = runtime::Context {
             name,
             driver: api.driver.clone(),
             endpoints,
             dns,
             store,
-            state_dir,
+            state_dir: config.host.state_dir.clone(),
             host_root: config.host.host_root.clone(),
             tasks: tasks.clone(),
         };
