@@ -28,6 +28,9 @@ use crate::maker::Ending;
 pub(super) const HELD_MAX: usize = 64;
 /// How long the holder has to answer. A host that lost power waits this long if nothing resets its old links.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Accepted daemons whose ages differ by less are equally old. An announced age is outdated on arrival, so each would find
+/// itself older.
+const TIE_MILLIS: u64 = 1000;
 /// How many peers may pass a message on.
 const HOPS_MAX: u8 = 32;
 /// Why a refused daemon ends its links.
@@ -53,7 +56,11 @@ impl Links<'_> {
         }
         let link = self.table.introduced(id);
         let ends = (self.config.name, link.remote());
-        let content = Content::Check(self.claimant(id), Age::announced(&link.features));
+        // A handshake from the holder's own address may be the last words of its predecessor, delayed by a partition.
+        let claimant = self.claimant(id);
+        let age =
+            Age::announced(&link.features).filter(|_| claimant.address != check.holder.address);
+        let content = Content::Check(claimant, age);
         self.send_identity(next_hop, ends, HOPS_MAX, content);
         if check.connection.is_some() && self.may_ignore_check(next_hop) {
             self.provoke_reply(next_hop);
@@ -218,7 +225,14 @@ impl Links<'_> {
             }),
         )) = identity
         {
-            if is_first {
+            let announced = link.our_age.map(|age| age.standing);
+            if is_first
+                && announced != Some(Standing::Accepted)
+                && self.seniority.age(now).standing == Standing::Accepted
+            {
+                // Each of two daemons that start together may have lost with an outdated age. The next dial has the current one.
+                self.end(id, OUR_NAME_IS_TAKEN, Ending::Ordinary, now);
+            } else if is_first {
                 self.step_aside(trace(holder), now);
             }
             return false;
@@ -258,7 +272,12 @@ impl Links<'_> {
                 let (name, uid) = (destination, newcomer.uid);
                 let is_other = name == us && uid != self.topology.peers.own().uid;
                 let ours = self.seniority.age(now);
-                let is_taken = is_other && self.contend(newcomer, (ours, age), now);
+                let own_addresses = &self.dials.searches.addresses;
+                let is_predecessor = newcomer
+                    .address
+                    .is_some_and(|ip| own_addresses.contains(&ip));
+                let is_taken =
+                    is_other && (is_predecessor || self.contend(newcomer, (ours, age), now));
                 let verdict = Content::Verdict {
                     name,
                     uid,
@@ -290,7 +309,9 @@ impl Links<'_> {
         now: Instant,
     ) -> bool {
         let (name, uid) = (self.config.name, other.uid);
-        if (theirs, uid) > (Some(ours), self.topology.peers.own().uid) {
+        if theirs
+            .is_some_and(|theirs| outranks((theirs, uid), (ours, self.topology.peers.own().uid)))
+        {
             self.step_aside(trace(other), now);
             return false;
         }
@@ -389,6 +410,17 @@ impl Links<'_> {
             };
             self.table.send_message(id, &message, self.outputs);
         }
+    }
+}
+
+/// Returns whether the first of two daemons, each given by its age and UID, keeps the name.
+fn outranks(one: (Age, u64), other: (Age, u64)) -> bool {
+    let is_tie = [one.0.standing, other.0.standing] == [Standing::Accepted; 2]
+        && one.0.millis.abs_diff(other.0.millis) < TIE_MILLIS;
+    if is_tie {
+        one.1 > other.1
+    } else {
+        one.0 > other.0
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::net::{Net, Stranger, config, encrypted, name, original, secs};
+use crate::net::{Net, Stranger, config, direct, encrypted, ip, name, original, secs};
 use mesh::MeshConfig;
+use wire::handshake::Features;
 use wire::message::Message;
 
 /// A machine with the name of the first one.
@@ -142,6 +143,38 @@ fn a_copy_that_ran_for_longer_without_peers_is_still_the_newcomer() {
     net.connect(2, 0);
     net.connect(2, 1);
     assert_kept_out(&mut net, 2, 100);
+}
+
+#[test]
+fn of_two_namesakes_that_dial_two_peers_at_once_exactly_one_is_accepted() {
+    for seed in 0..20 {
+        let mut net = Net::new(vec![config(0), config(1), config(2), copy()]);
+        net.restart(0, config(0), 100 + seed);
+        net.connect(1, 2);
+        net.run(secs(5));
+        for (n, peers) in [(0, [1, 2]), (3, [2, 1])] {
+            net.meshes[n].connect(peers.map(direct).to_vec(), false, net.now);
+        }
+        net.run(secs(10));
+        let mut links = [0, 3].map(|n| net.neighbours(n).len());
+        links.sort_unstable();
+        assert_eq!(links, [0, 2], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_late_handshake_of_its_predecessor_does_not_displace_a_restarted_host() {
+    let mut net = chain(2, true);
+    net.meshes[0].set_addresses(vec![ip(0)]);
+    let features = Features {
+        name: name(0),
+        ..Stranger::weft_features(&["age:2:86400000"])
+    };
+    let link = net.accept_stranger(1, &format!("{}:50000", ip(0)));
+    net.inject(1, link, &Stranger::introduction(&features));
+    net.run(secs(5));
+    assert_eq!(net.neighbours(0), [(name(1), true)]);
+    assert!(!is_told(&net, 0) && !net.meshes[0].has_refused_copy());
 }
 
 #[test]
