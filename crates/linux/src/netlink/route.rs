@@ -1,6 +1,6 @@
 //! Routes of the main table.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::route::{
@@ -174,22 +174,31 @@ impl Netlink {
 
     /// The index of the interface that packets to an address leave by; `None` if there is no way.
     pub fn way_to(&mut self, ip: IpAddr) -> Result<Option<u32>, LinkError> {
-        self.way_between(None, ip)
+        self.way_of(lookup(ip), ip)
     }
 
-    /// The same for packets from one of this host's addresses, which routing rules can send another way.
+    /// The same for a TCP connection, which routing rules can send another way by its source address and its ports.
     pub fn way_between(
         &mut self,
-        source: Option<IpAddr>,
-        ip: IpAddr,
+        source: Option<SocketAddr>,
+        destination: SocketAddr,
     ) -> Result<Option<u32>, LinkError> {
-        let mut query = lookup(ip);
+        let mut query = lookup(destination.ip());
+        query.attributes.extend([
+            RouteAttribute::IpProto(wire::ethernet::protocol::TCP),
+            RouteAttribute::Dport(destination.port()),
+        ]);
         if let Some(source) = source {
             query.header.source_prefix_length = query.header.destination_prefix_length;
-            query
-                .attributes
-                .push(RouteAttribute::Source(address(source)));
+            query.attributes.extend([
+                RouteAttribute::Source(address(source.ip())),
+                RouteAttribute::Sport(source.port()),
+            ]);
         }
+        self.way_of(query, destination.ip())
+    }
+
+    fn way_of(&mut self, query: RouteMessage, ip: IpAddr) -> Result<Option<u32>, LinkError> {
         let query = RouteNetlinkMessage::GetRoute(query);
         let answer = match self.get(query, "find the route to", &ip.to_string()) {
             Ok(answer) => answer,

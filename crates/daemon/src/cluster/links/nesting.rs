@@ -17,6 +17,7 @@ use linux::netlink::{LinkError, LinkKind, Netlink};
 use mesh::failure::INSIDE_OVERLAY;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
+use wire::canonical;
 
 use crate::base::task::{self, Tasks};
 
@@ -37,16 +38,16 @@ const UNENCAPSULATED: [&str; 7] = ["bond", "dsa", "ipvlan", "macvlan", "team", "
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Path {
     /// Absent if the kernel chooses it.
-    local: Option<IpAddr>,
-    remote: IpAddr,
+    local: Option<SocketAddr>,
+    remote: SocketAddr,
 }
 
 impl Path {
     /// Returns the path of a connection, unless that has ended.
     pub(super) fn of(stream: &TcpStream) -> Option<Self> {
         Some(Self {
-            local: Some(stream.local_addr().ok()?.ip().to_canonical()),
-            remote: stream.peer_addr().ok()?.ip().to_canonical(),
+            local: Some(canonical(stream.local_addr().ok()?)),
+            remote: canonical(stream.peer_addr().ok()?),
         })
     }
 }
@@ -144,8 +145,10 @@ impl Detector {
         dial: impl Future<Output = Result<TcpStream, String>>,
     ) -> Result<TcpStream, String> {
         let path = Path {
-            local: bind.filter(|ip| ip.is_ipv4() == remote.is_ipv4()),
-            remote: remote.ip().to_canonical(),
+            local: bind
+                .filter(|ip| ip.is_ipv4() == remote.is_ipv4())
+                .map(|ip| SocketAddr::new(ip, 0)),
+            remote: canonical(remote),
         };
         let route = self.route(path).await;
         if route != Route::Inside {
@@ -239,7 +242,18 @@ fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, Lin
     let Some(link) = netlink.link_by_index(index)? else {
         return Ok(Route::Outside);
     };
-    if link.name == bridge || link.name == linux::wireguard::NAME {
+    if link.name == bridge {
+        // The operator may have made a network card a port of the bridge, and the route does not tell which port it takes.
+        let mut ports = netlink.links()?.into_iter();
+        let has_uplink =
+            ports.any(|port| port.master == Some(link.index) && !is_own_port(&port.name));
+        return Ok(if has_uplink {
+            Route::Outside
+        } else {
+            Route::Inside
+        });
+    }
+    if link.name == linux::wireguard::NAME {
         return Ok(Route::Inside);
     }
     if !may_encapsulate(&link.kind) {
@@ -249,6 +263,11 @@ fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, Lin
         Some(bridge) if !netlink.addresses(&bridge)?.is_empty() => Route::Tunnel,
         Some(_) | None => Route::Outside,
     })
+}
+
+/// Returns whether a port of the bridge is the tunnels' or a container's, as Weft and Weave Net name them.
+fn is_own_port(name: &str) -> bool {
+    name.starts_with("veth") || name.starts_with("weft-")
 }
 
 fn may_encapsulate(kind: &LinkKind) -> bool {

@@ -75,3 +75,23 @@ fn a_vpn_carries_a_link_until_it_roams_into_the_overlay() {
         lines.any(|line| line.contains("10.32.0.101:6783") && line.contains(INSIDE))
     });
 }
+
+#[test]
+fn a_peer_is_reached_if_only_routing_rules_keep_the_router_ports_off_the_bridge() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    b.launch(&[]);
+    a.launch(&[]);
+    a.weft(&["expose", "10.9.0.1/24"]).ok();
+    let (peer, card) = (b.address(0), a.interfaces().remove(0));
+    a.shell(&format!(
+        "set -e; ip route add {peer} dev weave; ip route add {peer} dev {card} table 7
+         for protocol in tcp udp; do for end in sport dport; do
+             ip rule add ipproto $protocol $end 6783-6785 lookup 7
+         done; done
+         for scope in all {card}; do echo 0 >/proc/sys/net/ipv4/conf/$scope/rp_filter; done"
+    ))
+    .ok();
+    a.weft(&["connect", &peer]).ok();
+    a.wait_established(1);
+}

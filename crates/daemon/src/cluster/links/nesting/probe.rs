@@ -83,7 +83,7 @@ fn send(pattern: Pattern, paths: &[Path]) -> io::Result<()> {
     // A path whose address or route has gone must not spoil the probe of the others.
     let sockets = paths
         .iter()
-        .filter_map(|path| Some((open(*path).ok()?, path.remote)));
+        .filter_map(|path| Some((open(*path).ok()?, path.remote.ip())));
     let sockets: Vec<_> = sockets.collect();
     for bytes in pattern.payload_sizes() {
         for (socket, remote) in &sockets {
@@ -96,11 +96,11 @@ fn send(pattern: Pattern, paths: &[Path]) -> io::Result<()> {
 
 /// The socket is not connected, so the ICMP errors of a closed port do not fail its sends.
 fn open(path: Path) -> io::Result<UdpSocket> {
-    let any = match path.remote {
+    let any = match path.remote.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
-    let socket = UdpSocket::bind((path.local.unwrap_or(any), 0))?;
+    let socket = UdpSocket::bind((path.local.map_or(any, |local| local.ip()), 0))?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
