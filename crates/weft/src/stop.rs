@@ -108,11 +108,12 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     Err(Failure::exit(1, failures.join("\n")))
 }
 
-/// Returns whether the daemon reports that another machine has its peer name.
+/// Returns whether the daemon reports that another machine has its peer name. The copy may be the one that was accepted.
 fn has_name_clash(client: &Client) -> bool {
     client.get_json("/report").is_ok_and(|report: Report| {
         let mut troubles = report.troubles.iter();
         troubles.any(|trouble| trouble.id == Kind::NameClash.id())
+            || report.ipam.is_some_and(|ipam| ipam.clone.is_some())
     })
 }
 

@@ -53,7 +53,7 @@ mod tests {
             trace: Trace::Heard { uid: 2 },
         };
         let advised = "another machine has our peer name 00:00:00:00:00:01: process 0000000000000002; \
-             if this host is the copy, run 'weft reset' and launch it without --name to give it a name of its own";
+             if this host is the copy, run 'weft reset' and launch it without --name to give it a name of its own; otherwise do that on the other host, and then restart Weft here";
         assert_eq!(explain(&Refusal::NameTaken(taken())), advised);
         assert_eq!(explain(&NoRing::NameTaken(taken()).into()), advised);
         assert_eq!(explain(&Refusal::Cancelled), "cancelled");

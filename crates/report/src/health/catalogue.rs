@@ -62,7 +62,7 @@ catalogue! {
         "free space on that file system, or mount it writable";
     /// Another machine has this peer's name.
     NameClash, "name-clash", Critical,
-        "if this host is the copy, run 'weft reset' and launch it without --name to give it a name of its own";
+        "if this host is the copy, run 'weft reset' and launch it without --name to give it a name of its own; otherwise do that on the other host, and then restart Weft here";
     /// Two peers claim to own the same range, or use the same address.
     AddressesContested, "addresses-contested", Critical,
         "see 'weft status ipam'; detach the conflicting address, or reset the host that was removed or restored";

@@ -25,7 +25,8 @@ const PEER_WAIT: Duration = Duration::from_secs(2);
 const PEER_POLL: Duration = Duration::from_millis(25);
 
 /// The health conditions that `launch` itself prints.
-const SHOWN: [Kind; 11] = [
+const SHOWN: [Kind; 12] = [
+    Kind::NameClash,
     Kind::RangesDiffer,
     Kind::FirewallBlocks,
     Kind::PassphraseWrong,

@@ -223,6 +223,25 @@ fn a_copy_with_the_same_identity_harms_nobody_and_has_its_own_name_after_a_reset
 }
 
 #[test]
+fn the_reset_of_a_copy_that_was_accepted_first_does_not_give_the_addresses_away() {
+    let Some(lab) = Lab::plain() else { return };
+    let [peer, original, copy] = lab.hosts(["peer", "original", "copy"]);
+    let launch = ["launch", "--name", "02:00:00:00:00:77", &peer.address(0)];
+    peer.launch(&[]);
+    copy.weft(&launch).ok();
+    copy.weft(&["expose"]).ok();
+    original.weft(&launch).ok();
+    lab::troubles::wait_trouble(&original, "name-clash");
+    let reset = copy.weft(&["reset"]);
+    assert!(reset.err.contains("takes a new peer name"), "{reset:?}");
+    assert!(peer.status("ipam").contains(launch[2]));
+
+    original.weft(&["stop"]).ok();
+    original.weft(&launch).ok();
+    original.wait_established(1);
+}
+
+#[test]
 fn the_bridge_of_another_original_is_not_taken_over() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -21,7 +21,6 @@ pub(in crate::status) fn status_line(all: &Status, status: &IpamStatus) -> Strin
 
 /// Builds the section.
 pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
-    let namesake = all.node.namesake.as_ref();
     let claims = status
         .pending_claims
         .iter()
@@ -73,7 +72,16 @@ pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
             .collect(),
         displaced: displaced.collect(),
         refused: refused_rings(status).take(REASONS_MAX).collect(),
-        clone: namesake.map(|it| Condition::new(Kind::NameClash, it).to_string()),
+        clone: describe_clone(all),
+    }
+}
+
+/// Describes another machine with this peer name, whichever of the two was refused.
+fn describe_clone(all: &Status) -> Option<String> {
+    let refused = "a machine with this host's peer name has recently been refused";
+    match &all.node.namesake {
+        Some(namesake) => Some(Condition::new(Kind::NameClash, namesake).to_string()),
+        None => all.totals.allocation.has_clone.then(|| refused.to_owned()),
     }
 }
 
