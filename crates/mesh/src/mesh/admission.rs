@@ -417,11 +417,7 @@ impl Links<'_> {
 fn outranks(one: (Age, u64), other: (Age, u64)) -> bool {
     let is_tie = [one.0.standing, other.0.standing] == [Standing::Accepted; 2]
         && one.0.millis.abs_diff(other.0.millis) < TIE_MILLIS;
-    if is_tie {
-        one.1 > other.1
-    } else {
-        one.0 > other.0
-    }
+    if is_tie { one.1 > other.1 } else { one > other }
 }
 
 fn trace(

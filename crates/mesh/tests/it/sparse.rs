@@ -174,6 +174,10 @@ fn a_duplicate_of_an_unlisted_link_does_not_pass_the_connection_limit() {
                 },
             );
         }
+        // The duplicates are held until the checks of their names time out.
+        if n % 50 == 0 {
+            net.run(secs(2));
+        }
     }
     assert_eq!(
         net.meshes[0].status(net.now).peers[0].connections.len(),
