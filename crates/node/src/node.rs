@@ -315,6 +315,7 @@ impl Node {
             ipam: self.ipam().map(Ipam::snapshot),
             names: self.names().map(Registry::snapshot),
             namesake: self.mesh.namesake().cloned(),
+            has_refused_copy: self.mesh.has_refused_copy(),
         }
     }
 

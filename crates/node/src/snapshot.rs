@@ -28,6 +28,7 @@ pub struct NodeSnapshot {
     pub(crate) ipam: Option<IpamSnapshot>,
     pub(crate) names: Option<NamesSnapshot>,
     pub(crate) namesake: Option<Namesake>,
+    pub(crate) has_refused_copy: bool,
 }
 
 /// Counts for metrics. Taking them looks at our own connections and targets, not at the peers and not
@@ -97,6 +98,7 @@ impl NodeSnapshot {
             ipam: self.ipam.as_ref().map(IpamSnapshot::status),
             names: self.names.clone(),
             namesake: self.namesake.clone(),
+            has_refused_copy: self.has_refused_copy,
         }
     }
 }

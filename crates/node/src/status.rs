@@ -19,4 +19,6 @@ pub struct NodeStatus {
     pub names: Option<NamesSnapshot>,
     /// Another live machine with our name, while there is one.
     pub namesake: Option<Namesake>,
+    /// Whether a machine with our name has recently been refused because we had the name first.
+    pub has_refused_copy: bool,
 }

@@ -108,6 +108,7 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
         ipam: None,
         names: None,
         namesake: None,
+        has_refused_copy: false,
     }
 }
 

@@ -81,7 +81,7 @@ fn describe_clone(all: &Status) -> Option<String> {
     let refused = "a machine with this host's peer name has recently been refused";
     match &all.node.namesake {
         Some(namesake) => Some(Condition::new(Kind::NameClash, namesake).to_string()),
-        None => all.totals.allocation.has_clone.then(|| refused.to_owned()),
+        None => all.node.has_refused_copy.then(|| refused.to_owned()),
     }
 }
 
