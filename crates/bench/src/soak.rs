@@ -123,9 +123,8 @@ impl<'a> Soak<'a> {
         (seed, length): (u64, Duration),
         chance: &mut Chance,
     ) -> Outcome<Self> {
-        for peer in &mut peers {
-            peer.start()?;
-        }
+        peers.iter_mut().try_for_each(Peer::launch)?;
+        peers.iter().try_for_each(Peer::attach)?;
         try_for("the network to be whole", LIMIT, || is_well(&peers))?;
         thread::sleep(REST);
         let at_rest: Outcome<Vec<Vitals>> = peers.iter().map(Peer::vitals).collect();

@@ -67,16 +67,16 @@ impl Peer {
         self.member.container_address(1)
     }
 
-    /// Starts the router for the first time and plugs the container in.
-    pub(super) fn start(&mut self) -> Outcome<()> {
-        self.launch()?;
+    /// Plugs the container in. That claims its address, for which a majority of the routers must run.
+    pub(super) fn attach(&self) -> Outcome<()> {
         match self.kind {
             Kind::Weft => self.member.attach(1),
             Kind::Weave { .. } => self.plug(),
         }
     }
 
-    fn launch(&mut self) -> Outcome<()> {
+    /// Starts the router.
+    pub(super) fn launch(&mut self) -> Outcome<()> {
         match &mut self.kind {
             Kind::Weft => self.member.launch()?,
             Kind::Weave { weaver, child } => {
