@@ -24,7 +24,7 @@ fn join_and_restart(lab: &Lab, prepare: impl Fn(usize, &Host) -> Vec<&'static st
     let mut containers = Vec::new();
     for (n, host) in hosts.iter().enumerate() {
         launch(n, &addresses[..n % others.len()]);
-        let address = Ipv4Addr::new(10, 32, 0, n as u8 + 1);
+        let address = Ipv4Addr::new(10, 9, 0, n as u8 + 1);
         containers.push((
             lab.attached(host, "c", &[&format!("{address}/24")]),
             address,
