@@ -163,7 +163,7 @@ fn links_beyond_the_limits_are_refused_and_none_in_use_makes_room() {
 fn a_duplicate_of_an_unlisted_link_does_not_pass_the_connection_limit() {
     let (mut net, _) = among_invented_members();
     for n in 101..351 {
-        for (uid, words) in [(1, &[reach::SPARSE][..]), (2, &[])] {
+        for (uid, words) in [(4711, &[reach::SPARSE][..]), (2, &[])] {
             Stranger::introduce(
                 &mut net,
                 0,
