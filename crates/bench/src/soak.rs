@@ -24,6 +24,7 @@ use lab::Outcome;
 use lab::chance::Chance;
 use lab::copies::{Copies, Pattern};
 use lab::generator::agent::{self, Counts, PEERS};
+use lab::namespace::Namespace;
 use lab::polling::{Stopwatch, try_for};
 use lab::program::Reporter;
 use lab::setup::{self, Program};
@@ -82,7 +83,12 @@ impl Benchmark for Options {
         let hosts: Vec<_> = peers.iter().map(|peer| &peer.member.host).collect();
         let cables = switch.network(UNDERLAY, &hosts)?;
         let mut chance = Chance::new(seed);
-        let mut soak = Soak::start(cables, peers, (seed, length), &mut chance)?;
+        let mut soak = Soak::start(
+            (&switch.namespace, cables),
+            peers,
+            (seed, length),
+            &mut chance,
+        )?;
         let broadcasts = soak.broadcast()?;
         for (at, action) in schedule(length, PEERS, &mut chance) {
             soak.go_on_until(at)?;
@@ -99,6 +105,7 @@ impl Benchmark for Options {
 
 /// A soak under way.
 struct Soak<'a> {
+    switch: &'a Namespace,
     /// Of the peers, in their order.
     cables: Vec<Cable<'a>>,
     // Agents before peers: traffic ends before what carries it.
@@ -118,7 +125,7 @@ struct Soak<'a> {
 impl<'a> Soak<'a> {
     /// Starts all routers, waits until all is well, and begins the traffic.
     fn start(
-        cables: Vec<Cable<'a>>,
+        (switch, cables): (&'a Namespace, Vec<Cable<'a>>),
         mut peers: Vec<Peer>,
         (seed, length): (u64, Duration),
         chance: &mut Chance,
@@ -138,6 +145,7 @@ impl<'a> Soak<'a> {
         }
         let wefts = peers.iter().filter(|peer| peer.is_weft()).count();
         Ok(Self {
+            switch,
             cables,
             agents,
             peers,
@@ -212,11 +220,11 @@ impl<'a> Soak<'a> {
             Action::Restart(peer) => self.peers[peer].restart()?,
             Action::Kill(peer) => self.peers[peer].kill()?,
             Action::Cut(a, b) => {
-                cut((&self.peers[a], &self.peers[b]))?;
+                cut(self.switch, (&self.peers[a], &self.peers[b]))?;
                 self.standing.insert(format!("{}-{}", a + 1, b + 1), ());
             }
             Action::Heal(a, b) => {
-                heal((&self.peers[a], &self.peers[b]))?;
+                heal(self.switch, (&self.peers[a], &self.peers[b]))?;
                 self.standing.remove(&format!("{}-{}", a + 1, b + 1));
             }
             Action::Isolate(peer) => {

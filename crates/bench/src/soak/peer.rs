@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lab::Outcome;
 use lab::host::count_established;
+use lab::namespace::Namespace;
 use lab::polling::try_for;
 use lab::program::signal;
 use lab::testbed::Testbed;
@@ -187,26 +188,25 @@ impl Drop for Peer {
     }
 }
 
-/// Drops what two hosts send each other.
-pub(super) fn cut((a, b): (&Peer, &Peer)) -> Outcome<()> {
-    let table = format!("soakcut{}", b.member.number);
-    let other = b.member.host.address(0);
+/// Drops what two hosts send each other. The switch does that, because Weft adds a probe port on a host that has a firewall.
+pub(super) fn cut(switch: &Namespace, (a, b): (&Peer, &Peer)) -> Outcome<()> {
+    let (one, other) = (a.member.host.address(0), b.member.host.address(0));
     let rules = format!(
-        "table ip {table} {{\n\
-         chain in {{ type filter hook input priority -300; ip saddr {other} drop; }}\n\
-         chain out {{ type filter hook output priority -300; ip daddr {other} drop; }}\n}}"
+        "table bridge {} {{ chain on {{ type filter hook forward priority 0; \
+         ip saddr {one} ip daddr {other} drop; ip saddr {other} ip daddr {one} drop; }}; }}",
+        table(a, b)
     );
-    a.member.host.namespace.try_run("nft", &[&rules]).map(drop)
+    switch.try_run("nft", &[&rules]).map(drop)
 }
 
 /// Ends what `cut` did.
-pub(super) fn heal((a, b): (&Peer, &Peer)) -> Outcome<()> {
-    let table = format!("soakcut{}", b.member.number);
-    a.member
-        .host
-        .namespace
-        .try_run("nft", &["delete", "table", "ip", &table])
-        .map(drop)
+pub(super) fn heal(switch: &Namespace, (a, b): (&Peer, &Peer)) -> Outcome<()> {
+    let delete = ["delete", "table", "bridge", &table(a, b)];
+    switch.try_run("nft", &delete).map(drop)
+}
+
+fn table(a: &Peer, b: &Peer) -> String {
+    format!("cut{}from{}", a.member.number, b.member.number)
 }
 
 /// One ping from the container of a peer to that of another.
