@@ -84,6 +84,28 @@ fn a_hundred_peers_start_change_split_and_heal_with_eight_links_each() {
 }
 
 #[test]
+fn a_hundred_peers_that_join_twenty_a_second_build_no_full_mesh_first() {
+    let mut plan = plan(100);
+    for (site, n) in plan.sites.iter_mut().zip(0..) {
+        site.start_at = Duration::from_millis(50) * n;
+    }
+    let mut world = sim::world::World::new(&plan, sim::plan::Setting::seeded(1), None);
+    world.run_until(Duration::from_secs(30)).unwrap();
+    // Each new connection gets the next serial number.
+    let made = world.hosts.iter().map(|host| {
+        let neighbours = host.forwarder.table.neighbours.values();
+        neighbours.map(|it| it.serial).max().unwrap()
+    });
+    let connections = made.sum::<u64>() / 100;
+    let bytes = world.sent.iter().map(|it| it.wire_bytes).sum::<u64>() / 100;
+    assert!(
+        connections <= 25 && bytes <= 3_000_000,
+        "{connections} connections, {bytes} bytes"
+    );
+    Crowd { world }.is_routed().unwrap();
+}
+
+#[test]
 fn the_first_frame_makes_a_direct_link_that_ends_only_after_ten_idle_minutes() {
     let mut crowd = settled(&plan(70));
     let far = Vec::from_iter((2..70).filter(|n| !is_direct(&crowd, 1, *n)));
