@@ -28,5 +28,5 @@ pub use output::{CHANNEL, IpamOutput, WEFT_CHANNEL};
 pub use refusal::Refusal;
 pub use request::{
     ANONYMOUS, Allocate, Answer, Ask, Claim, Delete, Free, Holding, Keep, Leave, List, Lookup,
-    Order, Outcome, PATIENCE, Prime, Request, TakeOver, Ticket, WaitPolicy,
+    Order, Outcome, PATIENCE, Prime, Request, Seed, TakeOver, Ticket, WaitPolicy,
 };

@@ -135,6 +135,10 @@ pub struct Delete {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leave;
 
+/// Creates the ring with this peer as its only owner, unless there is one. The caller has made sure that no other peer does so.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Seed;
+
 /// Take the ranges of a peer that is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TakeOver {
@@ -167,6 +171,8 @@ pub enum Request {
     Leave,
     /// See [`TakeOver`].
     TakeOver(TakeOver),
+    /// See [`Seed`].
+    Seed,
 }
 
 /// Any answer.
@@ -314,6 +320,18 @@ impl Ask for Leave {
 
     fn request(self) -> Request {
         Request::Leave
+    }
+
+    fn read(answer: Answer) -> Option<()> {
+        answer.done()
+    }
+}
+
+impl Ask for Seed {
+    type Answer = ();
+
+    fn request(self) -> Request {
+        Request::Seed
     }
 
     fn read(answer: Answer) -> Option<()> {

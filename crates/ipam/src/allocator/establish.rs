@@ -7,7 +7,7 @@ use wire::ipam::{NodeClaims, NodeId};
 
 use super::Ipam;
 use crate::paxos::Paxos;
-use crate::{Init, IpamOutput};
+use crate::{Answer, Init, IpamOutput, Outcome, Refusal};
 
 impl Ipam {
     /// Whether we take part in elections.
@@ -81,6 +81,18 @@ impl Ipam {
         if let Some(peers) = chosen {
             self.create_ring(&peers);
         }
+    }
+
+    /// Serves [`crate::Seed`].
+    pub(super) fn seed(&mut self) -> Outcome {
+        if let Some(namesake) = &self.event.namesake {
+            return Err(Refusal::NameTaken(namesake.clone()));
+        }
+        if self.event.is_leaving {
+            return Err(Refusal::Cancelled);
+        }
+        self.create_ring(&[self.config.name]);
+        Ok(Answer::Done)
     }
 
     /// Divides the empty ring.

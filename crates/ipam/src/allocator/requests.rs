@@ -28,7 +28,7 @@ impl Ipam {
             | Request::Delete(_) => {
                 self.event.unpolled.independent.insert(ticket);
             }
-            Request::Leave | Request::TakeOver(_) => {
+            Request::Leave | Request::TakeOver(_) | Request::Seed => {
                 if let Some(refusal) = self.write_refusal() {
                     return self.answer(Some(ticket), Err(refusal));
                 }
@@ -67,6 +67,7 @@ impl Ipam {
             Request::Delete(Delete { ident }) => self.delete(ident),
             Request::Leave => Ok(self.leave()),
             Request::TakeOver(wanted) => self.take_over(&wanted),
+            Request::Seed => self.seed(),
         };
         self.answer(Some(ticket), outcome);
     }

@@ -144,6 +144,24 @@ fn an_observer_does_not_vote() {
 }
 
 #[test]
+fn an_observer_seeds_the_ring_on_request_and_never_a_second_one() {
+    let mut c = Cluster::with(60, |n| IpamConfig {
+        init: Init::Observer,
+        ..config(n, "10.32.0.0/12")
+    });
+    let tickets = Vec::from_iter((1..=60).map(|n| (n, c.ask(n, allocate("a")))));
+    assert_eq!(c.get(2, ipam::Request::Seed), Ok(Answer::Done));
+    c.pass_secs(1);
+    for (n, ticket) in tickets {
+        assert!(matches!(c.answer(n, ticket), Some(Ok(Answer::Address(_)))));
+    }
+    assert_eq!(c.status(2).hoarders, []);
+    let ring = c.ring(3);
+    assert_eq!(c.get(3, ipam::Request::Seed), Ok(Answer::Done));
+    assert_eq!(c.ring(3), ring);
+}
+
+#[test]
 fn an_observer_calls_an_election_by_asking_not_by_gossip() {
     let mut c = Cluster::of(2, "10.32.0.0/12");
     let observer = IpamConfig {

@@ -437,6 +437,7 @@ impl World<'_> {
             | Request::Free(_)
             | Request::Delete(_)
             | Request::Leave
+            | Request::Seed
             | Request::TakeOver(_) => return true,
         };
         let hosts = subnet.host_range();

@@ -61,6 +61,7 @@ impl Waiting {
             | Request::Free(_)
             | Request::Delete(_)
             | Request::Leave
+            | Request::Seed
             | Request::TakeOver(_) => false,
         }
     }
@@ -446,6 +447,7 @@ pub fn is_short(request: &Request) -> bool {
         | Request::Free(_)
         | Request::Delete(_)
         | Request::Leave
+        | Request::Seed
         | Request::TakeOver(_) => false,
     }
 }

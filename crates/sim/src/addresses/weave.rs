@@ -511,6 +511,7 @@ impl Allocator for WeavePeer {
                 }
             }
             Request::Leave => self.leave(),
+            Request::Seed => unreachable!("Weave Net has no such request"),
             Request::TakeOver(wanted) => self.take_over(&wanted.peer),
         };
         self.answer(ticket, outcome);

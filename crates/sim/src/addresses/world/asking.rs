@@ -367,7 +367,11 @@ impl World<'_> {
             Request::Claim(_) | Request::TakeOver(_) => true,
             Request::Keep(_) => matches!(refusal, Refusal::OwnedHere { .. }),
             Request::Free(_) | Request::Delete(_) => !waiting.must_succeed,
-            Request::Prime(_) | Request::Lookup(_) | Request::List | Request::Leave => false,
+            Request::Prime(_)
+            | Request::Lookup(_)
+            | Request::List
+            | Request::Leave
+            | Request::Seed => false,
         };
         if is_right {
             return Ok(());
