@@ -4,7 +4,8 @@
 //! the remembered one, unless it came here from another machine. Without either it is as in `docs/protocol/cli-api.md`
 //! section 8, reproduced exactly so that an upgraded host keeps its name: the address of a bridge that
 //! exists; a remembered name of the old style; a hash of the machine's identity; a random one. A host
-//! that was reset because another machine had its name mixes a salt into that hash.
+//! that was reset because another machine had its name mixes a salt into that hash, and a Kubernetes
+//! node mixes in the name of its Node, because machines from one image may have the same identity.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,8 @@ pub struct PeerNameSources {
     pub identity: MachineIdentity,
     /// What distinguishes this host from another machine with the same identity; zero unless one was found.
     pub salt: [u8; 6],
+    /// The [fingerprint](node_fingerprint) of this machine's Node, in Kubernetes.
+    pub node: Option<MacAddr>,
     /// Six random bytes, for a machine without identity.
     pub random: [u8; 6],
 }
@@ -40,6 +43,8 @@ pub struct Remembered {
     pub name: MacAddr,
     /// The [mark](MachineIdentity::mark) of the machine it was used on; absent if that had none.
     pub machine: Option<MacAddr>,
+    /// The [fingerprint](node_fingerprint) of the Node that it was used on, if that was recorded.
+    pub node: Option<MacAddr>,
 }
 
 /// What came of the sources.
@@ -88,8 +93,9 @@ impl PeerNameSources {
             Some(name) => name,
             None if self.identity.is_absent() => MacAddr::local_unicast(self.random),
             None => {
-                let mark = self.identity.mark().ok_or(PeerNameError::AllBlank)?;
-                MacAddr::local_unicast(std::array::from_fn(|n| mark.0[n] ^ self.salt[n]))
+                let parts = self.identity.mark().into_iter().chain(self.node);
+                let mixed = parts.map(|it| it.0).reduce(xor);
+                MacAddr::local_unicast(xor(mixed.ok_or(PeerNameError::AllBlank)?, self.salt))
             }
         };
         Ok(Choice {
@@ -102,8 +108,19 @@ impl PeerNameSources {
     /// says no: the identity may be new (an installation was renewed) where the bridge is the old one.
     fn is_ours(&self, remembered: Remembered) -> bool {
         let marks = remembered.machine.zip(self.identity.mark());
-        marks.is_none_or(|(then, now)| then == now) || self.bridge == Some(remembered.name)
+        let mut known = marks.into_iter().chain(remembered.node.zip(self.node));
+        known.all(|(then, now)| then == now) || self.bridge == Some(remembered.name)
     }
+}
+
+/// Returns the part of a machine's identity that comes from the name of its Kubernetes Node.
+pub fn node_fingerprint(node: &str) -> Option<MacAddr> {
+    // The prefix keeps it from cancelling out a machine ID with the same text.
+    hash(format!("node/{node}").as_bytes())
+}
+
+fn xor(one: [u8; 6], other: [u8; 6]) -> [u8; 6] {
+    std::array::from_fn(|n| one[n] ^ other[n])
 }
 
 impl MachineIdentity {
@@ -192,6 +209,7 @@ mod tests {
                 uuid: Some(b"12345678-1234-1234-1234-123456789ABC\n".to_vec()),
             },
             salt: [0; 6],
+            node: None,
             random: [0xff; 6],
         }
     }
@@ -262,6 +280,7 @@ mod tests {
                 remembered: remembered.map(|(name, machine)| Remembered {
                     name: mac(name),
                     machine: machine.map(mac),
+                    node: None,
                 }),
                 bridge: bridge.map(mac),
                 ..sources()
@@ -275,11 +294,39 @@ mod tests {
     }
 
     #[test]
+    fn machines_from_one_image_differ_by_their_nodes_and_existing_ones_keep_their_names() {
+        let choose = |node, remembered_on: Option<Option<&str>>| {
+            let remembered = remembered_on.map(|node| Remembered {
+                name: mac(KNOWN),
+                machine: Some(mac(HERE)),
+                node: node.and_then(node_fingerprint),
+            });
+            let sources = PeerNameSources {
+                node: node_fingerprint(node),
+                remembered,
+                ..sources()
+            };
+            sources.choose().unwrap()
+        };
+        let first = choose("n2", None).name;
+        assert_ne!(first, choose("n1", None).name);
+        for remembered_on in [None, Some("n2")] {
+            assert_eq!(choose("n2", Some(remembered_on)).name, mac(KNOWN));
+        }
+        let copied = choose("n2", Some(Some("n1")));
+        assert_eq!((copied.name, copied.is_copy), (first, true));
+    }
+
+    #[test]
     fn a_machine_without_identity_keeps_any_remembered_name() {
         for machine in [None, Some(mac(ELSEWHERE))] {
             let name = mac(KNOWN);
             let sources = PeerNameSources {
-                remembered: Some(Remembered { name, machine }),
+                remembered: Some(Remembered {
+                    name,
+                    machine,
+                    node: None,
+                }),
                 bridge: Some(mac(BRIDGE)),
                 identity: MachineIdentity::default(),
                 ..sources()

@@ -13,11 +13,11 @@ use api::client::{Endpoint, encode_form};
 use linux::bridge::existing_mac;
 use linux::netlink::{LinkKind, Netlink};
 use linux::netns::Netns;
-use linux::peer_name::{Choice, MachineIdentity, PeerNameSources, Remembered};
+use linux::peer_name::{Choice, MachineIdentity, PeerNameSources, Remembered, node_fingerprint};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-use crate::base::config::{Config, HostOptions, MeshOptions};
+use crate::base::config::Config;
 use crate::base::random;
 use crate::base::store::{Store, StoreError};
 
@@ -25,6 +25,8 @@ use crate::base::store::{Store, StoreError};
 pub(crate) const PEER_NAME: &str = "peer_name";
 /// Name of the record with the fingerprint of the machine on which the peer name was used.
 const MACHINE: &str = "machine";
+/// Name of the record with the fingerprint of the Kubernetes Node on which the peer name was used.
+const NODE: &str = "kubernetes_node";
 /// The file in the state directory with the salt of the peer name. It outlasts a reset, because the other machine
 /// still has the same identity.
 pub(crate) const SALT_FILE: &str = "weft.name-salt";
@@ -37,6 +39,7 @@ pub(crate) struct OwnName {
     /// The peer name.
     pub(crate) name: PeerName,
     machine: Option<MacAddr>,
+    node: Option<MacAddr>,
 }
 
 impl OwnName {
@@ -44,8 +47,10 @@ impl OwnName {
     pub(crate) fn remember(self, store: &Store) -> Result<(), StoreError> {
         let mut batch = store.batch();
         batch.put(PEER_NAME, &self.name.to_string());
-        if let Some(machine) = self.machine {
-            batch.put(MACHINE, &machine.to_string());
+        for (record, fingerprint) in [(MACHINE, self.machine), (NODE, self.node)] {
+            if let Some(fingerprint) = fingerprint {
+                batch.put(record, &fingerprint.to_string());
+            }
         }
         store.commit(&batch)
     }
@@ -65,7 +70,7 @@ pub fn derive(config: &Config) -> anyhow::Result<PeerName> {
         true => Some(Store::open(&config.host.state_dir)?),
         false => None,
     };
-    let sources = sources(&config.mesh, &config.host, store.as_ref())?;
+    let sources = sources(config, store.as_ref())?;
     Ok(peer(sources.choose()?.name))
 }
 
@@ -102,17 +107,14 @@ fn of_running(run_dir: &Path) -> Option<PeerName> {
 }
 
 /// Chooses the peer name and opens the state that belongs to it. The name is stored only once the start has succeeded.
-pub(crate) fn take(
-    mesh: &MeshOptions,
-    host: &HostOptions,
-    store: Store,
-) -> anyhow::Result<(OwnName, Store)> {
-    let sources = sources(mesh, host, Some(&store))?;
+pub(crate) fn take(config: &Config, store: Store) -> anyhow::Result<(OwnName, Store)> {
+    let (sources, host) = (sources(config, Some(&store))?, &config.host);
     let Choice { name, is_copy } = sources.choose()?;
     refuse_bridge_of_original(&host.bridge, name)?;
     let own = OwnName {
         name: peer(name),
         machine: sources.identity.mark(),
+        node: sources.node,
     };
     let was = sources.remembered.map(|remembered| peer(remembered.name));
     let has_own = was != Some(own.name) && Store::beside(&host.state_dir, own.name).exists();
@@ -134,23 +136,25 @@ pub(crate) fn take(
     Ok((own, store))
 }
 
-fn sources(
-    mesh: &MeshOptions,
-    host: &HostOptions,
-    store: Option<&Store>,
-) -> anyhow::Result<PeerNameSources> {
+fn sources(config: &Config, store: Option<&Store>) -> anyhow::Result<PeerNameSources> {
+    let (mesh, host, kubernetes) = (&config.mesh, &config.host, config.kubernetes.as_ref());
     let read = |record| -> Result<Option<MacAddr>, StoreError> {
         let text = store.map(|store| store.get::<String>(record)).transpose()?;
         let name = text.flatten().and_then(|text| text.parse().ok());
         Ok(name.map(|name: PeerName| MacAddr(name.to_bytes())))
     };
-    let (name, machine) = (read(PEER_NAME)?, read(MACHINE)?);
+    let (name, machine, node) = (read(PEER_NAME)?, read(MACHINE)?, read(NODE)?);
     Ok(PeerNameSources {
         given: mesh.name.map(|name| MacAddr(name.to_bytes())),
-        remembered: name.map(|name| Remembered { name, machine }),
+        remembered: name.map(|name| Remembered {
+            name,
+            machine,
+            node,
+        }),
         bridge: existing_mac(&host.bridge)?,
         identity: identity(&host.host_root)?,
         salt: salt(&host.state_dir)?,
+        node: kubernetes.and_then(|it| node_fingerprint(&it.node)),
         random: random::bytes()?,
     })
 }

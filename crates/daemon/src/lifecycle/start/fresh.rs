@@ -63,7 +63,7 @@ impl Origin for Fresh {
     }
 
     fn open_state(self, config: &Config) -> anyhow::Result<Opened<Named>> {
-        let (own, store) = peer_name::take(&config.mesh, &config.host, self.store)?;
+        let (own, store) = peer_name::take(config, self.store)?;
         // That may have opened the state of another peer.
         encryption::refuse_downgrade(&config.mesh, &store)?;
         Ok(Opened {
