@@ -43,11 +43,36 @@ pub fn render(hairpin: bool, portmap: Option<&[u8]>) -> Value {
 
 /// Returns whether a file is a configuration, or a list of them, that uses the network plugin.
 pub fn uses_weft(file: &[u8]) -> bool {
+    has_type(file, |name| Role::of(name) == Some(Role::Network))
+}
+
+/// Returns whether a file uses the plugin `portmap`.
+pub fn uses_portmap(file: &[u8]) -> bool {
+    has_type(file, |name| name == "portmap")
+}
+
+/// Returns whether a file uses a plugin that is meant to come first, and calls the networks of the other files.
+pub fn is_meta_plugin(file: &[u8]) -> bool {
+    has_type(file, |name| {
+        ["multus", "multus-shim", "genie"].contains(&name)
+    })
+}
+
+fn has_type(file: &[u8], matches: impl Fn(&str) -> bool) -> bool {
     let file: Value = serde_json::from_slice(file).unwrap_or_default();
     let mut all = file["plugins"]
         .as_array()
         .into_iter()
         .flatten()
         .chain([&file]);
-    all.any(|plugin| plugin["type"].as_str().and_then(Role::of) == Some(Role::Network))
+    all.any(|plugin| plugin["type"].as_str().is_some_and(&matches))
+}
+
+/// Returns the hairpin mode of a file that [`render`] produced. Returns `None` for any other, which must be kept.
+pub fn hairpin_if_unedited(file: &[u8]) -> Option<bool> {
+    let found: Value = serde_json::from_slice(file).ok()?;
+    let hairpin = found["plugins"][0]["hairpinMode"].as_bool()?;
+    let versions = json!({"supportedVersions": found["cniVersions"]}).to_string();
+    let portmap = uses_portmap(file).then_some(versions.as_bytes());
+    (found == render(hairpin, portmap)).then_some(hairpin)
 }

@@ -265,3 +265,22 @@ fn the_installed_configuration_has_only_versions_that_portmap_supports() {
     );
     assert!(alone["plugins"][1].is_null() && conflist::uses_weft(alone.to_string().as_bytes()));
 }
+
+#[test]
+fn only_an_unedited_configuration_may_be_rewritten() {
+    for portmap in [
+        None,
+        Some(&br#"{"supportedVersions": ["0.3.0", "0.4.0"]}"#[..]),
+    ] {
+        let mut file = conflist::render(false, portmap);
+        assert_eq!(
+            conflist::hairpin_if_unedited(file.to_string().as_bytes()),
+            Some(false)
+        );
+        file["plugins"][0]["mtu"] = 1300.into();
+        assert_eq!(
+            conflist::hairpin_if_unedited(file.to_string().as_bytes()),
+            None
+        );
+    }
+}

@@ -1,4 +1,4 @@
-//! `weft setup-cni`: installs the CNI plugins and their network configuration.
+//! Installs the CNI plugins and their network configuration, for `weft setup-cni` and on Kubernetes nodes.
 //!
 //! Each file is written under a temporary name and renamed within its directory. A runtime therefore never sees a partial
 //! one, and containerd, which misses a file that is moved in from elsewhere, notices it.
@@ -12,6 +12,7 @@ use anyhow::Context;
 use plugins::INPUT_BYTES_MAX;
 use plugins::cni::{WEAVE_IPAM, WEAVE_NET, WEFT_CNI, conflist};
 use serde::Serialize;
+use wire::quote::printable;
 
 use super::delegate;
 use crate::args::SetupCniArgs;
@@ -62,52 +63,101 @@ pub(crate) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
     client.say(&installed, &text)
 }
 
-/// Installs the plugins, and then the configuration unless there is one.
+/// Installs the plugins and then the configuration.
 pub(crate) fn install(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow::Result<Installed> {
-    let failed = |path: &Path| format!("cannot install into {}", path.display());
     install_plugins(bin_dir).with_context(|| failed(bin_dir))?;
+    let configuration_written = configure(bin_dir, conf_dir, hairpin)?;
+    let problems = problems(bin_dir, conf_dir).unwrap_or_default();
+    Ok(Installed {
+        plugins: [WEFT_CNI, WEAVE_NET, WEAVE_IPAM]
+            .map(|name| bin_dir.join(name))
+            .into(),
+        configuration: conf_dir.join(CONFLIST),
+        configuration_written,
+        warnings: problems
+            .into_iter()
+            .chain(portmap_problem(bin_dir, conf_dir))
+            .collect(),
+    })
+}
+
+/// Repairs the installation on a Kubernetes node, and returns what only the operator can repair. It is cheap while nothing is missing.
+pub(crate) fn reconcile(
+    bin_dir: &Path,
+    conf_dir: &Path,
+    hairpin: bool,
+) -> anyhow::Result<Vec<String>> {
+    if missing_plugins(bin_dir).next().is_some() {
+        install_plugins(bin_dir).with_context(|| failed(bin_dir))?;
+        tracing::warn!("Weft's CNI plugins were missing, and are installed again");
+    }
+    if configure(bin_dir, conf_dir, hairpin)? {
+        tracing::info!("wrote the CNI configuration {CONFLIST}");
+    }
+    let mut found = problems(bin_dir, conf_dir).unwrap_or_default();
+    found.extend(portmap_problem(bin_dir, conf_dir));
+    found.extend((!has_plugin(bin_dir, "loopback")).then(|| {
+        format!(
+            "containerd starts no pod without the plugin loopback, which is not in {}: install the CNI reference plugins there",
+            bin_dir.display()
+        )
+    }));
+    Ok(found)
+}
+
+fn failed(path: &Path) -> String {
+    format!("cannot install into {}", path.display())
+}
+
+/// Writes the configuration if there is none, or if it is unedited and `portmap` has come or gone. Returns whether it did.
+fn configure(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow::Result<bool> {
     create_directory(conf_dir).with_context(|| failed(conf_dir))?;
-    let configuration = conf_dir.join(CONFLIST);
-    let existing = read(&configuration).ok();
-    let mut warnings = Vec::new();
-    if let Some(existing) = &existing {
-        warnings.extend((!conflist::uses_weft(existing)).then(|| {
-            format!(
-                "{} is damaged or does not use {WEAVE_NET}: remove it and run this command again",
-                configuration.display()
-            )
-        }));
-    } else {
+    let path = conf_dir.join(CONFLIST);
+    let hairpin = match read(&path) {
+        Ok(file) if conflist::uses_portmap(&file) == has_plugin(bin_dir, "portmap") => None,
+        Ok(file) => conflist::hairpin_if_unedited(&file),
+        Err(_) => Some(hairpin),
+    };
+    if let Some(hairpin) = hairpin {
         let portmap = portmap_versions(&bin_dir.join("portmap"));
-        warnings.extend(portmap.is_none().then(|| {
-            format!(
-                "containers cannot publish ports, because {} has no plugin portmap: install the CNI reference plugins there, \
-                 remove {CONFLIST} and run this command again",
-                bin_dir.display()
-            )
-        }));
         let text = format!("{:#}\n", conflist::render(hairpin, portmap.as_deref()));
-        replace(&configuration, |path| write(path, text.as_bytes(), 0o644))
+        replace(&path, |path| write(path, text.as_bytes(), 0o644))
             .with_context(|| failed(conf_dir))?;
     }
     let old = conf_dir.join(OLD_CONF);
     if read(&old).is_ok_and(|file| conflist::uses_weft(&file)) {
         fs::remove_file(&old).with_context(|| format!("cannot remove {}", old.display()))?;
     }
-    warnings.extend(preferred_file(conf_dir).map(|path| {
-        format!(
-            "most runtimes use only the first configuration, which is {}: remove or rename it",
-            path.display()
-        )
-    }));
-    Ok(Installed {
-        plugins: [WEFT_CNI, WEAVE_NET, WEAVE_IPAM]
-            .map(|name| bin_dir.join(name))
-            .into(),
-        configuration,
-        configuration_written: existing.is_none(),
-        warnings,
-    })
+    Ok(hairpin.is_some())
+}
+
+/// Returns whether another plugin is installed. A container may be unable to follow a link to it.
+fn has_plugin(bin_dir: &Path, name: &str) -> bool {
+    fs::symlink_metadata(bin_dir.join(name)).is_ok()
+}
+
+/// Returns why published ports do not work, if they do not.
+fn portmap_problem(bin_dir: &Path, conf_dir: &Path) -> Option<String> {
+    let file = read(&conf_dir.join(CONFLIST))
+        .ok()
+        .filter(|it| conflist::uses_weft(it))?;
+    let missing = format!(
+        "{} has no plugin portmap: install the CNI reference plugins there",
+        bin_dir.display()
+    );
+    Some(
+        match (
+            conflist::uses_portmap(&file),
+            has_plugin(bin_dir, "portmap"),
+        ) {
+            (true, true) => return None,
+            (true, false) => format!("no container starts, because {missing}"),
+            (false, false) => format!("containers cannot publish ports, because {missing}"),
+            (false, true) => format!(
+                "containers cannot publish ports, because {CONFLIST} was edited and does not list portmap: add it, or delete the file"
+            ),
+        },
+    )
 }
 
 /// Returns what the plugin `portmap` reports for VERSION, if it is installed.
@@ -153,31 +203,35 @@ fn preferred_file(directory: &Path) -> Option<PathBuf> {
         .flatten()
         .map(|entry| entry.path());
     let first = files.filter(is_configuration).min()?;
-    let is_weft =
-        first.ends_with(CONFLIST) || read(&first).is_ok_and(|file| conflist::uses_weft(&file));
-    (!is_weft).then_some(first)
+    let leads_to_weft =
+        |file: Vec<u8>| conflist::uses_weft(&file) || conflist::is_meta_plugin(&file);
+    (!first.ends_with(CONFLIST) && !read(&first).is_ok_and(leads_to_weft)).then_some(first)
+}
+
+fn missing_plugins(bin_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let plugins = [WEAVE_NET, WEAVE_IPAM].map(|name| bin_dir.join(name));
+    plugins
+        .into_iter()
+        .filter(|plugin| !fs::metadata(plugin).is_ok_and(|it| it.permissions().mode() & 0o100 != 0))
 }
 
 /// Returns what is wrong with an installation, or `None` if there is none.
 pub(crate) fn problems(bin_dir: &Path, conf_dir: &Path) -> Option<Vec<String>> {
     let path = conf_dir.join(CONFLIST);
     let is_damaged = !conflist::uses_weft(&read(&path).ok()?);
-    let damaged =
-        is_damaged.then(|| format!("{} is damaged or does not use {WEAVE_NET}", path.display()));
-    let hidden = preferred_file(conf_dir).map(|first| {
+    let damaged = is_damaged.then(|| {
         format!(
-            "most runtimes use only the first configuration, which is {}",
-            first.display()
+            "{} is damaged or does not use {WEAVE_NET}: delete it",
+            path.display()
         )
     });
-    let is_missing = |plugin: &PathBuf| {
-        !fs::metadata(plugin).is_ok_and(|it| it.permissions().mode() & 0o100 != 0)
-    };
-    let missing = [WEAVE_NET, WEAVE_IPAM]
-        .map(|name| bin_dir.join(name))
-        .into_iter()
-        .filter(is_missing);
-    let missing = missing.map(|plugin| {
+    let hidden = preferred_file(conf_dir).map(|first| {
+        format!(
+            "most runtimes use only the first configuration, which is {}: remove or rename it",
+            printable(&first.to_string_lossy())
+        )
+    });
+    let missing = missing_plugins(bin_dir).map(|plugin| {
         format!(
             "the plugin {} is missing or not executable",
             plugin.display()
