@@ -9,10 +9,15 @@ use kube::registry::{Member, Registry};
 use kube::watch::Watch;
 use wire::PeerName;
 
-/// The input is a list of Nodes, a watch, the ConfigMap and a DaemonSet, separated by zero bytes. No reachable peer is removed.
+/// The input is a list of Nodes, a watch, the ConfigMap, a DaemonSet, and kube-proxy's settings or the ServiceCIDRs, separated by zero bytes.
+/// No reachable peer is removed.
 pub fn run(bytes: &[u8]) {
     let mut parts = bytes.split(|byte| *byte == 0);
-    let [list, events, config_map, daemon_set] = [(); 4].map(|()| parts.next().unwrap_or_default());
+    let [list, events, config_map, daemon_set, settings] =
+        [(); 5].map(|()| parts.next().unwrap_or_default());
+    let range = "10.32.0.0/12".parse().expect("a range");
+    let _ = kube::ranges::ProxySettings::parse(settings).map(|it| it.hides_clients(range, "weave"));
+    let _ = kube::ranges::parse_services(Ok(settings.to_vec()));
     let mut watch = Watch::<kube::node::Object>::default();
     for response in [list, events] {
         let ended = watch.handle_data(response).map(drop);
@@ -37,11 +42,14 @@ pub fn run(bytes: &[u8]) {
                 own: &own,
                 nodes,
                 reachable: &reachable,
-                has_ring: true,
+                has_ring: bytes.len().is_multiple_of(2),
+                founders: Some(kube::ring::Size::Nodes),
             },
             None,
         ) {
-            Step::Write(changed) => assert!(changed.has(own.peer) && changed.put().body.is_some()),
+            Step::Write(changed) | Step::Seed(changed, _) => {
+                assert!(changed.has(own.peer) && changed.put().body.is_some())
+            }
             Step::Remove(peer, _) => assert!(!reachable.contains(&peer)),
             Step::Wait | Step::Idle => {}
         }

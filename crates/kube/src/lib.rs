@@ -1,16 +1,21 @@
 //! Kubernetes without I/O (docs/internals/kubernetes.md).
 //!
-//! [`watch`] follows the Nodes and the objects of network policy, [`reclaim`] decides which peers to remove and records that in the [`registry`], and
-//! [`manifest`] renders the objects that run Weft. The daemon sends the [`request`]s.
+//! [`watch`] follows the Nodes and the objects of network policy. [`ring`] decides which node creates the address ring, and [`reclaim`]
+//! which peers to remove; both record that in the [`registry`]. [`ranges`] checks the cluster's settings, [`reach`] and [`events`] decide what
+//! `kubectl` shows of a node, and [`manifest`] renders the objects that run Weft. The daemon sends the [`request`]s.
 
 #![forbid(unsafe_code)]
 
+pub mod events;
 pub mod manifest;
 pub mod node;
 mod policy;
+pub mod ranges;
+pub mod reach;
 pub mod reclaim;
 pub mod registry;
 pub mod request;
+pub mod ring;
 pub mod settings;
 pub mod watch;
 
@@ -20,3 +25,5 @@ pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "weave-net";
 /// The route of the daemon that succeeds once its node can run pods.
 pub const READY_ROUTE: &str = "/v1/kubernetes/ready";
+/// The word that turns `weft kube ready --` into the liveness probe.
+pub const LIVENESS: &str = "alive";

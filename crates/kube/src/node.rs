@@ -5,11 +5,14 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 use serde_json::json;
+use wire::Ipv4Cidr;
 
 use crate::request::Request;
 use crate::watch::Resource;
 
 const CONDITION: &str = "NetworkUnavailable";
+/// The annotation that makes a node discard its address ring, and keeps its daemon from starting.
+pub const DISCARD_RING: &str = "weft/discard-ring";
 /// The length limit of a Node's name.
 const NAME_BYTES_MAX: usize = 253;
 
@@ -25,6 +28,43 @@ pub struct Node {
     pub address: Option<IpAddr>,
     /// Whether its condition says that the network is up.
     pub is_network_up: bool,
+    /// What that condition says, if Weft or Weave Net has set it.
+    pub network: Option<Network>,
+    /// Whether its kubelet reports it as ready.
+    pub is_ready: bool,
+    /// Whether it runs an operating system other than Linux.
+    pub is_other_os: bool,
+    /// The IPv4 range that the cluster has assigned to its pods. Weft does not allocate from it.
+    pub pod_range: Option<Ipv4Cidr>,
+    /// Whether it has the annotation [`DISCARD_RING`].
+    pub discards_ring: bool,
+}
+
+/// The state of a node's pod network. In every state but `Up`, Kubernetes taints the Node with `NoSchedule`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Network {
+    /// Pods get a working network.
+    Up,
+    /// The node has addresses, but does not reach most other nodes.
+    Isolated,
+    /// The node cannot attach pods.
+    Down,
+    /// The node has discarded its ring, and waits until the annotation [`DISCARD_RING`] is removed.
+    RingDiscarded,
+}
+
+impl Network {
+    const ALL: [Self; 4] = [Self::Up, Self::Isolated, Self::Down, Self::RingDiscarded];
+
+    /// Returns the reason of the condition. The first is Weave Net's.
+    const fn reason(self) -> &'static str {
+        match self {
+            Self::Up => "WeaveIsUp",
+            Self::Isolated => "WeftIsIsolated",
+            Self::Down => "WeftIsNotReady",
+            Self::RingDiscarded => "WeftDiscardedRing",
+        }
+    }
 }
 
 /// A Node as the API server sends it.
@@ -33,6 +73,20 @@ pub struct Object {
     metadata: Metadata,
     #[serde(default)]
     status: Status,
+    #[serde(default)]
+    spec: Spec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Spec {
+    #[serde(rename = "podCIDR")]
+    pod_range: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Annotations {
+    #[serde(rename = "weft/discard-ring")]
+    discard_ring: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -42,6 +96,7 @@ struct Metadata {
     resource_version: String,
     uid: String,
     labels: Labels,
+    annotations: Annotations,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -63,6 +118,7 @@ struct Entry {
     r#type: String,
     address: String,
     status: String,
+    reason: String,
 }
 
 impl Resource for Object {
@@ -89,11 +145,27 @@ impl Object {
             .os
             .as_deref()
             .is_none_or(|os| os == "linux");
-        let mut conditions = self.status.conditions.iter().flatten();
+        let find = |name: &str| {
+            self.status
+                .conditions
+                .iter()
+                .flatten()
+                .find(|it| it.r#type == name)
+        };
+        let is_network_up = find(CONDITION).is_some_and(|it| it.status == "False");
+        let is_set = |state: &Network| {
+            find(CONDITION).is_some_and(|it| it.reason == state.reason())
+                && is_network_up == (*state == Network::Up)
+        };
         Node {
             uid: self.metadata.uid.chars().take(NAME_BYTES_MAX).collect(),
             address: self.address().filter(|_| is_linux),
-            is_network_up: conditions.any(|it| it.r#type == CONDITION && it.status == "False"),
+            is_network_up,
+            network: Network::ALL.into_iter().find(is_set),
+            is_ready: find("Ready").is_some_and(|it| it.status == "True"),
+            is_other_os: !is_linux,
+            pod_range: self.spec.pod_range.as_ref().and_then(|it| it.parse().ok()),
+            discards_ring: self.metadata.annotations.discard_ring.as_deref() == Some("true"),
         }
     }
 
@@ -136,13 +208,13 @@ pub fn get(name: &str) -> Request {
     Request::new("GET", format!("/api/v1/nodes/{name}"))
 }
 
-/// Returns the request that marks a Node's network as up. `now` is in the format of RFC 3339.
-pub fn set_network_up(name: &str, now: &str) -> Request {
+/// Returns the request that sets a Node's condition `NetworkUnavailable`. `now` is in the format of RFC 3339.
+pub fn set_network(name: &str, network: Network, message: &str, now: &str) -> Request {
     let patch = json!({"status": {"conditions": [{
         "type": CONDITION,
-        "status": "False",
-        "reason": "WeaveIsUp",
-        "message": "Weft pod has set this",
+        "status": if network == Network::Up { "False" } else { "True" },
+        "reason": network.reason(),
+        "message": message,
         "lastHeartbeatTime": now,
         "lastTransitionTime": now,
     }]}});

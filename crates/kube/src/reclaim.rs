@@ -11,6 +11,7 @@ use wire::PeerName;
 
 use crate::node::Nodes;
 use crate::registry::{Member, Registry};
+use crate::ring::{self, Size};
 
 /// How much longer each node waits than the one before it in the order of names, and the limit of that wait.
 const STAGGER: Duration = Duration::from_millis(500);
@@ -27,6 +28,21 @@ pub struct View<'a> {
     pub reachable: &'a BTreeSet<PeerName>,
     /// Whether this peer has a ring. Without one, a removal would take over nothing.
     pub has_ring: bool,
+    /// Of how many peers it must reach most in order to create the ring; `None` if it leaves that to the allocator.
+    pub founders: Option<Size>,
+}
+
+impl View<'_> {
+    /// Returns the verdict of [`ring::may_seed`], unless this peer has a ring or does not create it.
+    pub fn may_seed(&self, registry: &Registry) -> Option<Result<Vec<String>, ring::Wait>> {
+        let size = self.founders.filter(|_| !self.has_ring)?;
+        Some(ring::may_seed(
+            registry,
+            self.nodes,
+            &self.own.node,
+            (self.reachable.len(), size),
+        ))
+    }
 }
 
 /// What to do next. After a write or a removal, read the registry again.
@@ -34,6 +50,8 @@ pub struct View<'a> {
 pub enum Step {
     /// Store this registry.
     Write(Registry),
+    /// Read these Nodes past the cache. If none exists, store this registry, and then create the ring.
+    Seed(Registry, Vec<String>),
     /// Read these Nodes past the cache. If none exists and the peer is unreachable, take over its ranges, and pass its name
     /// to the next call of [`decide`].
     Remove(PeerName, Vec<String>),
@@ -51,7 +69,6 @@ pub fn delay(nodes: &Nodes, own: &str) -> Duration {
 
 /// Returns the next step. `removed` is the peer whose ranges were just taken over.
 pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) -> Step {
-    let own = view.own.peer;
     if let Some(peer) = removed.filter(|peer| registry.has(*peer)) {
         return write(registry, |registry| {
             registry.remove(peer);
@@ -61,24 +78,23 @@ pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) ->
     if !view.nodes.contains_key(&view.own.node) {
         return Step::Idle;
     }
-    let listed = Listed::new(registry, view);
-    if !listed
-        .nodes
-        .get(&own)
-        .is_some_and(|nodes| nodes.contains(&view.own.node))
-    {
-        return write(registry, |registry| {
-            // The removal of a peer that is not listed is over.
-            if !registry.has(own) {
-                registry.set_lock(own, None);
-            }
-            registry.add(view.own);
-        });
+    if let Some(Ok(deleted)) = view.may_seed(registry) {
+        let mut claimed = registry.clone();
+        claimed.add(view.own, true);
+        return Step::Seed(claimed, deleted);
     }
-    let mut otherwise = Step::Idle;
+    if !registry.is_current(view.own, view.has_ring) {
+        return write(registry, |it| it.add(view.own, view.has_ring));
+    }
+    let listed = Listed::new(registry, view);
+    let mut otherwise = if view.has_ring {
+        Step::Idle
+    } else {
+        Step::Wait
+    };
     for peer in listed.nodes.keys() {
         match step_for(*peer, registry, &listed) {
-            step @ (Step::Write(_) | Step::Remove(..)) => return step,
+            step @ (Step::Write(_) | Step::Seed(..) | Step::Remove(..)) => return step,
             Step::Wait => otherwise = Step::Wait,
             Step::Idle => {}
         }

@@ -1,6 +1,9 @@
 //! The ConfigMap `kube-system/weave-net`, in Weave Net's format: which peer runs on which Node, and who is removing whom.
+//! Weft adds whether a peer still lacks the address ring.
 //!
 //! Every write carries the resource version that was read, so the API server refuses it if another came between.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -31,7 +34,7 @@ struct ConfigMap {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Metadata {
     #[serde(default)]
-    annotations: std::collections::BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
@@ -47,6 +50,9 @@ struct List {
 struct Entry {
     peer_name: String,
     node_name: String,
+    /// Weave Net and release 0.2.0 drop this field, and the peer then counts as having a ring until it writes it again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    no_ring: bool,
 }
 
 /// A peer and its Node.
@@ -115,6 +121,25 @@ impl Registry {
         })
     }
 
+    /// Returns whether the peer that each Node listed last may have the ring.
+    pub fn rings(&self) -> BTreeMap<&str, bool> {
+        let entries = self
+            .list
+            .peers
+            .iter()
+            .flatten()
+            .filter(|it| is_name(&it.node_name));
+        entries
+            .map(|it| (it.node_name.as_str(), !it.no_ring))
+            .collect()
+    }
+
+    /// Returns whether a peer is listed under its Node, and truly as having a ring or none.
+    pub(crate) fn is_current(&self, member: &Member, has_ring: bool) -> bool {
+        self.members().any(|it| it == *member)
+            && self.rings().get(member.node.as_str()) == Some(&has_ring)
+    }
+
     /// Returns whether a peer is listed.
     pub fn has(&self, peer: PeerName) -> bool {
         self.members().any(|member| member.peer == peer)
@@ -134,11 +159,16 @@ impl Registry {
         };
     }
 
-    pub(crate) fn add(&mut self, member: &Member) {
+    pub(crate) fn add(&mut self, member: &Member, has_ring: bool) {
+        // The removal of a peer that is not listed is over.
+        if !self.has(member.peer) {
+            self.set_lock(member.peer, None);
+        }
         self.remove(member.peer);
         self.list.peers.get_or_insert_default().push(Entry {
             peer_name: member.peer.to_string(),
             node_name: member.node.clone(),
+            no_ring: !has_ring,
         });
     }
 
@@ -149,18 +179,20 @@ impl Registry {
 
     /// Returns whether a peer may have been removed while it did not run, so that its stored ring must not be used.
     ///
-    /// `is_same_node` says that the Node has the UID under which the peer last found itself [settled](Self::is_settled).
-    /// Such a Node was never deleted, so a list that was lost or edited does not make its peer discard the ring.
+    /// `is_same_node` says that the Node has the UID under which the peer last ran [unlocked](Self::is_locked).
+    /// Such a Node was never deleted, so a list that was lost, edited or too full for this peer does not make its peer discard the ring.
     pub fn has_removed(&self, own: &Member, is_same_node: bool) -> bool {
         let is_replaced = self
             .members()
             .any(|it| it.node == own.node && it.peer != own.peer);
-        (!is_same_node || is_replaced) && self.list.peers.is_some() && !self.is_settled(own.peer)
+        (!is_same_node || is_replaced)
+            && self.list.peers.is_some()
+            && (!self.has(own.peer) || self.is_locked(own.peer))
     }
 
-    /// Returns whether a peer is listed, and nobody has begun to remove it.
-    pub fn is_settled(&self, peer: PeerName) -> bool {
-        self.has(peer) && self.lock_on(peer).is_none()
+    /// Returns whether another peer has begun to remove this one.
+    pub fn is_locked(&self, peer: PeerName) -> bool {
+        self.lock_on(peer).is_some()
     }
 }
 
@@ -185,10 +217,13 @@ mod tests {
     #[test]
     fn a_write_has_weave_nets_format_and_keeps_the_rest() {
         let mut registry = with_list(r#"{"Peers":[{"PeerName":"?","NodeName":"../x"}]}"#).unwrap();
-        registry.add(&Member {
-            peer: A,
-            node: "n1".to_owned(),
-        });
+        registry.add(
+            &Member {
+                peer: A,
+                node: "n1".to_owned(),
+            },
+            true,
+        );
         registry.set_lock(B, Some(A));
         assert_eq!(registry.members().count(), 1);
         let written: Value = serde_json::from_str(&registry.put().body.unwrap().1).unwrap();
@@ -213,10 +248,13 @@ mod tests {
             [true, false].map(|is_same| registry.has_removed(&own, is_same)),
             [false, true]
         );
-        registry.add(&Member {
-            peer: B,
-            ..own.clone()
-        });
+        registry.add(
+            &Member {
+                peer: B,
+                ..own.clone()
+            },
+            true,
+        );
         assert!(registry.has_removed(&own, true));
         let missing = Registry::parse(Err(Failure::of_status(Some(404), None, b""))).unwrap();
         assert!(!missing.has_removed(&own, false));

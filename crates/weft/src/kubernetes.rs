@@ -11,6 +11,8 @@ use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::privilege::need_root;
 
+pub(crate) use settings::node_root;
+
 pub(crate) fn kube(client: &Client, args: &KubeArgs) -> Outcome {
     if args.action == Some(KubeAction::Manifest) {
         return manifest::print(client, args);
@@ -26,6 +28,7 @@ pub(crate) fn kube(client: &Client, args: &KubeArgs) -> Outcome {
     match args.action {
         Some(KubeAction::RestoreWeave) => Ok(migration::restore_weave(args.keep_policy)?),
         Some(KubeAction::ReleasePolicy) => Ok(migration::release_policy()?),
+        Some(KubeAction::Ready) if args.daemon == [kube::LIVENESS] => Ok(pod::check_alive()?),
         Some(KubeAction::Ready) => Ok(pod::check_ready()?),
         Some(KubeAction::Manifest) | None => pod::run(client.program, args),
     }

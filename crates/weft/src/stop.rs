@@ -6,6 +6,7 @@ use api::report::Report;
 use api::v1::Guests;
 use daemon::base::store::Lock;
 use daemon::lifecycle::supervise::{SUPERVISOR_LOCK, end_process};
+use daemon::runtime::kubernetes::PodState;
 use report::health::Kind;
 use serde_json::json;
 
@@ -76,7 +77,7 @@ fn leave_docker(client: &Client) -> bool {
 
 pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     need_root(client.program)?;
-    if std::path::Path::new(daemon::runtime::kubernetes::READY_FILE).exists() {
+    if PodState::read() != PodState::Starting {
         let wrong = "a reset would end this pod before it is complete: delete the DaemonSet, and reset on the node itself";
         return Err(Failure::exit(1, wrong));
     }

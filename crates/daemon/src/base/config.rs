@@ -91,6 +91,14 @@ pub struct KubernetesOptions {
     pub is_standby: bool,
     /// Whether the start went ahead without learning from the API server if this peer was removed.
     pub is_unchecked: bool,
+    /// Whether the daemon of another pod gave way for this one.
+    pub follows_daemon: bool,
+    /// The size of a new cluster, if the API server decides who creates the ring.
+    pub founders: Option<kube::ring::Size>,
+    /// The address of the Service `kubernetes`.
+    pub api_service: Option<wire::Ipv4Cidr>,
+    /// Repairs the node's CNI files, and returns what is still wrong with them. It blocks.
+    pub reconcile_cni: std::sync::Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 /// Options of the mesh.

@@ -3,43 +3,39 @@
 //! In a rolling update the new pod starts beside the old one, and asks its daemon to give way. That daemon ends as if it
 //! were killed, so the kernel keeps forwarding and the peers keep their routes. Its process then stands by.
 
+mod admission;
+
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::client::{Endpoint, RequestError};
-use kube::node::{self, Object};
-use kube::registry::{self, Member, Registry};
-use kube::request::{Backoff, Failure, optional};
+use ipam::Init;
+use kube::ring::Size;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout_at};
-use wire::PeerName;
+use tokio::time::sleep;
 
 use super::handover::HandoverState;
-use super::peer_name::PEER_NAME;
 use super::reset::has_state;
 use crate::base::config::{Config, HostOptions, KubernetesOptions};
 use crate::base::store::{Lock, Store, StoreError};
 use crate::base::{clock, task};
-use crate::cluster::driver::DIRECT_PEERS;
-use crate::host::EXPOSED;
-use crate::runtime::kubernetes::{
-    self, Client, GIVE_WAY_ROUTE, Kubernetes, NODE_UID, READY_FILE, STANDBY, random,
-};
+use crate::runtime::kubernetes::{self, Client, GIVE_WAY_ROUTE, Kubernetes, PodState, Settings};
 
 /// The variable that is set for a process that has given way.
 pub const STANDBY_VARIABLE: &str = "WEFT_KUBE_STANDBY";
 /// How long no daemon must have run before a process that stands by starts one.
 const STANDBY_PATIENCE: Duration = Duration::from_secs(3);
+/// The same for a pod that has given the node back, so that the previous pod comes first.
+const FAILED_PATIENCE: Duration = Duration::from_secs(10);
 const STANDBY_POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The interval between requests to give way.
 const GIVE_WAY_PERIOD: Duration = Duration::from_millis(20);
-/// How long a start waits for the API server: while pods need the daemon, and after a boot, when kube-proxy starts too.
-const PATIENCE_WITH_PODS: Duration = Duration::from_secs(1);
-const PATIENCE_AFTER_BOOT: Duration = Duration::from_secs(20);
+/// How long the running daemon may take to list its peers.
+const TARGETS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits until this process may run the node's daemon, and brings the stored state up to date with the cluster.
 pub(super) async fn prepare(config: &mut Config) -> anyhow::Result<()> {
@@ -56,15 +52,25 @@ pub(super) async fn prepare(config: &mut Config) -> anyhow::Result<()> {
     let (_lock, follows_daemon) = if options.is_standby {
         (stand_by(&config.host).await?, false)
     } else {
-        take_place(&config.host).await?
+        take_place(&config.host, &Settings::of(config)).await?
     };
-    if follows_daemon {
-        return Ok(());
-    }
-    let is_checked =
-        check_with_cluster(config, options, &Store::open(&config.host.state_dir)?).await?;
-    if let Some(options) = &mut config.kubernetes {
-        options.is_unchecked = !is_checked;
+    PodState::end_wait();
+    let found = if follows_daemon {
+        None
+    } else {
+        admission::consult(config, options, &Store::open(&config.host.state_dir)?).await?
+    };
+    PodState::end_wait();
+    if let (Some(options), Some(ipam)) = (&mut config.kubernetes, &mut config.ipam) {
+        options.is_unchecked = !follows_daemon && found.is_none();
+        options.follows_daemon = follows_daemon;
+        // Fixed peers may include hosts outside the cluster, which need this one's vote.
+        if let Init::Consensus(size) = ipam.init
+            && (options.follows_nodes || found.is_some_and(|it| it.has_ring))
+        {
+            options.founders = Some(size.map_or(Size::Nodes, Size::Given));
+            ipam.init = Init::Observer;
+        }
     }
     Ok(())
 }
@@ -100,11 +106,16 @@ async fn try_lock(host: &HostOptions) -> anyhow::Result<Option<Lock>> {
 
 async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     tracing::info!("another pod runs this node's daemon; standing by in case it ends");
+    let patience = if PodState::read() == PodState::Standby {
+        STANDBY_PATIENCE
+    } else {
+        FAILED_PATIENCE
+    };
     let mut last_seen = clock::now();
     loop {
         sleep(STANDBY_POLL_PERIOD).await;
         match try_lock(host).await? {
-            Some(lock) if clock::now() >= last_seen + STANDBY_PATIENCE => return Ok(lock),
+            Some(lock) if clock::now() >= last_seen + patience => return Ok(lock),
             Some(_) => {}
             None => last_seen = clock::now(),
         }
@@ -112,7 +123,20 @@ async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
 }
 
 /// Returns the lock, and whether a daemon gave way for it.
-async fn take_place(host: &HostOptions) -> anyhow::Result<(Lock, bool)> {
+async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(Lock, bool)> {
+    if settings.switches_encryption() && has_daemon_with_peers(host).await {
+        // The previous pod could not get the node back, because encryption is never turned off unasked.
+        PodState::wait(
+            "this pod turns encryption on or off, which would cut its node off from the others: replace all pods at once with \
+             'kubectl -n kube-system delete pods -l name=weave-net'".to_owned(),
+        );
+        loop {
+            if let Some(lock) = try_lock(host).await? {
+                return Ok((lock, false));
+            }
+            sleep(STANDBY_POLL_PERIOD).await;
+        }
+    }
     let (mut was_asked, mut attempts) = (false, 0_u64);
     loop {
         let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
@@ -135,117 +159,10 @@ async fn take_place(host: &HostOptions) -> anyhow::Result<(Lock, bool)> {
     }
 }
 
-/// Asks the API server until it answers, or until the daemon can do without. Returns whether it answered.
-async fn check_with_cluster(
-    config: &Config,
-    options: &KubernetesOptions,
-    store: &Store,
-) -> anyhow::Result<bool> {
-    let knows_peers = !options.follows_nodes || store.get::<Vec<String>>(DIRECT_PEERS)?.is_some();
-    let has_bridge = linux::bridge::existing_mac(&config.host.bridge)?.is_some();
-    let patience = if has_bridge {
-        PATIENCE_WITH_PODS
-    } else {
-        PATIENCE_AFTER_BOOT
-    };
-    let mut deadline = knows_peers.then(|| clock::now() + patience);
-    let mut backoff = Backoff::default();
-    loop {
-        let (why, pause) = match until(deadline, check(config, options, store))
-            .await
-            .transpose()
-        {
-            Ok(Some(true)) => return Ok(true),
-            Ok(Some(false)) => {
-                deadline = None;
-                let why = format!(
-                    "there is no Node {:?}; HOSTNAME must be this node's name",
-                    options.node
-                );
-                (why, backoff.next(None, random()))
-            }
-            Ok(None) => break,
-            Err(error) => {
-                let failure = error.downcast::<Failure>()?;
-                let mut why = failure.to_string();
-                if matches!(failure, Failure::Transport(_)) {
-                    why = format!("{why}; {}", report::health::Kind::KubernetesApi.remedy());
-                }
-                (why, backoff.next(Some(&failure), random()))
-            }
-        };
-        tracing::warn!("waiting for Kubernetes: {why}");
-        if until(deadline, sleep(pause)).await.is_none() {
-            break;
-        }
-    }
-    tracing::warn!(
-        "Kubernetes cannot be consulted, so the daemon starts with the peers that it remembers"
-    );
-    Ok(false)
-}
-
-async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
-    match deadline {
-        Some(deadline) => timeout_at(deadline.into(), work).await.ok(),
-        None => Some(work.await),
-    }
-}
-
-/// Discards the ring if this peer was removed, and stores the peers if there is no ring. Returns whether the Node exists.
-async fn check(
-    config: &Config,
-    options: &KubernetesOptions,
-    store: &Store,
-) -> anyhow::Result<bool> {
-    let client = Client::new(options);
-    // `kube::reclaim` relies on the order of these two requests.
-    let Some(own) = optional::<Object>(client.call(&node::get(&options.node)).await)? else {
-        return Ok(false);
-    };
-    let registry = Registry::parse(client.call(&registry::get()).await);
-    let name = store
-        .get::<String>(PEER_NAME)?
-        .and_then(|name| name.parse::<PeerName>().ok());
-    let is_same_node = store.get(NODE_UID)? == Some(own.node().uid);
-    let is_removed = match name {
-        Some(peer) => registry?.has_removed(
-            &Member {
-                peer,
-                node: options.node.clone(),
-            },
-            is_same_node,
-        ),
-        None => false,
-    };
-    if options.follows_nodes && (is_removed || store.rows(ipam::rows::PREFIX)?.is_empty()) {
-        let nodes = kubernetes::list::<Object>(&client).await?;
-        store.put(
-            DIRECT_PEERS,
-            &kubernetes::targets(&nodes, &options.node, config.mesh.port),
-        )?;
-    }
-    if is_removed {
-        tracing::warn!(
-            "Peer not in list; removing persisted data: this node was deleted, and its addresses were reclaimed"
-        );
-        forget_addresses(&config.host.bridge, store)?;
-    }
-    Ok(true)
-}
-
-fn forget_addresses(bridge: &str, store: &Store) -> anyhow::Result<()> {
-    if linux::bridge::existing_mac(bridge)?.is_some() {
-        for cidr in linux::expose::exposed_addresses(bridge)? {
-            linux::expose::hide(bridge, cidr)?;
-        }
-    }
-    let mut batch = store.batch();
-    batch.remove(EXPOSED);
-    for (name, _) in store.rows(ipam::rows::PREFIX)? {
-        batch.remove(&name);
-    }
-    Ok(store.commit(&batch)?)
+async fn has_daemon_with_peers(host: &HostOptions) -> bool {
+    let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
+    let targets = task::aside(move || daemon.probe("/status/targets", TARGETS_TIMEOUT)).await;
+    targets.is_ok_and(|it| !it.body.trim().is_empty())
 }
 
 /// Ends the process without stopping the kernel's forwarding. With `stands_by`, it runs its program again.
@@ -262,8 +179,8 @@ pub(super) async fn end_for_restart(
         std::process::exit(0);
     }
     // Kubernetes deletes an old pod that is not ready and continues the update, even if the new pod fails.
-    if Path::new(READY_FILE).exists() {
-        std::fs::write(READY_FILE, STANDBY).context("standing by")?;
+    if PodState::read() == PodState::Ready {
+        PodState::Standby.write().context("standing by")?;
     }
     let mut words = std::env::args_os();
     let error = Command::new(std::env::current_exe().context("locating the weft binary")?)

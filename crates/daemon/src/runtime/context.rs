@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use report::health::Condition;
+use tokio::sync::watch;
 use wire::PeerName;
 
 use crate::base::store::Store;
@@ -22,5 +24,7 @@ pub(crate) struct Context {
     pub(crate) state_dir: PathBuf,
     /// The path at which the host's root file system is visible.
     pub(crate) host_root: PathBuf,
+    /// The daemon's health conditions, as of their last periodic check.
+    pub(crate) conditions: watch::Receiver<Vec<Condition>>,
     pub(crate) tasks: Tasks,
 }

@@ -1,15 +1,19 @@
 //! Kubernetes: follows the Nodes, makes this node ready for pods, enforces NetworkPolicies, and reclaims the addresses of deleted Nodes
 //! (docs/internals/kubernetes.md). Pods themselves arrive through the CNI plugin.
 
+mod checks;
 mod client;
 mod follow;
+mod health;
 mod nodes;
+mod pod_state;
 mod policies;
+mod prepare;
 mod reclaim;
 mod settings;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use anyhow::Context as _;
 use api::v1::policy::Explanation;
@@ -19,36 +23,31 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
 use futures_util::future::BoxFuture;
-use ipam::WaitPolicy;
 use kube::node::Nodes;
 use report::health::{Condition, Kind};
 use tokio::sync::{Notify, watch};
+use wire::Ipv4Cidr;
 
 use super::Context;
 use crate::base::config::{Config, KubernetesOptions};
-use crate::base::task::{self, Task};
-use crate::endpoint::{Endpoints, Request, Wanted};
+use crate::base::task::Task;
+use crate::endpoint::Wanted;
 use crate::http::text;
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random};
 pub(crate) use follow::list;
 use follow::{Api, locked};
-pub(crate) use nodes::targets;
+pub(crate) use health::timestamp;
+pub(crate) use nodes::{DISCARDS_RING, targets};
+pub use pod_state::PodState;
 use policies::Policies;
 pub(crate) use policies::{enforce_once, routes::routes as policy_routes};
 pub(crate) use reclaim::NODE_UID;
 pub use settings::SETTINGS_FILE;
-use settings::Settings;
+pub(crate) use settings::Settings;
 
 /// The route by which a new pod on the same node asks this daemon to end.
 pub(crate) const GIVE_WAY_ROUTE: &str = "/v1/kubernetes/give-way";
-/// The file in the pod's own file system that says that its daemon has been ready. It contains [`STANDBY`] while that has
-/// given way.
-pub const READY_FILE: &str = "/run/weft-pod-ready";
-/// See [`READY_FILE`].
-pub const STANDBY: &str = "standby";
-/// The interval between attempts to make the node ready.
-const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The daemon's part in a Kubernetes cluster.
 pub(crate) struct Kubernetes {
@@ -59,12 +58,22 @@ pub(crate) struct Kubernetes {
     run_dir: std::path::PathBuf,
     api: Arc<Api>,
     mesh_port: u16,
+    bridge: String,
+    /// The pods' range.
+    range: Ipv4Cidr,
     expose: Vec<Wanted>,
     /// The Nodes, once they have been listed.
     nodes: watch::Sender<Option<Arc<Nodes>>>,
-    is_ready: watch::Sender<bool>,
+    /// Whether the node has had all that pods need on it.
+    is_prepared: AtomicBool,
+    /// Whether the daemon has also reached its peers.
+    is_ready: AtomicBool,
     /// Why the node is not ready.
     obstacle: Mutex<Option<String>>,
+    /// Why the node has no ring.
+    ring_wait: Mutex<Option<kube::ring::Wait>>,
+    /// The results of periodic checks.
+    findings: Mutex<Vec<Condition>>,
     asked_to_give_way: Notify,
 }
 
@@ -91,9 +100,14 @@ impl Kubernetes {
             options,
             settings: Settings::of(config),
             mesh_port: config.mesh.port,
+            bridge: config.host.bridge.clone(),
+            range: pod_range(config)?,
             expose,
             nodes: watch::Sender::default(),
-            is_ready: watch::Sender::default(),
+            is_prepared: false.into(),
+            is_ready: false.into(),
+            ring_wait: Mutex::default(),
+            findings: Mutex::default(),
             obstacle: Mutex::default(),
             asked_to_give_way: Notify::new(),
         })))
@@ -111,14 +125,28 @@ impl Kubernetes {
         let mut all = vec![
             tasks.spawn(
                 "preparing the node",
-                own().prepare_node(context.endpoints.clone()),
+                own().prepare_node(context.endpoints.clone(), context.driver.clone()),
             ),
             tasks.spawn("watching Nodes", own().watch_nodes()),
             tasks.spawn(
                 "connecting to Nodes",
                 own().follow_nodes(context.driver.clone()),
             ),
-            tasks.spawn("node condition", own().keep_condition()),
+            tasks.spawn(
+                "node condition",
+                own().keep_condition(context.driver.clone(), context.conditions.clone()),
+            ),
+            tasks.spawn("Events", own().record_events(context.conditions.clone())),
+            tasks.spawn("checking Services", own().check_services()),
+            tasks.spawn(
+                "checking kube-proxy",
+                own().check_proxy(self.bridge.clone()),
+            ),
+            tasks.spawn("CNI files", own().keep_cni_files()),
+            tasks.keep(
+                "watching this Node",
+                own().wait_for_discard(Arc::clone(&context.store)),
+            ),
             tasks.keep(
                 "reclaiming addresses",
                 reclaim::Reclaimer::new(own(), context).run(),
@@ -145,42 +173,16 @@ impl Kubernetes {
             .is_some_and(|nodes| !nodes.contains_key(&self.options.node))
     }
 
-    async fn prepare_node(self: Arc<Self>, endpoints: Endpoints) {
-        self.settings.save();
-        while let Err(error) = self.try_to_prepare(&endpoints).await {
-            *locked(&self.obstacle) = Some(format!("{error:#}"));
-            tokio::time::sleep(PREPARE_PAUSE).await;
-        }
-        *locked(&self.obstacle) = None;
-        self.is_ready.send_replace(true);
-        tracing::info!(node = self.options.node, "the node is ready for pods");
+    /// Returns the Nodes, or none before they have been listed.
+    fn nodes(&self) -> Arc<Nodes> {
+        self.nodes.borrow().clone().unwrap_or_default()
     }
 
-    async fn try_to_prepare(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
-        if self.policies.is_none() {
-            let run_dir = self.run_dir.clone();
-            task::aside(move || policies::turn_off(&run_dir)).await?;
-        }
-        linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
-        let is_loaded = task::aside(linux::sysctl::load_bridge_netfilter).await;
-        anyhow::ensure!(
-            is_loaded,
-            "Services and NetworkPolicies need the kernel module br_netfilter, which cannot be loaded"
-        );
-        let request = Request::new(self.expose.clone(), WaitPolicy::Short);
-        let exposed = endpoints.expose(request, true).await;
-        exposed.context("the node has no address in the pod network")?;
-        *locked(&self.obstacle) = None;
-        // Pods work already, but an update with a wrong address of the API server must not go on to other nodes.
-        self.nodes
-            .subscribe()
-            .wait_for(Option::is_some)
-            .await
-            .map(drop)?;
-        if let Some(policies) = &self.policies {
-            policies.wait_until_enforced().await?;
-        }
-        std::fs::write(READY_FILE, "").with_context(|| format!("cannot write {READY_FILE}"))
+    /// Replaces the evidence for a kind of health condition.
+    fn set_findings(&self, kind: Kind, evidence: impl IntoIterator<Item = String>) {
+        let mut findings = locked(&self.findings);
+        findings.retain(|it| it.kind != kind);
+        findings.extend(evidence.into_iter().map(|it| Condition::new(kind, it)));
     }
 }
 
@@ -206,13 +208,22 @@ impl RuntimeSource for Kubernetes {
         let obstacle = locked(&self.obstacle).clone();
         failed
             .chain(obstacle.map(|why| Condition::new(Kind::KubernetesNotReady, why)))
+            .chain(locked(&self.findings).clone())
             .chain(self.policies.iter().flat_map(|it| it.conditions()))
             .collect()
     }
 }
 
+/// Returns the pods' range.
+pub fn pod_range(config: &Config) -> anyhow::Result<Ipv4Cidr> {
+    let ipam = config.ipam.as_ref();
+    let ipam =
+        ipam.context("Kubernetes needs address allocation: remove the empty --ipalloc-range")?;
+    Ok(ipam.universe.cidr(ipam.universe.base()))
+}
+
 async fn ready(State(kubernetes): State<Arc<Kubernetes>>) -> Response {
-    if *kubernetes.is_ready.borrow() {
+    if kubernetes.is_ready.load(Ordering::Acquire) {
         return text(StatusCode::OK, "ready\n".to_owned());
     }
     let why = locked(&kubernetes.obstacle).clone();

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use api::v1::policy::Explanation;
 use names::NamesSnapshot;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use report::health::Condition;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::conditions::ConditionLog;
 use super::model::{Sources, Status};
@@ -26,6 +27,7 @@ pub(crate) struct Collector {
     sources: Sources,
     log: ConditionLog,
     readers: Arc<Semaphore>,
+    checked: watch::Sender<Vec<Condition>>,
 }
 
 impl Collector {
@@ -34,6 +36,7 @@ impl Collector {
             sources,
             log: ConditionLog::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
+            checked: watch::Sender::default(),
         })
     }
 
@@ -52,11 +55,18 @@ impl Collector {
             let this = Arc::clone(&self);
             task::aside(move || {
                 let node = snapshot.own_status(clock::now());
-                this.log.update(&this.sources.conditions(&node), at);
+                let conditions = this.sources.conditions(&node);
+                this.log.update(&conditions, at);
+                this.checked.send_replace(conditions);
             })
             .await;
             tokio::time::sleep(WATCH_PERIOD).await;
         }
+    }
+
+    /// Returns a receiver of the result of each check of [`watch`](Self::watch).
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<Condition>> {
+        self.checked.subscribe()
     }
 
     /// Reads the status with the whole topology, and formats it with `format`.

@@ -1,9 +1,11 @@
 //! The objects of a new installation, and the parts of the pod that a replacement needs too.
 
+use std::path::{Path, PathBuf};
+
 use serde_json::{Value, json};
 
 use crate::settings::{HOST_ROOT, IPALLOC_RANGE};
-use crate::{NAME, NAMESPACE};
+use crate::{LIVENESS, NAME, NAMESPACE};
 
 /// The name of the main container, as in Weave Net.
 pub(super) const CONTAINER: &str = "weave";
@@ -42,6 +44,8 @@ pub fn fresh(options: &Options) -> Vec<Value> {
         {"apiGroups": [""], "resources": ["nodes/status"], "verbs": ["patch"]},
         {"apiGroups": [""], "resources": ["pods", "namespaces"], "verbs": ["list", "watch"]},
         {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["list", "watch"]},
+        {"apiGroups": ["networking.k8s.io"], "resources": ["servicecidrs"], "verbs": ["list"]},
+        {"apiGroups": [""], "resources": ["events"], "verbs": ["create"]},
     ]);
     // RBAC cannot restrict `create` to a name.
     let of_namespace = json!([
@@ -136,6 +140,11 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
     }
     // During an update two pods share the node's ports, so an HTTP probe would get the other pod's answer.
     container["readinessProbe"] = json!({"exec": {"command": ["weft", "kube", "ready"]}, "periodSeconds": 5, "timeoutSeconds": 5});
+    if container["livenessProbe"].is_null() {
+        // Release 0.2.0 ignores the last word. It would reject a new action, so that going back to its image would end every daemon.
+        container["livenessProbe"] = json!({"exec": {"command": ["weft", "kube", "ready", "--", LIVENESS]},
+            "periodSeconds": 15, "timeoutSeconds": 15, "failureThreshold": 4, "terminationGracePeriodSeconds": 5});
+    }
     mount_node(pod, container, options);
     if let Some(secret) = &options.secret {
         // All keys are mounted, so that `passphrase.secondary` can come and go.
@@ -185,7 +194,12 @@ pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Optio
         ("xtables-lock", "/run/xtables.lock", file, "", &None),
     ] {
         if chosen.is_some() || !names(&pod["volumes"]).any(|it| it == name) {
-            let mut source = json!({"path": chosen.as_deref().unwrap_or(path)});
+            let inherited = name
+                .starts_with("weft-cni")
+                .then(|| host_path(pod, &format!("{prefix}{path}")));
+            let inherited = inherited.flatten();
+            let mut source =
+                json!({"path": chosen.as_deref().or(inherited.as_deref()).unwrap_or(path)});
             if !kind.is_empty() {
                 source["type"] = kind.into();
             }
@@ -206,6 +220,35 @@ pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Optio
         });
         put(&mut container["volumeMounts"], mount);
     }
+}
+
+/// Returns the node's directory that a pod's containers see at `path`. Weave Net installs at fixed paths, so operators change
+/// the volumes to fit their runtime.
+fn host_path(pod: &Value, path: &str) -> Option<String> {
+    let containers = items_of(&pod["containers"]).chain(items_of(&pod["initContainers"]));
+    let installers = containers.filter(|it| it["name"] == CONTAINER || it["name"] == "weave-init");
+    let found = installers
+        .flat_map(|it| items_of(&it["volumeMounts"]))
+        .filter_map(|mount| {
+            let below = Path::new(path)
+                .strip_prefix(mount["mountPath"].as_str()?)
+                .ok()?;
+            let volume = items_of(&pod["volumes"]).find(|it| it["name"] == mount["name"])?;
+            let source = Path::new(volume["hostPath"]["path"].as_str()?)
+                .join(mount["subPath"].as_str().unwrap_or_default());
+            Some((
+                below.components().count(),
+                PathBuf::from_iter(source.join(below).components()),
+            ))
+        });
+    // The innermost mount hides the others.
+    Some(
+        found
+            .min_by_key(|(depth, _)| *depth)?
+            .1
+            .to_str()?
+            .to_owned(),
+    )
 }
 
 pub(super) fn items_of(list: &Value) -> impl Iterator<Item = &Value> {

@@ -1,6 +1,7 @@
 //! Turns a live DaemonSet into the one that replaces it. What Weft does not need to change stays as the operator set it.
 //!
-//! Weave Net's service account and permissions stay in the cluster. They include all that Weft needs.
+//! Weave Net's service account and permissions stay in the cluster. They include all that Weft needs, except to record
+//! Events and to read the ranges of Services.
 
 use serde_json::{Value, json};
 

@@ -93,6 +93,38 @@ fn a_replacement_keeps_the_flags_of_the_policy_controller() {
 }
 
 #[test]
+fn a_migration_installs_the_plugin_where_weave_net_did() {
+    let mut set = weave();
+    let pod = &mut set["spec"]["template"]["spec"];
+    pod["initContainers"][0]["volumeMounts"] = json!([
+        {"name": "opt", "mountPath": "/host/opt"},
+        {"name": "etc", "mountPath": "/host/etc"},
+        {"name": "args", "mountPath": "/host/etc/cni/net.d/", "subPath": "cni-network"},
+    ]);
+    pod["volumes"] = ["opt", "etc", "args"]
+        .map(|name| json!({"name": name, "hostPath": {"path": format!("/snap/{name}")}}))
+        .into();
+    let directories = |set: Value| {
+        let volumes = set["spec"]["template"]["spec"]["volumes"]
+            .as_array()
+            .unwrap();
+        ["weft-cni-bin", "weft-cni-conf"].map(|name| {
+            volumes.iter().find(|it| it["name"] == name).unwrap()["hostPath"]["path"].clone()
+        })
+    };
+    for change in [replacement, undo] {
+        assert_eq!(
+            directories(change(&live(&[set.clone()]), &options()).unwrap()),
+            ["/snap/opt/cni/bin", "/snap/args/cni-network"]
+        );
+    }
+    assert_eq!(
+        directories(replacement(&live(&[weave()]), &options()).unwrap()),
+        ["/opt/cni/bin", "/etc/cni/net.d"]
+    );
+}
+
+#[test]
 fn pods_overlap_only_once_weave_net_is_gone_from_every_node() {
     let mut set = replacement(&live(&[weave()]), &options()).unwrap();
     let surge = |set: &Value| set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] == 1;

@@ -118,8 +118,10 @@ impl World {
                 Phase::Reading(None)
             }
             Phase::Reading(removed) => {
-                if registry.is_settled(own.peer) {
+                if !registry.is_locked(own.peer) {
                     machine.node_uid = machine.nodes.get(&own.node).map(|it| it.uid.clone());
+                }
+                if registry.has(own.peer) && !registry.is_locked(own.peer) {
                     machine.range.get_or_insert_with(|| {
                         self.ranges.push(own.peer);
                         self.ranges.len() - 1
@@ -130,11 +132,12 @@ impl World {
                     nodes: &machine.nodes,
                     reachable: &reachable,
                     has_ring: true,
+                    founders: None,
                 };
                 match decide(&registry, view, removed) {
                     Step::Write(changed) => Phase::Writing(changed.into(), removed),
                     Step::Remove(peer, nodes) => Phase::Confirming(peer, nodes),
-                    Step::Wait | Step::Idle => Phase::Reading(None),
+                    Step::Seed(..) | Step::Wait | Step::Idle => Phase::Reading(None),
                 }
             }
             Phase::Writing(changed, removed) => {
@@ -282,8 +285,11 @@ fn a_peer_without_a_ring_or_a_majority_removes_nobody() {
             nodes: &world.nodes,
             reachable: &reachable,
             has_ring,
+            founders: None,
         };
-        decide(&world.registry(), view, None)
+        let mut registry = world.registry();
+        registry.add(view.own, has_ring);
+        decide(&registry, view, None)
     };
     assert!(matches!(decide(3, true), Step::Write(_)));
     assert_eq!(

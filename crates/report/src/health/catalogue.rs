@@ -102,6 +102,18 @@ catalogue! {
     /// The node is not ready for Kubernetes pods.
     KubernetesNotReady, "kubernetes-not-ready", Critical,
         "fix the cause; until then Weft's pod on this node is not ready";
+    /// This node does not reach most of the other Nodes.
+    NodeIsolated, "node-isolated", Critical,
+        "allow TCP port 6783 and UDP ports 6783-6785 between the nodes, and give all the same passphrase; until then this node gets no new pods";
+    /// The pods' range overlaps the cluster's Services.
+    RangeOverlapsServices, "range-overlaps-services", Warning,
+        "set IPALLOC_RANGE to the cluster's pod range; in a running cluster, follow 'Change the range' in the Kubernetes guide";
+    /// kube-proxy masquerades the connections of pods to Services.
+    KubeProxyHidesClients, "kube-proxy-hides-clients", Warning,
+        "give kube-proxy the pods' range as --cluster-cidr, or none, and turn --masquerade-all off; until then NetworkPolicies judge a Service's clients by their node's address";
+    /// The CNI files of a Kubernetes node keep pods from getting Weft's network, or a part of it.
+    CniFilesWrong, "cni-files-wrong", Warning,
+        "correct the node's CNI files; Weft notices within ten seconds";
     /// The rules of network policy are not in the kernel as they should be.
     PolicyRulesFailed, "policy-rules-failed", Critical,
         "fix the cause; until then this node refuses new pods that need these rules";

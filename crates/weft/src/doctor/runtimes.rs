@@ -47,7 +47,8 @@ pub(super) fn docker(setup: &Setup) -> Check {
 }
 
 pub(super) fn cni(setup: &Setup, args: &DoctorArgs) -> Check {
-    let root = &setup.config.host.host_root;
+    let root =
+        crate::kubernetes::node_root().unwrap_or_else(|| setup.config.host.host_root.clone());
     let [bin_dir, conf_dir] = [&args.cni_bin_dir, &args.cni_conf_dir]
         .map(|it| root.join(it.strip_prefix("/").unwrap_or(it)));
     match install::problems(&bin_dir, &conf_dir) {

@@ -44,6 +44,11 @@ fn database_path() -> PathBuf {
     format!("{prefix}data.db").into()
 }
 
+/// Returns whether Weave Net has this node.
+pub(super) fn has_database() -> bool {
+    database_path().exists()
+}
+
 /// Takes over Weave Net's peer name, ring and pods, if it has this node.
 pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow::Result<()> {
     let (path, bridge, state_dir) = (database_path(), &config.host.bridge, &config.host.state_dir);

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
-use api::client::Endpoint;
+use anyhow::{Context, anyhow, bail, ensure};
+use api::client::{Endpoint, RequestError};
 use daemon::base::config::{Config, KubernetesOptions, PassphraseReader};
 use daemon::lifecycle::kubernetes::STANDBY_VARIABLE;
-use daemon::runtime::kubernetes::{READY_FILE, STANDBY};
+use daemon::lifecycle::reset::has_state;
+use daemon::runtime::kubernetes::{PodState, pod_range};
 use mesh::Password;
+use report::health::{Condition, Kind};
+use wire::Ipv4Cidr;
 
 use super::settings::{cni_directories, parse_daemon, parse_server, server_of_service};
 use super::{migration, policy};
@@ -19,11 +22,12 @@ use crate::argv0::CalledAs;
 use crate::config::passphrase::{read_file, read_secondary};
 use crate::config::{Options, addresses};
 use crate::error::Outcome;
-use crate::plugin::install::install;
+use crate::plugin::install;
 use crate::variables::{PASSWORDS, read, run_dir};
-use crate::{hints, launch, settings};
+use crate::{launch, settings};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
@@ -56,24 +60,23 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     let address = &args.policy.npc_metrics_addr;
     config.http.policy_metrics =
         (args.policy.expect_npc && !address.is_empty()).then(|| address.clone());
-    let ipam = config
-        .ipam
-        .as_ref()
-        .context("Kubernetes needs address allocation: remove the empty --ipalloc-range")?;
-    if let Some(warning) = addresses::check_routes(&args.addresses, ipam, &config.host.bridge)? {
+    let range = pod_range(&config)?;
+    let is_first_start = !has_state(&config.host.state_dir) && !migration::has_database();
+    if is_first_start
+        && let Some(overlap) = kube::ranges::services_overlap(range, kubernetes.api_service)
+    {
+        return Err(anyhow!(Condition::new(Kind::RangeOverlapsServices, overlap)).into());
+    }
+    if let Some(ipam) = &config.ipam
+        && let Some(warning) = addresses::check_routes(&args.addresses, ipam, &config.host.bridge)?
+    {
         eprintln!("{warning}");
     }
     if !kubernetes.is_standby {
         migration::take_over(&config, &kubernetes)?;
         let [bin_dir, conf_dir] = cni_directories();
-        hints::warn(
-            install(
-                &bin_dir,
-                &conf_dir,
-                read("HAIRPIN_MODE").as_deref() != Some("false"),
-            )?
-            .warnings,
-        );
+        // The daemon reports what is wrong with the files.
+        install::install(&bin_dir, &conf_dir, is_hairpin())?;
     }
     config.mesh.resume = kubernetes.follows_nodes;
     config.kubernetes = Some(kubernetes);
@@ -101,18 +104,48 @@ fn passphrase_reader(options: &Options<'_>, primary: Password) -> PassphraseRead
 
 /// Succeeds if this pod's own daemon is ready, or was so when it gave way.
 pub(super) fn check_ready() -> anyhow::Result<()> {
-    let state = std::fs::read_to_string(READY_FILE).ok();
-    if state.as_deref() == Some(STANDBY) {
-        return Ok(());
-    }
-    let daemon = Endpoint::Unix(run_dir().join(api::SOCKET_NAME));
-    let response = daemon
+    let state = match PodState::read() {
+        PodState::Standby => return Ok(()),
+        PodState::Waiting(why) => bail!("{why}"),
+        state @ (PodState::Starting | PodState::Ready) => state,
+    };
+    let response = daemon()
         .probe(kube::READY_ROUTE, PROBE_TIMEOUT)
         .context("the daemon does not answer; see this pod's log")?;
     ensure!(response.status == 200, "{}", response.body.trim());
-    state
-        .map(drop)
-        .context("this pod has not taken over from the previous one")
+    ensure!(
+        state == PodState::Ready,
+        "this pod has not taken over from the previous one"
+    );
+    Ok(())
+}
+
+/// Fails only if this pod's daemon hangs. A restart would not help one that waits for the API server or for its peers.
+pub(super) fn check_alive() -> anyhow::Result<()> {
+    if matches!(PodState::read(), PodState::Standby | PodState::Waiting(_)) {
+        return Ok(());
+    }
+    match daemon().probe("/v1/pulse", LIVENESS_TIMEOUT) {
+        Ok(_) | Err(RequestError::Connect { .. }) => Ok(()),
+        Err(error) => Err(error).context("the daemon hangs"),
+    }
+}
+
+fn daemon() -> Endpoint {
+    Endpoint::Unix(run_dir().join(api::SOCKET_NAME))
+}
+
+/// Returns the function that keeps the node's CNI files installed.
+fn cni_reconciler() -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
+    let [bin_dir, conf_dir] = cni_directories();
+    Arc::new(move || {
+        let problems = install::reconcile(&bin_dir, &conf_dir, is_hairpin());
+        problems.unwrap_or_else(|error| vec![format!("{error:#}")])
+    })
+}
+
+fn is_hairpin() -> bool {
+    read("HAIRPIN_MODE").as_deref() != Some("false")
 }
 
 fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<KubernetesOptions> {
@@ -133,5 +166,10 @@ fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<Kubern
         policy: None,
         is_standby: read(STANDBY_VARIABLE).is_some(),
         is_unchecked: false,
+        follows_daemon: false,
+        founders: None,
+        api_service: read("KUBERNETES_SERVICE_HOST")
+            .and_then(|it| Ipv4Cidr::new(it.parse().ok()?, 32)),
+        reconcile_cni: cni_reconciler(),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::net::Ipv6Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
@@ -73,8 +73,17 @@ pub(super) fn server_of_service() -> anyhow::Result<(String, u16)> {
 
 /// Returns the directories of CNI plugins and of their configurations.
 pub(super) fn cni_directories() -> [PathBuf; 2] {
-    let root = variables::read("HOST_ROOT").unwrap_or_else(|| kube::settings::HOST_ROOT.to_owned());
-    ["opt/cni/bin", "etc/cni/net.d"].map(|path| Path::new(&root).join(path))
+    ["opt/cni/bin", "etc/cni/net.d"].map(|path| root().join(path))
+}
+
+fn root() -> PathBuf {
+    variables::read("HOST_ROOT").map_or_else(|| kube::settings::HOST_ROOT.into(), PathBuf::from)
+}
+
+/// Returns where the node's files are, if this process runs in Weft's pod.
+pub(crate) fn node_root() -> Option<PathBuf> {
+    let is_pod = variables::read("KUBERNETES_SERVICE_HOST").is_some();
+    (is_pod && cni_directories()[1].is_dir()).then(root)
 }
 
 #[cfg(test)]

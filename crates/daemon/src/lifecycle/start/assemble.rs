@@ -237,10 +237,10 @@ impl Core {
             summaries: Arc::default(),
             driver,
             plane,
-            endpoints: endpoints.clone(),
+            endpoints,
             status,
-            store: Arc::clone(&store),
-            dns: dns.clone(),
+            store,
+            dns,
             bridge: config.host.bridge.clone(),
             commands: Arc::default(),
             password: config.mesh.password.clone(),
@@ -248,19 +248,27 @@ impl Core {
             settings: config.settings(),
         });
         let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
-        let context = runtime::Context {
-            name,
-            driver: api.driver.clone(),
-            endpoints,
-            dns,
-            store,
-            state_dir: config.host.state_dir.clone(),
-            host_root: config.host.host_root.clone(),
-            tasks: tasks.clone(),
-        };
-        kept.extend(runtimes.start(&context).await?);
+        kept.extend(
+            runtimes
+                .start(&runtime_context(name, &api, config, tasks))
+                .await?,
+        );
         kept.extend(restored.into_iter().chain(follower));
         Ok((api, kept))
+    }
+}
+
+fn runtime_context(name: PeerName, api: &Api, config: &Config, tasks: &Tasks) -> runtime::Context {
+    runtime::Context {
+        name,
+        driver: api.driver.clone(),
+        endpoints: api.endpoints.clone(),
+        dns: api.dns.clone(),
+        store: Arc::clone(&api.store),
+        state_dir: config.host.state_dir.clone(),
+        host_root: config.host.host_root.clone(),
+        conditions: api.status.subscribe(),
+        tasks: tasks.clone(),
     }
 }
 

@@ -1,23 +1,23 @@
-//! Follows the Nodes: connects to their addresses, and keeps this one's condition set.
+//! Follows the Nodes: connects to their addresses, and obeys this one's annotation.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kube::node::{self, Nodes};
-use kube::request::Backoff;
 use kube::watch::Watch;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::{Kubernetes, random};
-use crate::base::clock::{self, Calendar};
+use super::Kubernetes;
 use crate::base::config::DEFAULT_PORT;
+use crate::base::store::Store;
 use crate::cluster::driver::Handle;
 use crate::cluster::resolve;
 
-const WATCHING: &str = "watch the Nodes";
-const SETTING: &str = "set the node's condition";
+/// Name of the record that makes the next start wait for the API server, which is to confirm that the ring must go.
+pub(crate) const DISCARDS_RING: &str = "kubernetes_discards_ring";
+pub(super) const WATCHING: &str = "watch the Nodes";
 /// The shortest interval between two changes of the peers.
 const CONNECT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -65,27 +65,19 @@ impl Kubernetes {
         }
     }
 
-    /// Sets `NetworkUnavailable` to false whenever it is not. The backoff limits a fight with another controller.
-    pub(super) async fn keep_condition(self: Arc<Self>) {
-        let (name, mut backoff) = (&self.options.node, Backoff::default());
-        let is_down = |nodes: &Option<Arc<Nodes>>| {
-            let own = nodes.as_ref().and_then(|nodes| nodes.get(name));
-            own.is_some_and(|node| !node.is_network_up)
+    /// Returns only to end the daemon, when the operator asks this node to discard its ring. The next start does that.
+    pub(super) async fn wait_for_discard(self: Arc<Self>, store: Arc<Store>) -> anyhow::Result<()> {
+        let is_asked = |nodes: &Option<Arc<Nodes>>| {
+            let own = nodes
+                .as_ref()
+                .and_then(|nodes| nodes.get(&self.options.node));
+            own.is_some_and(|node| node.discards_ring)
         };
-        let (mut nodes, mut is_ready) = (self.nodes.subscribe(), self.is_ready.subscribe());
-        while is_ready.wait_for(|it| *it).await.is_ok() && nodes.wait_for(is_down).await.is_ok() {
-            let now = Calendar::from_unix(clock::unix_time()).rfc3339();
-            let failure = self
-                .api
-                .client
-                .call(&node::set_network_up(name, &now))
-                .await
-                .err();
-            self.api.report(SETTING, failure.as_ref());
-            sleep(backoff.next(failure.as_ref(), random())).await;
-            if !is_down(&nodes.borrow()) {
-                self.api.report(SETTING, None);
-            }
-        }
+        self.nodes.subscribe().wait_for(is_asked).await.map(drop)?;
+        store.put(DISCARDS_RING, &true)?;
+        anyhow::bail!(
+            "this Node has the annotation {}, so the daemon restarts to discard its address ring",
+            node::DISCARD_RING
+        )
     }
 }

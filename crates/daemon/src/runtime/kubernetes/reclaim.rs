@@ -1,10 +1,10 @@
-//! Carries out the steps of [`kube::reclaim`]: lists this peer in the registry, and removes the peers of deleted Nodes.
+//! Carries out the steps of [`kube::reclaim`]: lists this peer in the registry, creates the first ring, and removes the peers of deleted Nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
-use ipam::{Refusal, TakeOver};
+use ipam::{Refusal, Seed, TakeOver};
 use kube::node::{self, Nodes, Object};
 use kube::reclaim::{self, Step, View};
 use kube::registry::{self, Member, Registry};
@@ -12,6 +12,7 @@ use kube::request::{Backoff, Failure, optional, part_of};
 use tokio::time::sleep;
 use wire::PeerName;
 
+use super::follow::locked;
 use super::{Kubernetes, random};
 use crate::base::clock;
 use crate::base::store::Store;
@@ -19,7 +20,7 @@ use crate::cluster::driver::{Handle, Stopped};
 use crate::endpoint::{AddressError, Endpoints};
 use crate::runtime::Context;
 
-/// Name of the record with the UID that this node had when its peer was last settled in the registry.
+/// Name of the record with the UID that this node had when its peer last found no lock on itself in the registry.
 pub(crate) const NODE_UID: &str = "kubernetes_node_uid";
 const ACTIVITY: &str = "update the ConfigMap kube-system/weave-net";
 /// The shortest interval between two steps, and that between two looks at the mesh and the Nodes while waiting.
@@ -28,6 +29,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(500);
 /// The registry is read again after one to two of these periods: while there is work, and while there is none.
 const PERIOD_WAITING: Duration = Duration::from_secs(15);
 const PERIOD_IDLE: Duration = Duration::from_secs(300);
+/// How long a peer that may create the ring first waits for one by gossip, in case the ConfigMap was deleted.
+const GOSSIP_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Reclaimer {
     kubernetes: Arc<Kubernetes>,
@@ -38,6 +41,8 @@ pub(super) struct Reclaimer {
     /// The peer whose ranges were taken over, until the registry says so.
     removed: Option<PeerName>,
     is_unchecked: bool,
+    /// Whether the last step waited for [`GOSSIP_PATIENCE`].
+    has_listened: bool,
     backoff: Backoff,
 }
 
@@ -54,6 +59,7 @@ impl Reclaimer {
             endpoints: context.endpoints.clone(),
             store: Arc::clone(&context.store),
             removed: None,
+            has_listened: false,
             backoff: Backoff::default(),
         }
     }
@@ -73,6 +79,15 @@ impl Reclaimer {
                 .map_err(anyhow::Error::downcast::<Failure>)
             {
                 Ok(()) => STEP_PAUSE,
+                Err(Ok(Failure::Status {
+                    code: 422, message, ..
+                })) if message.contains("Too long") => {
+                    let full = "its list of peers is full, so this node's addresses are not reclaimed after its Node is deleted";
+                    self.kubernetes
+                        .api
+                        .report(ACTIVITY, Some(&Failure::Transport(full.to_owned())));
+                    PERIOD_IDLE + part_of(PERIOD_IDLE, random())
+                }
                 Err(Ok(failure)) => {
                     // A conflict means that another peer was faster.
                     self.kubernetes
@@ -87,7 +102,7 @@ impl Reclaimer {
     }
 
     async fn step(&mut self) -> anyhow::Result<()> {
-        let (client, nodes) = (&self.kubernetes.api.client, self.nodes());
+        let (client, nodes) = (&self.kubernetes.api.client, self.kubernetes.nodes());
         let registry = Registry::parse(client.call(&registry::get()).await)?;
         if let Some(node) = nodes.get(&self.own.node) {
             let is_same_node = self.store.get::<String>(NODE_UID)?.as_ref() == Some(&node.uid);
@@ -96,12 +111,18 @@ impl Reclaimer {
                 "this peer was removed while it did not run, so it must start again without its stored address ranges"
             );
             self.is_unchecked = false;
-            if !is_same_node && registry.is_settled(self.own.peer) {
+            if !is_same_node && !registry.is_locked(self.own.peer) {
                 self.store.put_eventually(NODE_UID, &node.uid);
             }
         }
         self.removed = self.removed.filter(|peer| registry.has(*peer));
+        let has_listened = std::mem::take(&mut self.has_listened);
         match self.decide(&registry).await? {
+            Step::Seed(..) if !has_listened => {
+                sleep(GOSSIP_PATIENCE).await;
+                self.has_listened = true;
+            }
+            Step::Seed(claimed, deleted) => self.seed(&claimed, &deleted).await?,
             Step::Write(changed) => {
                 client.call(&changed.put()).await?;
                 self.removed = None;
@@ -113,12 +134,8 @@ impl Reclaimer {
         Ok(())
     }
 
-    fn nodes(&self) -> Arc<Nodes> {
-        self.kubernetes.nodes.borrow().clone().unwrap_or_default()
-    }
-
     async fn decide(&self, registry: &Registry) -> Result<Step, Stopped> {
-        let (counts, nodes) = (self.driver.counts().await?, self.nodes());
+        let (counts, nodes) = (self.driver.counts().await?, self.kubernetes.nodes());
         let Some(ipam) = &counts.ipam else {
             return Ok(Step::Idle);
         };
@@ -127,18 +144,42 @@ impl Reclaimer {
             nodes: &nodes,
             reachable: ipam.shares.reachable(),
             has_ring: ipam.shares.entries() > 0,
+            founders: self.kubernetes.options.founders,
         };
+        *locked(&self.kubernetes.ring_wait) = view.may_seed(registry).and_then(Result::err);
         Ok(reclaim::decide(registry, view, self.removed))
     }
 
-    async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
+    /// Asks the API server whether all these Nodes are deleted, and pauses if one is not.
+    async fn are_deleted(&mut self, nodes: &[String]) -> Result<bool, Failure> {
         for name in nodes {
             if optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?
                 .is_some()
             {
                 sleep(self.backoff.next(None, random())).await;
-                return Ok(());
+                return Ok(false);
             }
+        }
+        Ok(true)
+    }
+
+    async fn seed(&mut self, claimed: &Registry, deleted: &[String]) -> anyhow::Result<()> {
+        if self.are_deleted(deleted).await? {
+            self.kubernetes.api.client.call(&claimed.put()).await?;
+            match self.endpoints.ask(Seed).await {
+                Ok(()) => tracing::info!("no Node had an address ring, so this one created it"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot create the address ring, will retry");
+                    sleep(self.backoff.next(None, random())).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
+        if !self.are_deleted(nodes).await? {
+            return Ok(());
         }
         let request = TakeOver {
             peer: peer.to_string(),
@@ -170,7 +211,7 @@ impl Reclaimer {
         let deadline = clock::now() + period + part_of(period, random());
         while clock::now() < deadline {
             sleep(LOOK_PERIOD).await;
-            let nodes = self.nodes();
+            let nodes = self.kubernetes.nodes();
             let has_changed = !Arc::ptr_eq(&nodes, &known);
             let is_any_deleted = has_changed && known.keys().any(|name| !nodes.contains_key(name));
             let may_have_work = has_changed || period == PERIOD_WAITING;

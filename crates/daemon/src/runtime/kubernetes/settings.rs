@@ -17,12 +17,13 @@ const FILE_BYTES_MAX: usize = 4096;
 pub(crate) struct Settings {
     #[serde(skip)]
     path: PathBuf,
+    /// Empty after the ring was discarded.
     range: String,
     is_encrypted: bool,
 }
 
 impl Settings {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &Config) -> Self {
         Self {
             path: config.host.state_dir.join(SETTINGS_FILE),
             range: config
@@ -47,20 +48,42 @@ impl Settings {
         }
     }
 
+    /// Lets the next pod have any range, because this node has discarded its ring.
+    pub(crate) fn forget_range(&self) {
+        if let Some(stored) = self.stored().filter(|it| !it.range.is_empty()) {
+            let (path, range) = (self.path.clone(), String::new());
+            Self {
+                path,
+                range,
+                ..stored
+            }
+            .save();
+        }
+    }
+
+    /// Returns whether only one of this daemon and the last has a passphrase.
+    pub(crate) fn switches_encryption(&self) -> bool {
+        self.stored()
+            .is_some_and(|it| it.is_encrypted != self.is_encrypted)
+    }
+
+    fn stored(&self) -> Option<Self> {
+        serde_json::from_slice(&linux::file::read(&self.path, FILE_BYTES_MAX).ok()?).ok()
+    }
+
     /// Fails if these settings would split the network, or turn encryption off without being asked to.
     pub(crate) fn refuse_change(&self, may_end_encryption: bool) -> anyhow::Result<()> {
-        let file = linux::file::read(&self.path, FILE_BYTES_MAX).unwrap_or_default();
-        let Ok(Self {
+        let Some(Self {
             range,
             is_encrypted,
             ..
-        }) = serde_json::from_slice(&file)
+        }) = self.stored()
         else {
             return Ok(());
         };
         ensure!(
-            range == self.range,
-            "this node's pods use {range}, but IPALLOC_RANGE is {}: restore the variable, or reset every node to change the range",
+            range == self.range || range.is_empty(),
+            "this node's pods use {range}, but IPALLOC_RANGE is {}: restore the variable, or follow 'Change the range' in the Kubernetes guide",
             self.range
         );
         ensure!(

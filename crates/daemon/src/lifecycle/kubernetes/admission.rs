@@ -1,0 +1,199 @@
+//! What a daemon asks the API server before it starts: whether its stored ring is still valid, and whether its range fits the cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use kube::node::{self, DISCARD_RING, Network, Node, Object};
+use kube::ranges;
+use kube::registry::{self, Member, Registry};
+use kube::request::{Backoff, Failure, optional};
+use report::health::{Condition, Kind};
+use tokio::time::{sleep, timeout_at};
+use wire::PeerName;
+
+use crate::base::clock;
+use crate::base::config::{Config, KubernetesOptions};
+use crate::base::store::Store;
+use crate::cluster::driver::DIRECT_PEERS;
+use crate::host::EXPOSED;
+use crate::lifecycle::peer_name::PEER_NAME;
+use crate::runtime::kubernetes::{
+    self, Client, DISCARDS_RING, NODE_UID, PodState, Settings, random,
+};
+
+/// How long a start waits for the API server: while pods need the daemon, and after a boot, when kube-proxy starts too.
+const PATIENCE_WITH_PODS: Duration = Duration::from_secs(1);
+const PATIENCE_AFTER_BOOT: Duration = Duration::from_secs(20);
+/// The interval between two looks at the annotation [`DISCARD_RING`].
+const DISCARD_POLL_PERIOD: Duration = Duration::from_secs(2);
+
+/// What the API server has said of the cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cluster {
+    /// Whether another Node is listed as having the ring.
+    pub(super) has_ring: bool,
+}
+
+enum Verdict {
+    Start(Cluster),
+    NoNode,
+    Discard(Node),
+}
+
+/// Asks the API server until it lets the daemon start. Returns `None` if it does not answer and the daemon can do without.
+pub(super) async fn consult(
+    config: &Config,
+    options: &KubernetesOptions,
+    store: &Store,
+) -> anyhow::Result<Option<Cluster>> {
+    let knows_peers = !options.follows_nodes || store.get::<Vec<String>>(DIRECT_PEERS)?.is_some();
+    let patience = match linux::bridge::existing_mac(&config.host.bridge)? {
+        Some(_) => PATIENCE_WITH_PODS,
+        None => PATIENCE_AFTER_BOOT,
+    };
+    let can_start = knows_peers && store.get(DISCARDS_RING)? != Some(true);
+    let mut deadline = can_start.then(|| clock::now() + patience);
+    let (client, mut backoff) = (Client::new(options), Backoff::default());
+    while let Some(verdict) = until(deadline, check(&client, config, options, store)).await {
+        let waited = match verdict {
+            Ok(Verdict::Start(cluster)) => return Ok(Some(cluster)),
+            Ok(Verdict::NoNode) => {
+                deadline = None;
+                PodState::wait(format!(
+                    "waiting for Kubernetes: there is no Node {:?}; HOSTNAME must be this node's name",
+                    options.node
+                ));
+                Ok(backoff.next(None, random()))
+            }
+            Ok(Verdict::Discard(own)) => {
+                deadline = None;
+                let discarded = discard_ring(&client, config, (&options.node, &own), store).await;
+                discarded.map(|()| DISCARD_POLL_PERIOD)
+            }
+            Err(error) => Err(error),
+        };
+        let pause = match waited {
+            Ok(pause) => pause,
+            Err(error) => {
+                let failure = error.downcast::<Failure>()?;
+                let mut why = format!("waiting for Kubernetes: {failure}");
+                if matches!(failure, Failure::Transport(_)) {
+                    why = format!("{why}; {}", Kind::KubernetesApi.remedy());
+                }
+                PodState::wait(why);
+                backoff.next(Some(&failure), random())
+            }
+        };
+        if until(deadline, sleep(pause)).await.is_none() {
+            break;
+        }
+    }
+    tracing::warn!(
+        "Kubernetes cannot be consulted, so the daemon starts with the peers that it remembers"
+    );
+    Ok(None)
+}
+
+async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline.into(), work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+/// Discards the ring if this peer was removed, and stores the peers if there is no ring.
+async fn check(
+    client: &Client,
+    config: &Config,
+    options: &KubernetesOptions,
+    store: &Store,
+) -> anyhow::Result<Verdict> {
+    // `kube::reclaim` relies on the order of these two requests.
+    let Some(own) = optional::<Object>(client.call(&node::get(&options.node)).await)? else {
+        return Ok(Verdict::NoNode);
+    };
+    let own = own.node();
+    if own.discards_ring {
+        return Ok(Verdict::Discard(own));
+    }
+    let registry = Registry::parse(client.call(&registry::get()).await);
+    let has_ring = registry.as_ref().is_ok_and(|registry| {
+        let mut rings = registry.rings().into_iter();
+        rings.any(|(node, has_ring)| has_ring && node != options.node)
+    });
+    let name = store
+        .get::<String>(PEER_NAME)?
+        .and_then(|name| name.parse::<PeerName>().ok());
+    let is_same_node = store.get(NODE_UID)? == Some(own.uid);
+    let node = options.node.clone();
+    let is_removed = match name {
+        Some(peer) => registry?.has_removed(&Member { peer, node }, is_same_node),
+        None => false,
+    };
+    let is_new = store.rows(ipam::rows::PREFIX)?.is_empty();
+    // A node may still join a cluster that lives with a partial overlap.
+    if is_new && !has_ring {
+        let listed = ranges::parse_services(client.call(&ranges::list_services()).await)?;
+        let services = listed.into_iter().chain(options.api_service);
+        if let Some(overlap) = ranges::services_overlap(kubernetes::pod_range(config)?, services) {
+            bail!(Condition::new(Kind::RangeOverlapsServices, overlap));
+        }
+    }
+    if options.follows_nodes && (is_removed || is_new) {
+        let nodes = kubernetes::list::<Object>(client).await?;
+        store.put(
+            DIRECT_PEERS,
+            &kubernetes::targets(&nodes, &options.node, config.mesh.port),
+        )?;
+    }
+    if is_removed {
+        tracing::warn!(
+            "Peer not in list; removing persisted data: this node was deleted, and its addresses were reclaimed"
+        );
+        forget_addresses(&config.host.bridge, store)?;
+    }
+    if store.get(DISCARDS_RING)? == Some(true) {
+        store.put(DISCARDS_RING, &false)?;
+    }
+    Ok(Verdict::Start(Cluster { has_ring }))
+}
+
+/// Discards the ring, and says so on the Node. The daemon does not start yet, or a peer that still has that ring would send it back.
+async fn discard_ring(
+    client: &Client,
+    config: &Config,
+    (name, own): (&str, &Node),
+    store: &Store,
+) -> anyhow::Result<()> {
+    let why = format!(
+        "this node has discarded its address ring, and starts when its annotation {DISCARD_RING} is removed"
+    );
+    if store.get(DISCARDS_RING)? != Some(true) || !store.rows(ipam::rows::PREFIX)?.is_empty() {
+        store.put(DISCARDS_RING, &true)?;
+        forget_addresses(&config.host.bridge, store)?;
+    }
+    Settings::of(config).forget_range();
+    if own.network != Some(Network::RingDiscarded) {
+        let request =
+            node::set_network(name, Network::RingDiscarded, &why, &kubernetes::timestamp());
+        client.call(&request).await?;
+    }
+    PodState::wait(why);
+    Ok(())
+}
+
+fn forget_addresses(bridge: &str, store: &Store) -> anyhow::Result<()> {
+    if linux::bridge::existing_mac(bridge)?.is_some() {
+        for cidr in linux::expose::exposed_addresses(bridge)? {
+            linux::expose::hide(bridge, cidr)?;
+        }
+    }
+    let mut batch = store.batch();
+    batch.remove(EXPOSED);
+    for prefix in [ipam::rows::PREFIX, ipam::rows::RESTING_PREFIX] {
+        for (name, _) in store.rows(prefix)? {
+            batch.remove(&name);
+        }
+    }
+    Ok(store.commit(&batch)?)
+}

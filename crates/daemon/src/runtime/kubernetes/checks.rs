@@ -1,0 +1,94 @@
+//! Periodic checks of what surrounds the daemon: the ranges of Services, kube-proxy's settings, and the node's CNI files.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kube::ranges::{self, PROXY_PORT, ProxySettings};
+use kube::request::part_of;
+use report::health::Kind;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::{Kubernetes, random};
+use crate::base::{clock, task};
+
+/// The interval between checks on the node, and the shortest one between requests for the ranges of Services.
+const LOCAL_PERIOD: Duration = Duration::from_secs(5);
+const SERVICES_PERIOD: Duration = Duration::from_secs(600);
+/// How long kube-proxy may take to start, and to answer.
+const PROXY_PATIENCE: Duration = Duration::from_secs(15);
+const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size limit of kube-proxy's settings, which have about 2 kB.
+const PROXY_BYTES_MAX: u64 = 64 << 10;
+
+impl Kubernetes {
+    pub(super) async fn check_services(self: Arc<Self>) {
+        let mut listed = Vec::new();
+        loop {
+            let known = || listed.iter().copied().chain(self.options.api_service);
+            self.set_findings(
+                Kind::RangeOverlapsServices,
+                ranges::services_overlap(self.range, known()),
+            );
+            // The watch of the Nodes reports a server that fails, and waits until it answers.
+            let _ = self.nodes.subscribe().wait_for(Option::is_some).await;
+            match ranges::parse_services(self.api.client.call(&ranges::list_services()).await) {
+                Ok(new) if new != listed => listed = new,
+                Ok(_) | Err(_) => sleep(SERVICES_PERIOD + part_of(SERVICES_PERIOD, random())).await,
+            }
+        }
+    }
+
+    pub(super) async fn check_proxy(self: Arc<Self>, bridge: String) {
+        let (began, mut settings) = (clock::now(), None);
+        loop {
+            let own = self
+                .nodes()
+                .get(&self.options.node)
+                .cloned()
+                .unwrap_or_default();
+            for address in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(own.address) {
+                if let Ok(Some(answer)) = timeout(PROXY_TIMEOUT, ask_proxy(address)).await {
+                    settings = Some(answer);
+                    break;
+                }
+            }
+            // The rules of a kube-proxy that has stopped stay in force, so its last answer counts.
+            let found = match &settings {
+                Some(settings) => settings.hides_clients(self.range, &bridge),
+                None if clock::now() >= began + PROXY_PATIENCE => {
+                    ranges::proxy_suspicion(&own, self.range)
+                }
+                None => None,
+            };
+            self.set_findings(Kind::KubeProxyHidesClients, found);
+            sleep(LOCAL_PERIOD).await;
+        }
+    }
+
+    pub(super) async fn keep_cni_files(self: Arc<Self>) {
+        loop {
+            let reconcile = Arc::clone(&self.options.reconcile_cni);
+            self.set_findings(Kind::CniFilesWrong, task::aside(move || reconcile()).await);
+            sleep(LOCAL_PERIOD).await;
+        }
+    }
+}
+
+/// Reads kube-proxy's settings. With HTTP/1.0 the body is not chunked, and ends with the connection.
+async fn ask_proxy(address: IpAddr) -> Option<ProxySettings> {
+    let mut stream = TcpStream::connect((address, PROXY_PORT)).await.ok()?;
+    stream
+        .write_all(b"GET /configz HTTP/1.0\r\n\r\n")
+        .await
+        .ok()?;
+    let mut response = String::new();
+    stream
+        .take(PROXY_BYTES_MAX)
+        .read_to_string(&mut response)
+        .await
+        .ok()?;
+    ProxySettings::parse(response.split_once("\r\n\r\n")?.1.as_bytes())
+}

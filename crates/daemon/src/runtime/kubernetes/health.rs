@@ -1,0 +1,206 @@
+//! Shows this node's health to `kubectl`: as the Node's condition `NetworkUnavailable`, which keeps new pods away and evicts
+//! none, and as Events.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use kube::events::{Events, Present};
+use kube::node::{self, Network};
+use kube::request::Backoff;
+use report::health::{Condition, Kind};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::follow::locked;
+use super::prepare::reached;
+use super::{Kubernetes, nodes, random};
+use crate::base::clock::{self, Calendar};
+use crate::base::task;
+use crate::cluster::driver::Handle;
+
+type Conditions = watch::Receiver<Vec<Condition>>;
+
+const SETTING: &str = "set the node's condition";
+const RECORDING: &str = "record an Event";
+/// The interval between judgements of the node: while its network is up, and while it is not.
+const PERIOD_UP: Duration = Duration::from_secs(3);
+const PERIOD_DOWN: Duration = Duration::from_millis(500);
+/// How long a fault must last before a working node is marked. A restart of a daemon takes less.
+const GRACE: Duration = Duration::from_secs(15);
+/// The shortest interval between two writes that change only the condition's message.
+const MESSAGE_PERIOD: Duration = Duration::from_secs(10);
+/// The conditions under which this node cannot attach pods. Those that another node can cause are not among them.
+const DISABLING: [Kind; 4] = [
+    Kind::StateNotWritable,
+    Kind::NameClash,
+    Kind::BridgeNotOurs,
+    Kind::BridgeFull,
+];
+
+/// Returns the time in the format of the API server.
+pub(crate) fn timestamp() -> String {
+    Calendar::from_unix(clock::unix_time()).rfc3339()
+}
+
+impl Kubernetes {
+    /// Keeps the Node's condition true to the node's state. The backoff limits a fight with another controller.
+    pub(super) async fn keep_condition(self: Arc<Self>, driver: Handle, conditions: Conditions) {
+        let (name, mut backoff) = (&self.options.node, Backoff::default());
+        let (mut faulty_since, mut written) = (None, None::<(String, Instant)>);
+        while let Ok((network, message)) = self.judge(&driver, &conditions).await {
+            let (now, own) = (clock::now(), self.nodes().get(name).cloned());
+            // An outdated list of Nodes would make a node that died since look missing.
+            let own = own.filter(|_| !locked(&self.api.failures).contains_key(nodes::WATCHING));
+            faulty_since =
+                (network != Network::Up && own.is_some()).then(|| faulty_since.unwrap_or(now));
+            let has_lasted = faulty_since.is_some_and(|since| now >= since + GRACE);
+            let isolation = (network == Network::Isolated && has_lasted).then(|| message.clone());
+            self.set_findings(Kind::NodeIsolated, isolation);
+            let is_due = own.is_some_and(|own| {
+                let has_news = written
+                    .as_ref()
+                    .is_none_or(|(old, at)| *old != message && now >= *at + MESSAGE_PERIOD);
+                match network {
+                    Network::Up => own.network != Some(network),
+                    _ if own.is_network_up && !has_lasted => false,
+                    _ => own.network != Some(network) || has_news,
+                }
+            });
+            let mut pause = if network == Network::Up {
+                PERIOD_UP
+            } else {
+                PERIOD_DOWN
+            };
+            let mut failure = None;
+            if is_due {
+                let request = node::set_network(name, network, &message, &timestamp());
+                failure = self.api.client.call(&request).await.err();
+                written = failure.is_none().then_some((message, now));
+                pause = backoff.next(failure.as_ref(), random());
+            } else if written
+                .as_ref()
+                .is_some_and(|(_, at)| now >= *at + MESSAGE_PERIOD / 2)
+            {
+                backoff.reset();
+            }
+            self.api.report(SETTING, failure.as_ref());
+            sleep(pause).await;
+        }
+    }
+
+    /// Returns whether this node can give pods a working network, and why not. Fails only while the daemon stops.
+    async fn judge(
+        &self,
+        driver: &Handle,
+        conditions: &Conditions,
+    ) -> anyhow::Result<(Network, String)> {
+        let mut reached = reached(driver).await?;
+        let conditions = conditions.borrow().clone();
+        if !self.is_prepared.load(Ordering::Acquire) {
+            let why = locked(&self.obstacle).clone();
+            return Ok((
+                Network::Down,
+                why.unwrap_or_else(|| "Weft is starting".to_owned()),
+            ));
+        }
+        if let Some(condition) = conditions.iter().find(|it| DISABLING.contains(&it.kind)) {
+            return Ok((Network::Down, describe(condition)));
+        }
+        let enforced = self
+            .policies
+            .as_ref()
+            .and_then(|it| it.wait_until_enforced().now_or_never());
+        if let Some(Err(error)) = enforced {
+            return Ok((Network::Down, format!("{error:#}")));
+        }
+        // Both sides see a second ring, and only the smaller one is to lose its pods.
+        if conditions.iter().any(|it| it.kind == Kind::RangesDiffer) {
+            let snapshot = driver.snapshot().await?;
+            let status = task::aside(move || snapshot.own_status(clock::now())).await;
+            reached = reached.saturating_sub(status.ipam.map_or(0, |it| it.refused.len()));
+        }
+        let reach = self.reach(reached);
+        Ok(if reach.is_isolated() {
+            (Network::Isolated, reach.to_string())
+        } else {
+            (Network::Up, "Weft pod has set this".to_owned())
+        })
+    }
+
+    /// Records the health conditions as Events on the Node.
+    pub(super) async fn record_events(self: Arc<Self>, mut conditions: Conditions) {
+        let (mut events, mut backoff) = (Events::default(), Backoff::default());
+        let own_failure = format!("cannot {RECORDING}");
+        while conditions.changed().await.is_ok() {
+            let found = conditions.borrow_and_update().clone();
+            let others = found
+                .iter()
+                .filter(|it| !it.evidence.starts_with(&own_failure));
+            let present = others.map(|it| Present {
+                id: it.kind.id(),
+                message: describe(it),
+                delay: delay(it.kind),
+            });
+            let mut failure = None;
+            for event in events.update(&Vec::from_iter(present), clock::now()) {
+                let request = event.request(&self.options.node, &timestamp());
+                failure = self.api.client.call(&request).await.err();
+                if failure.is_some() {
+                    break;
+                }
+                events.recorded(&event, clock::now());
+                backoff.reset();
+            }
+            self.api.report(RECORDING, failure.as_ref());
+            if failure.is_some() {
+                sleep(backoff.next(failure.as_ref(), random())).await;
+            }
+        }
+    }
+}
+
+/// Returns how long a condition must last to become an Event.
+fn delay(kind: Kind) -> Duration {
+    let is_certain = [
+        Kind::RangeOverlapsServices,
+        Kind::KubeProxyHidesClients,
+        Kind::CniFilesWrong,
+        Kind::NodeIsolated,
+    ];
+    // Every node sees these of a node that reboots, and Kubernetes reports that by itself.
+    let is_about_peer = [Kind::TcpBlocked, Kind::PeerNotListening];
+    Duration::from_secs(match kind {
+        _ if is_certain.contains(&kind) => 0,
+        _ if is_about_peer.contains(&kind) => 60,
+        _ => 15,
+    })
+}
+
+/// Formats a condition, with another remedy where the usual one names commands that do not apply to a pod.
+fn describe(condition: &Condition) -> String {
+    const REMEDIES: [(Kind, &str); 5] = [
+        (
+            Kind::RangesDiffer,
+            "follow 'Repair two address rings' in Weft's Kubernetes guide",
+        ),
+        (
+            Kind::TcpBlocked,
+            "check that the node is up and that firewalls allow that port, or delete its Node",
+        ),
+        (Kind::PeerNotListening, "check Weft's pod on that node"),
+        (
+            Kind::PassphraseWrong,
+            "give all of Weft's pods the same passphrase",
+        ),
+        (
+            Kind::PassphraseOneSided,
+            "replace all of Weft's pods at once to turn encryption on or off",
+        ),
+    ];
+    match REMEDIES.iter().find(|(kind, _)| *kind == condition.kind) {
+        Some((_, remedy)) => format!("{}; {remedy}", condition.evidence),
+        None => condition.to_string(),
+    }
+}
