@@ -47,6 +47,8 @@ pub enum Network {
     Up,
     /// The node has addresses, but does not reach most other nodes.
     Isolated,
+    /// The node reaches the others, but most of them have another ring.
+    OtherRing,
     /// The node cannot attach pods.
     Down,
     /// The node has discarded its ring, and waits until the annotation [`DISCARD_RING`] is removed.
@@ -54,13 +56,20 @@ pub enum Network {
 }
 
 impl Network {
-    const ALL: [Self; 4] = [Self::Up, Self::Isolated, Self::Down, Self::RingDiscarded];
+    const ALL: [Self; 5] = [
+        Self::Up,
+        Self::Isolated,
+        Self::OtherRing,
+        Self::Down,
+        Self::RingDiscarded,
+    ];
 
     /// Returns the reason of the condition. The first is Weave Net's.
     const fn reason(self) -> &'static str {
         match self {
             Self::Up => "WeaveIsUp",
             Self::Isolated => "WeftIsIsolated",
+            Self::OtherRing => "WeftHasOtherRing",
             Self::Down => "WeftIsNotReady",
             Self::RingDiscarded => "WeftDiscardedRing",
         }

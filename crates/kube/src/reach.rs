@@ -16,7 +16,10 @@ impl Reach {
         let running = nodes.iter().filter(|(name, node)| {
             *name != own
                 && node.is_ready
-                && matches!(node.network, Some(Network::Up | Network::Isolated))
+                && matches!(
+                    node.network,
+                    Some(Network::Up | Network::Isolated | Network::OtherRing)
+                )
         });
         Self {
             reached,

@@ -13,7 +13,7 @@ use mesh::Password;
 use report::health::{Condition, Kind};
 use wire::Ipv4Cidr;
 
-use super::settings::{cni_directories, parse_daemon, parse_server, server_of_service};
+use super::settings::{cni_directories, parse_daemon, parse_server, root, server_of_service};
 use super::{migration, policy};
 use crate::args::Verb;
 use crate::args::kube::KubeArgs;
@@ -140,7 +140,10 @@ fn cni_reconciler() -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
     let [bin_dir, conf_dir] = cni_directories();
     Arc::new(move || {
         let problems = install::reconcile(&bin_dir, &conf_dir, is_hairpin());
-        problems.unwrap_or_else(|error| vec![format!("{error:#}")])
+        let problems = problems.unwrap_or_else(|error| vec![format!("{error:#}")]);
+        // The operator knows the paths on the node.
+        let root = root().join("").display().to_string();
+        Vec::from_iter(problems.iter().map(|it| it.replace(&root, "/")))
     })
 }
 

@@ -76,7 +76,7 @@ pub(super) fn cni_directories() -> [PathBuf; 2] {
     ["opt/cni/bin", "etc/cni/net.d"].map(|path| root().join(path))
 }
 
-fn root() -> PathBuf {
+pub(super) fn root() -> PathBuf {
     variables::read("HOST_ROOT").map_or_else(|| kube::settings::HOST_ROOT.into(), PathBuf::from)
 }
 

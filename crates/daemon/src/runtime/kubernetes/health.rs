@@ -96,7 +96,7 @@ impl Kubernetes {
         driver: &Handle,
         conditions: &Conditions,
     ) -> anyhow::Result<(Network, String)> {
-        let mut reached = reached(driver).await?;
+        let reached = reached(driver).await?;
         let conditions = conditions.borrow().clone();
         if !self.is_prepared.load(Ordering::Acquire) {
             let why = locked(&self.obstacle).clone();
@@ -115,18 +115,19 @@ impl Kubernetes {
         if let Some(Err(error)) = enforced {
             return Ok((Network::Down, format!("{error:#}")));
         }
-        // Both sides see a second ring, and only the smaller one is to lose its pods.
-        if conditions.iter().any(|it| it.kind == Kind::RangesDiffer) {
+        if self.reach(reached).is_isolated() {
+            return Ok((Network::Isolated, self.reach(reached).to_string()));
+        }
+        // Both sides see a second ring, and only the smaller one is to get no pods.
+        if let Some(condition) = conditions.iter().find(|it| it.kind == Kind::RangesDiffer) {
             let snapshot = driver.snapshot().await?;
             let status = task::aside(move || snapshot.own_status(clock::now())).await;
-            reached = reached.saturating_sub(status.ipam.map_or(0, |it| it.refused.len()));
+            let strangers = status.ipam.map_or(0, |it| it.refused.len());
+            if self.reach(reached.saturating_sub(strangers)).is_isolated() {
+                return Ok((Network::OtherRing, describe(condition)));
+            }
         }
-        let reach = self.reach(reached);
-        Ok(if reach.is_isolated() {
-            (Network::Isolated, reach.to_string())
-        } else {
-            (Network::Up, "Weft pod has set this".to_owned())
-        })
+        Ok((Network::Up, "Weft pod has set this".to_owned()))
     }
 
     /// Records the health conditions as Events on the Node.
