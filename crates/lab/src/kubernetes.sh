@@ -94,12 +94,12 @@ start_kubelet() { # ADDRESS
 	background kubelet --config /etc/kubelet.yaml --kubeconfig "$pki/$(hostname).conf" --node-ip "$1"
 }
 
-start_proxy() { # MODE
+start_proxy() { # MODE [FLAG...]
 	if pkill -x kube-proxy; then
 		while pgrep -x kube-proxy >/dev/null; do sleep 0.1; done
 		kube-proxy --cleanup >/dev/null 2>&1 || :
 	fi
 	# The size of the connection table belongs to the whole kernel, and 0 leaves it alone.
-	background kube-proxy --kubeconfig "$pki/proxy.conf" --proxy-mode "$1" --cluster-cidr 10.32.0.0/12 \
-		--conntrack-max-per-core 0 --oom-score-adj 0
+	background kube-proxy --kubeconfig "$pki/proxy.conf" --cluster-cidr 10.32.0.0/12 \
+		--conntrack-max-per-core 0 --oom-score-adj 0 --proxy-mode "$@"
 }

@@ -1,5 +1,6 @@
 //! Weft as the pod network of a real Kubernetes cluster with three nodes.
 
+mod health;
 mod migration;
 mod policy;
 mod services;
@@ -43,8 +44,10 @@ impl Site {
         let [n1, n2, n3, control, outside] = lab.hosts(["n1", "n2", "n3", "control", "outside"]);
         let cluster =
             Cluster::start(&bundles, &control, &[&n1, &n2, &n3]).expect("the cluster starts");
-        // Weft must not depend on this, and kube-proxy does not set it.
         for node in &cluster.nodes {
+            // The machines come from one image.
+            node.run("echo 0123456789abcdef0123456789abcdef >/etc/machine-id");
+            // Weft must not depend on this, and kube-proxy does not set it.
             node.run("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
         }
         Some(Self {
@@ -199,15 +202,7 @@ fn services_work_on_the_reference_plugins() {
     Workload::start(&site).check_both_modes();
 }
 
-#[test]
-fn a_changed_secret_takes_effect_without_a_restart() {
-    let Some(site) = Lab::encrypted().and_then(Site::new) else {
-        return;
-    };
-    let mut guide = guide(&["Install", "Change the passphrase"]);
-    site.run(&guide.take("Install"));
-    let [from, to] = site.start_pods([("a", "n1"), ("b", "n2")]);
-    wait_ping(&from.namespace, &to.address);
+fn change_the_passphrase(site: &Site, guide: &mut Guide, [from, to]: [&Pod; 2]) {
     // A kubelet reads a Secret again when its pod changes, and otherwise once a minute.
     let hurry = "sleep() { kubectl -n kube-system annotate pods --all --overwrite lab=$(date +%s); command sleep 1; }";
     let seen = steady::during(
@@ -247,11 +242,11 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
     let Some(site) = Lab::encrypted().and_then(Site::new) else {
         return;
     };
-    let mut guide = guide(&["Install", "Check", "Upgrade"]);
+    let mut guide = guide(&["Install", "Check", "Change the passphrase", "Upgrade"]);
     for node in &site.cluster.nodes {
         node.run("iptables -P FORWARD DROP");
     }
-    site.run(&guide.take("Install"));
+    health::with_wrong_surroundings(&site, || drop(site.run(&guide.take("Install"))));
     let workload = Workload::start(&site);
     workload.check_both_modes();
     assert!(
@@ -259,6 +254,7 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
             .contains("Encryption: enabled")
     );
     let [from, to] = workload.pods_on_two_nodes();
+    change_the_passphrase(&site, &mut guide, [from, to]);
     site.roll(from, to);
 
     // A pod with a mistake in its settings leaves the old one in place.
@@ -266,6 +262,7 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
     for (mistake, message) in [
         ("IPALLOC_RANGE=10.32.0.0/11", "pods use 10.32.0.0/12"),
         ("WEAVE_METRICS_ADDR=192.0.2.1:1", "standing by"),
+        ("EXTRA_ARGS=--port=7000", "gave the node back"),
     ] {
         site.run(&format!("{set} {mistake}"));
         site.cluster
@@ -311,13 +308,8 @@ fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
     site.run(&format!(
         "weft kube manifest --image $IMAGE | kubectl apply -f -; {ROLLOUT}"
     ));
-    let conditions = site.run(
-        r#"kubectl get nodes -o jsonpath='{..conditions[?(@.type=="NetworkUnavailable")].status}'"#,
-    );
-    assert_eq!(
-        (conditions.as_str(), site.listed().len()),
-        ("False False False", 3)
-    );
+    health::two_nodes_without_the_ring_wait_behind_a_firewall(&site);
+    assert_eq!(site.listed().len(), 3);
     let workload = Workload::start(&site);
     workload.check_both_modes();
     let [from, to] = workload.pods_on_two_nodes();
@@ -365,4 +357,5 @@ fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
             status.contains("Status: ready") && !status.contains("Trouble")
         });
     }
+    health::turn_encryption_on(&site, from, &returned);
 }

@@ -1,0 +1,105 @@
+//! What `kubectl` shows and repairs. These scenarios run in the clusters of other tests.
+
+use super::*;
+
+/// Waits until the nodes' conditions `NetworkUnavailable` have these reasons, and just the unavailable ones are tainted.
+fn wait_reasons(site: &Site, reasons: [&str; 3]) {
+    let expected = reasons.map(|reason| match reason {
+        "WeaveIsUp" => format!("{reason} \n"),
+        _ => format!("{reason} NoSchedule\n"),
+    });
+    wait_for("the nodes' conditions", || {
+        let found = site.run(
+            r#"kubectl get nodes -o jsonpath='{range .items[*]}{.status.conditions[?(@.type=="NetworkUnavailable")].reason} {.spec.taints[?(@.key=="node.kubernetes.io/network-unavailable")].effect}{"\n"}{end}'"#,
+        );
+        (found == expected.concat()).then_some(()).ok_or(found)
+    });
+}
+
+fn wait_described(site: &Site, node: &str, text: &str) {
+    let described = site
+        .cluster
+        .control
+        .wait(&format!("kubectl describe node {node} | grep -e '{text}'"));
+    described.expect("kubectl shows it");
+}
+
+/// Installs Weft on nodes with wrong CNI files and a wrong kube-proxy, sees the Events, and corrects the nodes.
+pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
+    let [n1, n2, n3] = &site.cluster.nodes[..] else {
+        panic!("there are three nodes");
+    };
+    let start_proxy = |flags: &str| {
+        site.cluster
+            .step(n3, &format!("start_proxy iptables {flags}"))
+            .expect("it starts")
+    };
+    n1.run("mv /opt/cni/bin/portmap /opt/cni/");
+    n2.run(r#"mkdir -p /etc/cni/net.d; echo '{"cniVersion": "1.0.0", "name": "old", "type": "bridge"}' >/etc/cni/net.d/05-old.conf"#);
+    start_proxy("--cluster-cidr 10.244.0.0/16");
+    install();
+    wait_described(site, "n1", "CniFilesWrong.*no plugin portmap");
+    wait_described(site, "n2", "CniFilesWrong.*05-old.conf");
+    wait_described(
+        site,
+        "n3",
+        "KubeProxyHidesClients.*--cluster-cidr 10.244.0.0/16",
+    );
+    wait_reasons(site, ["WeaveIsUp"; 3]);
+
+    n1.run("mv /opt/cni/portmap /opt/cni/bin/");
+    n2.run("rm /etc/cni/net.d/* /opt/cni/bin/weft-cni");
+    start_proxy("");
+    for (node, host) in site.cluster.nodes.iter().zip(&site.nodes) {
+        node.wait(
+            "grep portmap /etc/cni/net.d/10-weave.conflist && test -x /opt/cni/bin/weave-net",
+        )
+        .expect("the files are repaired");
+        wait_summary(host, |status| !status.contains("Trouble"));
+    }
+}
+
+/// Has two nodes discard the ring by the guide. They are a majority, but must not create another.
+pub(super) fn two_nodes_without_the_ring_wait_behind_a_firewall(site: &Site) {
+    const REPAIR: &str = "Repair two address rings";
+    wait_reasons(site, ["WeaveIsUp"; 3]);
+    let (mut guide, first) = (guide(&[REPAIR]), &site.cluster.nodes[0]);
+    site.run(&format!("NODES='n2 n3'\n{}", guide.take(REPAIR)));
+    first.run("nft 'table inet wall { chain in { type filter hook input priority -50; th dport 6783-6785 drop; th sport 6783-6785 drop; }; }'");
+    site.run(&format!("NODES='n2 n3'\n{}", guide.take(REPAIR)));
+    for node in ["n2", "n3"] {
+        wait_described(site, node, "has not reached n1");
+    }
+    site.nodes[1].wait_established(1);
+    wait_reasons(site, ["WeaveIsUp", "WeftIsNotReady", "WeftIsNotReady"]);
+
+    first.run("nft delete table inet wall");
+    wait_reasons(site, ["WeaveIsUp"; 3]);
+    for node in &site.nodes {
+        node.wait_status("ipam", |ipam| {
+            ipam.contains("(n1)") && ipam.lines().count() == 3
+        });
+    }
+}
+
+/// Follows the guide, and sees that the first new pod leaves its node alone until all are replaced.
+pub(super) fn turn_encryption_on(site: &Site, from: &Pod, to: &Pod) {
+    let commands = guide(&["Turn encryption on"]).take("Turn encryption on");
+    let (before, after) = commands.split_at(
+        commands
+            .find("kubectl -n kube-system delete")
+            .expect("the guide deletes the pods"),
+    );
+    site.run(before);
+    let logged = site
+        .cluster
+        .control
+        .wait("kubectl -n kube-system logs -l name=weave-net | grep 'replace all pods at once'");
+    logged.expect("the new pod says why it waits");
+    site.nodes.iter().for_each(|node| node.wait_established(2));
+    site.run(after);
+    for node in &site.nodes {
+        wait_summary(node, |status| status.contains("Encryption: enabled"));
+    }
+    wait_ping(&from.namespace, &to.address);
+}
