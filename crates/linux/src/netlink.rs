@@ -7,10 +7,10 @@
 mod address;
 mod attributes;
 mod cache;
-mod chain;
 pub mod conntrack;
 mod generic;
 mod link;
+mod nftables;
 pub(crate) mod openvswitch;
 pub mod packet_log;
 mod plain;
@@ -31,4 +31,4 @@ pub use static_route::StaticRoute;
 pub use watch::{News, Watch};
 
 pub(crate) use address::generated_address;
-pub(crate) use chain::{rules_in, tables};
+pub(crate) use nftables::{rules_in, tables};
