@@ -99,6 +99,19 @@ impl Ruleset {
         Self::removal(table) + &created + &self.render(&Self::default(), table)
     }
 
+    /// Returns commands that declare the tables and their sets, and change nothing if those exist.
+    pub fn declarations(&self) -> String {
+        let mut text = String::new();
+        for (family, table) in [("inet", &self.inet), ("bridge", &self.bridge)] {
+            text += &format!("add table {family} {TABLE}\n");
+            for (name, set) in &table.sets {
+                let (keyword, declaration) = set.kind.syntax();
+                text += &format!("add {keyword} {family} {TABLE} {name} {{ {declaration} }}\n");
+            }
+        }
+        text
+    }
+
     /// Returns the transaction that removes the tables of this name, if they exist.
     pub fn removal(table: &str) -> String {
         let remove =
