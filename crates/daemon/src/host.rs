@@ -40,7 +40,7 @@ const GATEWAYS: &str = "gateways";
 const JOBS_MAX: usize = 64;
 /// The maximum number of reconcile passes during set-up. Each pass may enable further changes in the next.
 const SETUP_LOOKS_MAX: usize = 8;
-/// The intervals between firewall checks, each of which spawns processes: the period with kernel notifications, the
+/// The intervals between firewall checks: the period with kernel notifications, the
 /// period without them, and the minimum interval after a change.
 const FIREWALL_PERIOD_TOLD: Duration = Duration::from_secs(60);
 const FIREWALL_PERIOD: Duration = Duration::from_secs(10);

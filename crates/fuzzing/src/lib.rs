@@ -22,6 +22,7 @@ pub mod link;
 pub mod message;
 pub mod names;
 pub mod netavark;
+pub mod nftables;
 pub mod node;
 pub mod offload;
 pub mod questions;
@@ -38,7 +39,7 @@ pub mod tunnel;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 24] = [
+pub const TARGETS: [Target; 25] = [
     ("cni", cni::run),
     ("database", database::run),
     ("datapath", datapath::run),
@@ -54,6 +55,7 @@ pub const TARGETS: [Target; 24] = [
     ("message", message::run),
     ("names", names::run),
     ("netavark", netavark::run),
+    ("nftables", nftables::run),
     ("node", node::run),
     ("offload", offload::run),
     ("questions", questions::run),

@@ -14,7 +14,7 @@ mod traffic;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::iptables::IptablesError;
-use crate::nft::NftError;
+pub use nftables::interpret_rule;
 use probe::{Failure, Prober};
 use table::{Backend, Table};
 pub use traffic::Services;
@@ -26,9 +26,9 @@ pub enum FirewallError {
     /// `iptables` failed.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
-    /// `nft` failed.
-    #[error(transparent)]
-    Nft(#[from] NftError),
+    /// The kernel refused a request about nftables.
+    #[error("nftables: {0}")]
+    Nftables(#[from] std::io::Error),
 }
 
 /// The firewalls in the network namespace of the calling thread.
@@ -49,7 +49,9 @@ impl Firewall {
         let is_outdated = may_have_changed || traffic.openings() != self.traffic.openings();
         self.traffic.clone_from(traffic);
         if is_outdated {
-            self.open();
+            // The remedy for blocked traffic can depend on any rule.
+            let is_thorough = self.blocked().next().is_some();
+            self.open(is_thorough);
         }
         let mut failures = self.probe();
         if failures
@@ -57,7 +59,7 @@ impl Firewall {
             .any(|failure| !self.failures.contains(failure))
         {
             // A firewall may just have been loaded, and iptables-legacy sends no notifications.
-            self.open();
+            self.open(true);
             failures = self.probe();
         }
         if failures.is_empty()
@@ -76,19 +78,23 @@ impl Firewall {
             .filter_map(|failure| remedy::describe(failure, &self.traffic, &self.tables))
     }
 
-    fn open(&mut self) {
-        let (mut tables, errors) = read();
+    fn open(&mut self, is_thorough: bool) {
+        if is_thorough {
+            self.tables.clear();
+        }
+        let (mut tables, errors) = read(std::mem::take(&mut self.tables));
         let mut errors = BTreeMap::from_iter(
             errors
                 .into_iter()
                 .map(|error| ("a table".to_owned(), error)),
         );
         for table in &mut tables {
-            match update(table, &self.traffic.openings()) {
+            let updated = update(table, &self.traffic.openings());
+            table.has_refused = updated.is_err();
+            match updated {
                 Ok(false) => {}
                 Ok(true) => tracing::info!("updated Weft's rules in {table}"),
                 Err(error) => {
-                    table.has_refused = true;
                     errors.insert(table.to_string(), error);
                 }
             }
@@ -113,7 +119,7 @@ impl Firewall {
 
 /// Removes Weft's rules from other programs' tables.
 pub fn remove_rules() -> Result<(), FirewallError> {
-    let (tables, mut errors) = read();
+    let (tables, mut errors) = read(Vec::new());
     errors.extend(tables.iter().filter_map(|table| update(table, &[]).err()));
     errors.pop().map_or(Ok(()), Err)
 }
@@ -147,23 +153,41 @@ fn exists() -> bool {
         || std::path::Path::new("/sys/module/ebtables").exists()
 }
 
-/// Reads every table that filters input or forwarded packets.
-fn read() -> (Vec<Table>, Vec<FirewallError>) {
+/// Reads every table that filters input or forwarded packets. Those of the `previous` tables that still show where Weft's
+/// rules belong are returned as they are.
+fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
     let (mut tables, mut errors) = (Vec::new(), Vec::new());
+    let mut take_previous = |backend: Backend| {
+        let at = previous.iter().position(|it| it.backend == backend)?;
+        Some(previous.swap_remove(at))
+    };
     let names = nftables::foreign_tables();
+    let reader = (!names.is_empty()).then(nftables::Reader::open);
+    let mut reader = reader.and_then(|it| it.map_err(|error| errors.push(error.into())).ok());
     let mut of_iptables = Vec::new();
     for program in crate::iptables::Program::in_use(&names, "filter") {
-        match iptables::read(program) {
+        let name = program.nftables_name("filter");
+        let source = reader.as_mut().zip(name.as_ref());
+        let fingerprint = source.and_then(|(reader, name)| reader.fingerprint(name).ok());
+        let unchanged = take_previous(Backend::Iptables(program))
+            .filter(|table| fingerprint.is_some() && table.fingerprint == fingerprint);
+        match unchanged.map_or_else(|| iptables::read(program), |table| Ok(Some(table))) {
             Ok(None) => continue,
-            Ok(Some(table)) => tables.push(table),
+            Ok(Some(table)) => tables.push(Table {
+                fingerprint,
+                ..table
+            }),
             Err(error) => errors.push(error.into()),
         }
-        of_iptables.extend(program.nftables_name("filter"));
+        of_iptables.extend(name);
     }
-    if !names.is_empty() {
-        match nftables::read(&names, &of_iptables) {
-            Ok(more) => tables.extend(more),
-            Err(NftError::Missing) => {}
+    let Some(mut reader) = reader else {
+        return (tables, errors);
+    };
+    for name in names {
+        let previous = take_previous(Backend::Nftables(name.clone()));
+        match reader.read(&name, of_iptables.contains(&name), previous) {
+            Ok(table) => tables.extend(table),
             Err(error) => errors.push(error.into()),
         }
     }

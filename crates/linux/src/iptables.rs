@@ -283,12 +283,8 @@ fn run(program: String, arguments: &[&str], input: &str) -> Result<String, Iptab
         Ok(output) => Err(IptablesError::Refused {
             program,
             arguments: arguments.join(" "),
-            message: Vec::from_iter(
-                String::from_utf8_lossy(&output.stderr)
-                    .split_whitespace()
-                    .take(64),
-            )
-            .join(" "),
+            message: Vec::from_iter(program::complaint(&output).split_whitespace().take(64))
+                .join(" "),
         }),
         Err(source) => Err(IptablesError::Io { program, source }),
     }

@@ -10,7 +10,9 @@ use wire::Cidr;
 use crate::attach::{self, AttachError};
 use crate::bridge::{self, BridgeConfig, BridgeError, need_bridge};
 use crate::firewall::{Firewall, Services, Traffic};
-use crate::netlink::{LinkError, LinkProperty, Netlink, check_name, generated_address};
+use crate::netlink::{
+    Fingerprint, LinkError, LinkProperty, Netlink, check_name, generated_address,
+};
 use crate::nft::{self, Exposed, Guarded, HostRules, NftError};
 use crate::sandbox_reconcile::{Containers, MendError};
 use crate::{expose, sysctl};
@@ -52,8 +54,8 @@ pub struct Kernel {
     surroundings: Surroundings,
     /// Whether the firewall is that of the daemon before us, and better than ours until we know those.
     is_inherited: bool,
-    /// The table as it was loaded, and how the kernel lists it.
-    loaded: Option<(HostRules, String)>,
+    /// The table as it was loaded, and its fingerprint.
+    loaded: Option<(HostRules, Fingerprint)>,
     /// The table that [`Change::LoadTable`] loads, as of the last look.
     rules: HostRules,
     /// What the last look at the firewall found.
@@ -188,7 +190,7 @@ impl Kernel {
         }
     }
 
-    /// Looks at links and addresses, and at the firewall if it may have changed: that costs a process.
+    /// Looks at links and addresses, and at the firewall if it may have changed.
     pub fn look(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut changing = self.containers.changing();
@@ -242,7 +244,7 @@ impl Kernel {
 
     fn look_at_table(&self) -> Rules {
         match &self.loaded {
-            Some((_, listing)) if !matches!(nft::is_intact(listing), Ok(true)) => Rules::Missing,
+            Some((_, loaded)) if !matches!(nft::is_intact(loaded), Ok(true)) => Rules::Missing,
             Some((rules, _)) if *rules == self.rules => Rules::InPlace,
             Some(_) | None => Rules::Outdated,
         }
@@ -287,8 +289,8 @@ impl Kernel {
                 expose::expose(&desired.bridge.name, *cidr)?;
             }
             Change::LoadTable => {
-                let listing = nft::apply(&self.rules)?;
-                self.loaded = Some((self.rules.clone(), listing));
+                let fingerprint = nft::apply(&self.rules)?;
+                self.loaded = Some((self.rules.clone(), fingerprint));
                 self.table = Rules::InPlace;
             }
         }

@@ -7,11 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Output;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use wire::Cidr;
 
-use crate::netlink::rules_in;
+use crate::netlink::nftables::{Nftables, Transaction};
+use crate::netlink::{Fingerprint, rules_in};
 use crate::program;
 
 /// Everything the host's own table should contain.
@@ -80,7 +83,7 @@ pub enum NftError {
     /// The program could not be run.
     #[error("nft: {0}")]
     Io(#[source] io::Error),
-    /// The program refused the text.
+    /// The program refused the text, or was killed.
     #[error("nft: {0}")]
     Refused(String),
 }
@@ -253,26 +256,22 @@ impl HostRules {
     }
 }
 
-/// Loads the host's rules and returns the kernel's listing of them, for [`is_intact`].
-pub fn apply(rules: &HostRules) -> Result<String, NftError> {
+/// Loads the host's rules and returns their fingerprint, for [`is_intact`].
+pub fn apply(rules: &HostRules) -> Result<Fingerprint, NftError> {
     load(&rules.render())?;
-    list()
+    fingerprint().map_err(NftError::Io)
 }
 
-/// Whether the host's table still is what [`apply`] returned.
+/// Whether the host's table still is what [`apply`] loaded.
 ///
 /// Someone who flushes all rules removes it; the caller then applies the rules again.
-pub fn is_intact(listing: &str) -> Result<bool, NftError> {
-    match list() {
-        Ok(current) => Ok(current == listing),
-        Err(NftError::Refused(_)) => Ok(false),
-        Err(error) => Err(error),
-    }
+pub fn is_intact(loaded: &Fingerprint) -> io::Result<bool> {
+    Ok(fingerprint()? == *loaded)
 }
 
 /// Removes the host's table; not an error if it is gone.
 pub fn remove() -> Result<(), NftError> {
-    load(&removing(HOST_TABLE))
+    load(&[HOST_TABLE, SCRATCH_TABLE].map(removing).concat())
 }
 
 /// Removes the guard of a tunnel that is gone. Without `nft` it stays, which keeps no daemon from running: it only drops what is
@@ -287,24 +286,10 @@ pub(crate) fn remove_guard(table: &str) -> Result<(), NftError> {
     }
 }
 
-fn list() -> Result<String, NftError> {
-    let args = ["list", "table", "inet", "weft"];
-    let output = run(&args, "")?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(refused(&output))
-    }
-}
-
-/// Returns the result of `nft list`, without the elements of named sets.
-pub(crate) fn list_json(what: &str) -> Result<serde_json::Value, NftError> {
-    let output = run(&["--json", "--terse", "list", what], "")?;
-    if !output.status.success() {
-        return Err(refused(&output));
-    }
-    serde_json::from_str(&String::from_utf8_lossy(&output.stdout))
-        .map_err(|error| NftError::Io(error.into()))
+fn fingerprint() -> io::Result<Fingerprint> {
+    let mut client = Nftables::open()?;
+    let bases = client.base_chains(Some(HOST_TABLE))?;
+    client.fingerprint(HOST_TABLE, &bases)
 }
 
 /// Rules of a container's namespace: multicast is accepted from its own subnets only, so that
@@ -361,18 +346,51 @@ fn guard_table(interface: &str) -> String {
     name
 }
 
-/// Runs one transaction in the network namespace of the calling thread.
+/// Runs one transaction in the network namespace of the calling thread. It must declare every table and set that it uses.
 pub(crate) fn load(script: &str) -> Result<(), NftError> {
-    let output = run(&["-f", "-"], script)?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(refused(&output))
-    }
+    load_changes(script, String::new)
 }
 
-fn run(args: &[&str], input: &str) -> Result<Output, NftError> {
-    program::output("nft", args, input).map_err(|error| {
+/// Like [`load`], for a transaction that uses the existing tables and sets that `declarations` declares.
+///
+/// Before any change, `nft` reads the sets of all tables, and versions up to 1.1.1 crash on those that a later version has
+/// created. Once that has happened, `nft` is kept from reading anything.
+pub(crate) fn load_changes(
+    script: &str,
+    declarations: impl FnOnce() -> String,
+) -> Result<(), NftError> {
+    static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
+    if HAS_CRASHED.load(Ordering::Relaxed) {
+        return check(&run_blind(&(declarations() + script))?);
+    }
+    let output = run(script)?;
+    if output.status.signal() != Some(libc::SIGSEGV) {
+        return check(&output);
+    }
+    check(&run_blind(&(declarations() + script))?)?;
+    HAS_CRASHED.store(true, Ordering::Relaxed);
+    tracing::info!(
+        "nft was killed by SIGSEGV, probably while it read a newer version's sets; from now on it reads no other tables"
+    );
+    Ok(())
+}
+
+/// Runs a transaction without letting `nft` read the ruleset. If the last command lists a table, `nft` 1.0.1 and later
+/// read only that table, so an empty one is created for the purpose.
+fn run_blind(script: &str) -> Result<Output, NftError> {
+    let output = run(&format!(
+        "{script}\nadd table {SCRATCH_TABLE}\nlist table {SCRATCH_TABLE}\n"
+    ));
+    // It is missing if the transaction failed, or another thread has deleted it.
+    let _ = Transaction::new(SCRATCH_TABLE).and_then(|mut transaction| {
+        transaction.delete_table();
+        transaction.commit()
+    });
+    output
+}
+
+fn run(script: &str) -> Result<Output, NftError> {
+    program::output("nft", &["-f", "-"], script).map_err(|error| {
         if error.kind() == io::ErrorKind::NotFound {
             NftError::Missing
         } else {
@@ -381,15 +399,13 @@ fn run(args: &[&str], input: &str) -> Result<Output, NftError> {
     })
 }
 
-fn refused(output: &Output) -> NftError {
-    let text = String::from_utf8_lossy(&output.stderr);
-    NftError::Refused(
-        text.lines()
-            .next()
-            .unwrap_or("refused the rules")
-            .trim()
-            .to_owned(),
-    )
+fn check(output: &Output) -> Result<(), NftError> {
+    if output.status.success() {
+        return Ok(());
+    }
+    let complaint = program::complaint(output);
+    let first = complaint.lines().next().unwrap_or_default();
+    Err(NftError::Refused(first.trim().to_owned()))
 }
 
 /// Adding before deleting makes the deletion succeed whether or not the table exists.
@@ -425,6 +441,8 @@ fn close_chain(text: &mut String) {
 }
 
 pub(crate) const HOST_TABLE: &str = "inet weft";
+/// An empty table that exists only while [`run_blind`] runs.
+pub(crate) const SCRATCH_TABLE: &str = "inet weft_scratch";
 
 #[cfg(test)]
 mod tests {

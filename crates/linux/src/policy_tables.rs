@@ -52,10 +52,10 @@ impl PolicyTables {
     /// Gives the tables this content, atomically. Only the differences are sent, if the present content is known.
     pub fn load(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
         if self.is_intact()
-            && let Content::Loaded(old) = &self.content
+            && let Content::Loaded(old) = std::mem::replace(&mut self.content, Content::Unknown)
         {
-            let changes = Some(ruleset.changes_from(old)).filter(|text| !text.is_empty());
-            match self.run(changes.as_slice(), ruleset) {
+            let changes = Some(ruleset.changes_from(&old)).filter(|text| !text.is_empty());
+            match self.run(changes.as_slice(), Some(&old), ruleset) {
                 Ok(()) => return Ok(()),
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the policy rules; replacing them all")
@@ -64,21 +64,30 @@ impl PolicyTables {
         }
         let (replacement, removal) = (ruleset.replacement(TABLE), Ruleset::removal(SPARE_TABLE));
         if !has_rules() {
-            return self.run(&[replacement + &removal], ruleset);
+            return self.run(&[replacement + &removal], None, ruleset);
         }
         // While a table is replaced, a packet can meet the new base chain before it has rules, and the old one after it
         // has lost them. So a copy filters meanwhile.
         self.run(
             &[ruleset.replacement(SPARE_TABLE), replacement, removal],
+            None,
             ruleset,
         )
     }
 
-    fn run(&mut self, scripts: &[String], result: &Ruleset) -> Result<(), NftError> {
+    /// Runs transactions that build on the `old` content, if that is given.
+    fn run(
+        &mut self,
+        scripts: &[String],
+        old: Option<&Ruleset>,
+        result: &Ruleset,
+    ) -> Result<(), NftError> {
         self.content = Content::Unknown;
         let mut is_alone = true;
         for script in scripts {
-            let loaded = nft::load(script);
+            let loaded = nft::load_changes(script, || {
+                old.map(Ruleset::declarations).unwrap_or_default()
+            });
             is_alone &= self
                 .transactions()
                 .map_or_else(has_rules, |count| count <= 1);

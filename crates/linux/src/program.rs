@@ -1,7 +1,7 @@
 //! Runs the firewall programs and `systemctl`: with a clean environment, and never for long.
 
 use std::io::{self, Write as _};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -23,6 +23,18 @@ pub(crate) fn output(name: &str, arguments: &[&str], input: &str) -> io::Result<
     command.env_clear().env("PATH", path()).env("LC_ALL", "C");
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     run(command, input, LIMIT)
+}
+
+/// Returns why a program failed: the signal that killed it, or else its error output, or else its exit status.
+pub(crate) fn complaint(output: &Output) -> String {
+    let said = String::from_utf8_lossy(&output.stderr);
+    if output.status.signal().is_some() {
+        format!("killed by {}", output.status)
+    } else if said.trim().is_empty() {
+        output.status.to_string()
+    } else {
+        said.trim().to_owned()
+    }
 }
 
 /// Returns the file that [`output`] would run, with symbolic links resolved.
@@ -78,7 +90,20 @@ mod tests {
     fn shell(script: &str, limit: Duration) -> io::Result<Output> {
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdout(Stdio::piped());
+        command.stderr(Stdio::piped());
         run(command, "word", limit)
+    }
+
+    #[test]
+    fn a_failure_names_the_signal_that_killed_the_program() {
+        for (script, expected) in [
+            ("echo partial >&2; kill -SEGV $$", "SIGSEGV"),
+            ("echo no such table >&2; exit 1", "no such table"),
+            ("exit 3", "exit status: 3"),
+        ] {
+            let why = complaint(&shell(script, LIMIT).expect("it runs"));
+            assert!(why.contains(expected), "{why}");
+        }
     }
 
     #[test]

@@ -40,9 +40,7 @@ pub fn is_stopped(service: &str) -> io::Result<bool> {
 fn systemctl(arguments: &[&str]) -> io::Result<String> {
     let output = program::output("systemctl", arguments, "")?;
     if !output.status.success() {
-        return Err(io::Error::other(
-            String::from_utf8_lossy(&output.stderr).trim(),
-        ));
+        return Err(io::Error::other(program::complaint(&output)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -104,7 +104,13 @@ fn check_firewall() -> Result<(), Needed> {
     let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
     for table in netlink::tables()? {
         let is_of_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
-        let is_ours = [nft::HOST_TABLE, ipsec::GUARD, wireguard::GUARD].contains(&table.as_str());
+        let is_ours = [
+            nft::HOST_TABLE,
+            nft::SCRATCH_TABLE,
+            ipsec::GUARD,
+            wireguard::GUARD,
+        ]
+        .contains(&table.as_str());
         if is_of_frames || meets_ip_rules && !is_ours {
             return passes(&format!("table {table}"));
         }

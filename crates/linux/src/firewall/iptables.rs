@@ -123,7 +123,7 @@ pub(super) fn update(
         .own
         .iter()
         .map(|OwnRule { chain, matches, .. }| format!("-D {chain} {matches}{TAIL}\n"));
-    let additions = wanted.iter().map(
+    let additions = wanted.iter().map(|(rule, _)| rule).map(
         |OwnRule {
              chain,
              position,

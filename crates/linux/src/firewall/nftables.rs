@@ -1,14 +1,18 @@
-//! Reads other programs' nftables tables (`libnftables-json(5)`), and writes Weft's rules in them.
+//! Reads other programs' nftables tables, and writes Weft's rules in them.
+//!
+//! Both go through netlink: `nft` is slow beside a large table, and crashes on the sets of a newer version.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use host::firewall::{Action, Chain, Hook, Rule};
-use serde_json::Value;
+use wire::Cidr;
 
 use super::table::{Backend, OwnRule, Table, is_plain};
 use super::traffic::{Flow, Opening, Version};
-use crate::nft::{self, NftError};
-use crate::{ipsec, netlink, policy_tables, wireguard};
+use crate::netlink::expression::{self, Element, Expression, Match, Verdict};
+use crate::netlink::nftables::{BaseChain, ListedRule, Nftables, Transaction};
+use crate::{ipsec, netlink, nft, policy_tables, wireguard};
 
 /// How the comment of Weft's rules begins. The rule's matches follow, so that rules compare without being parsed.
 const MARK: &str = "weft: ";
@@ -16,147 +20,246 @@ const MARK: &str = "weft: ";
 /// The table with which firewalld blocks new connections while it reloads.
 pub(super) const FIREWALLD_RELOAD: &str = "inet firewalld_policy_drop";
 
+/// The packet types `PACKET_HOST` and `PACKET_BROADCAST`.
+const TO_HOST: &[u8] = &[0];
+const TO_ALL: &[u8] = &[1];
+/// The bit of `ct state new`.
+const NEW: &[u8] = &8_u32.to_ne_bytes();
+
 /// Returns the tables that are not Weft's, as `FAMILY NAME`.
 pub(super) fn foreign_tables() -> Vec<String> {
+    let own = [
+        nft::HOST_TABLE,
+        nft::SCRATCH_TABLE,
+        ipsec::GUARD,
+        wireguard::GUARD,
+    ];
     let mut tables = netlink::tables().unwrap_or_default();
-    tables
-        .retain(|name| ![nft::HOST_TABLE, ipsec::GUARD, wireguard::GUARD].contains(&name.as_str()));
-    tables.retain(|name| !policy_tables::is_own(name));
+    tables.retain(|name| !own.contains(&name.as_str()) && !policy_tables::is_own(name));
     tables
 }
 
-/// Reads those of the `foreign` tables that filter input or forwarding, without the chains that iptables has read.
-pub(super) fn read(foreign: &[String], of_iptables: &[String]) -> Result<Vec<Table>, NftError> {
-    let table_of = |chain: &Value| format!("{} {}", text(&chain["family"]), text(&chain["table"]));
-    let hook_of = |chain: &Value| {
-        let is_read = matches!(text(&chain["name"]), "INPUT" | "FORWARD")
-            && of_iptables.contains(&table_of(chain));
-        let filters = chain["type"] == "filter" && chain["family"] != "arp" && !is_read;
-        chain["hook"].as_str().map(|hook| match hook {
-            "input" if filters && chain["family"] != "bridge" => Hook::Input,
-            "forward" if filters => Hook::Forward,
-            _ => Hook::Other,
-        })
-    };
-    let chains = nft::list_json("chains")?;
-    let bases = objects(&chains, "chain")
-        .filter(|chain| hook_of(chain).is_some_and(|hook| hook != Hook::Other));
-    let names: BTreeSet<String> = bases.map(table_of).collect();
-    let mut tables = Vec::new();
-    for name in names {
-        if !foreign.contains(&name) || !name.splitn(2, ' ').all(is_plain) {
-            continue;
-        }
-        match nft::list_json(&format!("table {name}")) {
-            Ok(listing) => tables.push(parse(name, &listing, hook_of)),
-            // The table may just have been deleted. If it blocks traffic, the probes report that.
-            Err(error) => tracing::debug!(name, %error, "cannot read nftables table"),
-        }
+/// Reads tables.
+pub(super) struct Reader {
+    client: Nftables,
+    bases: Vec<BaseChain>,
+}
+
+impl Reader {
+    pub(super) fn open() -> io::Result<Self> {
+        let mut client = Nftables::open()?;
+        let bases = client.base_chains(None)?;
+        Ok(Self { client, bases })
     }
-    Ok(tables)
-}
 
-fn parse(name: String, listing: &Value, hook_of: impl Fn(&Value) -> Option<Hook>) -> Table {
-    // Whoever writes a table for bridges means to filter them, and iptables-restore would change the mark in its tables.
-    let is_locked = name.starts_with("bridge ")
-        || name == FIREWALLD_RELOAD
-        || ["ip mangle", "ip6 mangle"].contains(&name.as_str());
-    let mut table = Table {
-        is_locked,
-        ..Table::new(Backend::Nftables(name))
-    };
-    for chain in objects(listing, "chain") {
-        let parsed = Chain {
-            hook: hook_of(chain),
-            drops: chain["policy"] == "drop",
-            rules: Vec::new(),
+    pub(super) fn fingerprint(&mut self, name: &str) -> io::Result<netlink::Fingerprint> {
+        self.client.fingerprint(name, &self.bases)
+    }
+
+    /// Reads a table if it filters input or forwarding, without the chains that iptables has read.
+    ///
+    /// If the `previous` reading needed no rules of Weft's and that is still so, it is returned instead. A table such as
+    /// kube-proxy's has thousands of chains that change all the time, and only a few of them decide that.
+    pub(super) fn read(
+        &mut self,
+        name: &str,
+        is_read_by_iptables: bool,
+        previous: Option<Table>,
+    ) -> io::Result<Option<Table>> {
+        let empty = self.without_rules(name, is_read_by_iptables);
+        if filtering_chains(&empty).is_empty() || !name.splitn(2, ' ').all(is_plain) {
+            return Ok(None);
+        }
+        if previous.as_ref().is_some_and(Table::is_open) && self.skim(name, empty)?.is_open() {
+            return Ok(previous);
+        }
+        let mut table = self.without_rules(name, is_read_by_iptables);
+        let rules = self.client.rules(name, None)?;
+        let chains = BTreeSet::from_iter(rules.iter().map(|rule| rule.chain.as_str()));
+        for rule in &rules {
+            add_rule(&mut table, rule, &chains, &mut |set| {
+                self.client.inline_elements(name, set)
+            })?;
+        }
+        Ok(Some(table))
+    }
+
+    /// Adds the rules of the chains that a packet passes if no specific rule matches it.
+    fn skim(&mut self, name: &str, mut table: Table) -> io::Result<Table> {
+        let (mut pending, mut seen) = (filtering_chains(&table), BTreeSet::new());
+        while let Some(chain) = pending.pop() {
+            if !seen.insert(chain.clone()) {
+                continue;
+            }
+            for rule in self.client.rules(name, Some(&chain))? {
+                add_rule(&mut table, &rule, &BTreeSet::new(), &mut |_| Ok(None))?;
+            }
+            let rules = table.chains.0.get(&chain).into_iter();
+            let general = rules.flat_map(|it| &it.rules).filter(|it| !it.is_specific);
+            pending.extend(general.flat_map(|rule| rule.targets.clone()));
+        }
+        Ok(table)
+    }
+
+    fn without_rules(&self, name: &str, is_read_by_iptables: bool) -> Table {
+        // Whoever writes a table for bridges means to filter them, and iptables-restore would change the mark in its tables.
+        let is_locked = name.starts_with("bridge ")
+            || name == FIREWALLD_RELOAD
+            || ["ip mangle", "ip6 mangle"].contains(&name);
+        let mut table = Table {
+            is_locked,
+            ..Table::new(Backend::Nftables(name.to_owned()))
         };
-        table
-            .chains
-            .0
-            .insert(text(&chain["name"]).to_owned(), parsed);
-    }
-    let names: Vec<String> = table.chains.0.keys().cloned().collect();
-    for rule in objects(listing, "rule") {
-        let (chain, handle) = (
-            text(&rule["chain"]).to_owned(),
-            rule["handle"].as_u64().unwrap_or_default(),
-        );
-        let rules = &mut table.chains.0.entry(chain.clone()).or_default().rules;
-        if let Some(matches) = text(&rule["comment"])
-            .strip_prefix(MARK)
-            .filter(|rest| rest.contains("ifname '"))
-        {
-            table.own.push(OwnRule {
-                chain,
-                position: rules.len(),
-                matches: matches.replace('\'', "\""),
-            });
-            table.own_handles.push(handle);
-        } else {
-            let parsed = rule_of(&rule["expr"], &names);
-            table.drops_broadcasts |= parsed.action == Action::Drop
-                && ["\"pkttype\"", "\"broadcast\""]
-                    .iter()
-                    .all(|word| rule["expr"].to_string().contains(word));
-            rules.push(parsed);
-            table.handles.entry(chain).or_default().push(handle);
+        for base in self.bases.iter().filter(|base| base.table == name) {
+            let is_read = is_read_by_iptables && matches!(base.name.as_str(), "INPUT" | "FORWARD");
+            let chain = Chain {
+                hook: Some(if is_read { Hook::Other } else { hook_of(base) }),
+                drops: base.drops,
+                rules: Vec::new(),
+            };
+            table.chains.0.insert(base.name.clone(), chain);
         }
+        table
     }
-    table
 }
 
-fn rule_of(statements: &Value, chains: &[String]) -> Rule {
+fn hook_of(base: &BaseChain) -> Hook {
+    let family = base.table.split(' ').next().filter(|_| base.is_filter);
+    match (family, base.hook.cast_signed()) {
+        (Some("ip" | "ip6" | "inet"), libc::NF_INET_LOCAL_IN) => Hook::Input,
+        (Some("ip" | "ip6" | "inet" | "bridge"), libc::NF_INET_FORWARD) => Hook::Forward,
+        _ => Hook::Other,
+    }
+}
+
+fn filtering_chains(table: &Table) -> Vec<String> {
+    let chains = table.chains.0.iter();
+    let bases = chains.filter(|(_, it)| matches!(it.hook, Some(Hook::Input | Hook::Forward)));
+    bases.map(|(name, _)| name.clone()).collect()
+}
+
+/// Returns the elements of a set, if they are known.
+type Elements<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Vec<Element>>>;
+
+/// Appends a rule to its chain. A map whose elements are unknown can lead to any of the `chains`.
+fn add_rule(
+    table: &mut Table,
+    listed: &ListedRule,
+    chains: &BTreeSet<&str>,
+    elements: Elements<'_>,
+) -> io::Result<()> {
+    let chain = listed.chain.clone();
+    let rules = &mut table.chains.0.entry(chain.clone()).or_default().rules;
+    let own = listed.comment.strip_prefix(MARK);
+    if let Some(matches) = own.filter(|rest| rest.contains("ifname '")) {
+        table.own.push(OwnRule {
+            chain,
+            position: rules.len(),
+            matches: matches.replace('\'', "\""),
+        });
+        table.own_handles.push(listed.handle);
+        return Ok(());
+    }
+    let expressions = expression::decode(&listed.expressions);
+    let rule = rule_of(&expressions, chains, elements)?;
+    if rule.action == Action::Drop {
+        table.drops_broadcasts |= names_broadcasts(&expressions, elements)?;
+    }
+    rules.push(rule);
+    table.handles.entry(chain).or_default().push(listed.handle);
+    Ok(())
+}
+
+/// Interprets the netlink attributes of a rule, for the fuzz target. Returns `None` if they are malformed or the rule is Weft's.
+pub fn interpret_rule(attributes: &[u8]) -> Option<Rule> {
+    let listed = ListedRule::parse(attributes)?;
+    let mut table = Table::new(Backend::Nftables(String::new()));
+    add_rule(&mut table, &listed, &BTreeSet::new(), &mut |_| Ok(None)).ok()?;
+    table.chains.0.remove(&listed.chain)?.rules.pop()
+}
+
+fn rule_of(
+    mut rest: &[Expression],
+    chains: &BTreeSet<&str>,
+    elements: Elements<'_>,
+) -> io::Result<Rule> {
     let (mut rule, mut is_limited) = (Rule::default(), false);
-    for (kind, body) in statements
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_object)
-        .flatten()
-    {
-        match kind.as_str() {
-            "accept" => rule.action = Action::Accept,
-            "drop" | "reject" => rule.action = Action::Drop,
-            "return" => rule.action = Action::Return,
-            "log" => rule.action = Action::Log,
-            "jump" | "goto" => rule.targets.push(text(&body["target"]).to_owned()),
-            "limit" if body["inv"] != true => is_limited = true,
-            "counter" => {}
-            "match"
-                if body["left"]["meta"]["key"] == "pkttype"
-                    && body["op"] == "=="
-                    && body["right"] == "host" => {}
-            "match"
-                if body["left"]["ct"]["key"] == "state"
-                    && body["op"] != "!="
-                    && body["right"] == "new" => {}
-            "vmap" => {
+    while let Some((first, tail)) = skip_general_matches(rest).split_first() {
+        rest = tail;
+        match first {
+            Expression::Verdict(Verdict::Accept) => rule.action = Action::Accept,
+            Expression::Verdict(Verdict::Drop) | Expression::Reject => rule.action = Action::Drop,
+            Expression::Verdict(Verdict::Return) => rule.action = Action::Return,
+            Expression::Verdict(Verdict::Jump(target)) => rule.targets.push(target.clone()),
+            Expression::Log => rule.action = Action::Log,
+            Expression::Limit => is_limited = true,
+            Expression::Counter => {}
+            Expression::Lookup {
+                set,
+                gives_verdict: true,
+            } => {
                 rule.is_specific = true;
-                let Some(entries) = body["data"]["set"].as_array() else {
-                    // A named map can lead to any chain.
-                    rule.targets = chains.to_vec();
+                let Some(entries) = elements(set)? else {
+                    rule.targets = chains.iter().copied().map(str::to_owned).collect();
                     continue;
                 };
-                for (verdict, body) in entries
-                    .iter()
-                    .filter_map(|entry| entry[1].as_object())
-                    .flatten()
-                {
-                    rule.targets
-                        .extend(body["target"].as_str().map(str::to_owned));
-                    if verdict == "drop" {
-                        rule.action = Action::Drop;
+                for verdict in entries.into_iter().filter_map(|entry| entry.verdict) {
+                    match verdict {
+                        Verdict::Jump(target) => rule.targets.push(target),
+                        Verdict::Drop => rule.action = Action::Drop,
+                        Verdict::Accept | Verdict::Return => {}
                     }
                 }
             }
-            _ => rule.is_specific = true,
+            Expression::PacketType
+            | Expression::IpVersion
+            | Expression::ConnectionState
+            | Expression::Mask(_)
+            | Expression::Equals(_)
+            | Expression::Differs(_)
+            | Expression::Lookup { .. }
+            | Expression::Other => rule.is_specific = true,
         }
     }
     if is_limited {
         rule.limit();
     }
-    rule
+    Ok(rule)
+}
+
+/// Skips the leading matches that the first packet of every connection meets.
+fn skip_general_matches(mut all: &[Expression]) -> &[Expression] {
+    use Expression::{ConnectionState, Differs, Equals, IpVersion, Mask, PacketType, Reject};
+    loop {
+        all = match all {
+            [PacketType, Equals(kind), rest @ ..] if kind == TO_HOST => rest,
+            [ConnectionState, Equals(state), rest @ ..] if state == NEW => rest,
+            [ConnectionState, Mask(states), Differs(none), rest @ ..]
+                if states == NEW && none == &[0; 4] =>
+            {
+                rest
+            }
+            // In the family `inet`, `reject with icmp` implies its IP version.
+            [IpVersion, Equals(_), rest @ ..] if rest.last() == Some(&Reject) => rest,
+            _ => return all,
+        };
+    }
+}
+
+fn names_broadcasts(expressions: &[Expression], elements: Elements<'_>) -> io::Result<bool> {
+    for pair in expressions.windows(2) {
+        let is_named = match pair {
+            [Expression::PacketType, Expression::Equals(kind)] => kind == TO_ALL,
+            [Expression::PacketType, Expression::Lookup { set, .. }] => {
+                elements(set)?.iter().flatten().any(|it| it.key == TO_ALL)
+            }
+            _ => false,
+        };
+        if is_named {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the matches of a rule for the table `FAMILY NAME`, if it needs one.
@@ -195,56 +298,47 @@ pub(super) fn matches(
     })
 }
 
-pub(super) fn update(name: &str, table: &Table, openings: &[Opening]) -> Result<bool, NftError> {
+/// Returns what [`matches()`] describes, for a table that Weft may change.
+fn conditions<'a>(table: &str, opening: &'a Opening) -> Vec<Match<'a>> {
+    let bridge = opening.bridge.as_str();
+    let is_ipv4 = opening.version == Version::V4;
+    let version = Match::Version { is_ipv4 };
+    let mut all = match opening.flow {
+        Flow::Across => vec![Match::From(bridge), Match::To(bridge)],
+        Flow::Inbound(subnet) => vec![Match::To(bridge), version, Match::Destination(subnet)],
+        Flow::Outbound => vec![version, Match::From(bridge), Match::NotTo(bridge)],
+        Flow::Replies => unreachable!("it has no matches"),
+        Flow::Dns(server, transport) => {
+            let address = Cidr::new(server.ip(), if is_ipv4 { 32 } else { 128 });
+            vec![
+                Match::From(bridge),
+                version,
+                Match::Destination(address.expect("the prefix fits the version")),
+                Match::Port(transport as u8, server.port()),
+            ]
+        }
+    };
+    all.retain(|it| table.starts_with("inet ") || !matches!(it, Match::Version { .. }));
+    all
+}
+
+pub(super) fn update(name: &str, table: &Table, openings: &[Opening]) -> io::Result<bool> {
     let Some(wanted) = table.replacement(openings, |opening| matches(name, opening)) else {
         return Ok(false);
     };
-    if let Some(odd) = wanted
-        .iter()
-        .chain(&table.own)
-        .find(|rule| !is_plain(&rule.chain))
-    {
-        return Err(NftError::Refused(format!(
-            "unsupported chain name {:?} in table {name}",
-            odd.chain
-        )));
+    let mut transaction = Transaction::new(name)?;
+    for (rule, handle) in table.own.iter().zip(&table.own_handles) {
+        transaction.delete_rule(&rule.chain, *handle);
     }
-    let own = table.own.iter().zip(&table.own_handles);
-    let deletions =
-        own.map(|(rule, handle)| format!("delete rule {name} {} handle {handle}\n", rule.chain));
-    let additions = wanted.iter().map(
-        |OwnRule {
-             chain,
-             position,
-             matches,
-         }| {
-            let rule = format!(
-                "{matches} accept comment \"{MARK}{}\"",
-                matches.replace('"', "'")
-            );
-            match table
-                .handles
-                .get(chain)
-                .and_then(|handles| handles.get(*position))
-            {
-                Some(next) => format!("insert rule {name} {chain} position {next} {rule}\n"),
-                None => format!("add rule {name} {chain} {rule}\n"),
-            }
-        },
-    );
-    nft::load(&deletions.chain(additions).collect::<String>())?;
+    for (rule, opening) in wanted {
+        let handles = table.handles.get(&rule.chain);
+        let next = handles.and_then(|it| it.get(rule.position)).copied();
+        let comment = format!("{MARK}{}", rule.matches.replace('"', "'"));
+        transaction.accept((&rule.chain, next), &conditions(name, opening), &comment)?;
+    }
+    transaction.commit()?;
     Ok(true)
 }
 
-/// Returns the objects of one kind in a listing.
-fn objects<'a>(listing: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
-    listing["nftables"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(move |object| object.get(kind))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
+#[cfg(test)]
+mod tests;

@@ -7,9 +7,10 @@ use host::firewall::{Chains, Ending, Hook};
 
 use super::traffic::{Opening, Version};
 use crate::iptables::Program;
+use crate::netlink::Fingerprint;
 
 /// How a table is read and changed.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Backend {
     /// The `filter` table of this program.
     Iptables(Program),
@@ -41,6 +42,8 @@ pub(super) struct Table {
     pub(super) has_refused: bool,
     /// Whether a rule drops broadcasts by their packet type, which a DNS probe shares.
     pub(super) drops_broadcasts: bool,
+    /// For iptables-nft, the fingerprint from just before the table was listed.
+    pub(super) fingerprint: Option<Fingerprint>,
 }
 
 impl Table {
@@ -54,7 +57,15 @@ impl Table {
             is_locked: false,
             has_refused: false,
             drops_broadcasts: false,
+            fingerprint: None,
         }
+    }
+
+    /// Returns whether the table neither has nor needs rules of Weft's.
+    pub(super) fn is_open(&self) -> bool {
+        let hooks = [Hook::Input, Hook::Forward].into_iter();
+        let mut endings = hooks.flat_map(|hook| self.chains.at(hook));
+        self.own.is_empty() && endings.all(|(_, ending)| ending == Ending::Open)
     }
 
     /// Returns whether packets of an IP version pass this table.
@@ -66,12 +77,12 @@ impl Table {
         }
     }
 
-    /// Returns the rules that are to replace Weft's, or `None` if those are right.
-    pub(super) fn replacement(
+    /// Returns the rules that are to replace Weft's, each with its opening, or `None` if those are right.
+    pub(super) fn replacement<'o>(
         &self,
-        openings: &[Opening],
+        openings: &'o [Opening],
         render: impl Fn(&Opening) -> Option<String>,
-    ) -> Option<Vec<OwnRule>> {
+    ) -> Option<Vec<(OwnRule, &'o Opening)>> {
         let mut wanted = Vec::new();
         for hook in [Hook::Input, Hook::Forward] {
             for (_, ending) in self.chains.at(hook) {
@@ -81,20 +92,20 @@ impl Table {
                 let needed = openings
                     .iter()
                     .filter(|it| it.flow.hook() == hook && self.sees(it.version));
-                for matches in needed.filter_map(&render) {
+                for (matches, opening) in needed.filter_map(|it| Some((render(it)?, it))) {
                     let rule = OwnRule {
                         chain: chain.to_owned(),
                         position,
                         matches,
                     };
-                    if !wanted.contains(&rule) {
-                        wanted.push(rule);
+                    if !wanted.iter().any(|(other, _)| *other == rule) {
+                        wanted.push((rule, opening));
                     }
                 }
             }
         }
-        let is_right =
-            wanted.len() == self.own.len() && wanted.iter().all(|rule| self.own.contains(rule));
+        let is_right = wanted.len() == self.own.len()
+            && wanted.iter().all(|(rule, _)| self.own.contains(rule));
         (!is_right && !self.is_locked).then_some(wanted)
     }
 }

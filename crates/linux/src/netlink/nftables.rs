@@ -1,157 +1,372 @@
-//! Which tables the firewall has, and whether a chain has rules: one question to the kernel where `nft` would cost a process.
+//! A client of nftables (`linux/netfilter/nf_tables.h`). Tables are named as `FAMILY NAME`.
+//!
+//! Unlike `nft`, it reads only what it is asked for, and never the descriptions that other programs attach to their sets.
 
 use std::io;
-use std::time::Duration;
 
+use netlink_packet_core::{
+    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE,
+    NLMSG_ERROR,
+};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
+use rustix::net::sockopt::{Timeout, set_socket_send_buffer_size_force, set_socket_timeout};
+use sha2::{Digest as _, Sha256};
 
-use super::socket::split_message;
+use super::expression::{self, Element, Expression, Match, number, string};
+use super::generic::{Bytes, attribute, attributes, find, joined, text};
+use super::socket::{DUMP_ATTEMPTS, HEADER_LEN, RECEIVED_BYTES_MAX, REPLY_TIMEOUT, split_message};
 
-/// How many rules a chain of a table (`FAMILY NAME`) has in the calling thread's namespace; 0 if there is none of
-/// that name. Format: `linux/netfilter/nf_tables.h`, `NFT_MSG_GETCHAIN`.
+/// A connection to nftables in the namespace of the thread that opened it.
+pub(crate) struct Nftables {
+    socket: Socket,
+    received: Vec<u8>,
+}
+
+/// A chain that is attached to a hook.
+#[derive(Debug)]
+pub(crate) struct BaseChain {
+    pub(crate) table: String,
+    pub(crate) name: String,
+    /// The number of the hook, whose meaning depends on the family.
+    pub(crate) hook: u32,
+    priority: u32,
+    pub(crate) is_filter: bool,
+    /// Whether the default policy is to drop.
+    pub(crate) drops: bool,
+}
+
+/// A rule as the kernel lists it.
+#[derive(Debug)]
+pub(crate) struct ListedRule {
+    pub(crate) chain: String,
+    pub(crate) handle: u64,
+    pub(crate) comment: String,
+    /// Its expressions, for [`expression::decode`].
+    pub(crate) expressions: Vec<u8>,
+}
+
+impl ListedRule {
+    /// Reads the attributes of a rule.
+    pub(crate) fn parse(all: &[u8]) -> Option<Self> {
+        let user_data = find(all, RULE_USER_DATA).unwrap_or_default();
+        Some(Self {
+            chain: string(all, RULE_CHAIN)?,
+            handle: u64::from_be_bytes(*find(all, RULE_HANDLE)?.first_chunk()?),
+            comment: comment_in(user_data).unwrap_or_default(),
+            expressions: find(all, RULE_EXPRESSIONS).unwrap_or_default().to_vec(),
+        })
+    }
+}
+
+/// A hash of a table's flags, base chains and rules. Handles, counters and the elements of named sets do not affect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint([u8; 32]);
+
+/// Changes that the kernel makes all together or not at all.
+pub(crate) struct Transaction<'t> {
+    family: u8,
+    table: &'t str,
+    messages: Vec<u8>,
+}
+
+impl<'t> Transaction<'t> {
+    /// Starts a transaction on one table.
+    pub(crate) fn new(table: &'t str) -> io::Result<Self> {
+        let (family, table) = split_name(table)?;
+        Ok(Self {
+            family,
+            table,
+            messages: batch_marker(BATCH_BEGIN),
+        })
+    }
+
+    pub(crate) fn delete_table(&mut self) {
+        self.push(DELETE_TABLE, 0, Vec::new());
+    }
+
+    pub(crate) fn delete_rule(&mut self, chain: &str, handle: u64) {
+        let handle = attribute(RULE_HANDLE, &handle.to_be_bytes());
+        self.push(DELETE_RULE, 0, vec![text(RULE_CHAIN, chain), handle]);
+    }
+
+    /// Adds a rule that accepts packets, before the rule with the handle `next` or else at the end of the chain.
+    pub(crate) fn accept(
+        &mut self,
+        (chain, next): (&str, Option<u64>),
+        matches: &[Match],
+        comment: &str,
+    ) -> io::Result<()> {
+        let length = u8::try_from(comment.len() + 1).map_err(io::Error::other)?;
+        let user_data = [&[COMMENT, length], comment.as_bytes(), &[0]].concat();
+        let mut all = vec![
+            text(RULE_CHAIN, chain),
+            expression::encode_accept(RULE_EXPRESSIONS, matches),
+            attribute(RULE_USER_DATA, &user_data),
+        ];
+        all.extend(next.map(|handle| attribute(RULE_POSITION, &handle.to_be_bytes())));
+        let append = if next.is_some() { 0 } else { NLM_F_APPEND };
+        self.push(NEW_RULE, NLM_F_CREATE | append, all);
+        Ok(())
+    }
+
+    fn push(&mut self, kind: u16, flags: u16, mut all: Vec<Bytes>) {
+        all.push(text(TABLE, self.table));
+        self.messages
+            .extend(request(kind, flags, self.family, &all));
+    }
+
+    /// Makes the changes in the namespace of the calling thread.
+    pub(crate) fn commit(mut self) -> io::Result<()> {
+        self.messages.extend(batch_marker(BATCH_END));
+        let mut client = Nftables::open()?;
+        // If this fails, only a transaction that exceeds the default buffer is refused.
+        let _ = set_socket_send_buffer_size_force(&client.socket, self.messages.len());
+        client.socket.send(&self.messages, 0)?;
+        // The kernel has processed the batch by now, and responds only with errors.
+        client.socket.set_non_blocking(true)?;
+        match client.receive(&mut |_, _| {}) {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// Returns the number of rules in a chain, or 0 if the chain does not exist.
 pub(crate) fn rules_in(table: &str, chain: &str) -> io::Result<u32> {
-    let (family, table) = table.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
-    let family = FAMILIES.iter().find(|(_, word)| *word == family);
-    let (family, _) = *family.ok_or(io::ErrorKind::InvalidInput)?;
-    let names = [(CHAIN_TABLE, table), (CHAIN_NAME, chain)];
-    read(&receive(&ask(&question(GET_CHAIN, 0, family, &names))?)?)
+    let (family, table) = split_name(table)?;
+    let names = [text(TABLE, table), text(CHAIN_NAME, chain)];
+    let question = request(GET_CHAIN, NLM_F_ACK, family, &names);
+    let counts = Nftables::open()?.ask(&question, |_, all| number(all, CHAIN_USE))?;
+    Ok(counts.first().copied().unwrap_or(0))
 }
 
-/// All tables of the calling thread's namespace, as `FAMILY NAME`.
+/// Returns all tables.
 pub(crate) fn tables() -> io::Result<Vec<String>> {
-    let socket = ask(&question(GET_TABLE, DUMP, 0, &[]))?;
-    let mut tables = Vec::new();
-    loop {
-        let bytes = receive(&socket)?;
-        let mut rest = &bytes[..];
-        while let Some((_, message)) = split_message(&mut rest) {
-            if message[4..6] == DONE.to_ne_bytes() {
-                return Ok(tables);
+    Nftables::open()?.ask(&request(GET_TABLE, NLM_F_DUMP, 0, &[]), table_of)
+}
+
+impl Nftables {
+    pub(crate) fn open() -> io::Result<Self> {
+        let socket = Socket::new(NETLINK_NETFILTER)?;
+        // From now on only the kernel can send to it.
+        socket.connect(&SocketAddr::new(0, 0))?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
+        let received = Vec::with_capacity(RECEIVED_BYTES_MAX);
+        Ok(Self { socket, received })
+    }
+
+    /// Returns the base chains of all tables in the family of `table`, or in all families.
+    pub(crate) fn base_chains(&mut self, table: Option<&str>) -> io::Result<Vec<BaseChain>> {
+        let (family, _) = table.map(split_name).transpose()?.unwrap_or_default();
+        let question = request(GET_CHAIN, NLM_F_DUMP, family, &[]);
+        self.ask(&question, |family, all| {
+            let hook = find(all, CHAIN_HOOK)?;
+            Some(BaseChain {
+                table: table_of(family, all)?,
+                name: string(all, CHAIN_NAME)?,
+                hook: number(hook, HOOK_NUMBER)?,
+                priority: number(hook, HOOK_PRIORITY)?,
+                is_filter: string(all, CHAIN_TYPE)? == "filter",
+                drops: number(all, CHAIN_POLICY)? == POLICY_DROP,
+            })
+        })
+    }
+
+    /// Returns the rules of one chain or of the whole table, in order.
+    pub(crate) fn rules(
+        &mut self,
+        table: &str,
+        chain: Option<&str>,
+    ) -> io::Result<Vec<ListedRule>> {
+        let (family, table) = split_name(table)?;
+        let mut names = vec![text(TABLE, table)];
+        names.extend(chain.map(|chain| text(RULE_CHAIN, chain)));
+        let question = request(GET_RULE, NLM_F_DUMP, family, &names);
+        self.ask(&question, |_, all| ListedRule::parse(all))
+    }
+
+    /// Returns the elements of a set that is part of a rule. A named set, which can have millions, gives `None`.
+    pub(crate) fn inline_elements(
+        &mut self,
+        table: &str,
+        set: &str,
+    ) -> io::Result<Option<Vec<Element>>> {
+        if !set.starts_with("__set") && !set.starts_with("__map") {
+            return Ok(None);
+        }
+        let (family, table) = split_name(table)?;
+        let names = [text(TABLE, table), text(ELEMENTS_SET, set)];
+        let question = request(GET_ELEMENTS, NLM_F_DUMP, family, &names);
+        let parts = self.ask(&question, |_, all| {
+            let elements = attributes(find(all, ELEMENTS_LIST)?);
+            Some(Vec::from_iter(elements.map(|(_, it)| Element::parse(it))))
+        })?;
+        Ok(Some(parts.concat()))
+    }
+
+    /// Returns the fingerprint of a table. `bases` must include its base chains.
+    pub(crate) fn fingerprint(
+        &mut self,
+        table: &str,
+        bases: &[BaseChain],
+    ) -> io::Result<Fingerprint> {
+        let (family, name) = split_name(table)?;
+        let question = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);
+        let flags = self.ask(&question, |_, all| number(all, TABLE_FLAGS))?;
+        let mut hash = Sha256::new();
+        let mut add = |part: &[u8]| {
+            hash.update(part.len().to_ne_bytes());
+            hash.update(part);
+        };
+        add(&Vec::from_iter(
+            flags.iter().flat_map(|it| it.to_ne_bytes()),
+        ));
+        for chain in bases.iter().filter(|chain| chain.table == table) {
+            add(chain.name.as_bytes());
+            add(&[chain.hook, chain.priority].map(u32::to_ne_bytes).concat());
+            add(&[chain.is_filter.into(), chain.drops.into()]);
+        }
+        for rule in self.rules(table, None)? {
+            add(rule.chain.as_bytes());
+            add(rule.comment.as_bytes());
+            for (_, bytes) in attributes(&rule.expressions) {
+                let expression = Expression::parse(bytes);
+                if let Expression::Lookup { set, .. } = &expression {
+                    let mut elements = self.inline_elements(table, set)?.unwrap_or_default();
+                    elements.sort();
+                    elements.iter().for_each(|element| add(&element.key));
+                }
+                if expression != Expression::Counter {
+                    add(bytes);
+                }
             }
-            let name = String::from_utf8_lossy(attribute(message, TABLE_NAME)?);
-            let family = FAMILIES
-                .iter()
-                .find(|(number, _)| Some(number) == message.get(HEADER_BYTES));
-            let family = family.map_or("unknown", |(_, word)| word);
-            tables.push(format!("{family} {}", name.trim_end_matches('\0')));
+        }
+        Ok(Fingerprint(hash.finalize().into()))
+    }
+
+    /// Returns what `read` makes of the family and attributes of each response, and nothing for an object that does not exist.
+    /// A list that changed while it was read is read again, a few times.
+    fn ask<T>(
+        &mut self,
+        question: &[u8],
+        read: impl Fn(u8, &[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        let mut found = Vec::new();
+        for _ in 0..DUMP_ATTEMPTS {
+            found.clear();
+            self.socket.send(question, 0)?;
+            match self.receive(&mut |family, all| found.extend(read(family, all))) {
+                Ok(false) => {}
+                Ok(true) => break,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads to the end of a response. Returns whether the ruleset stayed the same meanwhile.
+    fn receive(&mut self, each: &mut dyn FnMut(u8, &[u8])) -> io::Result<bool> {
+        let mut is_consistent = true;
+        loop {
+            self.received.clear();
+            self.socket.recv(&mut self.received, 0)?;
+            let mut rest = &self.received[..];
+            while let Some((header, message)) = split_message(&mut rest) {
+                is_consistent &= header.flags & NLM_F_DUMP_INTR == 0;
+                let body = message[HEADER_LEN..].split_first_chunk();
+                let (first, all) = body.ok_or(io::ErrorKind::InvalidData)?;
+                if let NLMSG_DONE | NLMSG_ERROR = u16::from_ne_bytes([message[4], message[5]]) {
+                    return match i32::from_ne_bytes(*first) {
+                        0 => Ok(is_consistent),
+                        code => Err(io::Error::from_raw_os_error(code.saturating_abs())),
+                    };
+                }
+                each(first[0], all);
+            }
         }
     }
 }
 
-fn ask(question: &[u8]) -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.bind_auto()?;
-    let timeout = rustix::net::sockopt::Timeout::Recv;
-    rustix::net::sockopt::set_socket_timeout(&socket, timeout, Some(REPLY_TIMEOUT))?;
-    socket.send_to(question, &SocketAddr::new(0, 0), 0)?;
-    Ok(socket)
+fn split_name(table: &str) -> io::Result<(u8, &str)> {
+    let (family, name) = table.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
+    let family = FAMILIES.iter().find(|(_, word)| *word == family);
+    Ok((family.ok_or(io::ErrorKind::InvalidInput)?.0, name))
 }
 
-/// The next datagram of the kernel's.
-fn receive(socket: &Socket) -> io::Result<Vec<u8>> {
+fn table_of(family: u8, all: &[u8]) -> Option<String> {
+    let family = FAMILIES.iter().find(|(number, _)| *number == family);
+    let family = family.map_or("unknown", |(_, word)| word);
+    Some(format!("{family} {}", string(all, TABLE)?))
+}
+
+/// Finds the comment in a rule's user data, whose items have one byte each for their type and length.
+fn comment_in(mut user_data: &[u8]) -> Option<String> {
     loop {
-        let (bytes, from) = socket.recv_from_full()?;
-        if from.port_number() == 0 {
-            return Ok(bytes);
+        let (&[kind, length], rest) = user_data.split_first_chunk()?;
+        let (value, rest) = rest.split_at_checked(length.into())?;
+        if kind == COMMENT {
+            return Some(String::from_utf8_lossy(value.strip_suffix(&[0])?).into_owned());
         }
+        user_data = rest;
     }
 }
 
-fn question(what: u16, flags: u16, family: u8, names: &[(u16, &str)]) -> Vec<u8> {
-    let mut bytes = vec![0; HEADER_BYTES];
-    bytes[4..6].copy_from_slice(&(SUBSYSTEM << 8 | what).to_ne_bytes());
-    bytes[6..8].copy_from_slice(&(REQUEST | flags).to_ne_bytes());
-    bytes.extend([family, 0, 0, 0]);
-    for (kind, text) in names {
-        let length = ATTRIBUTE_BYTES + text.len() + 1;
-        let head = u16::try_from(length).expect("names are short");
-        bytes.extend(head.to_ne_bytes());
-        bytes.extend(kind.to_ne_bytes());
-        bytes.extend(text.as_bytes());
-        bytes.resize((bytes.len() + 1).next_multiple_of(4), 0);
-    }
-    let length = u32::try_from(bytes.len()).expect("names are short");
-    bytes[..4].copy_from_slice(&length.to_ne_bytes());
-    bytes
+fn request(kind: u16, flags: u16, family: u8, all: &[Bytes]) -> Vec<u8> {
+    let body = joined(&[family, 0, 0, 0], all);
+    message(u16::from(SUBSYSTEM) << 8 | kind, flags, &body)
 }
 
-fn read(answer: &[u8]) -> io::Result<u32> {
-    match attribute(answer, CHAIN_USE) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        value => Ok(u32::from_be_bytes(
-            *value?.first_chunk().ok_or(io::ErrorKind::InvalidData)?,
-        )),
-    }
+fn batch_marker(kind: u16) -> Vec<u8> {
+    message(kind, 0, &[0, 0, 0, SUBSYSTEM])
 }
 
-/// The value of one attribute of an answer, or the error that it is.
-fn attribute(answer: &[u8], wanted: u16) -> io::Result<&[u8]> {
-    let malformed = || io::Error::from(io::ErrorKind::InvalidData);
-    let kind = answer.get(4..6).ok_or_else(malformed)?;
-    let body = answer.get(HEADER_BYTES..).ok_or_else(malformed)?;
-    if u16::from_ne_bytes([kind[0], kind[1]]) == ERROR {
-        let code = body.first_chunk().ok_or_else(malformed)?;
-        return Err(io::Error::from_raw_os_error(-i32::from_ne_bytes(*code)));
-    }
-    let mut rest = body.get(4..).ok_or_else(malformed)?;
-    while let Some(&[a, b, c, d]) = rest.first_chunk() {
-        let length = usize::from(u16::from_ne_bytes([a, b]));
-        let value = rest.get(ATTRIBUTE_BYTES..length).ok_or_else(malformed)?;
-        if u16::from_ne_bytes([c, d]) == wanted {
-            return Ok(value);
-        }
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    Err(malformed())
+fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(HEADER_LEN + body.len()).expect("attributes are short");
+    let words = [kind, NLM_F_REQUEST | flags].map(u16::to_ne_bytes);
+    [&length.to_ne_bytes(), words.as_flattened(), &[0; 8], body].concat()
 }
 
-/// The kernel answers at once; only a broken one keeps us longer.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-const HEADER_BYTES: usize = 16;
-const ATTRIBUTE_BYTES: usize = 4;
-/// `NLM_F_REQUEST`.
-const REQUEST: u16 = 1;
-/// `NLMSG_ERROR`.
-const ERROR: u16 = 2;
-/// `NLM_F_DUMP`, and `NLMSG_DONE`, which ends one.
-const DUMP: u16 = 0x300;
-const DONE: u16 = 3;
-/// `NFT_MSG_GETTABLE` and `NFTA_TABLE_NAME`.
-const GET_TABLE: u16 = 1;
-const TABLE_NAME: u16 = 1;
-/// `NFPROTO_…`, as `nft` calls them.
+/// `NFPROTO_*`, with the names that `nft` uses.
 const FAMILIES: [(u8, &str); 6] = [
-    (NFPROTO_INET, "inet"),
-    (NFPROTO_IPV4, "ip"),
+    (1, "inet"),
+    (2, "ip"),
     (3, "arp"),
     (5, "netdev"),
     (7, "bridge"),
     (10, "ip6"),
 ];
-/// `NFNL_SUBSYS_NFTABLES` and its `NFT_MSG_GETCHAIN`.
-const SUBSYSTEM: u16 = 10;
+/// `NFNL_SUBSYS_NFTABLES` and `NFNL_MSG_BATCH_*`.
+const SUBSYSTEM: u8 = 10;
+const BATCH_BEGIN: u16 = 16;
+const BATCH_END: u16 = 17;
+/// `NFT_MSG_*`.
+const GET_TABLE: u16 = 1;
+const DELETE_TABLE: u16 = 2;
 const GET_CHAIN: u16 = 4;
-const NFPROTO_INET: u8 = 1;
-const NFPROTO_IPV4: u8 = 2;
-/// `NFTA_CHAIN_TABLE`, `NFTA_CHAIN_NAME`, `NFTA_CHAIN_USE`.
-const CHAIN_TABLE: u16 = 1;
+const NEW_RULE: u16 = 6;
+const GET_RULE: u16 = 7;
+const DELETE_RULE: u16 = 8;
+const GET_ELEMENTS: u16 = 13;
+/// `NFTA_*`. Every kind of message names its table in attribute 1.
+const TABLE: u16 = 1;
+const TABLE_FLAGS: u16 = 2;
 const CHAIN_NAME: u16 = 3;
+const CHAIN_HOOK: u16 = 4;
+const CHAIN_POLICY: u16 = 5;
 const CHAIN_USE: u16 = 6;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_answer_that_is_cut_off_is_an_error() {
-        let mut answer = vec![0; HEADER_BYTES + 4];
-        answer.extend([8, 0, 6, 0, 0, 0, 0, 3]);
-        assert_eq!(read(&answer).ok(), Some(3));
-        for length in 0..answer.len() {
-            assert!(read(&answer[..length]).is_err(), "{length}");
-        }
-        answer[HEADER_BYTES + 4] = 3;
-        assert!(read(&answer).is_err(), "shorter than its head");
-    }
-}
+const CHAIN_TYPE: u16 = 7;
+const HOOK_NUMBER: u16 = 1;
+const HOOK_PRIORITY: u16 = 2;
+const RULE_CHAIN: u16 = 2;
+const RULE_HANDLE: u16 = 3;
+const RULE_EXPRESSIONS: u16 = 4;
+const RULE_POSITION: u16 = 6;
+const RULE_USER_DATA: u16 = 7;
+const ELEMENTS_SET: u16 = 2;
+const ELEMENTS_LIST: u16 = 3;
+/// `NF_DROP`.
+const POLICY_DROP: u32 = 0;
+/// `NFTNL_UDATA_RULE_COMMENT`.
+const COMMENT: u8 = 0;

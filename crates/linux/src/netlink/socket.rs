@@ -210,7 +210,7 @@ enum Consistency {
 }
 
 pub(super) struct MessageHeader {
-    flags: u16,
+    pub(super) flags: u16,
     sequence: u32,
 }
 
@@ -261,7 +261,7 @@ pub const PORTS_MAX: usize = 1023;
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lists come in parts of at most 32 KiB; one link with all the names it may have takes up to 64 KiB.
 pub(super) const RECEIVED_BYTES_MAX: usize = 128 << 10;
-const DUMP_ATTEMPTS: usize = 4;
+pub(super) const DUMP_ATTEMPTS: usize = 4;
 pub(super) const HEADER_LEN: usize = 16;
 
 #[cfg(test)]

@@ -96,12 +96,19 @@ fn host_rules_are_replaced_watched_and_removed() {
     let first = host
         .run(|| nft::apply(&rules(&[("10.2.1.5/24", true)])))
         .unwrap();
-    assert!(first.contains("10.2.1.0/24"));
+    assert!(host.sh("nft list ruleset").contains("10.2.1.0/24"));
     assert!(host.run(|| nft::is_intact(&first)).unwrap());
     let second = host.run(|| nft::apply(&rules(&[]))).unwrap();
-    assert!(!second.contains("10.2.1.0/24"));
+    assert!(!host.sh("nft list ruleset").contains("10.2.1.0/24"));
     assert!(!host.run(|| nft::is_intact(&first)).unwrap());
-    for spoil in ["nft flush table inet weft", "nft flush ruleset"] {
+    for spoil in [
+        "nft flush table inet weft",
+        "nft flush ruleset",
+        "nft insert rule inet weft input accept",
+        "nft \"add chain inet weft forward { policy drop; }\"",
+        "nft \"add table inet weft { flags dormant; }\"",
+        "rules=$(nft list ruleset | sed s/6784/6785/); nft flush ruleset; nft \"$rules\"",
+    ] {
         host.sh(spoil);
         assert!(!host.run(|| nft::is_intact(&second)).unwrap(), "{spoil}");
         assert_eq!(host.run(|| nft::apply(&rules(&[]))).unwrap(), second);

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::{Container, Host};
+use lab::namespace::Namespace;
 use lab::polling::{holds_for, wait_until};
 use lab::troubles::{wait_over, wait_trouble};
+use rustix::net::{AddressFamily, SendFlags, SocketType, netlink, send, socket};
 
 /// A host whose firewall sees bridged traffic. Its scripts have the namespaces `$A` and `$B` in the network, and `$D` on
 /// Docker's bridge.
@@ -132,6 +134,33 @@ fn nftables_is_opened_behind_specific_rules_also_in_a_table_that_iptables_cannot
         "nft add rule inet wall mine ip saddr 10.32.1.1 drop",
         "nft flush chain inet wall mine",
     );
+}
+
+/// Sends what nft 1.1.3 sends for `add set inet wall banned { type ipv4_addr; }`. Versions up to 1.1.1 crash on its user data.
+pub(crate) fn add_set_of_newer_nft(host: &Namespace) {
+    let batch = include_bytes!("../../testdata/set_of_nft_1.1.3.netlink");
+    host.within(|| {
+        let protocol = Some(netlink::NETFILTER);
+        let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, protocol).expect("a socket");
+        send(kernel, batch, SendFlags::empty()).expect("it is sent");
+    });
+    let again = host.try_run("nft", &["create set inet wall banned { type ipv4_addr; }"]);
+    assert!(again.is_err(), "the set was not created");
+}
+
+#[test]
+fn a_firewall_with_a_set_of_a_newer_nft_is_opened() {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    site.run("nft 'table inet wall { chain forward { type filter hook forward priority 0; policy drop; }; }'");
+    add_set_of_newer_nft(&site.host.namespace);
+    site.launch();
+    site.wait(PING);
+    site.run("weft expose 10.32.1.254/24; nft list table inet weft | grep masquerade");
+    let status = site.host.status("");
+    assert!(!status.contains("Trouble"), "{status}");
+    let left = site.run("weft reset >&2; nft list chains | grep ^table");
+    assert_eq!(left.trim(), "table inet wall {");
 }
 
 #[test]

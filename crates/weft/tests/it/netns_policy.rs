@@ -1,6 +1,7 @@
 //! The compiled rules of network policy in a real kernel, without a daemon. `kubernetes/policy.rs` tests the daemon.
 
 pub(crate) mod frames;
+mod newer_nft;
 pub(crate) mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};

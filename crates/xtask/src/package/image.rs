@@ -28,6 +28,7 @@ const LICENCES: &str = "/usr/share/common-licenses";
 pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<PathBuf> {
     let (layer, archive) = (shared.branch("layer")?, Tree::new(into.join("image"))?);
     fill(&layer)?;
+    warn_about_nft()?;
     pack(&layer, origin, &archive.place("layer.tar")?)?;
     let digest = archive.shell("sha256sum layer.tar | head -c 64")?;
     let (created, architecture) = (origin.date("+%FT%TZ")?, &origin.architecture);
@@ -43,6 +44,20 @@ pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
     archive.write("manifest.json", manifest)?;
     let file = into.join("weft-image.tar");
     pack(&archive, origin, &file).map(|()| file)
+}
+
+/// Warns if the image would crash other programs on a Kubernetes node (kubernetes/kubernetes#136786).
+fn warn_about_nft() -> Outcome<()> {
+    let version = output(command("nft").arg("--version"))?;
+    let numbers = version.split(|c: char| !c.is_ascii_digit());
+    let numbers = Vec::from_iter(numbers.filter_map(|it| it.parse::<u32>().ok()).take(3));
+    if numbers[..] >= [1, 1, 2][..] {
+        eprintln!(
+            "warning: the image has {}, whose sets crash older versions of nft; for Kubernetes, build it on Debian 12",
+            version.trim()
+        );
+    }
+    Ok(())
 }
 
 fn fill(layer: &Tree) -> Outcome<()> {

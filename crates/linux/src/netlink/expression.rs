@@ -1,0 +1,281 @@
+//! The expressions of nftables rules (`linux/netfilter/nf_tables.h`): decodes those that show what a rule does to packets,
+//! and encodes the matches of Weft's rules as `nft` would.
+
+use std::net::IpAddr;
+
+use wire::Cidr;
+
+use super::generic::{Bytes, attribute, attributes, find, nest, text};
+
+/// One step of a rule.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Expression {
+    Verdict(Verdict),
+    Reject,
+    Log,
+    Counter,
+    /// Matches packets up to a rate.
+    Limit,
+    /// Loads the packet type, such as "host" or "broadcast".
+    PacketType,
+    /// Loads the IP version.
+    IpVersion,
+    /// Loads the state of the connection.
+    ConnectionState,
+    /// Keeps these bits of what was loaded.
+    Mask(Vec<u8>),
+    Equals(Vec<u8>),
+    Differs(Vec<u8>),
+    /// Looks what was loaded up in a set or map.
+    Lookup {
+        set: String,
+        gives_verdict: bool,
+    },
+    /// Anything else, or a malformed expression.
+    Other,
+}
+
+/// What happens to a packet next.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    Accept,
+    Drop,
+    Return,
+    /// `jump` or `goto`.
+    Jump(String),
+}
+
+/// An element of a set or map.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Element {
+    pub(crate) key: Vec<u8>,
+    pub(crate) verdict: Option<Verdict>,
+}
+
+/// Decodes the expressions of a rule.
+pub(crate) fn decode(list: &[u8]) -> Vec<Expression> {
+    Vec::from_iter(attributes(list).map(|(_, it)| Expression::parse(it)))
+}
+
+impl Expression {
+    pub(super) fn parse(all: &[u8]) -> Self {
+        Self::known(all).unwrap_or(Self::Other)
+    }
+
+    fn known(all: &[u8]) -> Option<Self> {
+        let data = find(all, EXPRESSION_DATA).unwrap_or_default();
+        Some(match find(all, EXPRESSION_NAME)? {
+            b"immediate\0" => Self::Verdict(verdict(data, IMMEDIATE_DATA)?),
+            b"reject\0" => Self::Reject,
+            b"log\0" => Self::Log,
+            b"counter\0" => Self::Counter,
+            b"limit\0" if number(data, LIMIT_FLAGS)? & LIMIT_OVER == 0 => Self::Limit,
+            b"meta\0" => match number(data, KEY)? {
+                META_PACKET_TYPE => Self::PacketType,
+                META_IP_VERSION => Self::IpVersion,
+                _ => return None,
+            },
+            b"ct\0" if number(data, KEY)? == CT_STATE => Self::ConnectionState,
+            b"bitwise\0" => Self::Mask(value(data, BITWISE_MASK)?),
+            b"cmp\0" => match number(data, CMP_OPERATOR)? {
+                EQUAL => Self::Equals(value(data, CMP_DATA)?),
+                NOT_EQUAL => Self::Differs(value(data, CMP_DATA)?),
+                _ => return None,
+            },
+            b"lookup\0" => Self::Lookup {
+                set: string(data, LOOKUP_SET)?,
+                gives_verdict: number(data, LOOKUP_DESTINATION) == Some(VERDICT_REGISTER),
+            },
+            _ => return None,
+        })
+    }
+}
+
+impl Element {
+    pub(super) fn parse(all: &[u8]) -> Self {
+        Self {
+            key: value(all, ELEMENT_KEY).unwrap_or_default(),
+            verdict: verdict(all, ELEMENT_DATA),
+        }
+    }
+}
+
+pub(super) fn number(all: &[u8], kind: u16) -> Option<u32> {
+    Some(u32::from_be_bytes(*find(all, kind)?.first_chunk()?))
+}
+
+pub(super) fn string(all: &[u8], kind: u16) -> Option<String> {
+    Some(String::from_utf8_lossy(find(all, kind)?.strip_suffix(&[0])?).into_owned())
+}
+
+fn value(all: &[u8], kind: u16) -> Option<Vec<u8>> {
+    Some(find(find(all, kind)?, DATA_VALUE)?.to_vec())
+}
+
+fn verdict(all: &[u8], kind: u16) -> Option<Verdict> {
+    let all = find(find(all, kind)?, DATA_VERDICT)?;
+    Some(match number(all, VERDICT_CODE)?.cast_signed() {
+        libc::NF_ACCEPT => Verdict::Accept,
+        libc::NF_DROP => Verdict::Drop,
+        libc::NFT_RETURN => Verdict::Return,
+        libc::NFT_JUMP | libc::NFT_GOTO => Verdict::Jump(string(all, VERDICT_CHAIN)?),
+        _ => return None,
+    })
+}
+
+/// A condition in one of Weft's rules.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Match<'a> {
+    /// `iifname NAME`
+    From(&'a str),
+    /// `oifname NAME`
+    To(&'a str),
+    /// `oifname != NAME`
+    NotTo(&'a str),
+    /// `meta nfproto`. In a table of the family `inet`, it must precede an address.
+    Version { is_ipv4: bool },
+    /// `ip daddr` or `ip6 daddr`.
+    Destination(Cidr),
+    /// `tcp dport` or `udp dport`, by the number of the protocol.
+    Port(u8, u16),
+}
+
+impl Match<'_> {
+    fn encode(self) -> Vec<Bytes> {
+        let meta = |key| step("meta", &[word(FIRST_REGISTER, REGISTER), word(KEY, key)]);
+        let interface = |key, operator, name: &str| {
+            let mut padded = name.as_bytes().to_vec();
+            padded.resize(libc::IFNAMSIZ, 0);
+            vec![meta(key), compare(operator, &padded)]
+        };
+        match self {
+            Self::From(name) => interface(META_INPUT_NAME, EQUAL, name),
+            Self::To(name) => interface(META_OUTPUT_NAME, EQUAL, name),
+            Self::NotTo(name) => interface(META_OUTPUT_NAME, NOT_EQUAL, name),
+            Self::Version { is_ipv4 } => {
+                let family = if is_ipv4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 };
+                vec![meta(META_IP_VERSION), compare(EQUAL, &[family])]
+            }
+            Self::Destination(subnet) => destination(subnet),
+            Self::Port(protocol, port) => vec![
+                meta(META_TRANSPORT),
+                compare(EQUAL, &[protocol]),
+                payload(TRANSPORT_HEADER, 2, 2),
+                compare(EQUAL, &port.to_be_bytes()),
+            ],
+        }
+    }
+}
+
+/// Returns an attribute with the expressions of a rule that accepts the packets that meet all conditions.
+pub(super) fn encode_accept(kind: u16, matches: &[Match]) -> Bytes {
+    let mut all = Vec::from_iter(matches.iter().flat_map(|it| it.encode()));
+    let code = word(VERDICT_CODE, libc::NF_ACCEPT.cast_unsigned());
+    let accept = nest(IMMEDIATE_DATA, &[nest(DATA_VERDICT, &[code])]);
+    let register = word(FIRST_REGISTER, VERDICT_REGISTER);
+    all.push(step("immediate", &[register, accept]));
+    nest(kind, &all)
+}
+
+fn destination(subnet: Cidr) -> Vec<Bytes> {
+    let (offset, length, address) = match subnet.network().address() {
+        IpAddr::V4(address) => (16, 4, address.octets().to_vec()),
+        IpAddr::V6(address) => (24, 16, address.octets().to_vec()),
+    };
+    let prefix = u32::from(subnet.prefix_len());
+    let mask = (!u128::MAX.unbounded_shr(prefix)).to_be_bytes();
+    let mut all = vec![payload(NETWORK_HEADER, offset, length)];
+    if prefix < length * 8 {
+        let masking = [
+            word(FIRST_REGISTER, REGISTER),
+            word(BITWISE_DESTINATION, REGISTER),
+            word(BITWISE_LENGTH, length),
+            constant(BITWISE_MASK, &mask[..address.len()]),
+            constant(BITWISE_XOR, &vec![0; address.len()]),
+        ];
+        all.push(step("bitwise", &masking));
+    }
+    all.push(compare(EQUAL, &address));
+    all
+}
+
+fn payload(header: u32, offset: u32, length: u32) -> Bytes {
+    let all = [
+        word(FIRST_REGISTER, REGISTER),
+        word(PAYLOAD_HEADER, header),
+        word(PAYLOAD_OFFSET, offset),
+        word(PAYLOAD_LENGTH, length),
+    ];
+    step("payload", &all)
+}
+
+fn compare(operator: u32, value: &[u8]) -> Bytes {
+    let all = [
+        word(FIRST_REGISTER, REGISTER),
+        word(CMP_OPERATOR, operator),
+        constant(CMP_DATA, value),
+    ];
+    step("cmp", &all)
+}
+
+fn step(name: &str, all: &[Bytes]) -> Bytes {
+    let parts = [text(EXPRESSION_NAME, name), nest(EXPRESSION_DATA, all)];
+    nest(LIST_ELEMENT, &parts)
+}
+
+fn word(kind: u16, value: u32) -> Bytes {
+    attribute(kind, &value.to_be_bytes())
+}
+
+fn constant(kind: u16, value: &[u8]) -> Bytes {
+    nest(kind, &[attribute(DATA_VALUE, value)])
+}
+
+/// `NFTA_*`.
+const LIST_ELEMENT: u16 = 1;
+const EXPRESSION_NAME: u16 = 1;
+const EXPRESSION_DATA: u16 = 2;
+/// The register that an expression reads, or the one that it writes if it reads none.
+const FIRST_REGISTER: u16 = 1;
+/// What `meta` or `ct` loads.
+const KEY: u16 = 2;
+const IMMEDIATE_DATA: u16 = 2;
+const LIMIT_FLAGS: u16 = 5;
+const BITWISE_DESTINATION: u16 = 2;
+const BITWISE_LENGTH: u16 = 3;
+const BITWISE_MASK: u16 = 4;
+const BITWISE_XOR: u16 = 5;
+const CMP_OPERATOR: u16 = 2;
+const CMP_DATA: u16 = 3;
+const LOOKUP_SET: u16 = 1;
+const LOOKUP_DESTINATION: u16 = 3;
+const PAYLOAD_HEADER: u16 = 2;
+const PAYLOAD_OFFSET: u16 = 3;
+const PAYLOAD_LENGTH: u16 = 4;
+const DATA_VALUE: u16 = 1;
+const DATA_VERDICT: u16 = 2;
+const VERDICT_CODE: u16 = 1;
+const VERDICT_CHAIN: u16 = 2;
+const ELEMENT_KEY: u16 = 1;
+const ELEMENT_DATA: u16 = 2;
+/// `NFT_REG_*`.
+const VERDICT_REGISTER: u32 = 0;
+const REGISTER: u32 = 1;
+/// `NFT_META_*`.
+const META_INPUT_NAME: u32 = 6;
+const META_OUTPUT_NAME: u32 = 7;
+const META_IP_VERSION: u32 = 15;
+const META_TRANSPORT: u32 = 16;
+const META_PACKET_TYPE: u32 = 19;
+/// `NFT_CT_STATE`.
+const CT_STATE: u32 = 0;
+/// `NFT_LIMIT_F_INV`.
+const LIMIT_OVER: u32 = 1;
+/// `NFT_CMP_*`.
+const EQUAL: u32 = 0;
+const NOT_EQUAL: u32 = 1;
+/// `NFT_PAYLOAD_*`.
+const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;
+const NFPROTO_IPV4: u8 = 2;
+const NFPROTO_IPV6: u8 = 10;
