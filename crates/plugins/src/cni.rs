@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 pub use add::Add;
 pub use check::Check;
 pub use error::{Code, Error};
-pub use input::{Environment, Role, WEAVE_IPAM, WEAVE_NET, WEFT_CNI};
+pub use input::{Environment, Role, WEAVE_IPAM, WEAVE_NET, WEFT_CNI, with_valid_attachments};
 use input::{Input, check_id, required};
 pub use result::Assignment;
 use version::Version;

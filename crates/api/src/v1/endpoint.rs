@@ -218,6 +218,9 @@ pub struct Kept {
 pub struct Collected {
     /// The owners of the deleted endpoints.
     pub deleted: Vec<String>,
+    /// The endpoints of the runtime `cni` that were not listed, but whose containers may be running.
+    #[serde(default)]
+    pub spared: Vec<Kept>,
     /// One message for each endpoint that could not be deleted.
     pub errors: Vec<String>,
 }

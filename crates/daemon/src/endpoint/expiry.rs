@@ -36,15 +36,21 @@ pub(super) async fn keep_scanning(steps: Steps, workers: Workers) -> Result<(), 
 
 /// Has the worker of an endpoint delete it if its namespace has ended.
 pub(super) async fn end_if_gone(workers: Workers, id: String) {
+    // After an error the next scan tries again.
+    if let Err(error) = check(&workers, &id).await {
+        tracing::debug!(id, %error, "cannot check whether the endpoint has ended");
+    }
+}
+
+/// Like [`end_if_gone`], for a caller that handles the error.
+pub(super) async fn check(workers: &Workers, id: &str) -> Result<(), AddressError> {
     let spec = Spec {
-        owner: Owner::new(&id, false),
+        owner: Owner::new(id, false),
         request: Request::new(Vec::new(), WaitPolicy::Short),
         place: Place::Expiry,
     };
-    // Unlike a `Leave`, this cancels no request. After an error the next scan tries again.
-    if let Err(error) = workers.run(Job::Join { count: 0 }, spec).await {
-        tracing::debug!(id, %error, "cannot check whether the endpoint has ended");
-    }
+    // Unlike a `Leave`, this cancels no request.
+    workers.run(Job::Join { count: 0 }, spec).await.map(drop)
 }
 
 impl Steps {

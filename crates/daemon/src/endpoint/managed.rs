@@ -17,7 +17,7 @@ use super::request::{Endpoint, EndpointResult, Request, Sandbox};
 use super::routing::Routing;
 use super::service::Endpoints;
 use super::steps::{Place, Spec};
-use super::{sandbox, veth};
+use super::{expiry, sandbox, veth};
 use crate::base::task;
 use crate::host::HostError;
 
@@ -38,6 +38,8 @@ pub(crate) struct Checked {
 #[derive(Default)]
 pub(crate) struct Collected {
     pub(crate) deleted: Vec<ManagedId>,
+    /// Not listed, but possibly in use.
+    pub(crate) spared: Vec<ManagedId>,
     pub(crate) failed: Vec<(ManagedId, AddressError)>,
 }
 
@@ -202,7 +204,8 @@ impl Endpoints {
         })
     }
 
-    /// Deletes the endpoints in one network of one runtime, except those to `keep`. It continues after an error.
+    /// Deletes the endpoints in one network of one runtime, except those to `keep` and those of CNI containers that may
+    /// be running. It continues after an error.
     pub(crate) async fn collect_garbage(
         &self,
         runtime: &str,
@@ -219,13 +222,38 @@ impl Endpoints {
                 && (id.runtime(), id.network()) == (runtime, network)
                 && !keep.contains(&id)
             {
-                match self.delete_by_id(&id).await {
-                    Ok(_) => collected.deleted.push(id),
+                match self.collect(&id, !keep.is_empty()).await {
+                    Ok(true) => collected.deleted.push(id),
+                    Ok(false) => collected.spared.push(id),
                     Err(error) => collected.failed.push((id, error)),
                 }
             }
         }
         Ok(collected)
+    }
+
+    /// Deletes an endpoint that its runtime has not listed, and returns whether it did.
+    ///
+    /// A CNI runtime lists only what it attached itself, which is nothing if a plugin such as Multus did that. So the
+    /// namespace decides, and the list only for an endpoint that has neither an interface nor a namespace to watch.
+    async fn collect(&self, id: &ManagedId, lists_others: bool) -> Result<bool, AddressError> {
+        if id.runtime() == CNI {
+            let ident = id.to_string();
+            expiry::check(&self.workers, &ident).await?;
+            let (veths, own) = (self.steps.veths.clone(), ident.clone());
+            if task::aside(move || veths.has_interface(&own)).await? {
+                return Ok(false);
+            }
+            let Some(holding) = self.steps.allocator.holding(&ident).await? else {
+                return Ok(true);
+            };
+            let record = self.steps.records.get(&ident).await;
+            let is_watched = record.is_some_and(|record| record.namespace.is_some());
+            if holding.is_container || is_watched || !lists_others {
+                return Ok(false);
+            }
+        }
+        self.delete_by_id(id).await.map(|_| true)
     }
 }
 

@@ -164,8 +164,13 @@ async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Co
         .failed
         .iter()
         .map(|(id, error)| format!("{id}: {error}"));
+    let spared = collected.spared.iter().map(|id| v1::Kept {
+        container: id.container().to_owned(),
+        interface: id.interface().to_owned(),
+    });
     Ok(Json(Collected {
         deleted: texts(&collected.deleted),
+        spared: spared.collect(),
         errors: errors.collect(),
     }))
 }

@@ -109,9 +109,7 @@ impl Input {
             container: String,
             ifname: String,
         }
-        // The first release of libcni with GC used the second key. Without a list, running containers would be cut off.
-        let keys = ["cni.dev/valid-attachments", "cni.dev/attachments"];
-        let Some(list) = keys.iter().find_map(|key| self.json.get(key)) else {
+        let Some(list) = VALID_KEYS.iter().find_map(|key| self.json.get(key)) else {
             return Ok(None);
         };
         let valid: Option<Vec<Valid>> = decode(list)?;
@@ -131,6 +129,21 @@ impl Input {
             .ok()
             .map(|()| request))
     }
+}
+
+/// The keys of the list in a GC. The first release of libcni with GC used the second.
+const VALID_KEYS: [&str; 2] = ["cni.dev/valid-attachments", "cni.dev/attachments"];
+
+/// Returns the input of a GC with another list of valid attachments.
+pub fn with_valid_attachments(input: &[u8], valid: &[Kept]) -> Result<Vec<u8>, Error> {
+    let mut config: serde_json::Map<String, Value> =
+        serde_json::from_slice(input).map_err(|error| Error::undecodable(&error))?;
+    let entry =
+        |it: &Kept| serde_json::json!({"containerID": it.container, "ifname": it.interface});
+    for key in VALID_KEYS {
+        config.insert(key.to_owned(), valid.iter().map(entry).collect());
+    }
+    Ok(Value::Object(config).to_string().into_bytes())
 }
 
 /// Checks that the daemon accepts an id, and blames the variable or key that it came from.

@@ -6,7 +6,10 @@ use std::process::ExitCode;
 
 use api::v1::endpoint::{GcRequest, Id};
 use linux::netns::Netns;
-use plugins::cni::{Add, Assignment, Call, Check, Code, Error, Operation, Role, error_object};
+use plugins::cni::{
+    Add, Assignment, Call, Check, Code, Error, Operation, Role, error_object,
+    with_valid_attachments,
+};
 use serde_json::Value;
 
 use super::delegate::Delegate;
@@ -59,20 +62,9 @@ fn serve(role: Role, input: &[u8]) -> Result<Option<Value>, Error> {
             daemon::ready().map_err(|error| Error::new(Code::NotAvailable, error.to_string()))?;
             forward("STATUS")?;
         }
-        Operation::CollectGarbage(request) => {
-            let own = request.as_ref().map_or(Ok(()), collect_garbage);
-            // Without a list, the other plugin would release the addresses of running containers.
-            let other = request.map_or(Ok(()), |_| forward("GC"));
-            match (own, other) {
-                (Err(own), Err(other)) => {
-                    return Err(Error {
-                        details: other.message,
-                        ..own
-                    });
-                }
-                (own, other) => own.and(other)?,
-            }
-        }
+        // Without a list, the other plugin would release the addresses of running containers.
+        Operation::CollectGarbage(None) => {}
+        Operation::CollectGarbage(Some(request)) => collect_garbage(request, delegate)?,
     }
     Ok(None)
 }
@@ -125,15 +117,18 @@ fn check(role: Role, check: &Check) -> Result<(), Error> {
     check.compare(&checked.map_err(failed("unable to check the container"))?)
 }
 
-fn collect_garbage(request: &GcRequest) -> Result<(), Error> {
-    let collected = daemon::collect_garbage(request).map_err(failed(NOT_RELEASED))?;
-    if collected.errors.is_empty() {
-        return Ok(());
+/// The other plugin runs only if the daemon has said which containers still have an interface, and must keep their addresses.
+fn collect_garbage(request: GcRequest, delegate: Option<Delegate<'_>>) -> Result<(), Error> {
+    let collected = daemon::collect_garbage(&request).map_err(failed(NOT_RELEASED))?;
+    if !collected.errors.is_empty() {
+        let message = format!("{NOT_RELEASED}: {}", collected.errors.join("; "));
+        return Err(Error::new(Code::Other, message));
     }
-    Err(Error::new(
-        Code::Other,
-        format!("{NOT_RELEASED}: {}", collected.errors.join("; ")),
-    ))
+    let Some(Delegate { name, input }) = delegate else {
+        return Ok(());
+    };
+    let input = &with_valid_attachments(input, &[request.keep, collected.spared].concat())?;
+    Delegate { name, input }.run("GC").map(drop)
 }
 
 fn open(path: &str) -> Result<Netns, Error> {

@@ -403,26 +403,44 @@ fn no_address_left_fails_add_but_not_status_and_a_freed_address_rests() {
 }
 
 #[test]
-fn gc_deletes_only_the_unlisted_attachments_of_its_network() {
+fn gc_frees_what_ended_containers_left_and_spares_those_that_may_run() {
     let Some(site) = Site::new(&[]) else { return };
-    let [kept, stale, bare, elsewhere] =
-        ["kept", "stale", "bare", "elsewhere"].map(|name| site.sandbox(name));
-    let usual = config(&json!({}));
-    site.call("ADD", &kept, &usual);
-    site.call("ADD", &stale, &usual);
-    site.call("ADD", &bare, &config(&json!({"type": "weave-ipam"})));
-    site.call("ADD", &elsewhere, &config(&json!({"name": "other"})));
-    post(&site.host, "add", &id("stale@podman/weave/eth0"));
-    let _attached = site.lab.attached(&site.host, "attached", &[]);
+    let [listed, unlisted, bare, ended] =
+        ["listed", "unlisted", "bare", "ended"].map(|name| site.sandbox(name));
+    let (usual, ipam) = (config(&json!({})), config(&json!({"type": "weave-ipam"})));
+    let server = site.call("ADD", &listed, &usual);
+    site.call("ADD", &unlisted, &usual);
+    site.call("ADD", &bare, &ipam);
+    site.call("ADD", &ended, &ipam);
+    for owner in ["vm@cni/weave", "vm@cni/other", "vm@podman/weave"] {
+        post(&site.host, "add", &id(&format!("{owner}/eth0")));
+    }
     let before = site.containers();
-    site.try_call("GC", None, &usual).unwrap();
-    assert_eq!(site.containers(), before, "there was no list");
-    let valid = json!({"cni.dev/valid-attachments": [{"containerID": "kept", "ifname": "eth0"}]});
-    assert_eq!(site.try_call("GC", None, &config(&valid)), Ok(Value::Null));
-    let after = site.containers();
-    let deleted = Vec::from_iter(before.iter().filter(|owner| !after.contains(owner)));
-    assert_eq!(deleted, ["bare@cni/weave/eth0", "stale@cni/weave/eth0"]);
-    assert_eq!(stale.namespace.interfaces("eth"), [""; 0]);
+    let deleted_by = |keys: Value| {
+        assert_eq!(site.try_call("GC", None, &config(&keys)), Ok(Value::Null));
+        let after = site.containers();
+        Vec::from_iter(before.iter().filter(|it| !after.contains(it)).cloned())
+    };
+    assert_eq!(deleted_by(json!({})), [""; 0]);
+    // CRI-O sends this at each start if Multus has attached the pods.
+    let null = json!({"cni.dev/valid-attachments": null});
+    assert_eq!(deleted_by(null), [""; 0]);
+    let count = || {
+        site.host
+            .namespace
+            .ip(&["netns", "list-id"])
+            .lines()
+            .count()
+    };
+    let all = count();
+    drop(ended);
+    wait_until("the namespace ends", || count() < all);
+    let valid = json!([{"containerID": "listed", "ifname": "eth0"}]);
+    assert_eq!(
+        deleted_by(json!({"cni.dev/valid-attachments": valid})),
+        ["ended@cni/weave/eth0", "vm@cni/weave/eth0"]
+    );
+    wait_ping(&unlisted.namespace, address(&server));
 }
 
 #[test]

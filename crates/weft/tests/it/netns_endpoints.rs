@@ -144,12 +144,14 @@ fn a_namespace_has_several_endpoints_and_garbage_collection_stays_in_its_network
     );
     assert_eq!(
         collected,
-        json!({"deleted": ["bare@cni/weave/eth0", "pod@cni/weave/eth3"], "errors": []})
+        json!({"deleted": ["bare@cni/weave/eth0"], "spared": [{"container": "pod", "interface": "eth3"}], "errors": []})
     );
+    let of_podman = json!({"runtime": "podman", "network": "weave", "keep": []});
+    assert_eq!(post(&a, "gc", &of_podman)["deleted"], json!([all[3]]));
     let mut left = pod.namespace.interfaces("eth");
     left.sort();
-    assert_eq!(left, ["eth0", "eth1", "eth2", "ethwe"]);
-    assert_eq!(owners(&a)[1..], [all[0], all[1], all[3]]);
+    assert_eq!(left, ["eth0", "eth1", "eth3", "ethwe"]);
+    assert_eq!(owners(&a)[1..], all[..3]);
 }
 
 #[test]

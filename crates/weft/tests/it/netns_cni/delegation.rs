@@ -49,6 +49,30 @@ fn weave_net_takes_its_addresses_from_host_local_and_gives_them_back() {
 }
 
 #[test]
+fn gc_tells_another_ipam_plugin_to_keep_the_addresses_of_running_containers() {
+    let Some(site) = Site::new(&[]) else { return };
+    // No reference plugin implements GC, so this one records its input.
+    let (plugin, input) = (site.host.path("recorder"), site.host.path("input"));
+    let result = json!({"cniVersion": "1.1.0", "ips": [{"address": "10.77.0.2/24"}]});
+    let script = format!("#!/bin/sh\n/bin/cat >{input:?}\necho '{result}'\n");
+    std::fs::write(&plugin, script).expect("it is written");
+    site.host.shell(&format!("chmod +x {plugin:?}")).ok();
+    let keys = json!({"ipam": {"type": "recorder"}, "cni.dev/valid-attachments": null});
+    let (config, running) = (config(&keys), site.sandbox("running"));
+    for (operation, sandbox) in [("ADD", Some(&running)), ("GC", None)] {
+        let mut command = site.command(operation, sandbox, &config);
+        command.env("CNI_PATH", plugin.with_file_name(""));
+        super::call(&mut command, &config.to_string()).expect("it succeeds");
+    }
+    let input = std::fs::read(input).expect("the plugin has run");
+    let input: serde_json::Value = serde_json::from_slice(&input).expect("JSON");
+    assert_eq!(
+        input["cni.dev/valid-attachments"],
+        json!([{"containerID": "running", "ifname": "eth0"}])
+    );
+}
+
+#[test]
 fn an_address_of_weave_ipam_lasts_as_long_as_its_namespace_even_beside_docker() {
     let Some(site) = Site::with_reference_plugins(&[]) else {
         return;
