@@ -89,7 +89,18 @@ pub fn weft(directory: &Path, program: &Path) -> Outcome<PathBuf> {
             .arg(program),
     )?;
     add_libraries(program, &root)?;
+    add_weave_command(&root, "/usr/sbin/weft")?;
     pack(WEFT, &root, r#""Entrypoint":["weft"]"#)
+}
+
+/// Links `weave` to the image's `weft`, on the path and where Weave Net's image has it.
+pub fn add_weave_command(root: &Path, weft: &str) -> Outcome<()> {
+    for directory in ["usr/bin", "home/weave"].map(|it| root.join(it)) {
+        fs::create_dir_all(&directory)
+            .and_then(|()| std::os::unix::fs::symlink(weft, directory.join("weave")))
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
+    }
+    Ok(())
 }
 
 /// Copies `nft` and `iptables` below a directory.

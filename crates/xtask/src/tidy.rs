@@ -99,6 +99,8 @@ const EMPTY_NAMES: [&str; 5] = ["manager", "helper", "util", "common", "misc"];
 
 /// Directories that exist only on somebody's machine.
 const PRIVATE_PATHS: [&str; 2] = [concat!("/wo", "rk/"), concat!("/ho", "me/")];
+/// The path of the `weave` command in the image, which is the same everywhere.
+const WEAVE_IN_IMAGE: &str = "/home/weave/weave";
 
 /// Where a Rust file stands in the workspace.
 struct Place<'a> {
@@ -248,6 +250,7 @@ fn is_test_file(path: &Path) -> bool {
 fn check_text(path: &Path, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, line) in text.lines().enumerate() {
+        let line = line.replace(WEAVE_IN_IMAGE, "");
         for private in PRIVATE_PATHS {
             if line.contains(private) {
                 let rule = format!("{private} is a directory of one machine");

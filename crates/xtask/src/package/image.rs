@@ -90,6 +90,7 @@ fn fill(layer: &Tree) -> Outcome<()> {
     for file in files {
         layer.copy(&file, &file.to_string_lossy())?;
     }
+    lab::image::add_weave_command(&layer.0, "/usr/bin/weft")?;
     about(&layer.0, fs::create_dir_all(layer.0.join("run")))?;
     about(&layer.0, symlink("../run", layer.place("var/run")?))
 }

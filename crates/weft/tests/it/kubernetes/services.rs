@@ -120,6 +120,15 @@ impl<'s> Workload<'s> {
         [&self.pods["a1"], &self.pods["a2"]]
     }
 
+    /// Runs Weave Net's command in Weft's pod, as runbooks do.
+    pub(super) fn check_weave_command(&self) {
+        for weave in ["weave", "/home/weave/weave"] {
+            let exec = "kubectl -n kube-system exec daemonset/weave-net -c weave";
+            let status = self.site.run(&format!("{exec} -- {weave} --local status"));
+            assert!(status.contains("Service: router"), "{status}");
+        }
+    }
+
     pub(super) fn check_both_modes(&self) {
         self.check("iptables");
         self.site
