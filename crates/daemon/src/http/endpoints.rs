@@ -11,7 +11,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use host::ManagedId;
+use host::{CNI, ManagedId};
 use linux::netlink::StaticRoute;
 
 use super::attach::texts;
@@ -22,6 +22,7 @@ use crate::endpoint::{
     AddressError, CallersNetns, Change, Container, Endpoint, EndpointResult, Gateway, Interface,
     Sandbox, Target,
 };
+use crate::status::metrics::cni::Operation;
 
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
@@ -40,14 +41,37 @@ async fn ready(State(app): Shared) -> Answer<serde_json::Value> {
     Ok(Json(serde_json::json!({})))
 }
 
+/// Runs a request, and records it in the metrics if it comes from the CNI plugin.
+async fn measured<T, E>(
+    app: &Api,
+    (runtime, operation): (&str, Operation),
+    request: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    if runtime == CNI {
+        app.status.cni_calls().measure(operation, request).await
+    } else {
+        request.await
+    }
+}
+
 async fn add(
     State(app): Shared,
-    Extension(Passed(descriptor)): Extension<Passed>,
+    Extension(passed): Extension<Passed>,
     body: Body<AddRequest>,
 ) -> Answer<v1::Endpoint> {
     let Json(body) = body?;
+    let runtime = body.id.runtime.clone();
+    let added = add_endpoint(&app, passed, body);
+    measured(&app, (&runtime, Operation::Add), added).await
+}
+
+async fn add_endpoint(
+    app: &Api,
+    Passed(descriptor): Passed,
+    body: AddRequest,
+) -> Answer<v1::Endpoint> {
     let id = parse_id(&body.id)?;
-    let request = add_request::parse(&app, &body)?;
+    let request = add_request::parse(app, &body)?;
     let sandbox = body.netns.map(|path| {
         Sandbox::Callers(CallersNetns {
             path,
@@ -85,13 +109,14 @@ async fn add(
     };
     Ok(Json(v1::Endpoint {
         pod: body.pod,
-        ..answer(&app, &id, added)
+        ..answer(app, &id, added)
     }))
 }
 
 async fn delete(State(app): Shared, body: Body<IdRequest>) -> Answer<v1::Endpoint> {
     let id = parse_id(&body?.id)?;
-    let deleted = app.endpoints.delete_by_id(&id).await?;
+    let deleted = app.endpoints.delete_by_id(&id);
+    let deleted = measured(&app, (id.runtime(), Operation::Delete), deleted).await?;
     Ok(Json(answer(&app, &id, deleted)))
 }
 
@@ -108,7 +133,8 @@ async fn check(
             descriptor: Some(descriptor),
         })
     });
-    let checked = app.endpoints.check(&id, sandbox).await?;
+    let checked = app.endpoints.check(&id, sandbox);
+    let checked = measured(&app, (id.runtime(), Operation::Check), checked).await?;
     let without_interface = || v1::Endpoint {
         owner: id.to_string(),
         addresses: texts(&checked.allocated),
@@ -156,10 +182,8 @@ async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Co
         .iter()
         .map(|kept| ManagedId::new(&runtime, &network, &kept.container, &kept.interface));
     let keep = keep.collect::<Result<_, _>>()?;
-    let collected = app
-        .endpoints
-        .collect_garbage(&runtime, &network, &keep)
-        .await?;
+    let collected = app.endpoints.collect_garbage(&runtime, &network, &keep);
+    let collected = measured(&app, (&runtime, Operation::CollectGarbage), collected).await?;
     let errors = collected
         .failed
         .iter()

@@ -13,6 +13,7 @@ use report::health::Condition;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::conditions::ConditionLog;
+use super::metrics::cni::CniCalls;
 use super::model::{Sources, Status};
 use crate::base::{clock, task};
 use crate::cluster::driver::{Handle, Stopped};
@@ -26,6 +27,7 @@ const WATCH_PERIOD: Duration = Duration::from_secs(10);
 pub(crate) struct Collector {
     sources: Sources,
     log: ConditionLog,
+    cni_calls: CniCalls,
     readers: Arc<Semaphore>,
     checked: watch::Sender<Vec<Condition>>,
 }
@@ -35,9 +37,15 @@ impl Collector {
         Arc::new(Self {
             sources,
             log: ConditionLog::default(),
+            cni_calls: CniCalls::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             checked: watch::Sender::default(),
         })
+    }
+
+    /// Returns the recorder of the CNI plugin's calls.
+    pub(crate) const fn cni_calls(&self) -> &CniCalls {
+        &self.cni_calls
     }
 
     /// Records that the start is complete.
@@ -127,9 +135,8 @@ impl Collector {
         let (at, this, driver) = (clock::now(), Arc::clone(self), &self.sources.driver);
         let (snapshot, counts) = tokio::try_join!(driver.snapshot(), driver.counts())?;
         let formatted = blocking(turn, move || {
-            let status = this
-                .sources
-                .read_for_metrics(snapshot.own_status(clock::now()), &counts);
+            let (node, cni) = (snapshot.own_status(clock::now()), this.cni_calls.totals());
+            let status = this.sources.read_for_metrics(node, &counts, cni);
             this.log.update(&status.conditions, at);
             super::metrics::render(&status)
         });

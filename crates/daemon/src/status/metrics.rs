@@ -2,6 +2,7 @@
 //!
 //! A test keeps `docs/reference/metrics.md` equal to them.
 
+pub(crate) mod cni;
 mod datapath;
 pub(crate) mod ledger;
 pub(super) mod policy;
@@ -69,6 +70,7 @@ pub(super) fn render(status: &Status) -> String {
     sparse_mesh(&mut text, &status.node.mesh);
     troubles(&mut text, &status.conditions);
     questions(&mut text, &status.dns);
+    cni::render(&mut text, &counts.cni);
     process(&mut text, &counts.process);
     text + &policy::render(&status.runtimes)
 }
@@ -419,7 +421,7 @@ mod tests {
         let family = |row: &str| {
             let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
             let (kind, _) = rest.split_once(" |")?;
-            ["counter", "gauge"]
+            ["counter", "gauge", "histogram"]
                 .contains(&kind)
                 .then(|| format!("{name} {kind}"))
         };

@@ -18,6 +18,7 @@ use wire::ethernet::MacAddr;
 
 use super::conditions;
 use super::connections::Connections;
+use super::metrics::cni::CniTotals;
 use super::metrics::ledger::{Carried, Counters, Ledger};
 use super::process::{self, Process};
 use crate::base::clock;
@@ -113,6 +114,7 @@ pub(crate) struct Totals {
     pub(crate) traffic: BTreeMap<String, Counters>,
     /// The MAC addresses in the fast datapath's table; `None` without the fast datapath.
     pub(crate) flows: Option<usize>,
+    pub(crate) cni: CniTotals,
     pub(crate) process: Process,
 }
 
@@ -202,7 +204,12 @@ impl Sources {
     }
 
     /// Reads the status with its totals. `node` lacks the topology, so the cost does not grow with the network.
-    pub(super) fn read_for_metrics(&self, node: NodeStatus, counts: &NodeCounts) -> Status {
+    pub(super) fn read_for_metrics(
+        &self,
+        node: NodeStatus,
+        counts: &NodeCounts,
+        cni: CniTotals,
+    ) -> Status {
         // The lock comes first, so that no thread books older counters after newer ones.
         let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
         let traffic = self.plane.traffic(clock::now());
@@ -219,6 +226,7 @@ impl Sources {
             own_names: counts.names.map_or(0, |names| names.own),
             traffic: by_peer,
             flows: self.plane.kernel_macs(),
+            cni,
             process: process::read(),
         };
         Status {

@@ -444,6 +444,26 @@ fn gc_frees_what_ended_containers_left_and_spares_those_that_may_run() {
 }
 
 #[test]
+fn metrics_count_the_calls_and_errors_of_the_cni_plugin_alone() {
+    let Some(site) = Site::new(&[]) else { return };
+    let (sandbox, usual) = (site.sandbox("a"), config(&json!({})));
+    site.try_call("ADD", Some(&sandbox), &config(&json!({"bridge": "other"})))
+        .unwrap_err();
+    site.call("ADD", &sandbox, &usual);
+    site.call("DEL", &sandbox, &usual);
+    post(&site.host, "add", &id("vm@podman/weave/eth0"));
+    let metrics = site.host.shell("curl -fs 127.0.0.1:6782/metrics").ok();
+    for line in [
+        r#"weft_cni_duration_seconds_count{operation="ADD"} 2"#,
+        r#"weft_cni_duration_seconds_count{operation="DEL"} 1"#,
+        r#"weft_cni_errors_total{operation="ADD"} 1"#,
+        r#"weft_cni_errors_total{operation="DEL"} 0"#,
+    ] {
+        assert!(metrics.lines().any(|it| it == line), "{line}: {metrics}");
+    }
+}
+
+#[test]
 fn del_releases_what_weave_nets_plugin_allocated() {
     let Some(site) = Site::new(&[]) else { return };
     site.host
