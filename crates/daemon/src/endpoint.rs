@@ -14,6 +14,7 @@
 
 mod addresses;
 mod admission;
+mod allocated;
 mod changes;
 mod expiry;
 mod gateway;

@@ -9,7 +9,7 @@ mod surroundings;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -534,6 +534,18 @@ impl Host {
     fn set_surroundings(&mut self, surroundings: Surroundings) {
         if self.kernel.know(surroundings) {
             self.update_firewall();
+        }
+    }
+
+    /// Returns whether the firewall needs to know which addresses are allocated on this host.
+    pub(crate) const fn needs_allocated(&self) -> bool {
+        self.kernel.needs_allocated()
+    }
+
+    /// Tells the firewall which addresses are allocated on this host. The next reconcile pass retries and reports any failure.
+    pub(crate) fn set_allocated(&mut self, addresses: BTreeSet<Ipv4Addr>) {
+        if let Err(error) = self.kernel.set_allocated(addresses) {
+            tracing::debug!(%error, "cannot update the allocated addresses in the firewall");
         }
     }
 

@@ -1,7 +1,8 @@
 //! The kernel as the comparison in `host` needs it: facts in one look, changes one by one.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use host::{Change, Desired, Link, LinkKind, Observed, Property, Rules};
 use rustix::rand::GetRandomFlags;
@@ -58,6 +59,8 @@ pub struct Kernel {
     loaded: Option<(HostRules, Fingerprint)>,
     /// The table that [`Change::LoadTable`] loads, as of the last look.
     rules: HostRules,
+    /// The addresses that are allocated on this host. Until they are known, the table keeps those of the previous daemon.
+    allocated: Option<BTreeSet<Ipv4Addr>>,
     /// What the last look at the firewall found.
     table: Rules,
     services: Services,
@@ -100,6 +103,7 @@ impl Kernel {
             exposed: Vec::new(),
             bridged: BTreeSet::new(),
             keeps_clients: ports.keeps_clients,
+            allocation_subnet: services.subnet,
         };
         Self {
             gateways: BTreeSet::new(),
@@ -107,6 +111,7 @@ impl Kernel {
             surroundings: Surroundings::default(),
             is_inherited: crate::inherited::is_borrowed(),
             loaded: None,
+            allocated: None,
             rules,
             services,
             traffic: Traffic::default(),
@@ -208,6 +213,7 @@ impl Kernel {
             guarded: self.guarded(&mut netlink, bridge, &links),
             exposed: exposed(desired, &self.gateways),
             keeps_clients: self.ports.keeps_clients,
+            allocation_subnet: self.services.subnet,
             bridged: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
@@ -245,8 +251,29 @@ impl Kernel {
     fn look_at_table(&self) -> Rules {
         match &self.loaded {
             Some((_, loaded)) if !matches!(nft::is_intact(loaded), Ok(true)) => Rules::Missing,
-            Some((rules, _)) if *rules == self.rules => Rules::InPlace,
+            Some((rules, _)) if *rules == self.rules => match self.update_allocated() {
+                Ok(()) => Rules::InPlace,
+                Err(_) => Rules::Missing,
+            },
             Some(_) | None => Rules::Outdated,
+        }
+    }
+
+    /// Returns whether the table has a set of the addresses that are allocated on this host.
+    pub const fn needs_allocated(&self) -> bool {
+        self.rules.has_allocated_set()
+    }
+
+    /// Updates the addresses that are allocated on this host, without reloading the table.
+    pub fn set_allocated(&mut self, addresses: BTreeSet<Ipv4Addr>) -> io::Result<()> {
+        self.allocated = Some(addresses);
+        self.update_allocated()
+    }
+
+    fn update_allocated(&self) -> io::Result<()> {
+        match (&self.loaded, &self.allocated) {
+            (Some((rules, _)), Some(addresses)) => nft::update_allocated(rules, addresses),
+            _ => Ok(()),
         }
     }
 
@@ -289,7 +316,7 @@ impl Kernel {
                 expose::expose(&desired.bridge.name, *cidr)?;
             }
             Change::LoadTable => {
-                let fingerprint = nft::apply(&self.rules)?;
+                let fingerprint = nft::apply(&self.rules, self.allocated.as_ref())?;
                 self.loaded = Some((self.rules.clone(), fingerprint));
                 self.table = Rules::InPlace;
             }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +34,9 @@ pub struct HostRules {
     pub bridged: BTreeSet<Cidr>,
     /// Whether connections from other machines that were translated to a container's address keep their source address.
     pub keeps_clients: bool,
+    /// The subnet that this host allocates addresses from. In it, `keeps_clients` applies only to the addresses that are
+    /// allocated on this host: a container elsewhere would reply through its own host, which cannot undo the translation.
+    pub allocation_subnet: Option<Cidr>,
 }
 
 /// Ports that are for peers and for this host itself.
@@ -92,12 +95,21 @@ impl HostRules {
     /// The transaction that makes the host's table contain exactly these rules.
     pub fn render(&self) -> String {
         let mut text = replacing(HOST_TABLE);
+        if self.has_allocated_set() {
+            // With `type` instead of `typeof`, nft 1.1.2 and later would create a set that crashes older versions.
+            writeln!(text, "\tset {ALLOCATED} {{ typeof ip daddr; }}")
+                .expect("writing to a string cannot fail");
+        }
         self.render_input(&mut text);
         self.render_forward(&mut text);
         self.render_bridged(&mut text);
         self.render_postrouting(&mut text);
         text.push_str("}\n");
         text
+    }
+
+    pub(crate) const fn has_allocated_set(&self) -> bool {
+        self.keeps_clients && self.allocation_subnet.is_some()
     }
 
     fn render_input(&self, text: &mut String) {
@@ -236,12 +248,7 @@ impl HostRules {
                 format_args!("{family} saddr {subnet} {family} daddr {multicast} return"),
             );
             if self.keeps_clients {
-                // kube-proxy itself masquerades what it sends to a pod on another node.
-                let is_published = "ct status & dnat != 0 fib saddr type != local";
-                rule(
-                    text,
-                    format_args!("{family} daddr {subnet} {is_published} return"),
-                );
+                self.render_kept_clients(text, family, subnet);
             }
             rule(
                 text,
@@ -254,12 +261,62 @@ impl HostRules {
         }
         close_chain(text);
     }
+
+    fn render_kept_clients(&self, text: &mut String, family: &str, subnet: Cidr) {
+        let published =
+            format!("{family} daddr {subnet} ct status & dnat != 0 fib saddr type != local");
+        match self.allocation_subnet.filter(|it| it.overlaps(&subnet)) {
+            Some(range) => {
+                let range = range.network();
+                rule(
+                    text,
+                    format_args!("{published} ip daddr @{ALLOCATED} return"),
+                );
+                rule(text, format_args!("{published} ip daddr != {range} return"));
+            }
+            None => rule(text, format_args!("{published} return")),
+        }
+    }
 }
 
-/// Loads the host's rules and returns their fingerprint, for [`is_intact`].
-pub fn apply(rules: &HostRules) -> Result<Fingerprint, NftError> {
-    load(&rules.render())?;
+/// Loads the host's rules and returns their fingerprint, for [`is_intact`]. If the addresses that are `allocated` on this
+/// host are not known, the table keeps those that it has.
+pub fn apply(
+    rules: &HostRules,
+    allocated: Option<&BTreeSet<Ipv4Addr>>,
+) -> Result<Fingerprint, NftError> {
+    let mut script = rules.render();
+    if rules.has_allocated_set() {
+        let addresses = allocated.cloned().map_or_else(read_allocated, Ok);
+        let addresses = addresses.map_err(NftError::Io)?;
+        if !addresses.is_empty() {
+            script += &format!("add element {HOST_TABLE} {ALLOCATED} {}\n", set(&addresses));
+        }
+    }
+    load(&script)?;
     fingerprint().map_err(NftError::Io)
+}
+
+/// Replaces the allocated addresses in a table that has these rules.
+pub fn update_allocated(rules: &HostRules, wanted: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
+    if !rules.has_allocated_set() {
+        return Ok(());
+    }
+    let present = read_allocated()?;
+    if present == *wanted {
+        return Ok(());
+    }
+    let mut transaction = Transaction::new(HOST_TABLE)?;
+    for address in present.symmetric_difference(wanted) {
+        transaction.set_element(ALLOCATED, &address.octets(), wanted.contains(address));
+    }
+    transaction.commit()
+}
+
+fn read_allocated() -> io::Result<BTreeSet<Ipv4Addr>> {
+    let elements = Nftables::open()?.elements(HOST_TABLE, ALLOCATED)?;
+    let keys = elements.iter().filter_map(|it| it.key.first_chunk::<4>());
+    Ok(keys.copied().map(Ipv4Addr::from).collect())
 }
 
 /// Whether the host's table still is what [`apply`] loaded.
@@ -441,6 +498,8 @@ fn close_chain(text: &mut String) {
 }
 
 pub(crate) const HOST_TABLE: &str = "inet weft";
+/// Its set of the addresses that are allocated on this host.
+const ALLOCATED: &str = "allocated";
 /// An empty table that exists only while [`run_blind`] runs.
 pub(crate) const SCRATCH_TABLE: &str = "inet weft_scratch";
 
@@ -465,6 +524,7 @@ mod tests {
             exposed,
             bridged: BTreeSet::new(),
             keeps_clients: false,
+            allocation_subnet: None,
         }
     }
 

@@ -132,6 +132,7 @@ impl Endpoints {
         self.restore_names(store, keeps_extern_names).await;
         let scanning = expiry::keep_scanning(self.steps.clone(), self.workers.clone());
         kept.push(tasks.keep("expiry of endpoints", scanning));
+        kept.push(tasks.spawn("allocated addresses", self.clone().publish_allocated()));
         kept
     }
 

@@ -92,6 +92,11 @@ impl Expression {
 }
 
 impl Element {
+    /// Returns an attribute with a list of one element.
+    pub(super) fn encode_key(kind: u16, key: &[u8]) -> Bytes {
+        nest(kind, &[nest(LIST_ELEMENT, &[constant(ELEMENT_KEY, key)])])
+    }
+
     pub(super) fn parse(all: &[u8]) -> Self {
         Self {
             key: value(all, ELEMENT_KEY).unwrap_or_default(),

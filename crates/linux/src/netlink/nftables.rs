@@ -90,6 +90,17 @@ impl<'t> Transaction<'t> {
         self.push(DELETE_RULE, 0, vec![text(RULE_CHAIN, chain), handle]);
     }
 
+    /// Adds an element to a set, or deletes it.
+    pub(crate) fn set_element(&mut self, set: &str, key: &[u8], is_present: bool) {
+        let list = Element::encode_key(ELEMENTS_LIST, key);
+        let kind = if is_present {
+            NEW_ELEMENTS
+        } else {
+            DELETE_ELEMENTS
+        };
+        self.push(kind, 0, vec![text(ELEMENTS_SET, set), list]);
+    }
+
     /// Adds a rule that accepts packets, before the rule with the handle `next` or else at the end of the chain.
     pub(crate) fn accept(
         &mut self,
@@ -195,6 +206,11 @@ impl Nftables {
         if !set.starts_with("__set") && !set.starts_with("__map") {
             return Ok(None);
         }
+        self.elements(table, set).map(Some)
+    }
+
+    /// Returns the elements of a set.
+    pub(crate) fn elements(&mut self, table: &str, set: &str) -> io::Result<Vec<Element>> {
         let (family, table) = split_name(table)?;
         let names = [text(TABLE, table), text(ELEMENTS_SET, set)];
         let question = request(GET_ELEMENTS, NLM_F_DUMP, family, &names);
@@ -202,7 +218,7 @@ impl Nftables {
             let elements = attributes(find(all, ELEMENTS_LIST)?);
             Some(Vec::from_iter(elements.map(|(_, it)| Element::parse(it))))
         })?;
-        Ok(Some(parts.concat()))
+        Ok(parts.concat())
     }
 
     /// Returns the fingerprint of a table. `bases` must include its base chains.
@@ -348,7 +364,9 @@ const GET_CHAIN: u16 = 4;
 const NEW_RULE: u16 = 6;
 const GET_RULE: u16 = 7;
 const DELETE_RULE: u16 = 8;
+const NEW_ELEMENTS: u16 = 12;
 const GET_ELEMENTS: u16 = 13;
+const DELETE_ELEMENTS: u16 = 14;
 /// `NFTA_*`. Every kind of message names its table in attribute 1.
 const TABLE: u16 = 1;
 const TABLE_FLAGS: u16 = 2;

@@ -29,6 +29,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         exposed: exposed.collect(),
         bridged: [].into(),
         keeps_clients: false,
+        allocation_subnet: None,
     }
 }
 
@@ -76,13 +77,13 @@ fn masquerading_hides_containers_behind_the_host() {
     host.run(|| expose("weave", cidr("10.2.1.5/24"))).unwrap();
     container.sh("ip route add default via 10.2.1.5");
 
-    host.run(|| nft::apply(&rules(&[("10.2.1.5/24", false)])))
+    host.run(|| nft::apply(&rules(&[("10.2.1.5/24", false)]), None))
         .unwrap();
     assert!(
         !container.succeeds("ping -c 1 -W 1 192.168.9.2"),
         "no way back without"
     );
-    host.run(|| nft::apply(&rules(&[("10.2.1.5/24", true)])))
+    host.run(|| nft::apply(&rules(&[("10.2.1.5/24", true)]), None))
         .unwrap();
     assert!(container.pings("192.168.9.2"));
 }
@@ -94,11 +95,11 @@ fn host_rules_are_replaced_watched_and_removed() {
     }
     let host = host();
     let first = host
-        .run(|| nft::apply(&rules(&[("10.2.1.5/24", true)])))
+        .run(|| nft::apply(&rules(&[("10.2.1.5/24", true)]), None))
         .unwrap();
     assert!(host.sh("nft list ruleset").contains("10.2.1.0/24"));
     assert!(host.run(|| nft::is_intact(&first)).unwrap());
-    let second = host.run(|| nft::apply(&rules(&[]))).unwrap();
+    let second = host.run(|| nft::apply(&rules(&[]), None)).unwrap();
     assert!(!host.sh("nft list ruleset").contains("10.2.1.0/24"));
     assert!(!host.run(|| nft::is_intact(&first)).unwrap());
     for spoil in [
@@ -111,11 +112,32 @@ fn host_rules_are_replaced_watched_and_removed() {
     ] {
         host.sh(spoil);
         assert!(!host.run(|| nft::is_intact(&second)).unwrap(), "{spoil}");
-        assert_eq!(host.run(|| nft::apply(&rules(&[]))).unwrap(), second);
+        assert_eq!(host.run(|| nft::apply(&rules(&[]), None)).unwrap(), second);
     }
     host.run(nft::remove).unwrap();
     host.run(nft::remove).unwrap();
     assert_eq!(host.sh("nft list ruleset"), "");
+}
+
+#[test]
+fn allocated_addresses_change_in_place_and_outlast_a_reload() {
+    if !lab::require::root() {
+        return;
+    }
+    let host = host();
+    let rules = HostRules {
+        keeps_clients: true,
+        allocation_subnet: Some(cidr("10.2.1.0/24")),
+        ..rules(&[("10.2.1.5/24", true)])
+    };
+    let addresses = |last: [u8; 2]| last.map(|last| [10, 2, 1, last].into()).into();
+    let loaded = host.run(|| nft::apply(&rules, Some(&addresses([1, 2]))));
+    host.run(|| nft::update_allocated(&rules, &addresses([2, 3])))
+        .unwrap();
+    assert!(host.run(|| nft::is_intact(&loaded.unwrap())).unwrap());
+    host.run(|| nft::apply(&rules, None)).unwrap();
+    let listed = host.sh("nft list set inet weft allocated");
+    assert!(listed.contains("{ 10.2.1.2, 10.2.1.3 }"), "{listed}");
 }
 
 #[test]
@@ -124,7 +146,7 @@ fn the_control_port_is_closed_to_routed_packets_only() {
         return;
     }
     let (host, container) = (host(), Space::new("c"));
-    host.run(|| nft::apply(&rules(&[]))).unwrap();
+    host.run(|| nft::apply(&rules(&[]), None)).unwrap();
     host.run(|| attach(&container.netns, &attachment("1", &["10.2.1.1/24"])))
         .unwrap();
     host.run(|| expose("weave", cidr("10.2.1.5/24"))).unwrap();
@@ -216,7 +238,7 @@ fn reset_leaves_nothing_behind() {
     host.sh("ip tuntap add dev weft-tap mode tap");
     host.run(|| attach(&container.netns, &attachment("1", &["10.2.1.1/24"])))
         .unwrap();
-    host.run(|| nft::apply(&rules(&[("10.2.1.5/24", true)])))
+    host.run(|| nft::apply(&rules(&[("10.2.1.5/24", true)]), None))
         .unwrap();
     // What the original leaves.
     host.sh("ip link add vethwe-bridge type veth peer name vethwe-pcap");

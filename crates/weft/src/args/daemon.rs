@@ -204,7 +204,7 @@ pub(crate) struct HostFlags {
     /// Number of MAC addresses that the fast datapath remembers; each costs about 240 bytes of kernel memory [default: 8192, or 256 per CPU if that is more].
     #[arg(long, value_name = "COUNT")]
     pub(crate) mac_table_size: Option<u32>,
-    /// Keep the client's address on connections that this host forwards to a container by DNAT, such as those to a Kubernetes NodePort.
+    /// Keep the client's address on connections that this host forwards to one of its containers by DNAT, such as those to a Kubernetes NodePort.
     #[arg(long)]
     pub(crate) no_masq_local: bool,
     /// Mount point of the host's root file system, if the daemon runs in a container.

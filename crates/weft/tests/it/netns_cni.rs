@@ -1,6 +1,7 @@
 //! Kernel tests of the CNI plugins, called as a runtime calls them.
 
 mod chaos;
+mod clients;
 mod delegation;
 mod gateway;
 mod setup;
