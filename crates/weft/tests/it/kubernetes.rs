@@ -249,6 +249,7 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
     health::with_wrong_surroundings(&site, || drop(site.run(&guide.take("Install"))));
     let workload = Workload::start(&site);
     workload.check_both_modes();
+    workload.check_weave_command();
     assert!(
         site.run(&guide.take("Check"))
             .contains("Encryption: enabled")
