@@ -142,7 +142,8 @@ pub(crate) struct Interface {
 pub(crate) struct Endpoint {
     /// Its id, and the name that the user knows it by.
     pub(crate) tag: IfaliasTag,
-    pub(crate) netns: Identity,
+    /// Its namespace, if the daemon can find that.
+    pub(crate) netns: Option<Identity>,
     /// A process in its namespace, if there is one.
     pub(crate) pid: Option<u32>,
     pub(crate) interface: Interface,

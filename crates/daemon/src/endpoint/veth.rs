@@ -245,9 +245,41 @@ impl Veths {
 
     /// Lists the interfaces that are attached to the bridge, as endpoints.
     pub(super) fn found(&self) -> Result<Vec<Endpoint>, HostError> {
-        let found = self.attachments()?.into_iter();
-        Ok(found.map(Endpoint::from).collect())
+        let mut found = Vec::from_iter(self.attachments()?.into_iter().map(Endpoint::from));
+        let seen = BTreeSet::from_iter(found.iter().map(|it| it.interface.host_name.clone()));
+        let (mut netlink, links) = (Netlink::open()?, linux::netlink::cached_links()?);
+        let bridge = links.iter().find(|link| link.name == self.bridge);
+        let bridge = bridge.map(|link| link.index);
+        let unseen = links
+            .iter()
+            .filter(|it| it.master == bridge && !seen.contains(&it.name));
+        found.extend(unseen.filter_map(|port| read_from_outside(&mut netlink, port)));
+        Ok(found)
     }
+}
+
+/// Reads an endpoint that a runtime added in a namespace that the daemon cannot find. A daemon in a container sees only
+/// those under `/run/netns`.
+fn read_from_outside(netlink: &mut Netlink, port: &Link) -> Option<Endpoint> {
+    let tag = port.label.clone().filter(IfaliasTag::is_managed)?;
+    // This fails if the namespace is ending.
+    let (peer, addresses) = netlink.veth_peer(port).ok()??;
+    Some(Endpoint {
+        tag,
+        netns: None,
+        pid: None,
+        interface: Interface {
+            name: peer.name,
+            host_name: port.name.clone(),
+            host_mac: port.mac,
+            routing: Routing::default(),
+            mac: peer.mac?,
+            mtu_bytes: peer.mtu_bytes,
+            routes: routes(&addresses, false),
+        },
+        is_up: peer.up,
+        addresses,
+    })
 }
 
 /// Returns the id in the name of the host end, and a fallback if that name is taken. For `ethwe` the id is the process
@@ -281,7 +313,7 @@ impl From<Attachment> for Endpoint {
     fn from(attachment: Attachment) -> Self {
         Self {
             tag: tag_of(&attachment),
-            netns: attachment.netns.identity(),
+            netns: Some(attachment.netns.identity()),
             pid: attachment.pid,
             interface: Interface {
                 name: attachment.interface,

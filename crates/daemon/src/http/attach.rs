@@ -215,7 +215,8 @@ async fn ps(
         listed.extend(all.iter().map(|endpoint| entry(endpoint, None)));
     }
     for (text, identity) in wanted {
-        listed.push(match all.iter().find(|it| Some(it.netns) == identity) {
+        let found = identity.and_then(|id| all.iter().find(|it| it.netns == Some(id)));
+        listed.push(match found {
             Some(endpoint) => entry(endpoint, Some(&text)),
             None => Attachment {
                 id: text,

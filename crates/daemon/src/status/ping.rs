@@ -201,7 +201,7 @@ impl Means<'_> {
             .await
             .ok()?
             .into_iter()
-            .find(|endpoint| endpoint.netns == netns)?;
+            .find(|endpoint| endpoint.netns == Some(netns))?;
         Some(
             endpoint
                 .addresses

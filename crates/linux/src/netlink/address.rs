@@ -40,6 +40,22 @@ impl Netlink {
             .collect())
     }
 
+    /// Like [`addresses`](Self::addresses), for a link in the namespace that has this number here.
+    pub(super) fn addresses_in(
+        &mut self,
+        netns_id: i32,
+        index: u32,
+    ) -> Result<Vec<Cidr>, LinkError> {
+        let mut query = AddressMessage::default();
+        query.header.index = index;
+        query.attributes = vec![AddressAttribute::TargetNetNsId(netns_id)];
+        let query = RouteNetlinkMessage::GetAddress(query);
+        self.dump_matching(&query, "list addresses", |reply| {
+            let (_, cidr) = address_of(&reply)?;
+            (!is_link_local_v6(cidr.address())).then_some(cidr)
+        })
+    }
+
     /// The IPv6 link-local addresses that the kernel gave a link by itself: made of the hardware address, or marked as made
     /// of a secret.
     pub(crate) fn generated_addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {

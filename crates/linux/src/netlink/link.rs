@@ -11,6 +11,7 @@ use netlink_packet_route::link::{
 };
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 use super::{LinkError, Netlink, check_name};
@@ -80,6 +81,21 @@ impl Netlink {
         let mut message = query();
         message.header.index = index;
         self.one_link(message, &format!("interface {index}"))
+    }
+
+    /// Returns the other end of a veth pair, with its addresses, without entering the namespace that it is in.
+    pub fn veth_peer(&mut self, port: &Link) -> Result<Option<(Link, Vec<Cidr>)>, LinkError> {
+        let (Some(index), Some(netns_id)) = (port.peer_index, port.peer_netns_id) else {
+            return Ok(None);
+        };
+        let mut message = query();
+        message.header.index = index;
+        message.attributes.push(LinkAttribute::IfNetnsId(netns_id));
+        let peer = self.one_link(message, &format!("the peer of {}", port.name))?;
+        let Some(peer) = peer.filter(|peer| peer.is_paired_with(port)) else {
+            return Ok(None);
+        };
+        Ok(Some((peer, self.addresses_in(netns_id, index)?)))
     }
 
     /// The link of that name, which has to exist.

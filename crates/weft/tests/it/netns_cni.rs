@@ -475,6 +475,21 @@ fn del_releases_what_weave_nets_plugin_allocated() {
 }
 
 #[test]
+fn a_container_is_listed_although_the_daemon_cannot_find_its_namespace() {
+    let Some(site) = Site::new(&[]) else { return };
+    let sandbox = site.sandbox("web");
+    let added = site.call("ADD", &sandbox, &config(&json!({})));
+    let expected = format!("{} {}/", sandbox.namespace.mac("eth0"), address(&added));
+    // The namespace loses its name, and has no process.
+    let handle = std::fs::File::open(&sandbox.attachment.netns).expect("it exists");
+    drop(sandbox);
+    let listed = site.host.weft(&["ps"]).ok();
+    assert_eq!(listed.matches(&expected).count(), 1, "{listed}");
+    drop(handle);
+    wait_until("the endpoint ends", || site.containers().is_empty());
+}
+
+#[test]
 fn over_tcp_a_path_that_leads_the_daemon_to_another_namespace_is_refused() {
     let Some(site) = Site::new(&[]) else { return };
     let (sandbox, decoy, config) = (
