@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kube::gzip::Gzip;
 use kube::manifest::{self, Live, Options};
 use kube::reclaim::{Step, View, decide};
 use kube::registry::{Member, Registry};
@@ -10,7 +11,7 @@ use kube::watch::Watch;
 use wire::PeerName;
 
 /// The input is a list of Nodes, a watch, the ConfigMap, a DaemonSet, and kube-proxy's settings or the ServiceCIDRs, separated by zero bytes.
-/// No reachable peer is removed.
+/// No reachable peer is removed. All of it is also read as a compressed list.
 pub fn run(bytes: &[u8]) {
     let mut parts = bytes.split(|byte| *byte == 0);
     let [list, events, config_map, daemon_set, settings] =
@@ -18,6 +19,7 @@ pub fn run(bytes: &[u8]) {
     let range = "10.32.0.0/12".parse().expect("a range");
     let _ = kube::ranges::ProxySettings::parse(settings).map(|it| it.hides_clients(range, "weave"));
     let _ = kube::ranges::parse_services(Ok(settings.to_vec()));
+    decompress(bytes);
     let mut watch = Watch::<kube::node::Object>::default();
     for response in [list, events] {
         let ended = watch.handle_data(response).map(drop);
@@ -67,4 +69,13 @@ pub fn run(bytes: &[u8]) {
             let _ = manifest::to_yaml(&[set]);
         }
     }
+}
+
+fn decompress(bytes: &[u8]) {
+    let (mut gzip, mut watch) = (Gzip::default(), Watch::<kube::node::Object>::default());
+    let ended = gzip.handle_data(bytes, |part| {
+        assert!(part.len() < 2 << 20);
+        watch.handle_data(part).map(drop)
+    });
+    watch.handle_end(ended.and_then(|()| gzip.finish()), Duration::ZERO, 0);
 }

@@ -7,6 +7,8 @@
 #![forbid(unsafe_code)]
 
 pub mod events;
+pub mod gzip;
+mod list;
 pub mod manifest;
 pub mod node;
 mod policy;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// The size limit of a response or of one watch event, in bytes. etcd stores objects of up to 1.5 MiB.
+/// The size limit of one object after decompression, in bytes. etcd stores objects of up to 1.5 MiB.
 pub const BODY_BYTES_MAX: usize = 32 << 20;
-/// The timeout of a request that is not a watch.
+/// How long the server may be silent, unless a request says otherwise.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ pub struct Request {
     pub path: String,
     /// The content type and the body.
     pub body: Option<(&'static str, String)>,
-    /// The time within which the response must be complete.
+    /// How long the server may be silent. A response that keeps arriving may take any time.
     pub timeout: Duration,
 }
 
@@ -59,9 +59,19 @@ pub enum Failure {
     /// The response cannot be used.
     #[error("invalid response from the API server: {0}")]
     Invalid(String),
+    /// The continue token of a list expired.
+    #[error(
+        "the API server took so long for the pages of the list that its continue token expired; the next attempt is without pages"
+    )]
+    Expired,
 }
 
 impl Failure {
+    /// Returns the failure for an object beyond [`BODY_BYTES_MAX`].
+    pub fn too_large() -> Self {
+        Self::Invalid("it is too large".to_owned())
+    }
+
     /// Reads an error response, or the `Status` object of a watch event, which has no HTTP status of its own.
     pub fn of_status(code: Option<u16>, retry_after: Option<&str>, body: &[u8]) -> Self {
         #[derive(Default, Deserialize)]
@@ -90,7 +100,15 @@ impl Failure {
     pub const fn code(&self) -> Option<u16> {
         match self {
             Self::Status { code, .. } => Some(*code),
-            Self::Transport(_) | Self::Invalid(_) => None,
+            Self::Transport(_) | Self::Invalid(_) | Self::Expired => None,
+        }
+    }
+
+    /// Returns how long the server asked to wait, which is zero if it did not.
+    pub const fn retry_after(&self) -> Duration {
+        match self {
+            Self::Status { retry_after, .. } => *retry_after,
+            Self::Transport(_) | Self::Invalid(_) | Self::Expired => Duration::ZERO,
         }
     }
 }
@@ -125,10 +143,7 @@ impl Backoff {
     pub fn next(&mut self, failure: Option<&Failure>, random: u64) -> Duration {
         let most = (PAUSE_MIN * (1 << self.failures.min(8))).min(PAUSE_MAX);
         self.failures = self.failures.saturating_add(1);
-        let asked = match failure {
-            Some(Failure::Status { retry_after, .. }) => *retry_after,
-            Some(_) | None => Duration::ZERO,
-        };
+        let asked = failure.map_or(Duration::ZERO, Failure::retry_after);
         asked.max(most / 2) + part_of(most / 2, random)
     }
 

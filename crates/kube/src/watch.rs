@@ -11,9 +11,14 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use crate::list::Splitter;
 use crate::request::{BODY_BYTES_MAX, Backoff, Failure, Request, parse, part_of};
 
 const PAGE_ITEMS: usize = 200;
+/// How many more pages than objects a list may have. With a selector, the server may send empty pages.
+const EMPTY_PAGES_MAX: usize = 64;
+/// For a selector or a list without pages, the server may read all objects before it answers. It allows itself a minute.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(65);
 /// The server ends a watch after one to two of these periods. One that it does not end in time has stalled.
 const WATCH_PERIOD: Duration = Duration::from_secs(90);
 const WATCH_GRACE: Duration = Duration::from_secs(15);
@@ -46,11 +51,15 @@ pub type Changes<R> = BTreeMap<String, Option<<R as Resource>::Item>>;
 /// The objects of one kind, and how far they have been read.
 #[derive(Debug)]
 pub struct Watch<R: Resource> {
+    /// The field selector; empty for all objects.
+    fields: String,
     items: Option<Items<R>>,
     changed: BTreeSet<String>,
     phase: Phase<R::Item>,
     page_items: usize,
-    /// The part of a page or an event that has arrived.
+    /// The page that is arriving, and the number of its items so far.
+    page: (Splitter, usize),
+    /// The part of an event that has arrived.
     buffer: Vec<u8>,
     backoff: Backoff,
 }
@@ -58,10 +67,12 @@ pub struct Watch<R: Resource> {
 impl<R: Resource> Default for Watch<R> {
     fn default() -> Self {
         Self {
+            fields: String::new(),
             items: None,
             changed: BTreeSet::new(),
             phase: Phase::default(),
             page_items: PAGE_ITEMS,
+            page: Default::default(),
             buffer: Vec::new(),
             backoff: Backoff::default(),
         }
@@ -74,27 +85,46 @@ enum Phase<T> {
         /// Ignored objects count too, so that a list that does not advance is noticed.
         found: BTreeMap<String, Option<T>>,
         pages: usize,
-        token: String,
+        next: Next,
     },
     Watching {
         version: String,
     },
 }
 
-impl<T> Default for Phase<T> {
-    fn default() -> Self {
+/// The part of a list that is requested next.
+#[derive(Debug)]
+enum Next {
+    FirstPage,
+    Page {
+        token: String,
+        version: String,
+    },
+    /// All objects in one response, at this version or a later one. The server takes that from its cache.
+    Everything {
+        version: String,
+    },
+}
+
+impl<T> Phase<T> {
+    const fn listing(next: Next) -> Self {
         Self::Listing {
             found: BTreeMap::new(),
             pages: 0,
-            token: String::new(),
+            next,
         }
     }
 }
 
+impl<T> Default for Phase<T> {
+    fn default() -> Self {
+        Self::listing(Next::FirstPage)
+    }
+}
+
 #[derive(Deserialize)]
-struct Page<R> {
+struct Page {
     metadata: PageMetadata,
-    items: Option<Vec<R>>,
 }
 
 #[derive(Deserialize)]
@@ -113,6 +143,14 @@ struct Event<'a> {
 }
 
 impl<R: Resource> Watch<R> {
+    /// Returns a watch of the objects that match a field selector.
+    pub fn selecting(fields: String) -> Self {
+        Self {
+            fields,
+            ..Self::default()
+        }
+    }
+
     /// Returns the items, once a list has been complete. During a new list they are those of before.
     pub const fn items(&self) -> Option<&Items<R>> {
         self.items.as_ref()
@@ -120,9 +158,12 @@ impl<R: Resource> Watch<R> {
 
     /// Returns what has changed in the items since the last call.
     pub fn take_changes(&mut self) -> Changes<R> {
-        let item = |key: &String| self.items.as_ref()?.get(key).cloned();
+        let with_item = |key: String| {
+            let item = self.items.as_ref().and_then(|all| all.get(&key)).cloned();
+            (key, item)
+        };
         let keys = std::mem::take(&mut self.changed).into_iter();
-        keys.map(|key| (key.clone(), item(&key))).collect()
+        keys.map(with_item).collect()
     }
 
     /// Returns whether the request is for changes, and not for a page of the list.
@@ -132,25 +173,40 @@ impl<R: Resource> Watch<R> {
 
     /// Returns the next request.
     pub fn request(&self, random: u64) -> Request {
-        let get = |query: String| Request::new("GET", format!("{}?{query}", R::PATH));
+        let get = |query: &[(&str, &str)]| {
+            let fields = Some(("fieldSelector", &*self.fields)).filter(|it| !it.1.is_empty());
+            let query = encode_form(query.iter().copied().chain(fields));
+            let mut request = Request::new("GET", format!("{}?{query}", R::PATH));
+            if fields.is_some() {
+                request.timeout = SCAN_TIMEOUT;
+            }
+            request
+        };
         match &self.phase {
-            Phase::Listing { token, .. } => {
-                let token = (!token.is_empty()).then_some(("continue", token.as_str()));
-                let limit = self.page_items.to_string();
-                get(encode_form(
-                    [("limit", limit.as_str())].into_iter().chain(token),
-                ))
+            Phase::Listing { next, .. } => {
+                let limit = ("limit", &*self.page_items.to_string());
+                match next {
+                    Next::FirstPage => get(&[limit]),
+                    Next::Page { token, .. } => get(&[limit, ("continue", token)]),
+                    Next::Everything { version } => Request {
+                        timeout: SCAN_TIMEOUT,
+                        ..get(&[
+                            ("resourceVersion", version),
+                            ("resourceVersionMatch", "NotOlderThan"),
+                        ])
+                    },
+                }
             }
             Phase::Watching { version } => {
                 let period = WATCH_PERIOD + part_of(WATCH_PERIOD, random);
                 Request {
                     timeout: period + WATCH_GRACE,
-                    ..get(encode_form([
+                    ..get(&[
                         ("watch", "1"),
                         ("allowWatchBookmarks", "true"),
                         ("resourceVersion", version),
                         ("timeoutSeconds", &period.as_secs().to_string()),
-                    ]))
+                    ])
                 }
             }
         }
@@ -158,15 +214,22 @@ impl<R: Resource> Watch<R> {
 
     /// Takes a part of a successful response, and returns whether the items changed. After an error, end the request.
     pub fn handle_data(&mut self, data: &[u8]) -> Result<bool, Failure> {
+        if let Phase::Listing { found, .. } = &mut self.phase {
+            let (splitter, count) = &mut self.page;
+            splitter.handle_data(data, |item| {
+                found.extend([parse::<R>(item)?.entry()]);
+                *count += 1;
+                check_count::<R>(found.len().max(*count))
+            })?;
+            return Ok(false);
+        }
         let mut has_changed = false;
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             if self.buffer.len() + part.len() > BODY_BYTES_MAX {
-                // Any user can create objects of a megabyte.
-                self.page_items = self.page_items.div_ceil(4);
-                return Err(Failure::Invalid("it is too large".to_owned()));
+                return Err(Failure::too_large());
             }
             self.buffer.extend(part);
-            if part.ends_with(b"\n") && self.is_watching() {
+            if part.ends_with(b"\n") {
                 let line = std::mem::take(&mut self.buffer);
                 has_changed |= !line.trim_ascii().is_empty() && self.handle_event(&line)?;
             }
@@ -181,13 +244,14 @@ impl<R: Resource> Watch<R> {
         lasted: Duration,
         random: u64,
     ) -> (Duration, Option<Failure>) {
-        let body = std::mem::take(&mut self.buffer);
+        self.buffer = Vec::new();
+        let (page, count) = std::mem::take(&mut self.page);
         let is_watching = self.is_watching();
         let ended = ended.and_then(|()| {
             if is_watching {
                 Ok(())
             } else {
-                self.handle_page(&body)
+                self.handle_page(page.envelope())
             }
         });
         let is_stable = is_watching && lasted >= STABLE;
@@ -199,42 +263,65 @@ impl<R: Resource> Watch<R> {
             let pause = is_hasty.then(|| self.backoff.next(None, random));
             return (pause.unwrap_or_default(), None);
         };
-        // 410: the version is too old. 504: it is too new, after etcd was restored. An invalid event would come again.
-        if matches!(failure, Failure::Invalid(_)) || matches!(failure.code(), Some(400 | 410 | 504))
-        {
-            self.phase = Phase::default();
+        if count > 0 {
+            // The server cuts off a page that takes a minute, and any user can create objects of a megabyte.
+            self.page_items = self.page_items.div_ceil(4);
         }
         let pause = self.backoff.next(Some(&failure), random);
-        (pause, Some(failure).filter(|it| it.code() != Some(410)))
+        (pause, self.recover(failure))
     }
 
-    fn handle_page(&mut self, body: &[u8]) -> Result<(), Failure> {
-        let Page::<R> { metadata, items } = parse(body)?;
-        let Phase::Listing {
-            found,
-            pages,
-            token,
-        } = &mut self.phase
-        else {
+    /// Chooses where to go on after a failure, and returns what to report.
+    fn recover(&mut self, failure: Failure) -> Option<Failure> {
+        let code = failure.code();
+        // 410: the version is too old. 504: it is too new, after etcd was restored. An invalid event would come again.
+        let is_lost =
+            matches!(failure, Failure::Invalid(_)) || matches!(code, Some(400 | 410 | 504));
+        let next = match &self.phase {
+            Phase::Watching { .. } if is_lost => {
+                self.phase = Phase::default();
+                return Some(failure).filter(|_| code != Some(410));
+            }
+            Phase::Watching { .. } => return Some(failure),
+            Phase::Listing { next, .. } => next,
+        };
+        match next {
+            Next::Page { version, .. } if code == Some(410) => {
+                let version = version.clone();
+                self.phase = Phase::listing(Next::Everything { version });
+                return Some(Failure::Expired);
+            }
+            Next::Page { .. } if !is_lost => {}
+            Next::Everything { .. } if code == Some(429) => {}
+            // What has arrived may be deleted before the next attempt.
+            Next::FirstPage | Next::Page { .. } | Next::Everything { .. } => {
+                self.phase = Phase::default();
+            }
+        }
+        Some(failure)
+    }
+
+    fn handle_page(&mut self, envelope: &[u8]) -> Result<(), Failure> {
+        let Page { metadata } = parse(envelope)?;
+        let Phase::Listing { found, pages, next } = &mut self.phase else {
             return Ok(());
         };
-        found.extend(items.into_iter().flatten().map(R::entry));
-        check_count::<R>(found.len())?;
+        let version = checked(metadata.resource_version)?;
         *pages += 1;
         if metadata.r#continue.is_empty() {
-            let version = checked(metadata.resource_version)?;
             let found = std::mem::take(found).into_iter();
             let new = Items::<R>::from_iter(found.filter_map(|(key, item)| Some((key, item?))));
             let old = self.items.take().unwrap_or_default();
             let keys = old.keys().chain(new.keys());
             self.changed
                 .extend(keys.filter(|key| old.get(*key) != new.get(*key)).cloned());
-            self.items = Some(new);
+            (self.items, self.page_items) = (Some(new), PAGE_ITEMS);
             self.phase = Phase::Watching { version };
-        } else if *pages > found.len() {
+        } else if *pages > found.len() + EMPTY_PAGES_MAX {
             return Err(Failure::Invalid("the list does not end".to_owned()));
         } else {
-            *token = checked(metadata.r#continue)?;
+            let token = checked(metadata.r#continue)?;
+            *next = Next::Page { token, version };
         }
         Ok(())
     }
@@ -262,7 +349,7 @@ impl<R: Resource> Watch<R> {
     }
 }
 
-fn encode_form<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+pub(crate) fn encode_form<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     form_urlencoded::Serializer::new(String::new())
         .extend_pairs(pairs)
         .finish()
@@ -398,11 +485,35 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_too_large_is_asked_for_in_parts() {
+    fn a_page_that_breaks_off_leaves_nothing_and_is_asked_for_in_parts() {
+        let mut watch = Watch::selecting("a=b".to_owned());
+        let start = format!(r#"{{"items":[{},"#, node("gone", "1"));
+        watch.handle_data(start.as_bytes()).unwrap();
+        watch.handle_end(Err(Failure::Transport("reset".to_owned())), STABLE, 0);
+        assert_eq!(
+            watch.request(0).path,
+            "/api/v1/nodes?limit=50&fieldSelector=a%3Db"
+        );
+        page(&mut watch, &["a"], "");
+        assert_eq!(names(&watch).unwrap(), "a");
+    }
+
+    #[test]
+    fn a_list_that_outlasts_its_token_is_reported_and_repeated_without_pages() {
         let mut watch = Watch::default();
-        let ended = watch.handle_data(&vec![b' '; BODY_BYTES_MAX + 1]);
-        watch.handle_end(ended.map(drop), Duration::ZERO, 0);
-        assert_eq!(watch.request(0).path, "/api/v1/nodes?limit=50");
+        let fail = |watch: &mut Watch, code| {
+            let failure = Failure::of_status(Some(code), None, b"");
+            watch.handle_end(Err(failure), Duration::ZERO, 0).1
+        };
+        page(&mut watch, &["a"], "more");
+        assert_eq!(fail(&mut watch, 410), Some(Failure::Expired));
+        fail(&mut watch, 429);
+        assert_eq!(
+            watch.request(0).path,
+            "/api/v1/nodes?resourceVersion=7&resourceVersionMatch=NotOlderThan"
+        );
+        page(&mut watch, &["b"], "");
+        assert_eq!(names(&watch).unwrap(), "b");
     }
 
     #[test]
@@ -447,7 +558,15 @@ mod tests {
                 .is_err()
         );
         let mut watch = Watch::default();
-        assert_eq!(page(&mut watch, &["a"], "more").1, None);
+        for _ in 0..=EMPTY_PAGES_MAX {
+            assert_eq!(page(&mut watch, &["a"], "more").1, None);
+        }
+        let mut endless = Watch::default();
+        endless.handle_data(br#"{"items":["#).unwrap();
+        let item = node("a", "1").to_string();
+        assert!((0..30_000).any(|_| endless.handle_data(item.as_bytes()).is_err()));
+        let spaces = vec![b' '; BODY_BYTES_MAX + 1];
+        assert!(Watch::default().handle_data(&spaces).is_err());
         assert!(page(&mut watch, &["a"], "more").1.is_some());
     }
 }

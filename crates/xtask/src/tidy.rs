@@ -43,11 +43,12 @@ const PURE: [&str; 14] = [
 const ABOUT_TYPES_OF: [(&str, &str); 2] = [("report", "api"), ("plugins", "api")];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 22] = [
+const PURE_MAY_USE: [&str; 23] = [
     "blake2",
     "curve25519-dalek",
     "domain",
     "dryoc",
+    "flate2",
     "form_urlencoded",
     "hmac",
     "httparse",

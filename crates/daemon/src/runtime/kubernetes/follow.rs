@@ -16,19 +16,33 @@ use crate::base::clock;
 const FORBIDDEN: &str = "give the service account the roles that 'weft kube manifest' prints";
 /// The part of a pause that cannot be cut short.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
+const LIST_RETRIES_MAX: usize = 5;
 
 /// Lists the objects of one kind once.
 pub(crate) async fn list<R: Resource<Item: Send> + Send>(
     client: &Client,
 ) -> Result<Items<R>, Failure> {
-    let mut watch = Watch::<R>::default();
+    complete(client, Watch::<R>::default()).await
+}
+
+/// Lists the objects of a new watch once. It goes on after an expired token, and a few times after `Retry-After`.
+pub(super) async fn complete<R: Resource<Item: Send> + Send>(
+    client: &Client,
+    mut watch: Watch<R>,
+) -> Result<Items<R>, Failure> {
+    let mut retries = 0;
     loop {
         let request = watch.request(random());
-        client
-            .stream(&request, |data| watch.handle_data(data).map(drop))
-            .await?;
-        if let (_, Some(failure)) = watch.handle_end(Ok(()), Duration::ZERO, 0) {
-            return Err(failure);
+        let ended = client.stream(&request, |data| watch.handle_data(data).map(drop));
+        let ended = ended.await;
+        if let (pause, Some(failure)) = watch.handle_end(ended, Duration::ZERO, random()) {
+            let is_transient = failure == Failure::Expired || !failure.retry_after().is_zero();
+            if !is_transient || retries == LIST_RETRIES_MAX {
+                return Err(failure);
+            }
+            tracing::warn!("cannot list {} yet: {failure}", R::PATH);
+            retries += 1;
+            sleep(pause).await;
         }
         if let Some(items) = watch.items() {
             return Ok(items.clone());
@@ -69,9 +83,19 @@ impl Api {
         &self,
         activity: &'static str,
         hurry: &Notify,
+        publish: impl FnMut(&mut Watch<R>, bool) + Send,
+    ) {
+        self.run(Watch::default(), activity, hurry, publish).await;
+    }
+
+    /// Like [`follow`](Self::follow), for a watch that may have a selector.
+    pub(super) async fn run<R: Resource<Item: Send> + Send>(
+        &self,
+        mut watch: Watch<R>,
+        activity: &'static str,
+        hurry: &Notify,
         mut publish: impl FnMut(&mut Watch<R>, bool) + Send,
     ) {
-        let mut watch = Watch::<R>::default();
         loop {
             let (request, began) = (watch.request(random()), clock::now());
             let take = |data: &[u8]| {
@@ -85,12 +109,19 @@ impl Api {
             let (pause, failure) = watch.handle_end(ended, clock::now() - began, random());
             publish(&mut watch, false);
             self.report(activity, failure.as_ref());
+            if failure == Some(Failure::Expired) {
+                tracing::warn!("cannot {activity} yet: {}", Failure::Expired);
+            }
+            if pause.is_zero() {
+                continue;
+            }
             let hurried = async {
                 sleep(PAUSE_MIN).await;
                 hurry.notified().await;
             };
             // A server that asks for a pause gets all of it.
-            let may_hurry = failure.is_none_or(|it| it.code() != Some(429));
+            let may_hurry =
+                failure.is_none_or(|it| it.code() != Some(429) && it.retry_after().is_zero());
             tokio::select! {
                 () = sleep(pause) => {}
                 () = hurried, if may_hurry => {}
