@@ -20,6 +20,7 @@ pub fn run(bytes: &[u8]) {
     let _ = kube::ranges::ProxySettings::parse(settings).map(|it| it.hides_clients(range, "weave"));
     let _ = kube::ranges::parse_services(Ok(settings.to_vec()));
     decompress(bytes);
+    let _ = kube::policy::found_pods(list);
     let mut watch = Watch::<kube::node::Object>::default();
     for response in [list, events] {
         let ended = watch.handle_data(response).map(drop);

@@ -6,12 +6,13 @@
 
 #![forbid(unsafe_code)]
 
+mod annotations;
 pub mod events;
 pub mod gzip;
 mod list;
 pub mod manifest;
 pub mod node;
-mod policy;
+pub mod policy;
 pub mod ranges;
 pub mod reach;
 pub mod reclaim;

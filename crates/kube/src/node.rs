@@ -1,18 +1,18 @@
 //! What Weft reads of a Node, and the condition that it sets there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Deserialize;
 use serde_json::json;
 use wire::Ipv4Cidr;
 
+pub use crate::annotations::DISCARD_RING;
+use crate::annotations::NodeAnnotations;
 use crate::request::Request;
 use crate::watch::Resource;
 
 const CONDITION: &str = "NetworkUnavailable";
-/// The annotation that makes a node discard its address ring, and keeps its daemon from starting.
-pub const DISCARD_RING: &str = "weft/discard-ring";
 /// The length limit of a Node's name.
 const NAME_BYTES_MAX: usize = 253;
 
@@ -28,6 +28,8 @@ pub struct Node {
     pub address: Option<IpAddr>,
     /// Whether its condition says that the network is up.
     pub is_network_up: bool,
+    /// Its address in the pod network, if its daemon has published that.
+    pub bridge: Option<Ipv4Addr>,
     /// What that condition says, if Weft or Weave Net has set it.
     pub network: Option<Network>,
     /// Whether its kubelet reports it as ready.
@@ -93,19 +95,13 @@ struct Spec {
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Annotations {
-    #[serde(rename = "weft/discard-ring")]
-    discard_ring: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Metadata {
     name: String,
     resource_version: String,
     uid: String,
     labels: Labels,
-    annotations: Annotations,
+    annotations: Option<NodeAnnotations>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -166,6 +162,7 @@ impl Object {
             find(CONDITION).is_some_and(|it| it.reason == state.reason())
                 && is_network_up == (*state == Network::Up)
         };
+        let annotations = self.metadata.annotations.as_ref();
         Node {
             uid: self.metadata.uid.chars().take(NAME_BYTES_MAX).collect(),
             address: self.address().filter(|_| is_linux),
@@ -174,7 +171,8 @@ impl Object {
             is_ready: find("Ready").is_some_and(|it| it.status == "True"),
             is_other_os: !is_linux,
             pod_range: self.spec.pod_range.as_ref().and_then(|it| it.parse().ok()),
-            discards_ring: self.metadata.annotations.discard_ring.as_deref() == Some("true"),
+            discards_ring: annotations.is_some_and(NodeAnnotations::discards_ring),
+            bridge: annotations.and_then(NodeAnnotations::bridge),
         }
     }
 

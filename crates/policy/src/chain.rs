@@ -5,9 +5,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::directory::Group;
+use crate::nodes::Bridges;
 use crate::object::NamedPort;
 use crate::ruleset::{Element, Elements, Name, name_of, quoted};
-use crate::spec::{Direction, Namespaces, Peers, PodPeer, Policy, Ports, Rule};
+use crate::spec::{Direction, Namespaces, Peers, PodPeer, Policy, Ports, Rule, merged};
 
 /// A chain, and the sets that its rules name. Sets are named by their meaning, so policies share equal ones.
 #[derive(Debug)]
@@ -22,7 +23,7 @@ pub(crate) struct PolicyChain {
 
 impl PolicyChain {
     /// Returns `None` if the policy allows nothing in this direction.
-    pub(crate) fn new(policy: &Policy, direction: Direction) -> Option<Self> {
+    pub(crate) fn new(policy: &Policy, direction: Direction, bridges: &Bridges) -> Option<Self> {
         let name = name_of(&format!("{direction}_policy"), &policy.key);
         let mut chain = Self {
             call: format!("jump {name} comment {}", quoted(&policy.key)),
@@ -34,7 +35,7 @@ impl PolicyChain {
         let mut rules = Vec::new();
         for rule in policy.rules(direction)? {
             let peers = match &rule.peers {
-                Some(peers) => chain.match_peers(peers, direction),
+                Some(peers) => chain.match_peers(peers, direction, bridges),
                 None => vec![String::new()],
             };
             if peers.is_empty() {
@@ -67,15 +68,26 @@ impl PolicyChain {
     }
 
     /// Returns alternative matches for the other end of a connection.
-    fn match_peers(&mut self, peers: &Peers, direction: Direction) -> Vec<String> {
+    fn match_peers(
+        &mut self,
+        peers: &Peers,
+        direction: Direction,
+        bridges: &Bridges,
+    ) -> Vec<String> {
         let mut sets = Vec::new();
         if !peers.pods.is_empty() {
             let peers = Some(peers.pods.clone());
             sets.push(self.add(Group { peers, port: None }));
         }
         if !peers.blocks.is_empty() {
-            let name = name_of("blocks", &peers.blocks);
-            let ranges = peers.blocks.iter().map(|range| {
+            let mut blocks = peers.blocks.clone();
+            if direction == Direction::Ingress {
+                let nodes = bridges.iter().filter(|(_, node)| peers.has_address(**node));
+                blocks.extend(nodes.map(|(bridge, _)| bridge.to_bits()..=bridge.to_bits()));
+                blocks = merged(blocks);
+            }
+            let name = name_of("blocks", &blocks);
+            let ranges = blocks.iter().map(|range| {
                 Element::Range(Ipv4Addr::from(*range.start()), Ipv4Addr::from(*range.end()))
             });
             self.blocks

@@ -1,5 +1,7 @@
 //! Keeps the cluster's objects, and compiles the rules for the pods of one node.
 
+use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
@@ -8,6 +10,7 @@ use crate::chain::PolicyChain;
 use crate::directory::Directory;
 use crate::limits::{NODE_ELEMENTS_MAX, NODE_RULES_MAX, NODE_SETS_MAX};
 use crate::local::{Interface, LocalPod, PodName};
+use crate::nodes::{self, Bridges, NodeAddresses};
 use crate::object::{Labels, Pod};
 use crate::ruleset::{Chain, Name, Ruleset, Set, SetKind};
 use crate::settings::Settings;
@@ -18,10 +21,16 @@ use crate::tables::Layout;
 #[derive(Debug)]
 pub struct Compiler {
     settings: Settings,
-    /// By `NAMESPACE/NAME`.
-    pub(crate) pods: BTreeMap<String, Arc<Pod>>,
-    /// The keys of the pods that the API lists with each address.
-    claims: BTreeMap<Ipv4Addr, BTreeSet<String>>,
+    /// The pods of the other nodes and those of this one, by `NAMESPACE/NAME`. Each kind has a watch of its own, so both
+    /// can have the same name for a moment.
+    pods: [BTreeSet<ByKey>; 2],
+    /// The pods that the API lists with each address.
+    claims: BTreeMap<Ipv4Addr, Vec<Arc<Pod>>>,
+    /// The pods of other nodes that have an address according to their nodes.
+    reported: BTreeMap<Ipv4Addr, PodName>,
+    pub(crate) nodes: BTreeMap<String, NodeAddresses>,
+    /// The bridge addresses that the chains of the policies contain.
+    pub(crate) bridges: Bridges,
     /// The addresses of this node's interfaces, with their pods. They overrule the API.
     pub(crate) own: BTreeMap<Ipv4Addr, Option<Arc<Pod>>>,
     /// The last known pod of each interface. A pod can outlast its object, as when its mirror is deleted.
@@ -35,6 +44,36 @@ pub struct Compiler {
     pub(crate) crowded_out: BTreeSet<String>,
 }
 
+/// A pod that is ordered and found by `NAMESPACE/NAME`, which saves a copy of that.
+#[derive(Debug)]
+struct ByKey(Arc<Pod>);
+
+impl Borrow<str> for ByKey {
+    fn borrow(&self) -> &str {
+        self.0.key()
+    }
+}
+
+impl Ord for ByKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.key().cmp(other.0.key())
+    }
+}
+
+impl PartialOrd for ByKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.key() == other.0.key()
+    }
+}
+
+impl Eq for ByKey {}
+
 #[derive(Debug)]
 struct Entry {
     policy: Arc<Policy>,
@@ -43,10 +82,10 @@ struct Entry {
 }
 
 impl Entry {
-    fn chain(&self, direction: Direction) -> Option<&PolicyChain> {
+    fn chain(&self, direction: Direction, bridges: &Bridges) -> Option<&PolicyChain> {
         let chain = &self.chains[direction as usize];
         chain
-            .get_or_init(|| PolicyChain::new(&self.policy, direction))
+            .get_or_init(|| PolicyChain::new(&self.policy, direction, bridges))
             .as_ref()
     }
 }
@@ -87,8 +126,11 @@ impl Compiler {
     pub fn new(settings: Settings) -> Self {
         Self {
             settings,
-            pods: BTreeMap::new(),
+            pods: Default::default(),
             claims: BTreeMap::new(),
+            reported: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            bridges: Bridges::new(),
             own: BTreeMap::new(),
             last_known: BTreeMap::new(),
             stale: BTreeSet::new(),
@@ -106,31 +148,75 @@ impl Compiler {
     /// Counts the objects.
     pub fn counts(&self) -> Counts {
         Counts {
-            pods: self.pods.len(),
+            pods: self.pods.iter().map(BTreeSet::len).sum(),
             namespaces: self.directory.namespace_count(),
             policies: self.policies.len(),
         }
     }
 
-    /// Sets or removes the pod `NAMESPACE/NAME`.
+    /// Sets or removes the pod `NAMESPACE/NAME`, whichever node it is on.
     pub fn set_pod(&mut self, key: &str, pod: Option<Arc<Pod>>) {
-        if let Some(address) = self.pods.remove(key).and_then(|old| old.address) {
+        self.set_pod_among(true, key, pod.clone());
+        self.set_pod_among(false, key, pod);
+    }
+
+    /// Sets or removes a pod among those of this node, or among those of the others. One of the other kind counts as absent.
+    pub fn set_pod_among(&mut self, is_local: bool, key: &str, pod: Option<Arc<Pod>>) {
+        let pods = &mut self.pods[usize::from(is_local)];
+        if let Some(ByKey(old)) = pods.take(key)
+            && let Some(address) = old.address
+        {
             let claims = self.claims.entry(address).or_default();
-            claims.remove(key);
+            claims.retain(|it| !Arc::ptr_eq(it, &old));
             if claims.is_empty() {
                 self.claims.remove(&address);
             }
             self.stale.insert(address);
         }
-        let Some(pod) = pod else { return };
+        let Some(pod) = pod.filter(|it| it.is_on(&self.settings.node) == is_local) else {
+            return;
+        };
         if let Some(address) = pod.address {
-            self.claims
-                .entry(address)
-                .or_default()
-                .insert(key.to_owned());
+            let claims = self.claims.entry(address);
+            claims
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push(Arc::clone(&pod));
             self.stale.insert(address);
         }
-        self.pods.insert(key.to_owned(), pod);
+        pods.insert(ByKey(pod));
+    }
+
+    /// Removes the pods of all other nodes.
+    pub fn forget_other_pods(&mut self) {
+        while let Some(pod) = self.pods[usize::from(false)]
+            .last()
+            .map(|it| Arc::clone(&it.0))
+        {
+            self.set_pod_among(false, pod.key(), None);
+        }
+    }
+
+    /// Sets all Nodes, by name.
+    pub fn set_nodes(&mut self, nodes: BTreeMap<String, NodeAddresses>) {
+        self.nodes = nodes;
+    }
+
+    /// Sets what other nodes say about the addresses of their pods ([`crate::lookup`]). Returns whether that has changed.
+    pub fn set_reported(&mut self, reported: BTreeMap<Ipv4Addr, PodName>) -> bool {
+        let before = std::mem::replace(&mut self.reported, reported);
+        self.stale.extend(before.keys());
+        before != self.reported
+    }
+
+    /// Returns the pod that another node has reported with this address, unless the compiler has that pod.
+    pub fn missing_pod(&self, address: Ipv4Addr) -> Option<&PodName> {
+        let name = self.reported.get(&address)?;
+        self.remote_holder(address).is_none().then_some(name)
+    }
+
+    /// Returns whether only another node can say which pod has an address.
+    pub fn needs_lookup(&self, address: Ipv4Addr) -> bool {
+        self.is_unclaimed(address) && !self.bridges.contains_key(&address)
     }
 
     /// Sets the labels of a namespace, or removes it.
@@ -161,12 +247,13 @@ impl Compiler {
     ) -> Compiled {
         let found = Vec::from_iter(interfaces.values().map(|it| self.pod_of(it).cloned()));
         let vacated = self.update_holders(interfaces.values().zip(&found));
+        self.update_bridges();
         let known = interfaces
             .iter()
             .zip(found)
             .filter_map(|((key, interface), pod)| {
-                let uid = interface.pod.as_ref().and_then(|it| it.uid.as_ref());
-                let last = self.last_known.get(key).filter(|it| Some(&it.uid) == uid);
+                let uid = interface.pod.as_ref().and_then(|it| it.uid.as_deref());
+                let last = self.last_known.get(key).filter(|it| Some(it.uid()) == uid);
                 Some((key.clone(), pod.or_else(|| last.cloned())?))
             });
         self.last_known = known.collect();
@@ -176,13 +263,14 @@ impl Compiler {
         });
         let pods = BTreeMap::from_iter(pods);
         let mut layout = Layout::new(&self.settings, has_bridge_netfilter);
-        let (demands, mut problems) = demands(&self.policies, &pods);
+        let (demands, mut problems) = demands(&self.policies, &pods, &self.bridges);
         let crowded_out = add_policies(&mut layout.ruleset, &mut self.directory, demands);
         for pod in pods.values() {
-            layout.add_pod(pod, |direction| {
+            layout.add_pod(pod, &pod.addresses_among(pods.values()), |direction| {
                 let keys = pod.isolation[&direction].iter();
                 let keys = keys.filter(|key| pod.is_known && !crowded_out.contains(*key));
-                let chains = keys.filter_map(|key| self.policies[key].chain(direction));
+                let chains =
+                    keys.filter_map(|key| self.policies[key].chain(direction, &self.bridges));
                 chains.map(|chain| chain.call.clone()).collect()
             });
         }
@@ -205,12 +293,55 @@ impl Compiler {
     }
 
     fn named(&self, name: &PodName) -> Option<&Arc<Pod>> {
-        let pod = self.pods.get(&name.to_string())?;
-        let is_same = match &name.uid {
-            Some(uid) => *uid == pod.uid,
-            None => pod.node == self.settings.node,
-        };
-        is_same.then_some(pod)
+        let ByKey(pod) = self.pods[usize::from(true)].get(&*name.to_string())?;
+        name.uid
+            .as_ref()
+            .is_none_or(|uid| uid == pod.uid())
+            .then_some(pod)
+    }
+
+    /// Returns the pod `NAMESPACE/NAME` of any node.
+    pub(crate) fn pod(&self, key: &str) -> Option<&Arc<Pod>> {
+        self.pods
+            .iter()
+            .rev()
+            .find_map(|pods| Some(&pods.get(key)?.0))
+    }
+
+    /// Returns the pod of another node that has an address. What its node says counts only where the API says nothing.
+    fn remote_holder(&self, address: Ipv4Addr) -> Option<&Arc<Pod>> {
+        if self.claims.contains_key(&address) {
+            return self.claimant(address, false);
+        }
+        let name = self.reported.get(&address)?;
+        let ByKey(pod) = self.pods[usize::from(false)].get(&*name.to_string())?;
+        (name.uid.as_deref() == Some(pod.uid())).then_some(pod)
+    }
+
+    /// Returns an address that a pod has according to its node.
+    pub(crate) fn reported_address(&self, pod: &Pod) -> Option<Ipv4Addr> {
+        let is_held =
+            |address: &Ipv4Addr| self.remote_holder(*address).is_some_and(|it| **it == *pod);
+        self.reported.keys().copied().find(is_held)
+    }
+
+    /// Returns whether an address is in the pod range, and neither the API nor this node has a pod with it.
+    fn is_unclaimed(&self, address: Ipv4Addr) -> bool {
+        self.settings.is_in_range(address)
+            && !self.claims.contains_key(&address)
+            && !self.own.contains_key(&address)
+    }
+
+    fn update_bridges(&mut self) {
+        let is_free = |address| self.is_unclaimed(address) && !self.reported.contains_key(&address);
+        let bridges = nodes::bridges(&self.nodes, is_free);
+        if bridges != self.bridges {
+            self.bridges = bridges;
+            let entries = self.policies.values_mut();
+            for entry in entries.filter(|it| it.policy.has_ingress_block()) {
+                entry.chains[Direction::Ingress as usize].take();
+            }
+        }
     }
 
     fn pod_of(&self, interface: &Interface) -> Option<&Arc<Pod>> {
@@ -223,9 +354,9 @@ impl Compiler {
     /// Returns the pod on this node, or on the others, that the API lists with an address. A terminating pod may have
     /// lost it to another. If that does not decide it, no pod gets the other's rights.
     fn claimant(&self, address: Ipv4Addr, is_local: bool) -> Option<&Arc<Pod>> {
-        let pods = self.claims.get(&address)?.iter().map(|key| &self.pods[key]);
+        let pods = self.claims.get(&address)?.iter();
         let mut pods =
-            Vec::from_iter(pods.filter(|pod| (pod.node == self.settings.node) == is_local));
+            Vec::from_iter(pods.filter(|pod| pod.is_on(&self.settings.node) == is_local));
         if pods.len() > 1 {
             pods.retain(|pod| !pod.is_terminating);
         }
@@ -245,16 +376,23 @@ impl Compiler {
         });
         let before = std::mem::replace(&mut self.own, own.collect());
         let mut stale = std::mem::take(&mut self.stale);
-        stale.extend(before.keys().chain(self.own.keys()));
+        stale.extend(
+            before
+                .keys()
+                .chain(self.own.keys())
+                .chain(self.reported.keys()),
+        );
         let mut vacated = BTreeSet::new();
         for address in stale {
             let own = self.own.get(&address).cloned();
-            let holder = own.unwrap_or_else(|| self.claimant(address, false).cloned());
+            let holder = own.unwrap_or_else(|| self.remote_holder(address).cloned());
             let former = self
                 .directory
                 .holder_of(address)
-                .filter(|it| it.node != self.settings.node);
-            if former.is_some_and(|former| holder.as_ref().is_none_or(|it| it.uid != former.uid)) {
+                .filter(|it| !it.is_on(&self.settings.node));
+            if former
+                .is_some_and(|former| holder.as_ref().is_none_or(|it| it.uid() != former.uid()))
+            {
                 vacated.insert(address);
             }
             self.directory.set_holder(address, holder);
@@ -266,9 +404,9 @@ impl Compiler {
         let mut interface = interface.clone();
         if let Some(pod) = pod {
             interface.pod = Some(PodName {
-                namespace: pod.namespace.clone(),
-                name: pod.name.clone(),
-                uid: Some(pod.uid.clone()),
+                namespace: pod.namespace().to_owned(),
+                name: pod.name().to_owned(),
+                uid: Some(pod.uid().to_owned()),
             });
         }
         let mut isolation = BTreeMap::<_, Vec<_>>::new();
@@ -306,6 +444,7 @@ pub(crate) fn no_room() -> String {
 fn demands<'a>(
     policies: &'a BTreeMap<String, Entry>,
     pods: &'a BTreeMap<String, LocalPod>,
+    bridges: &Bridges,
 ) -> (Vec<Demand<'a>>, BTreeMap<String, String>) {
     let mut calls = BTreeMap::<&str, [usize; 2]>::new();
     for (&direction, keys) in pods
@@ -332,7 +471,7 @@ fn demands<'a>(
         Demand {
             key,
             chains: called
-                .filter_map(|direction| entry.chain(direction))
+                .filter_map(|direction| entry.chain(direction, bridges))
                 .collect(),
             calls: calls.iter().sum(),
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use crate::labels::PackedLabels;
 use crate::object::{Labels, NamedPort, Pod};
 use crate::ruleset::{Element, Elements, Name, SetKind};
 use crate::spec::PodPeer;
@@ -27,7 +28,7 @@ impl Group {
     /// Passes on the elements that these pods of one namespace contribute.
     fn select<'a>(
         &self,
-        (namespace, labels): (&str, Option<&Labels>),
+        (namespace, labels): (&str, Option<&PackedLabels>),
         pods: impl IntoIterator<Item = (&'a Ipv4Addr, &'a Arc<Pod>)>,
         mut take: impl FnMut(Element),
     ) {
@@ -79,7 +80,7 @@ impl Tracked {
 /// The pods that have an address, and the groups in use.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    labels: BTreeMap<String, Labels>,
+    labels: BTreeMap<String, PackedLabels>,
     holders: BTreeMap<Ipv4Addr, Arc<Pod>>,
     /// The same pods by namespace, so that a new group skips the namespaces that it does not select.
     by_namespace: BTreeMap<String, BTreeMap<Ipv4Addr, Arc<Pod>>>,
@@ -87,7 +88,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    pub(crate) fn labels_of(&self, namespace: &str) -> Option<&Labels> {
+    pub(crate) fn labels_of(&self, namespace: &str) -> Option<&PackedLabels> {
         self.labels.get(namespace)
     }
 
@@ -101,7 +102,7 @@ impl Directory {
 
     pub(crate) fn set_labels(&mut self, namespace: &str, labels: Option<Labels>) {
         let old = match labels {
-            Some(labels) => self.labels.insert(namespace.to_owned(), labels),
+            Some(labels) => self.labels.insert(namespace.to_owned(), labels.into()),
             None => self.labels.remove(namespace),
         };
         let Some(pods) = self.by_namespace.get(namespace) else {
@@ -124,19 +125,16 @@ impl Directory {
         }
         let old = self.holders.remove(&address);
         if let Some(old) = &old
-            && let Some(pods) = self.by_namespace.get_mut(&old.namespace)
+            && let Some(pods) = self.by_namespace.get_mut(old.namespace())
         {
             pods.remove(&address);
             if pods.is_empty() {
-                self.by_namespace.remove(&old.namespace);
+                self.by_namespace.remove(old.namespace());
             }
         }
         let [from, to] = [&old, &pod].map(|pod| {
             let pod = pod.as_ref()?;
-            Some((
-                pod,
-                (pod.namespace.as_str(), self.labels.get(&pod.namespace)),
-            ))
+            Some((pod, (pod.namespace(), self.labels.get(pod.namespace()))))
         });
         for tracked in self.groups.values_mut() {
             let [before, after] = [from, to].map(|side| {
@@ -154,7 +152,10 @@ impl Directory {
             }
         }
         if let Some(pod) = pod {
-            let pods = self.by_namespace.entry(pod.namespace.clone()).or_default();
+            let pods = self
+                .by_namespace
+                .entry(pod.namespace().to_owned())
+                .or_default();
             pods.insert(address, Arc::clone(&pod));
             self.holders.insert(address, pod);
         }

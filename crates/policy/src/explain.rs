@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use crate::compiler::{Compiler, no_room};
 use crate::object::{NamedPort, Pod, Protocol};
-use crate::spec::{Direction, Peers, Policy, Ports};
+use crate::spec::{Direction, Peers, Policy, Ports, addresses_of};
 
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
@@ -17,6 +17,8 @@ pub struct Explanation {
     pub port: Option<String>,
     /// Whether the connection is allowed. Without a port, whether it is allowed to any.
     pub is_allowed: bool,
+    /// Whether the ends are a pod and its own node, which no policy separates.
+    pub is_own_node: bool,
     /// The egress of the source.
     pub egress: Side,
     /// The ingress of the destination.
@@ -28,6 +30,8 @@ pub struct Explanation {
 pub struct Side {
     /// The pod as `NAMESPACE/NAME`, if the end is one.
     pub pod: Option<String>,
+    /// The Node, if the end is one.
+    pub node: Option<String>,
     /// Its address.
     pub address: Ipv4Addr,
     /// The policies that isolate it.
@@ -50,6 +54,7 @@ pub struct Finding {
 #[derive(Clone, Copy)]
 struct End<'a> {
     pod: Option<&'a Pod>,
+    node: Option<&'a str>,
     address: Ipv4Addr,
 }
 
@@ -60,7 +65,18 @@ impl Compiler {
     /// Explains a connection. An end is `NAMESPACE/NAME`, a name in the namespace `default`, or an address. The port is a
     /// number or a name, optionally with `/PROTOCOL`. The answer is that of the last compilation.
     pub fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation, String> {
-        let (from, to) = (self.end(from)?, self.end(to)?);
+        self.explain_with(&[], from, to, port)
+    }
+
+    /// Like [`explain`](Self::explain), with more pods than the compiler has.
+    pub fn explain_with(
+        &self,
+        more: &[Pod],
+        from: &str,
+        to: &str,
+        port: Option<&str>,
+    ) -> Result<Explanation, String> {
+        let (from, to) = (self.end(from, more)?, self.end(to, more)?);
         let port = port.map(|text| parse_port(text, to.pod)).transpose()?;
         let asked = match port {
             Some((protocol, number)) => vec![(Some(protocol), number..=number)],
@@ -69,16 +85,23 @@ impl Compiler {
         let (egress, open) = self.side(Direction::Egress, [from, to], &asked);
         let (ingress, reachable) = self.side(Direction::Ingress, [from, to], &asked);
         let is_to_itself = from.address == to.address;
+        let hosts = |node: End<'_>, pod: End<'_>| {
+            node.node
+                .zip(pod.pod)
+                .is_some_and(|(node, pod)| pod.is_on(node))
+        };
+        let is_own_node = hosts(from, to) || hosts(to, from);
         let is_open = |span: &Span| overlaps(span, &reachable);
         Ok(Explanation {
             port: port.map(|(protocol, number)| format!("{number}/{protocol}")),
-            is_allowed: is_to_itself || open.iter().any(is_open),
+            is_allowed: is_to_itself || is_own_node || open.iter().any(is_open),
+            is_own_node,
             egress,
             ingress,
         })
     }
 
-    fn end(&self, text: &str) -> Result<End<'_>, String> {
+    fn end<'a>(&'a self, text: &str, more: &'a [Pod]) -> Result<End<'a>, String> {
         if let Ok(address) = text.parse::<Ipv4Addr>() {
             if address.is_multicast() {
                 return Err(
@@ -91,14 +114,18 @@ impl Compiler {
                 ));
             }
             let pod = self.directory.holder_of(address).map(|pod| &**pod);
-            return Ok(End { pod, address });
+            let pod = pod.or_else(|| more.iter().find(|it| it.address == Some(address)));
+            let of_node = self.bridges.get(&address).copied().unwrap_or(address);
+            let mut nodes = self.nodes.iter().filter(|_| pod.is_none());
+            let node = nodes.find(|(_, it)| it.address == Some(of_node));
+            let node = node.map(|(name, _)| name.as_str());
+            return Ok(End { pod, node, address });
         }
-        let key = if text.contains('/') {
-            text.to_owned()
-        } else {
-            format!("default/{text}")
-        };
-        let pod = self.pods.get(&key).ok_or_else(|| {
+        let (namespace, name) = pod_name(text);
+        let key = format!("{namespace}/{name}");
+        let pod = self.pod(&key).map(|pod| &**pod);
+        let pod = pod.or_else(|| more.iter().find(|it| it.key() == key));
+        let pod = pod.ok_or_else(|| {
             format!(
                 "there is no running pod {key:?} in the pod network: use NAMESPACE/NAME or an IPv4 address; \
                  policies do not apply to pods with hostNetwork"
@@ -107,10 +134,12 @@ impl Compiler {
         let mut own = self
             .own
             .iter()
-            .filter(|(_, holder)| holder.as_ref() == Some(pod));
+            .filter(|(_, holder)| holder.as_deref() == Some(pod));
         let address = pod.address.or_else(|| Some(*own.next()?.0));
+        let address = address.or_else(|| self.reported_address(pod));
         Ok(End {
             pod: Some(pod),
+            node: None,
             address: address.ok_or_else(|| format!("the pod {key} has no address yet"))?,
         })
     }
@@ -127,7 +156,7 @@ impl Compiler {
             Direction::Ingress => (to, from),
         };
         let isolating = own.pod.into_iter().flat_map(|pod| {
-            let all = self.policies_of(Some(&pod.namespace));
+            let all = self.policies_of(Some(pod.namespace()));
             all.filter(move |policy| policy.isolates(pod, direction))
         });
         let (mut policies, mut open) = (Vec::new(), Vec::new());
@@ -151,7 +180,7 @@ impl Compiler {
             });
             open.extend(spans);
         }
-        let (pod, address) = (own.pod.map(Pod::key), own.address);
+        let (pod, address) = (own.pod.map(|it| it.key().to_owned()), own.address);
         // Where one port is asked for, only that port counts.
         if policies.is_empty() || asked.len() == 1 && !open.is_empty() {
             open = asked.to_vec();
@@ -159,6 +188,7 @@ impl Compiler {
         (
             Side {
                 pod,
+                node: own.node.map(str::to_owned),
                 address,
                 policies,
             },
@@ -176,9 +206,11 @@ impl Compiler {
     ) -> (BTreeSet<String>, Vec<Span>) {
         let (mut texts, mut spans) = (BTreeSet::new(), Vec::new());
         let rules = policy.rules(direction).into_iter().flatten();
-        for rule in
-            rules.filter(|rule| rule.peers.as_ref().is_none_or(|it| self.is_among(peer, it)))
-        {
+        for rule in rules.filter(|rule| {
+            rule.peers
+                .as_ref()
+                .is_none_or(|it| self.is_among(peer, it, direction))
+        }) {
             if rule.ports.is_empty() {
                 return (["all ports".to_owned()].into(), everything());
             }
@@ -198,20 +230,29 @@ impl Compiler {
         (texts, spans)
     }
 
-    fn is_among(&self, end: End<'_>, peers: &Peers) -> bool {
+    fn is_among(&self, end: End<'_>, peers: &Peers, direction: Direction) -> bool {
         let is_selected = |pod: &Pod| {
-            let labels = self.directory.labels_of(&pod.namespace);
+            let labels = self.directory.labels_of(pod.namespace());
             let mut all = peers.pods.iter();
             all.any(|it| {
-                it.namespaces.contain(&pod.namespace, labels) && it.pods.matches(&pod.labels)
+                it.namespaces.contain(pod.namespace(), labels) && it.pods.matches(&pod.labels)
             })
         };
-        peers
-            .blocks
-            .iter()
-            .any(|range| range.contains(&end.address.to_bits()))
-            || end.pod.is_some_and(is_selected)
+        let Some(node) = end.node.filter(|_| direction == Direction::Ingress) else {
+            return peers.has_address(end.address) || end.pod.is_some_and(is_selected);
+        };
+        let node = &self.nodes[node];
+        match node.bridge.and_then(|it| self.bridges.get_key_value(&it)) {
+            Some((bridge, address)) => peers.has_address(*bridge) || peers.has_address(*address),
+            // It connects from some address of the pod range.
+            None => peers.has_block_with(addresses_of(self.settings().range)),
+        }
     }
+}
+
+/// Returns the namespace and the name of an end that is not an address.
+pub fn pod_name(text: &str) -> (&str, &str) {
+    text.split_once('/').unwrap_or(("default", text))
 }
 
 fn everything() -> Vec<Span> {

@@ -1,7 +1,8 @@
 //! The pods of this node: their interfaces, and how they are isolated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use wire::Ipv4Cidr;
 use wire::ethernet::MacAddr;
@@ -66,6 +67,19 @@ impl LocalPod {
         let Interface { pod, port, .. } = &self.interface;
         pod.as_ref()
             .map_or_else(|| port.clone(), PodName::to_string)
+    }
+
+    /// Returns the addresses of all interfaces of its pod. Linux sends and answers ARP for each of them on any interface.
+    pub(crate) fn addresses_among<'a>(
+        &'a self,
+        all: impl Iterator<Item = &'a Self>,
+    ) -> BTreeSet<Ipv4Addr> {
+        let name = self.interface.pod.as_ref().filter(|it| it.uid.is_some());
+        let siblings = all.filter(|it| name.is_some() && it.interface.pod.as_ref() == name);
+        let cidrs = siblings
+            .chain([self])
+            .flat_map(|it| &it.interface.addresses);
+        cidrs.map(|cidr| cidr.address()).collect()
     }
 
     pub(crate) fn is_isolated(&self, direction: Direction) -> bool {

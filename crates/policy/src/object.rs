@@ -7,6 +7,8 @@ use std::net::Ipv4Addr;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::labels::PackedLabels;
+
 /// The labels of a pod or a namespace.
 pub type Labels = BTreeMap<String, String>;
 
@@ -49,15 +51,14 @@ impl fmt::Display for Protocol {
 /// A pod that has not finished, and is not in its host's network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-    /// The UID that the kubelet gives to the CNI plugin. For a static pod, that is not the UID of its mirror in the API.
-    pub(crate) uid: String,
-    pub(crate) node: String,
-    pub(crate) labels: Labels,
+    /// `NAMESPACE/NAME`, the UID and the Node in one allocation, because a node may keep every pod of the cluster.
+    names: Box<str>,
+    /// Where the namespace, the name and the UID end.
+    ends: [u32; 3],
+    pub(crate) labels: PackedLabels,
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) is_terminating: bool,
-    pub(crate) named_ports: Vec<(NamedPort, u16)>,
+    pub(crate) named_ports: Box<[(NamedPort, u16)]>,
 }
 
 /// The name of a container's port.
@@ -69,8 +70,33 @@ pub(crate) struct NamedPort {
 
 impl Pod {
     /// Returns `NAMESPACE/NAME`.
-    pub(crate) fn key(&self) -> String {
-        format!("{}/{}", self.namespace, self.name)
+    pub fn key(&self) -> &str {
+        &self.names[..self.ends[1] as usize]
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        &self.names[..self.ends[0] as usize]
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.key()[self.ends[0] as usize + 1..]
+    }
+
+    /// Returns the UID that the kubelet gives to the CNI plugin. For a static pod, that is not the UID of its mirror in the API.
+    pub(crate) fn uid(&self) -> &str {
+        &self.names[self.ends[1] as usize..self.ends[2] as usize]
+    }
+
+    pub(crate) fn is_on(&self, node: &str) -> bool {
+        self.names[self.ends[2] as usize..] == *node
+    }
+
+    /// Returns the pod as the API has it before its address is reported.
+    pub fn without_address(self) -> Self {
+        Self {
+            address: None,
+            ..self
+        }
     }
 
     /// Returns the numbers of a named port. Each container can give the name to another one.
@@ -190,12 +216,19 @@ impl PodObject {
             Some((NamedPort { protocol, name }, number))
         });
         let static_uid = metadata.annotations.and_then(|it| it.static_uid);
+        let uid = static_uid.unwrap_or(metadata.uid);
+        let parts = [
+            &*metadata.namespace,
+            "/",
+            &metadata.name,
+            &uid,
+            &spec.node_name,
+        ];
+        let end = |count: usize| parts[..count].iter().map(|it| it.len()).sum::<usize>() as u32;
         Some(Pod {
-            namespace: metadata.namespace,
-            name: metadata.name,
-            uid: static_uid.unwrap_or(metadata.uid),
-            node: spec.node_name,
-            labels: metadata.labels.unwrap_or_default(),
+            names: parts.concat().into(),
+            ends: [end(1), end(3), end(4)],
+            labels: metadata.labels.unwrap_or_default().into(),
             address: status.ip.and_then(|ip| ip.parse().ok()),
             is_terminating: metadata.deletion_timestamp.is_some(),
             named_ports: named_ports.collect(),

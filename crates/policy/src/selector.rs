@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
+use crate::labels::PackedLabels;
 use crate::limits::{REQUIREMENTS_MAX, VALUES_MAX};
-use crate::object::Labels;
 
 /// Requirements that must all hold. Without any, it selects everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,9 +66,9 @@ impl From<SelectorSpec> for Selector {
 }
 
 impl Selector {
-    pub(crate) fn matches(&self, labels: &Labels) -> bool {
+    pub(crate) fn matches(&self, labels: &PackedLabels) -> bool {
         self.0.iter().all(|it| {
-            let is_listed = |value| it.values.as_ref().is_none_or(|all| all.contains(value));
+            let is_listed = |value: &str| it.values.as_ref().is_none_or(|all| all.contains(value));
             labels.get(&it.key).is_some_and(is_listed) != it.is_negated
         })
     }

@@ -1,10 +1,12 @@
 //! The administrator's settings.
 
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use wire::Ipv4Cidr;
 
 use crate::object::Pod;
+use crate::spec::addresses_of;
 
 /// How one node enforces policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +23,13 @@ pub struct Settings {
     pub exemptions: Vec<Exemption>,
 }
 
+impl Settings {
+    /// Returns whether a pod can have this address.
+    pub fn is_in_range(&self, address: Ipv4Addr) -> bool {
+        addresses_of(self.range).contains(&address.to_bits())
+    }
+}
+
 /// The pods of one namespace, or those of them that have one label. Its text form is `NAMESPACE[:KEY=VALUE]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exemption {
@@ -30,8 +39,8 @@ pub struct Exemption {
 
 impl Exemption {
     pub(crate) fn covers(&self, pod: &Pod) -> bool {
-        let has = |(key, value): &(String, String)| pod.labels.get(key) == Some(value);
-        pod.namespace == self.namespace && self.label.as_ref().is_none_or(has)
+        let has = |(key, value): &(String, String)| pod.labels.get(key) == Some(value.as_str());
+        pod.namespace() == self.namespace && self.label.as_ref().is_none_or(has)
     }
 }
 

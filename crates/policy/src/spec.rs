@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 use serde_json::Value;
 use wire::{Cidr, Ipv4Cidr};
 
+use crate::labels::PackedLabels;
 use crate::limits::{BLOCKS_MAX, PORTS_MAX, SELECTORS_MAX};
-use crate::object::{Labels, NamedPort, Pod, PolicyObject, Protocol};
+use crate::object::{NamedPort, Pod, PolicyObject, Protocol};
 use crate::selector::{Selector, SelectorSpec};
 
 /// How much of a parser's message is kept, in characters.
@@ -88,9 +90,24 @@ pub(crate) enum Ports {
     Named(NamedPort),
 }
 
+impl Peers {
+    /// Returns whether one of the blocks contains all these addresses.
+    pub(crate) fn has_block_with(&self, addresses: RangeInclusive<u32>) -> bool {
+        let at = self.blocks.partition_point(|it| it.end() < addresses.end());
+        self.blocks
+            .get(at)
+            .is_some_and(|it| it.start() <= addresses.start())
+    }
+
+    /// Returns whether one of the blocks contains this address.
+    pub(crate) fn has_address(&self, address: Ipv4Addr) -> bool {
+        self.has_block_with(address.to_bits()..=address.to_bits())
+    }
+}
+
 impl Namespaces {
     /// Returns whether a namespace is among them. No selector matches one whose labels have not arrived yet.
-    pub(crate) fn contain(&self, name: &str, labels: Option<&Labels>) -> bool {
+    pub(crate) fn contain(&self, name: &str, labels: Option<&PackedLabels>) -> bool {
         match self {
             Self::Named(own) => own == name,
             Self::Selected(selector) => labels.is_some_and(|labels| selector.matches(labels)),
@@ -205,9 +222,15 @@ impl Policy {
         }
     }
 
+    /// Returns whether it admits connections by an `ipBlock`.
+    pub(crate) fn has_ingress_block(&self) -> bool {
+        let mut peers = self.ingress.iter().flatten().flat_map(|rule| &rule.peers);
+        peers.any(|it| !it.blocks.is_empty())
+    }
+
     pub(crate) fn isolates(&self, pod: &Pod, direction: Direction) -> bool {
         self.rules(direction).is_some()
-            && pod.namespace == self.namespace
+            && pod.namespace() == self.namespace
             && self.pods.matches(&pod.labels)
     }
 }
@@ -318,7 +341,7 @@ pub(crate) fn addresses_of(cidr: Ipv4Cidr) -> RangeInclusive<u32> {
     address & !hosts..=address | hosts
 }
 
-fn merged(mut ranges: Vec<RangeInclusive<u32>>) -> Vec<RangeInclusive<u32>> {
+pub(crate) fn merged(mut ranges: Vec<RangeInclusive<u32>>) -> Vec<RangeInclusive<u32>> {
     ranges.sort_by_key(|range| *range.start());
     ranges.dedup_by(|next, last| {
         let touches = *next.start() <= last.end().saturating_add(1);

@@ -20,12 +20,12 @@ const DROP: &str = "counter drop";
 /// Returns the ruleset in which isolated pods get no new connections. It needs nothing from the API server.
 pub fn closed<'a>(
     settings: &Settings,
-    pods: impl IntoIterator<Item = &'a LocalPod>,
+    pods: impl Iterator<Item = &'a LocalPod> + Clone,
     has_bridge_netfilter: bool,
 ) -> Ruleset {
     let mut layout = Layout::new(settings, has_bridge_netfilter);
-    for pod in pods {
-        layout.add_pod(pod, |_| Vec::new());
+    for pod in pods.clone() {
+        layout.add_pod(pod, &pod.addresses_among(pods.clone()), |_| Vec::new());
     }
     layout.ruleset
 }
@@ -86,8 +86,14 @@ impl Layout {
         }
     }
 
-    /// Adds the chains of a pod. `calls` returns the rules that call the chains of its policies.
-    pub(crate) fn add_pod(&mut self, pod: &LocalPod, calls: impl Fn(Direction) -> Vec<String>) {
+    /// Adds the chains of a pod's interface. `own` has the addresses of all its interfaces, and `calls` returns the rules that
+    /// call the chains of its policies.
+    pub(crate) fn add_pod(
+        &mut self,
+        pod: &LocalPod,
+        own: &BTreeSet<Ipv4Addr>,
+        calls: impl Fn(Direction) -> Vec<String>,
+    ) {
         let Interface {
             port, addresses, ..
         } = &pod.interface;
@@ -100,7 +106,7 @@ impl Layout {
         let name = |prefix: &str| name_of(prefix, &identity);
         for &direction in pod.isolation.keys() {
             let chain = name(&format!("{direction}_pod"));
-            let rules = policy_rules(pod, direction, calls(direction));
+            let rules = policy_rules(pod, own, direction, calls(direction));
             self.ruleset.inet.own_chain(&chain, rules);
             for cidr in addresses {
                 self.map(
@@ -118,10 +124,10 @@ impl Layout {
                     pod.is_isolated(Direction::Egress)
                         .then(|| vec![format!("ether type ip6 {DROP}")])
                 } else {
-                    Some(sender_rules(pod))
+                    Some(sender_rules(pod, own))
                 },
                 pod.is_isolated(Direction::Ingress)
-                    .then(|| receiver_rules(pod)),
+                    .then(|| receiver_rules(pod, own)),
             )
         } else {
             (Some(vec![DROP.to_owned()]), Some(vec![DROP.to_owned()]))
@@ -184,14 +190,20 @@ fn add_base_chains(inet: &mut Table, bridge: &mut Table, settings: &Settings) {
 }
 
 /// Returns the rules for the new connections of an isolated pod.
-fn policy_rules(pod: &LocalPod, direction: Direction, calls: Vec<String>) -> Vec<String> {
+fn policy_rules(
+    pod: &LocalPod,
+    addresses: &BTreeSet<Ipv4Addr>,
+    direction: Direction,
+    calls: Vec<String>,
+) -> Vec<String> {
     let (other_end, to_many) = match direction {
         Direction::Ingress => ("saddr", None),
         Direction::Egress => ("daddr", Some("jump to_many".to_owned())),
     };
     // A pod always reaches itself, also through a Service.
-    let addresses = pod.interface.addresses.iter();
-    let itself = addresses.map(|cidr| format!("ip {other_end} {} accept", cidr.address()));
+    let itself = addresses
+        .iter()
+        .map(|address| format!("ip {other_end} {address} accept"));
     let log = format!(
         "limit rate {PACKETS_PER_SECOND_MAX}/second burst {PACKETS_PER_SECOND_MAX} packets log prefix {} group {LOG_GROUP}",
         quoted(&isolated_prefix(direction))
@@ -205,17 +217,12 @@ fn policy_rules(pod: &LocalPod, direction: Direction, calls: Vec<String>) -> Vec
 }
 
 /// Returns the rules that let a pod send only with its own addresses. `ether type` does not match behind a VLAN tag.
-fn sender_rules(pod: &LocalPod) -> Vec<String> {
-    let Interface {
-        port,
-        mac,
-        addresses,
-        ..
-    } = &pod.interface;
+fn sender_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String> {
+    let Interface { port, mac, .. } = &pod.interface;
     let own = |field: &str| mac.map(|mac| format!("{field} {mac} ")).unwrap_or_default();
     let (frame, arp) = (own("ether saddr"), own("arp saddr ether"));
     let mut rules = Vec::new();
-    for address in addresses.iter().map(|cidr| cidr.address()) {
+    for address in addresses {
         rules.push(format!("{frame}ether type ip ip saddr {address} accept"));
         rules.push(format!(
             "{frame}ether type arp {arp}arp saddr ip {address} accept"
@@ -236,9 +243,10 @@ fn sender_rules(pod: &LocalPod) -> Vec<String> {
 }
 
 /// Returns the rules that give a pod with ingress isolation only the packets that its policies have seen.
-fn receiver_rules(pod: &LocalPod) -> Vec<String> {
-    let addresses = pod.interface.addresses.iter();
-    let own = addresses.map(|cidr| format!("ether type ip ip daddr {} accept", cidr.address()));
+fn receiver_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String> {
+    let own = addresses
+        .iter()
+        .map(|address| format!("ether type ip ip daddr {address} accept"));
     let others = pod.is_exempt.then_some("ether type ip accept");
     let rest = ["ether type arp accept", "jump to_many"]
         .into_iter()

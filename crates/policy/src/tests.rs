@@ -1,5 +1,6 @@
 //! Tests of the compiler through the commands that it renders. `netns_policy.rs` of `weft` gives those to a real kernel.
 
+mod edges;
 mod kernel;
 mod oracle;
 mod random;

@@ -16,16 +16,18 @@ pub fn status(status: &Status, width_max: usize) -> String {
         .iter()
         .filter(|pod| pod.ingress.is_some() || pod.egress.is_some());
     let multicast = if status.allow_multicast {
-        "allowed"
+        "passes all policies; --allow-mcast=false blocks it for isolated pods"
     } else {
         "blocked for isolated pods"
     };
+    let everywhere =
+        (!status.own_pods_only).then(|| format!("{} in the cluster, ", status.cluster_pods));
     let mut lines = vec![
         format!("      Status: {state}"),
         format!("    Policies: {} in the cluster", status.cluster_policies),
         format!(
-            "        Pods: {} in the cluster, {} on this node, {} of those isolated",
-            status.cluster_pods,
+            "        Pods: {}{} on this node, {} of those isolated",
+            everywhere.unwrap_or_default(),
             status.pods.len(),
             isolated.count()
         ),
@@ -36,7 +38,7 @@ pub fn status(status: &Status, width_max: usize) -> String {
         format!("   Multicast: {multicast}"),
         format!("     Blocked: {} connection attempts", status.blocked),
     ];
-    if !status.current && status.cluster_pods == 0 {
+    if !status.current && status.cluster_pods == 0 && status.cluster_policies == 0 {
         let pods = status.pods.len();
         lines.splice(1..4, [format!("        Pods: {pods} on this node; the cluster's pods and policies are not known yet")]);
     }
@@ -83,13 +85,15 @@ pub fn explanation(explanation: &Explanation) -> String {
     let Explanation {
         port,
         allowed,
+        own_node,
         from,
         to,
         current,
     } = explanation;
-    let name = |end: &End| match &end.pod {
-        Some(pod) => format!("{pod} ({})", end.address),
-        None => end.address.clone(),
+    let name = |end: &End| match (&end.pod, &end.node) {
+        (Some(pod), _) => format!("{pod} ({})", end.address),
+        (None, Some(node)) => format!("node {node} ({})", end.address),
+        (None, None) => end.address.clone(),
     };
     let verdict = match (port, allowed) {
         (Some(port), true) => format!(", port {port}: allowed"),
@@ -100,12 +104,18 @@ pub fn explanation(explanation: &Explanation) -> String {
     let mut lines = vec![format!("{} -> {}{verdict}", name(from), name(to))];
     if from.address == to.address {
         lines.push("  no policy keeps a pod from reaching itself".to_owned());
+    } else if *own_node {
+        lines.push("  no policy separates a pod from its own node".to_owned());
     } else {
         lines.extend(side("egress", from));
         lines.extend(side("ingress", to));
     }
-    if !allowed && (from.pod.is_none() || to.pod.is_none()) {
-        lines.push("This does not hold for the pod's own node, which is always allowed. For a Service, ask about its pods.".to_owned());
+    if !allowed
+        && [from, to]
+            .iter()
+            .any(|it| it.pod.is_none() && it.node.is_none())
+    {
+        lines.push("This does not hold for an address of the pod's own node, which is always allowed. For a Service, ask about its pods.".to_owned());
     }
     if !current {
         lines.push(

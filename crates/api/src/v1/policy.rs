@@ -20,8 +20,11 @@ pub struct Status {
     pub allow_multicast: bool,
     /// The number of policies in the cluster.
     pub cluster_policies: usize,
-    /// The number of running pods in the cluster's pod network.
+    /// The number of running pods in the cluster's pod network; only those of this node if `own_pods_only`.
     pub cluster_pods: usize,
+    /// Whether the daemon has only the pods of its node. It watches the others only while the cluster has policies.
+    #[serde(default)]
+    pub own_pods_only: bool,
     /// The number of nftables rules on this node.
     pub rules: usize,
     /// The number of elements in their sets.
@@ -67,6 +70,9 @@ pub struct Explanation {
     pub port: Option<String>,
     /// Whether the connection is allowed. Without a port, whether it is allowed to any.
     pub allowed: bool,
+    /// Whether the ends are a pod and its own node, which no policy separates.
+    #[serde(default)]
+    pub own_node: bool,
     /// The source, with its egress policies.
     pub from: End,
     /// The destination, with its ingress policies.
@@ -80,6 +86,9 @@ pub struct Explanation {
 pub struct End {
     /// The pod, if the end is one.
     pub pod: Option<String>,
+    /// The Node, if the end is one.
+    #[serde(default)]
+    pub node: Option<String>,
     /// Its address.
     pub address: String,
     /// The policies that isolate it.

@@ -1,4 +1,4 @@
-//! The queries that peers send each other for `explain`, `doctor --peer` and the status page, and their replies
+//! The queries that peers send each other for `explain`, `doctor --peer`, the status page and network policy, and their replies
 //! (docs/protocol/extensions.md).
 
 use std::net::Ipv4Addr;
@@ -39,6 +39,21 @@ pub enum Query {
     Probe(Flow),
     /// Its [`Summary`].
     Summary,
+    /// Which of its pods have these addresses. The reply is a list of [`PodAddress`].
+    Pods(Vec<Ipv4Addr>),
+}
+
+/// An address of a Kubernetes pod, with the names that its runtime gave.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodAddress {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The pod's namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its UID.
+    pub uid: String,
 }
 
 /// The probes of one explanation.

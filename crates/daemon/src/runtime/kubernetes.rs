@@ -90,12 +90,13 @@ impl Kubernetes {
         if expose.is_empty() {
             expose.push(Wanted::In(None));
         }
+        let api = Arc::new(Api::new(Client::new(&options)));
         Ok(Some(Arc::new(Self {
-            api: Arc::new(Api::new(Client::new(&options))),
             policies: options
                 .policy
                 .clone()
-                .map(|settings| Policies::new(settings, &config.host.run_dir)),
+                .map(|settings| Policies::new(settings, &config.host.run_dir, &api)),
+            api,
             run_dir: config.host.run_dir.clone(),
             options,
             settings: Settings::of(config),
@@ -155,7 +156,7 @@ impl Kubernetes {
         all.extend(
             self.policies
                 .iter()
-                .flat_map(|it| it.start(&self.api, context)),
+                .flat_map(|it| it.start(&self.nodes, context)),
         );
         all
     }
@@ -198,6 +199,10 @@ impl RuntimeSource for Kubernetes {
     ) -> Option<BoxFuture<'static, Option<Explanation>>> {
         let explained = policies::routes::explanation(self.policies.clone()?, ends, port);
         Some(Box::pin(async { Some(explained.await.ok()?.0) }))
+    }
+
+    fn pods_at(&self, addresses: &[std::net::Ipv4Addr]) -> Option<Vec<api::v1::query::PodAddress>> {
+        self.policies.as_ref()?.pods_at(addresses)
     }
 
     fn conditions(&self) -> Vec<Condition> {

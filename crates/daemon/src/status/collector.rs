@@ -3,11 +3,13 @@
 //! Formatting thousands of peers takes a while. It runs on blocking threads, a few at a time, so that it does not delay
 //! the two threads that drive the node and serve requests.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::v1::policy::Explanation;
+use api::v1::query::PodAddress;
 use names::NamesSnapshot;
 use report::health::Condition;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -127,6 +129,12 @@ impl Collector {
         runtimes
             .find_map(|it| it.explain_policy(ends.map(str::to_owned), port.clone()))?
             .await
+    }
+
+    /// Returns those of the addresses that pods of this host have. `None` if no runtime can tell.
+    pub(crate) fn pods_at(&self, addresses: &[Ipv4Addr]) -> Option<Vec<PodAddress>> {
+        let mut runtimes = self.sources.runtimes.iter();
+        runtimes.find_map(|it| it.pods_at(addresses))
     }
 
     /// Reads the status without the topology, and formats it as metrics.

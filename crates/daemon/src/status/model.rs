@@ -152,6 +152,14 @@ pub(crate) trait RuntimeSource: Send + Sync {
     ) -> Option<BoxFuture<'static, Option<Explanation>>> {
         None
     }
+
+    /// Returns those of the addresses that the runtime's pods have. `None` if it cannot tell.
+    fn pods_at(
+        &self,
+        _addresses: &[std::net::Ipv4Addr],
+    ) -> Option<Vec<api::v1::query::PodAddress>> {
+        None
+    }
 }
 
 /// The facts that do not change while a daemon runs.

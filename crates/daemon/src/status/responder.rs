@@ -157,6 +157,7 @@ impl Responder {
             Query::Probe(flow) => {
                 serde_json::to_value(task::aside(move || traces::probe(&bridge, flow)).await.ok())
             }
+            Query::Pods(addresses) => serde_json::to_value(self.status.pods_at(&addresses)?),
             Query::Summary => {
                 serde_json::to_value(self.status.own(|status| summary(&status)).await.ok()?)
             }

@@ -247,6 +247,9 @@ fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option<Draft> {
     let (end, direction) = [(&policy.from, "egress"), (&policy.to, "ingress")][side];
     let step = |detail| Some(draft(stretch, "policy", &end.address, detail));
     let pod = end.pod.as_ref()?;
+    if policy.own_node {
+        return step(format!("no policy separates {pod} from its own node")).map(Draft::verified);
+    }
     let names = Vec::from_iter(end.policies.iter().map(|it| it.policy.as_str())).join(", ");
     match end.policies.iter().find(|it| it.allows) {
         None if end.policies.is_empty() => {

@@ -2,17 +2,20 @@
 //! (docs/internals/network-policy.md).
 //!
 //! ```text
-//!  three watches ─► inbox ─┐
+//!  watches ─► inbox ───────┐
 //!  CNI ADD ────────────────┼─► enforcer (one turn at a time, on a thread) ─► nftables
-//!  endpoints, nftables ────┘        └─► view ─► status, conditions, log of blocked connections
+//!  other nodes' answers ───┤        └─► view ─► status, conditions, log of blocked connections
+//!  endpoints, nftables ────┘
 //! ```
 
 mod admit;
 mod blocked;
 mod enforcer;
 mod inbox;
+mod lookup;
 pub(super) mod routes;
 mod saved;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,15 +23,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kube::node::Nodes;
 use kube::watch::{Changes, Resource, Watch};
-use policy::object::{NamespaceObject, PodObject, PolicyObject};
+use policy::lookup::Lookups;
+use policy::object::{NamespaceObject, PolicyObject};
 use policy::{Interface, Settings};
 use report::health::{Condition, Kind};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use super::client::Client;
-use super::follow::{Api, list, locked};
+use super::follow::{Api, complete, list, locked};
 use crate::base::clock;
 use crate::base::readiness::Readiness;
 use crate::base::task::{self, Task};
@@ -36,7 +41,7 @@ use crate::endpoint::Endpoints;
 use crate::runtime::Context;
 use crate::status::model::PolicyCounters;
 use enforcer::{Enforcer, View};
-use inbox::{Feed, Inbox};
+use inbox::Inbox;
 use saved::Saved;
 
 /// The interval between checks of what sends no notification, and between attempts after a failure.
@@ -55,57 +60,52 @@ pub(crate) struct Policies {
     hurry: Notify,
     view: watch::Sender<Arc<View>>,
     blocked: Mutex<policy::blocked::Counters>,
-    allows_multicast: bool,
+    lookups: Mutex<Lookups>,
+    has_lookups: Notify,
+    /// Whether the cluster has any policy, as far as is known.
+    has_policies: watch::Sender<bool>,
+    settings: Settings,
+    api: Arc<Api>,
 }
 
 impl Policies {
     /// Touches nothing yet, because another daemon may still run.
-    pub(super) fn new(settings: Settings, run_dir: &Path) -> Arc<Self> {
+    pub(super) fn new(settings: Settings, run_dir: &Path, api: &Arc<Api>) -> Arc<Self> {
         Arc::new(Self {
-            allows_multicast: settings.allows_multicast,
-            enforcer: Arc::new(Enforcer::new(settings, Saved::of(run_dir)).into()),
+            enforcer: Arc::new(Enforcer::new(settings.clone(), Saved::of(run_dir)).into()),
             inbox: Mutex::default(),
             has_mail: Notify::new(),
             hurry: Notify::new(),
             view: watch::Sender::default(),
             blocked: Mutex::default(),
+            lookups: Mutex::default(),
+            has_lookups: Notify::new(),
+            has_policies: watch::Sender::default(),
+            settings,
+            api: Arc::clone(api),
         })
     }
 
-    pub(super) fn start(self: &Arc<Self>, api: &Arc<Api>, context: &Context) -> [Task; 5] {
-        let (own, cluster, tasks) = (|| Arc::clone(self), || Arc::clone(api), &context.tasks);
+    pub(super) fn start(
+        self: &Arc<Self>,
+        nodes: &watch::Sender<Option<Arc<Nodes>>>,
+        context: &Context,
+    ) -> [Task; 9] {
+        let (own, tasks, endpoints) = (|| Arc::clone(self), &context.tasks, &context.endpoints);
         [
+            tasks.spawn("watching this node's pods", own().watch_own_pods()),
+            tasks.spawn("watching other nodes' pods", own().watch_other_pods()),
+            tasks.spawn("watching namespaces", own().watch_namespaces()),
+            tasks.spawn("watching policies", own().watch_policies()),
+            tasks.spawn("addresses of Nodes", own().follow_nodes(nodes.subscribe())),
             tasks.spawn(
-                "watching pods",
-                own().feed(cluster(), "watch the pods", |it| &mut it.pods),
+                "publishing the bridge address",
+                own().publish_bridge_address(nodes.subscribe(), endpoints.clone()),
             ),
-            tasks.spawn(
-                "watching namespaces",
-                own().feed(cluster(), "watch the namespaces", |it| &mut it.namespaces),
-            ),
-            tasks.spawn(
-                "watching policies",
-                own().feed(cluster(), "watch the NetworkPolicies", |it| {
-                    &mut it.policies
-                }),
-            ),
-            tasks.keep("network policy", own().enforce(context.endpoints.clone())),
+            tasks.keep("network policy", own().enforce(endpoints.clone())),
             tasks.spawn("blocked connections", own().report_blocked()),
+            tasks.spawn("looking up pods", own().look_up(context.driver.clone())),
         ]
-    }
-
-    async fn feed<R: Resource<Item: Send> + Send>(
-        self: Arc<Self>,
-        api: Arc<Api>,
-        activity: &'static str,
-        feed: fn(&mut Inbox) -> &mut Feed<R>,
-    ) {
-        let publish = |watch: &mut Watch<R>, is_live| {
-            if feed(&mut locked(&self.inbox)).update(watch, is_live, clock::now()) {
-                self.has_mail.notify_one();
-            }
-        };
-        api.follow(activity, &self.hurry, publish).await;
     }
 
     async fn enforce(self: Arc<Self>, endpoints: Endpoints) -> anyhow::Result<()> {
@@ -160,9 +160,9 @@ impl Policies {
         Arc::clone(&self.view.borrow())
     }
 
-    /// Returns whether all three watches deliver changes.
+    /// Returns whether all watches that matter deliver changes.
     fn is_current(&self) -> bool {
-        self.view().is_compiled && locked(&self.inbox).is_live(clock::now())
+        self.view().is_compiled && locked(&self.inbox).is_current(clock::now())
     }
 
     /// Waits until the policies have been compiled for the first time. Fails if they are not in the kernel.
@@ -213,8 +213,11 @@ pub(crate) async fn enforce_once(
     run_dir: &Path,
     interfaces: BTreeMap<String, Interface>,
 ) -> anyhow::Result<()> {
-    async fn all<R: Resource<Item: Send> + Send>(client: &Client) -> anyhow::Result<Changes<R>> {
-        let items = list::<R>(client)
+    async fn all<R: Resource<Item: Send> + Send>(
+        client: &Client,
+        watch: Watch<R>,
+    ) -> anyhow::Result<Changes<R>> {
+        let items = complete(client, watch)
             .await
             .with_context(|| format!("cannot list {}", R::PATH))?;
         Ok(items
@@ -222,12 +225,20 @@ pub(crate) async fn enforce_once(
             .map(|(key, item)| (key, Some(item)))
             .collect())
     }
-    let mail = inbox::Mail {
-        pods: all::<PodObject>(client).await?,
-        namespaces: all::<NamespaceObject>(client).await?,
-        policies: all::<PolicyObject>(client).await?,
+    let policies = all(client, Watch::<PolicyObject>::default()).await?;
+    let mut mail = inbox::Mail {
+        own_pods: all(client, kube::policy::pods_on(&settings.node)).await?,
+        namespaces: all(client, Watch::<NamespaceObject>::default()).await?,
+        policies,
+        nodes: Some(kube::policy::node_addresses(
+            &list::<kube::node::Object>(client).await?,
+        )),
         is_listed: true,
+        ..inbox::Mail::default()
     };
+    if !mail.policies.is_empty() {
+        mail.other_pods = all(client, kube::policy::pods_elsewhere(&settings.node)).await?;
+    }
     // What an earlier daemon saved is about other pods.
     Saved::of(run_dir).remove();
     let mut enforcer = Enforcer::new(settings, Saved::of(run_dir));

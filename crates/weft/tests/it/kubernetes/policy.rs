@@ -1,5 +1,6 @@
 //! NetworkPolicies in a real cluster.
 
+mod edges;
 mod evasion;
 mod faults;
 pub(super) mod probe;
@@ -78,10 +79,25 @@ impl Shop {
         [&web, &near, &far]
             .iter()
             .for_each(|pod| listener.wait_for(&pod.namespace, &db.address));
+        // Without any policy, a node has only its own pods, and still explains those of others.
+        assert!(
+            site.nodes[0]
+                .status("policy")
+                .contains("Pods: 2 on this node")
+        );
+        let told = site.nodes[0]
+            .weft(&["policy", "explain", "web", &far.address])
+            .ok();
+        let ends = format!(
+            "default/web ({}) -> default/far ({})",
+            web.address, far.address
+        );
+        assert!(told.starts_with(&ends), "{told}");
         let mut guide = Guide::new(include_str!("../../../../../docs/network-policy.md"))
             .only(|it| headings.contains(&it));
         site.run(&guide.take("Isolate a pod"));
         wait_until("the policy to arrive", || site.isolated() == ["default/db"]);
+        site.nodes[0].wait_status("policy", |it| it.contains("Status: enforcing\n"));
         Self {
             site,
             db,
@@ -146,7 +162,9 @@ impl Shop {
             "{told}"
         );
         assert!(
-            told.contains("Status: enforcing\n") && told.contains("Policies: 1 in"),
+            told.contains("Status: enforcing\n")
+                && told.contains("Multicast: passes all policies")
+                && told.contains("Policies: 1 in"),
             "{told}"
         );
         let told = n1
@@ -321,6 +339,7 @@ fn isolated_pods_stay_isolated_whatever_happens_to_the_daemon() {
         return;
     };
     let shop = Shop::open(site, "", &["Isolate a pod"]);
+    shop.check_edges();
     shop.check_faults();
     shop.site.run(&format!(
         "kubectl -n kube-system set env daemonset/weave-net EXPECT_NPC=0; {ROLLOUT}"

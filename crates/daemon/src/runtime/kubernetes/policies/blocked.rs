@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use linux::netlink::packet_log::PacketLog;
+use policy::Direction;
 use policy::blocked::{Blocked, LOG_GROUP, PACKET_BYTES};
 
 use super::Policies;
@@ -48,7 +49,20 @@ impl Policies {
         locked(&self.blocked).count(&blocked);
         let line = blocked.describe(self.view().pods.values());
         match blocked {
-            Blocked::Connection { from, .. } => {
+            Blocked::Connection {
+                direction,
+                from,
+                to,
+                ..
+            } => {
+                self.notice(
+                    *if direction == Direction::Ingress {
+                        from
+                    } else {
+                        to
+                    }
+                    .ip(),
+                );
                 log::because_of(Cause::Remote((*from.ip()).into(), None), || {
                     tracing::warn!("{line}")
                 });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use linux::netlink::conntrack::delete_entries_between;
 use linux::policy_tables::PolicyTables;
-use policy::{Compiler, Counts, Direction, Interface, LocalPod, Ruleset, Settings};
+use policy::{Compiler, Counts, Direction, Interface, LocalPod, PodName, Ruleset, Settings};
 
 use super::inbox::Mail;
 use super::saved::Saved;
@@ -110,22 +110,41 @@ impl Enforcer {
     pub(super) fn apply(
         &mut self,
         Mail {
-            pods,
+            own_pods,
+            other_pods,
+            forgets_other_pods,
             namespaces,
             policies,
+            nodes,
             is_listed,
         }: Mail,
     ) {
-        self.is_stale |= pods.len() + namespaces.len() + policies.len() > 0;
+        self.is_stale |= own_pods.len() + other_pods.len() + namespaces.len() + policies.len() > 0;
+        self.is_stale |= forgets_other_pods || nodes.is_some();
+        if let Some(nodes) = nodes {
+            self.compiler.set_nodes(nodes);
+        }
+        if forgets_other_pods {
+            self.compiler.forget_other_pods();
+        }
         self.is_listed = is_listed;
         namespaces
             .into_iter()
             .for_each(|(name, labels)| self.compiler.set_namespace(&name, labels));
-        pods.into_iter()
-            .for_each(|(key, pod)| self.compiler.set_pod(&key, pod));
+        for (is_local, pods) in [(true, own_pods), (false, other_pods)] {
+            pods.into_iter()
+                .for_each(|(key, pod)| self.compiler.set_pod_among(is_local, &key, pod));
+        }
         policies
             .into_iter()
             .for_each(|(key, policy)| self.compiler.set_policy(&key, policy));
+    }
+
+    /// Sets what other nodes say about their pods' addresses, and returns whether that has changed.
+    pub(super) fn set_reported(&mut self, reported: BTreeMap<Ipv4Addr, PodName>) -> bool {
+        let has_changed = self.compiler.set_reported(reported);
+        self.is_stale |= has_changed;
+        has_changed
     }
 
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &String> {

@@ -1,9 +1,12 @@
 //! The changes that the watches have received and the enforcer has not taken yet.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kube::watch::{Changes, Resource, Watch};
 use policy::object::{NamespaceObject, PodObject, PolicyObject};
+use policy::{NodeAddresses, Pod};
 
 /// How long a watch that was interrupted is given to deliver what it missed.
 const CATCH_UP: Duration = Duration::from_millis(250);
@@ -12,25 +15,44 @@ const RENEWAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    pub(super) pods: Feed<PodObject>,
+    pub(super) own_pods: Feed<PodObject>,
+    /// Filled only while the cluster has policies.
+    pub(super) other_pods: Feed<PodObject>,
     pub(super) namespaces: Feed<NamespaceObject>,
     pub(super) policies: Feed<PolicyObject>,
+    /// Whether the enforcer has pods of other nodes that no watch will remove.
+    forgets_other_pods: bool,
+    /// The pods of other nodes that were read one by one, before their list was complete.
+    unwatched: Changes<PodObject>,
+    has_unwatched: bool,
+    /// All Nodes, if they have changed.
+    nodes: Option<BTreeMap<String, NodeAddresses>>,
+    has_nodes: bool,
+    /// Whether any mail has had [`Mail::is_listed`].
+    was_listed: bool,
 }
 
 /// What one watch has delivered. A later change of an object replaces the earlier one, which bounds the size.
 pub(super) struct Feed<R: Resource> {
     changes: Changes<R>,
-    is_listed: bool,
+    /// The number of objects, once they have been listed.
+    count: Option<usize>,
     /// The period in which the watch has been up to date. It has no end while the watch lasts.
     live: Option<(Instant, Option<Instant>)>,
 }
 
-/// The changes of all three kinds.
+/// The changes of all kinds.
+#[derive(Default)]
 pub(super) struct Mail {
-    pub(super) pods: Changes<PodObject>,
+    pub(super) own_pods: Changes<PodObject>,
+    pub(super) other_pods: Changes<PodObject>,
+    /// Whether the pods of other nodes that earlier mail had are void.
+    pub(super) forgets_other_pods: bool,
+    pub(super) nodes: Option<BTreeMap<String, NodeAddresses>>,
     pub(super) namespaces: Changes<NamespaceObject>,
     pub(super) policies: Changes<PolicyObject>,
-    /// Whether every kind has been listed, so that the objects so far are the whole cluster.
+    /// Whether all that the rules need has been listed once. A cluster's first policy does not take that back: it isolates at
+    /// once, and admits the pods of other nodes when they have been listed.
     pub(super) is_listed: bool,
 }
 
@@ -38,7 +60,7 @@ impl<R: Resource> Default for Feed<R> {
     fn default() -> Self {
         Self {
             changes: Changes::<R>::new(),
-            is_listed: false,
+            count: None,
             live: None,
         }
     }
@@ -52,10 +74,14 @@ impl<R: Resource> Feed<R> {
             (_, true) => Some((now + CATCH_UP, None)),
             (live, false) => live.map(|(since, until)| (since, until.or(Some(now + RENEWAL)))),
         };
-        let (changes, was_listed) = (watch.take_changes(), self.is_listed);
-        self.is_listed = watch.items().is_some();
-        let has_news = !changes.is_empty() || self.is_listed != was_listed;
-        self.changes.extend(changes);
+        let (changes, before) = (watch.take_changes(), self.count);
+        self.count = watch.items().map(BTreeMap::len);
+        let has_news = !changes.is_empty() || self.count != before;
+        if self.changes.is_empty() {
+            self.changes = changes;
+        } else {
+            self.changes.extend(changes);
+        }
         has_news
     }
 
@@ -71,23 +97,124 @@ impl<R: Resource> Feed<R> {
 
 impl Inbox {
     pub(super) fn take(&mut self) -> Mail {
+        let counts = [
+            self.own_pods.count,
+            self.namespaces.count,
+            self.policies.count,
+        ];
+        self.was_listed |= counts.iter().all(Option::is_some)
+            && self.has_nodes
+            && (self.has_other_pods() || !self.has_policies());
+        let mut other_pods = std::mem::take(&mut self.unwatched);
+        if self.has_other_pods() {
+            other_pods = std::mem::take(&mut self.other_pods.changes);
+            self.forgets_other_pods |= std::mem::take(&mut self.has_unwatched);
+        }
         Mail {
-            pods: std::mem::take(&mut self.pods.changes),
+            own_pods: std::mem::take(&mut self.own_pods.changes),
+            other_pods,
+            forgets_other_pods: std::mem::take(&mut self.forgets_other_pods),
+            nodes: self.nodes.take(),
             namespaces: std::mem::take(&mut self.namespaces.changes),
             policies: std::mem::take(&mut self.policies.changes),
-            is_listed: self.pods.is_listed && self.namespaces.is_listed && self.policies.is_listed,
+            is_listed: self.was_listed,
         }
     }
 
-    /// Returns whether all watches are up to date.
+    pub(super) fn set_nodes(&mut self, nodes: BTreeMap<String, NodeAddresses>) {
+        (self.nodes, self.has_nodes) = (Some(nodes), true);
+    }
+
+    /// Adds a pod of another node until those have been listed. No watch would report the loss of its address, so it has that
+    /// only for as long as its node says so.
+    pub(super) fn add_unwatched(&mut self, pod: Pod) {
+        if !self.has_other_pods() {
+            let key = pod.key().to_owned();
+            self.unwatched
+                .insert(key, Some(Arc::new(pod.without_address())));
+            self.has_unwatched = true;
+        }
+    }
+
+    /// Takes the end of the watch of other nodes' pods.
+    pub(super) fn forget_other_pods(&mut self) {
+        (self.other_pods, self.forgets_other_pods) = (Feed::default(), true);
+    }
+
+    pub(super) const fn has_other_pods(&self) -> bool {
+        self.other_pods.count.is_some()
+    }
+
+    pub(super) fn has_policies(&self) -> bool {
+        self.policies.count.is_some_and(|count| count > 0)
+    }
+
+    /// Returns whether the watches that decide about the isolation of a new pod are up to date.
     pub(super) fn is_live(&self, now: Instant) -> bool {
-        self.pods.is_live(now) && self.namespaces.is_live(now) && self.policies.is_live(now)
+        self.own_pods.is_live(now) && self.namespaces.is_live(now) && self.policies.is_live(now)
+    }
+
+    /// Returns whether the peers that the policies admit are up to date as well.
+    pub(super) fn is_current(&self, now: Instant) -> bool {
+        self.is_live(now) && (self.other_pods.is_live(now) || !self.has_policies())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn list<R: Resource>(feed: &mut Feed<R>, items: &str) {
+        let mut watch = Watch::default();
+        let body = format!(r#"{{"metadata": {{"resourceVersion": "1"}}, "items": [{items}]}}"#);
+        watch.handle_data(body.as_bytes()).unwrap();
+        watch.handle_end(Ok(()), Duration::ZERO, 0);
+        feed.update(&mut watch, true, crate::base::clock::now());
+    }
+
+    #[test]
+    fn a_start_waits_for_the_pods_of_other_nodes_and_a_first_policy_does_not() {
+        const POLICY: &str = r#"{"metadata": {"name": "p"}}"#;
+        let started = |policies| {
+            let mut inbox = Inbox::default();
+            list(&mut inbox.own_pods, "");
+            list(&mut inbox.namespaces, "");
+            list(&mut inbox.policies, policies);
+            assert!(!inbox.take().is_listed);
+            inbox.set_nodes(BTreeMap::new());
+            inbox
+        };
+        let mut inbox = started(POLICY);
+        assert!(!inbox.take().is_listed);
+        list(&mut inbox.other_pods, "");
+        assert!(inbox.take().is_listed);
+
+        let (mut inbox, later) = (started(""), || crate::base::clock::now() + CATCH_UP);
+        assert!(inbox.take().is_listed && inbox.is_current(later()));
+        list(&mut inbox.policies, POLICY);
+        assert!(inbox.take().is_listed && inbox.is_live(later()) && !inbox.is_current(later()));
+    }
+
+    #[test]
+    fn a_pod_that_was_read_alone_has_no_address_and_gives_way_to_the_list() {
+        let pod = |status: &str| {
+            let text = format!(r#"{{"metadata": {{"name": "a"}}, "status": {{{status}}}}}"#);
+            serde_json::from_str::<PodObject>(&text)
+                .unwrap()
+                .pod()
+                .unwrap()
+        };
+        let mut inbox = Inbox::default();
+        inbox.add_unwatched(pod(r#""podIP": "10.0.0.1""#));
+        assert_eq!(inbox.take().other_pods["/a"], Some(Arc::new(pod(""))));
+        inbox.add_unwatched(pod(""));
+        list(&mut inbox.other_pods, "");
+        let mail = inbox.take();
+        assert!(mail.forgets_other_pods && mail.other_pods.is_empty());
+        inbox.add_unwatched(pod(""));
+        let mail = inbox.take();
+        assert!(!mail.forgets_other_pods && mail.other_pods.is_empty());
+    }
 
     #[test]
     fn a_renewed_watch_stays_live_and_an_interrupted_one_must_catch_up() {

@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::Policies;
 use crate::http::Refusal;
+use crate::runtime::kubernetes::follow::locked;
 
 type Shared = State<Option<Arc<Policies>>>;
 
@@ -42,13 +43,15 @@ async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
     let view = policies.view();
     let mut pods = Vec::from_iter(view.pods.values().map(pod));
     pods.sort_by(|a, b| a.name.cmp(&b.name));
+    let own_pods_only = !locked(&policies.inbox).has_other_pods();
     let problems = view.problems.clone().into_iter();
     Ok(Json(v1::Status {
         current: policies.is_current(),
         error: view.failure(),
-        allow_multicast: policies.allows_multicast,
+        allow_multicast: policies.settings.allows_multicast,
         cluster_policies: view.counts.policies,
         cluster_pods: view.counts.pods,
+        own_pods_only,
         rules: view.rules,
         elements: view.elements,
         blocked: policies.counters().blocked.0.values().sum(),
@@ -87,26 +90,37 @@ pub(crate) async fn explanation(
     [from, to]: [String; 2],
     port: Option<String>,
 ) -> Result<Json<v1::Explanation>, Refusal> {
+    let (one, other) = tokio::join!(policies.find(&from), policies.find(&to));
+    let failure = one.as_ref().and(other.as_ref()).err().cloned();
+    let more = Vec::from_iter([one, other].into_iter().flatten().flatten());
     let answer = policies.turn(move |enforcer| {
-        let explain = || enforcer.compiler.explain(&from, &to, port.as_deref());
+        let explain = || {
+            enforcer
+                .compiler
+                .explain_with(&more, &from, &to, port.as_deref())
+        };
         enforcer.view().is_compiled.then(explain)
     });
     let answer = answer.await.ok_or_else(|| {
         Refusal::unavailable("the daemon has not received the pods and policies from the API server yet; see 'weft status'")
     });
-    let answer = answer?.map_err(Refusal::bad)?;
+    let is_complete = failure.is_none();
+    let answer =
+        answer?.map_err(|why| failure.map_or_else(|| Refusal::bad(why), Refusal::unavailable))?;
     Ok(Json(v1::Explanation {
         port: answer.port,
         allowed: answer.is_allowed,
+        own_node: answer.is_own_node,
         from: end(answer.egress),
         to: end(answer.ingress),
-        current: policies.is_current(),
+        current: is_complete && policies.is_current(),
     }))
 }
 
 fn end(
     Side {
         pod,
+        node,
         address,
         policies,
     }: Side,
@@ -119,6 +133,7 @@ fn end(
     });
     v1::End {
         pod,
+        node,
         address: address.to_string(),
         policies: findings.collect(),
     }

@@ -1,0 +1,171 @@
+//! Asks other nodes which pods have the addresses that the API does not list, and answers them ([`policy::lookup`]).
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::v1::query::{PodAddress, Query};
+use futures_util::future::join_all;
+use policy::{Pod, PodName};
+use tokio::time::{sleep, timeout};
+use wire::PeerName;
+
+use super::Policies;
+use crate::base::{clock, task};
+use crate::cluster::driver::Handle;
+use crate::runtime::kubernetes::follow::locked;
+
+/// The pause between two rounds of questions.
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the API server may take to find a pod.
+const FIND_TIMEOUT: Duration = Duration::from_secs(3);
+/// The length limit of a namespace, a name and a UID together.
+const NAMES_BYTES_MAX: usize = 512;
+
+impl Policies {
+    /// Returns those of the addresses that this node's pods have. `None` until the pods are known.
+    pub(in crate::runtime::kubernetes) fn pods_at(
+        &self,
+        addresses: &[Ipv4Addr],
+    ) -> Option<Vec<PodAddress>> {
+        let view = self.view();
+        let found = view.pods.values().flat_map(|pod| {
+            let own = pod.interface.addresses.iter().map(|it| it.address());
+            own.filter(|it| addresses.contains(it))
+                .filter_map(|address| {
+                    let PodName {
+                        namespace,
+                        name,
+                        uid,
+                    } = pod.interface.pod.clone()?;
+                    Some(PodAddress {
+                        address,
+                        namespace,
+                        name,
+                        uid: uid?,
+                    })
+                })
+        });
+        (view.is_compiled || !view.pods.is_empty()).then(|| found.collect())
+    }
+
+    /// Notes that a connection with this address was blocked.
+    pub(super) fn notice(&self, address: Ipv4Addr) {
+        if self.settings.is_in_range(address) {
+            locked(&self.lookups).notice(address, clock::now());
+            self.has_lookups.notify_one();
+        }
+    }
+
+    pub(super) async fn look_up(self: Arc<Self>, driver: Handle) {
+        loop {
+            self.apply_answers().await;
+            if locked(&self.lookups).is_idle() {
+                self.has_lookups.notified().await;
+                continue;
+            }
+            let round = locked(&self.lookups).take_round(clock::now());
+            let questions = by_owner(&driver, &round).await.into_iter();
+            join_all(questions.map(|(peer, addresses)| self.ask(&driver, peer, addresses))).await;
+            // The next round goes on with the rest.
+            let _ = timeout(REPLY_TIMEOUT, self.fetch_missing(round)).await;
+            sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// After a cluster's first policy, listing all pods can take minutes. Meanwhile those that connect are read one by one.
+    async fn fetch_missing(&self, addresses: Vec<Ipv4Addr>) {
+        if addresses.is_empty() || locked(&self.inbox).has_other_pods() {
+            return;
+        }
+        let missing = self.turn(|enforcer| {
+            let names = addresses
+                .into_iter()
+                .filter_map(|it| enforcer.compiler.missing_pod(it));
+            Vec::from_iter(names.map(PodName::to_string))
+        });
+        for name in missing.await {
+            let pods = self.find(&name).await.into_iter().flatten();
+            pods.for_each(|pod| locked(&self.inbox).add_unwatched(pod));
+            self.has_mail.notify_one();
+        }
+    }
+
+    /// Asks the API server for a pod by its name or address, unless the daemon has all pods.
+    pub(super) async fn find(&self, pod: &str) -> Result<Vec<Pod>, String> {
+        let is_needed = self.view().is_compiled && !locked(&self.inbox).has_other_pods();
+        let request = kube::policy::find_pod(pod, |it| self.settings.is_in_range(it));
+        let Some(request) = request.filter(|_| is_needed) else {
+            return Ok(Vec::new());
+        };
+        let why = match timeout(FIND_TIMEOUT, self.api.client.call(&request)).await {
+            Ok(body) => match body.and_then(|body| kube::policy::found_pods(&body)) {
+                Ok(pods) => return Ok(pods),
+                Err(failure) => failure.to_string(),
+            },
+            Err(_) => "it does not answer".to_owned(),
+        };
+        Err(format!(
+            "cannot ask the API server for the pod {pod}: {why}"
+        ))
+    }
+
+    async fn ask(self: &Arc<Self>, driver: &Handle, peer: PeerName, addresses: Vec<Ipv4Addr>) {
+        let (asked, query) = (clock::now(), Query::Pods(addresses.clone()));
+        let reply = timeout(REPLY_TIMEOUT, driver.query(peer, query)).await;
+        let reply = reply
+            .ok()
+            .flatten()
+            .map(serde_json::from_value::<Vec<PodAddress>>);
+        let Some(Ok(mut pods)) = reply else { return };
+        pods.retain(|it| it.namespace.len() + it.name.len() + it.uid.len() <= NAMES_BYTES_MAX);
+        for address in addresses {
+            let pod = pods.iter().find(|it| it.address == address).cloned();
+            let name = pod.map(|it| PodName {
+                namespace: it.namespace,
+                name: it.name,
+                uid: Some(it.uid),
+            });
+            locked(&self.lookups).handle_answer(address, name, asked);
+        }
+        self.apply_answers().await;
+    }
+
+    /// Gives the enforcer the answers that still hold.
+    async fn apply_answers(self: &Arc<Self>) {
+        let own = Arc::clone(self);
+        self.turn(move |enforcer| {
+            let mut lookups = locked(&own.lookups);
+            lookups.retain(|it| enforcer.compiler.needs_lookup(it), clock::now());
+            if enforcer.set_reported(lookups.answers()) {
+                own.has_mail.notify_one();
+            }
+        })
+        .await;
+    }
+}
+
+/// Groups addresses by the peers that own their ranges. A peer gives its pods only addresses of its own ranges.
+async fn by_owner(driver: &Handle, addresses: &[Ipv4Addr]) -> BTreeMap<PeerName, Vec<Ipv4Addr>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    if addresses.is_empty() {
+        return groups;
+    }
+    let Ok(snapshot) = driver.snapshot().await else {
+        return groups;
+    };
+    let node = task::aside(move || snapshot.own_status(clock::now())).await;
+    for &address in addresses {
+        let mut ring = node
+            .ipam
+            .iter()
+            .flat_map(|ipam| ipam.entries.iter().flatten());
+        let owner = ring.find(|entry| address.to_bits().wrapping_sub(entry.token) < entry.size);
+        if let Some(owner) = owner.filter(|it| it.peer != node.mesh.name) {
+            groups.entry(owner.peer).or_default().push(address);
+        }
+    }
+    groups
+}

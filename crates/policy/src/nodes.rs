@@ -1,0 +1,36 @@
+//! The two addresses of each node. A node connects to pods from its address on the bridge, but people write its Node's
+//! address in an `ipBlock`.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+/// The addresses of a Node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeAddresses {
+    /// The address in its status.
+    pub address: Option<Ipv4Addr>,
+    /// Its address in the pod network, if its daemon has published that.
+    pub bridge: Option<Ipv4Addr>,
+}
+
+/// The address of a node's Node, by its address on the bridge.
+pub(crate) type Bridges = BTreeMap<Ipv4Addr, Ipv4Addr>;
+
+/// Returns the bridge addresses that count as their Nodes. A Node can keep an address that it has lost, so none counts that
+/// two Nodes have, or that is not `is_free` of pods.
+pub(crate) fn bridges(
+    nodes: &BTreeMap<String, NodeAddresses>,
+    is_free: impl Fn(Ipv4Addr) -> bool,
+) -> Bridges {
+    let mut all = BTreeMap::new();
+    for node in nodes.values() {
+        if let Some(bridge) = node.bridge.filter(|it| is_free(*it)) {
+            all.entry(bridge)
+                .and_modify(|address| *address = None)
+                .or_insert(node.address);
+        }
+    }
+    let all = all.into_iter();
+    all.filter_map(|(bridge, address)| Some((bridge, address?)))
+        .collect()
+}
