@@ -20,6 +20,7 @@ pub mod registry;
 pub mod request;
 pub mod ring;
 pub mod settings;
+pub mod strays;
 pub mod watch;
 
 /// The namespace of Weft's objects.

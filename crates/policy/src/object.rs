@@ -91,6 +91,11 @@ impl Pod {
         self.names[self.ends[2] as usize..] == *node
     }
 
+    /// Returns its address, unless it is being deleted and may have lost that already.
+    pub fn lasting_address(&self) -> Option<Ipv4Addr> {
+        self.address.filter(|_| !self.is_terminating)
+    }
+
     /// Returns the pod as the API has it before its address is reported.
     pub fn without_address(self) -> Self {
         Self {

@@ -144,6 +144,7 @@ impl Kubernetes {
                 own().check_proxy(self.bridge.clone()),
             ),
             tasks.spawn("CNI files", own().keep_cni_files()),
+            tasks.spawn("checking pods", own().check_pods(context.endpoints.clone())),
             tasks.keep(
                 "watching this Node",
                 own().wait_for_discard(Arc::clone(&context.store)),

@@ -114,6 +114,9 @@ catalogue! {
     /// The CNI files of a Kubernetes node keep pods from getting Weft's network, or a part of it.
     CniFilesWrong, "cni-files-wrong", Warning,
         "correct the node's CNI files; Weft notices within ten seconds";
+    /// A pod of this node got its interface from another plugin.
+    PodBypassesPlugin, "pod-bypasses-plugin", Warning,
+        "check that the runtime uses the directories given as --cni-bin-dir and --cni-conf-dir, and then delete the pod";
     /// The rules of network policy are not in the kernel as they should be.
     PolicyRulesFailed, "policy-rules-failed", Critical,
         "fix the cause; until then this node refuses new pods that need these rules";

@@ -1,19 +1,29 @@
-//! Periodic checks of what surrounds the daemon: the ranges of Services, kube-proxy's settings, and the node's CNI files.
+//! Periodic checks of what surrounds the daemon: the ranges of Services, kube-proxy's settings, the node's CNI files, and its pods.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use host::ManagedId;
 use kube::ranges::{self, PROXY_PORT, ProxySettings};
 use kube::request::part_of;
+use kube::strays::{Source, Strays};
+use kube::watch::Watch;
+use policy::object::PodObject;
 use report::health::Kind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use wire::Cidr;
 
+use super::follow::locked;
 use super::{Kubernetes, random};
 use crate::base::{clock, task};
+use crate::endpoint::Endpoints;
 
+const WATCHING_PODS: &str = "watch the addresses of the pods";
 /// The interval between checks on the node, and the shortest one between requests for the ranges of Services.
 const LOCAL_PERIOD: Duration = Duration::from_secs(5);
 const SERVICES_PERIOD: Duration = Duration::from_secs(600);
@@ -74,6 +84,47 @@ impl Kubernetes {
             self.set_findings(Kind::CniFilesWrong, task::aside(move || reconcile()).await);
             sleep(LOCAL_PERIOD).await;
         }
+    }
+
+    /// Compares the addresses of this node's pods with the allocations. It has a watch of its own, because policy may be off.
+    pub(super) async fn check_pods(self: Arc<Self>, endpoints: Endpoints) {
+        let (pods, never) = (Mutex::new(Vec::new()), Notify::new());
+        let publish = |watch: &mut Watch<PodObject>, _| {
+            if !watch.take_changes().is_empty() {
+                let all = watch.items().into_iter().flatten();
+                *locked(&pods) = all
+                    .filter_map(|(key, pod)| Some((key.clone(), pod.lasting_address()?)))
+                    .collect();
+            }
+        };
+        let compare = async {
+            let mut strays = Strays::default();
+            while let Ok(holdings) = endpoints.ask(ipam::List).await {
+                let mut held = BTreeMap::new();
+                for holding in holdings {
+                    let source = ManagedId::parse(&holding.ident)
+                        .map_or(Source::Foreign, |_| Source::Plugin);
+                    held.extend(holding.cidrs.iter().map(|it| (it.address(), source)));
+                }
+                let source = |address: Ipv4Addr| match held.get(&address) {
+                    Some(source) => *source,
+                    None if Cidr::from(self.range).contains(address.into()) => Source::Unknown,
+                    None => Source::Foreign,
+                };
+                let mut known: Vec<(String, Ipv4Addr)> = locked(&pods).clone();
+                // A pod that was deleted unnoticed would look like a stray.
+                if locked(&self.api.failures).contains_key(WATCHING_PODS) {
+                    known.clear();
+                }
+                let judged = known
+                    .iter()
+                    .map(|(key, address)| (key.as_str(), *address, source(*address)));
+                self.set_findings(Kind::PodBypassesPlugin, strays.update(judged, clock::now()));
+                sleep(LOCAL_PERIOD).await;
+            }
+        };
+        let watch = kube::policy::pods_on(&self.options.node);
+        tokio::join!(self.api.run(watch, WATCHING_PODS, &never, publish), compare);
     }
 }
 

@@ -35,9 +35,10 @@ pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
             .expect("it starts")
     };
     n1.run("mv /opt/cni/bin/portmap /opt/cni/");
-    n2.run(r#"mkdir -p /etc/cni/net.d; echo '{"cniVersion": "1.0.0", "name": "old", "type": "bridge"}' >/etc/cni/net.d/05-old.conf"#);
+    n2.run(r#"mkdir -p /etc/cni/net.d; echo '{"cniVersion": "1.0.0", "name": "old", "type": "bridge", "ipam": {"type": "host-local", "subnet": "10.250.0.0/24"}}' >/etc/cni/net.d/05-old.conf"#);
     start_proxy("--cluster-cidr 10.244.0.0/16");
     install();
+    site.create(&[site.pod_object("stray", "n2")]);
     wait_described(site, "n1", "CniFilesWrong.*no plugin portmap");
     wait_described(site, "n2", "CniFilesWrong.*05-old.conf");
     wait_described(
@@ -46,7 +47,11 @@ pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
         "KubeProxyHidesClients.*--cluster-cidr 10.244.0.0/16",
     );
     wait_reasons(site, ["WeaveIsUp"; 3]);
+    wait_summary(&site.nodes[1], |status| {
+        status.contains("the pod default/stray at 10.250.0.")
+    });
 
+    site.run("kubectl delete pod stray");
     n1.run("mv /opt/cni/portmap /opt/cni/bin/");
     n2.run("rm /etc/cni/net.d/* /opt/cni/bin/weft-cni");
     start_proxy("");
