@@ -43,9 +43,8 @@ pub fn may_seed(
     (reached, size): (usize, Size),
 ) -> Result<Vec<String>, Wait> {
     let rings = registry.rings().into_iter();
-    let holders =
-        rings.filter_map(|(node, has_ring)| (has_ring && node != own).then(|| node.to_owned()));
-    let holders = Vec::from_iter(holders);
+    let holders = rings.filter(|(node, has_ring)| *has_ring && *node != own);
+    let holders = Vec::from_iter(holders.map(|(node, _)| node.to_owned()));
     if let Some(holder) = holders.iter().find(|it| nodes.contains_key(*it)) {
         return Err(Wait::Exists(holder.clone()));
     }

@@ -150,14 +150,14 @@ fn an_observer_seeds_the_ring_on_request_and_never_a_second_one() {
         ..config(n, "10.32.0.0/12")
     });
     let tickets = Vec::from_iter((1..=60).map(|n| (n, c.ask(n, allocate("a")))));
-    assert_eq!(c.get(2, ipam::Request::Seed), Ok(Answer::Done));
+    assert_eq!(c.get(2, Request::Seed), Ok(Answer::Done));
     c.pass_secs(1);
     for (n, ticket) in tickets {
         assert!(matches!(c.answer(n, ticket), Some(Ok(Answer::Address(_)))));
     }
     assert_eq!(c.status(2).hoarders, []);
     let ring = c.ring(3);
-    assert_eq!(c.get(3, ipam::Request::Seed), Ok(Answer::Done));
+    assert_eq!(c.get(3, Request::Seed), Ok(Answer::Done));
     assert_eq!(c.ring(3), ring);
 }
 

@@ -292,6 +292,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Returns the time in the format of the API server.
+pub(crate) fn timestamp() -> String {
+    clock::Calendar::from_unix(clock::unix_time()).rfc3339()
+}
+
 /// Returns a number for jitter.
 pub(crate) fn random() -> u64 {
     crate::base::random::bytes().map_or(0, u64::from_le_bytes)

@@ -13,10 +13,11 @@ use report::health::{Condition, Kind};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::client::timestamp;
 use super::follow::locked;
 use super::prepare::reached;
 use super::{Kubernetes, nodes, random};
-use crate::base::clock::{self, Calendar};
+use crate::base::clock;
 use crate::base::task;
 use crate::cluster::driver::Handle;
 
@@ -38,11 +39,6 @@ const DISABLING: [Kind; 4] = [
     Kind::BridgeNotOurs,
     Kind::BridgeFull,
 ];
-
-/// Returns the time in the format of the API server.
-pub(crate) fn timestamp() -> String {
-    Calendar::from_unix(clock::unix_time()).rfc3339()
-}
 
 impl Kubernetes {
     /// Keeps the Node's condition true to the node's state. The backoff limits a fight with another controller.
