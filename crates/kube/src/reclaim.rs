@@ -80,6 +80,8 @@ pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) ->
     }
     if let Some(Ok(deleted)) = view.may_seed(registry) {
         let mut claimed = registry.clone();
+        // Their ring is gone, so they have nothing to reclaim, and they may fill the list.
+        claimed.remove_nodes(&deleted);
         claimed.add(view.own, true);
         return Step::Seed(claimed, deleted);
     }

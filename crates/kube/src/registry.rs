@@ -3,7 +3,7 @@
 //!
 //! Every write carries the resource version that was read, so the API server refuses it if another came between.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -175,6 +175,12 @@ impl Registry {
     pub(crate) fn remove(&mut self, peer: PeerName) {
         let entries = self.list.peers.get_or_insert_default();
         entries.retain(|entry| entry.peer_name.parse().ok() != Some(peer));
+    }
+
+    pub(crate) fn remove_nodes(&mut self, nodes: &[String]) {
+        let nodes = BTreeSet::from_iter(nodes);
+        let entries = self.list.peers.get_or_insert_default();
+        entries.retain(|entry| !nodes.contains(&entry.node_name));
     }
 
     /// Returns whether a peer may have been removed while it did not run, so that its stored ring must not be used.

@@ -158,3 +158,19 @@ fn nodes_count_whatever_their_addresses_but_not_those_of_another_system() {
     assert!(decide(2, Size::Nodes).is_ok() && decide(1, Size::Given(1)).is_ok());
     assert!(decide(2, Size::Given(4)).is_err());
 }
+
+#[test]
+fn a_new_ring_makes_room_in_a_list_of_deleted_nodes() {
+    let mut world = World::default();
+    world.join();
+    (0..2).for_each(|_| world.step(0));
+    world.join();
+    (world.machines[0].ring, world.machines[0].side) = (None, true);
+    world.nodes.remove("n0");
+    (0..2).for_each(|_| world.step(1));
+    let registry = Registry::parse(Ok(world.stored.unwrap().to_string().into_bytes())).unwrap();
+    assert_eq!(
+        (world.rings, Vec::from_iter(registry.rings())),
+        (2, vec![("n1", true)])
+    );
+}

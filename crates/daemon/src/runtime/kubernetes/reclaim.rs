@@ -12,7 +12,7 @@ use kube::request::{Backoff, Failure, optional, part_of};
 use tokio::time::sleep;
 use wire::PeerName;
 
-use super::follow::locked;
+use super::follow::{list, locked};
 use super::{Kubernetes, random};
 use crate::base::clock;
 use crate::base::store::Store;
@@ -150,36 +150,34 @@ impl Reclaimer {
         Ok(reclaim::decide(registry, view, self.removed))
     }
 
-    /// Asks the API server whether all these Nodes are deleted, and pauses if one is not.
-    async fn are_deleted(&mut self, nodes: &[String]) -> Result<bool, Failure> {
-        for name in nodes {
-            if optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?
-                .is_some()
-            {
+    async fn seed(&mut self, claimed: &Registry, deleted: &[String]) -> anyhow::Result<()> {
+        let client = &self.kubernetes.api.client;
+        if !deleted.is_empty() {
+            let nodes = list::<Object>(client).await?;
+            if deleted.iter().any(|name| nodes.contains_key(name)) {
                 sleep(self.backoff.next(None, random())).await;
-                return Ok(false);
+                return Ok(());
             }
         }
-        Ok(true)
-    }
-
-    async fn seed(&mut self, claimed: &Registry, deleted: &[String]) -> anyhow::Result<()> {
-        if self.are_deleted(deleted).await? {
-            self.kubernetes.api.client.call(&claimed.put()).await?;
-            match self.endpoints.ask(Seed).await {
-                Ok(()) => tracing::info!("no Node had an address ring, so this one created it"),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot create the address ring, will retry");
-                    sleep(self.backoff.next(None, random())).await;
-                }
+        client.call(&claimed.put()).await?;
+        match self.endpoints.ask(Seed).await {
+            Ok(()) => tracing::info!("no Node had an address ring, so this one created it"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot create the address ring, will retry");
+                sleep(self.backoff.next(None, random())).await;
             }
         }
         Ok(())
     }
 
     async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
-        if !self.are_deleted(nodes).await? {
-            return Ok(());
+        for name in nodes {
+            if optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?
+                .is_some()
+            {
+                sleep(self.backoff.next(None, random())).await;
+                return Ok(());
+            }
         }
         let request = TakeOver {
             peer: peer.to_string(),
