@@ -42,6 +42,16 @@ pub struct Node {
     pub discards_ring: bool,
 }
 
+impl Node {
+    /// Returns whether it had an address ring when its condition was set.
+    pub const fn has_had_ring(&self) -> bool {
+        matches!(
+            self.network,
+            Some(Network::Up | Network::Isolated | Network::OtherRing)
+        )
+    }
+}
+
 /// The state of a node's pod network. In every state but `Up`, Kubernetes taints the Node with `NoSchedule`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {

@@ -1,6 +1,6 @@
 //! Decides whether this node is cut off from the cluster, by comparing the mesh with the Nodes.
 
-use crate::node::{Network, Nodes};
+use crate::node::Nodes;
 
 /// How many other nodes this one reaches, and how many it should.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,14 +13,9 @@ impl Reach {
     /// Compares the number of other peers that the node `own` has `reached` with the other Nodes that are ready and have a ring.
     pub fn new(nodes: &Nodes, own: &str, reached: usize) -> Self {
         // Isolated nodes count too. Otherwise nodes that all lack each other would take turns in looking healthy.
-        let running = nodes.iter().filter(|(name, node)| {
-            *name != own
-                && node.is_ready
-                && matches!(
-                    node.network,
-                    Some(Network::Up | Network::Isolated | Network::OtherRing)
-                )
-        });
+        let running = nodes
+            .iter()
+            .filter(|(name, node)| *name != own && node.is_ready && node.has_had_ring());
         Self {
             reached,
             expected: running.count(),
@@ -52,7 +47,7 @@ impl std::fmt::Display for Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Node;
+    use crate::node::{Network, Node};
 
     fn reach(others: &[(bool, Option<Network>)], reached: usize) -> Reach {
         let all = [(true, Some(Network::Up))]

@@ -42,7 +42,12 @@ pub fn may_seed(
     own: &str,
     (reached, size): (usize, Size),
 ) -> Result<Vec<String>, Wait> {
-    let rings = registry.rings().into_iter();
+    let mut rings = registry.rings();
+    // The ConfigMap may have been deleted, or be too full for a Node.
+    for (name, _) in nodes.iter().filter(|(_, node)| node.has_had_ring()) {
+        rings.entry(name).or_insert(true);
+    }
+    let rings = rings.into_iter();
     let holders = rings.filter(|(node, has_ring)| *has_ring && *node != own);
     let holders = Vec::from_iter(holders.map(|(node, _)| node.to_owned()));
     if let Some(holder) = holders.iter().find(|it| nodes.contains_key(*it)) {

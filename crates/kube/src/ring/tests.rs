@@ -174,3 +174,17 @@ fn a_new_ring_makes_room_in_a_list_of_deleted_nodes() {
         (2, vec![("n1", true)])
     );
 }
+
+#[test]
+fn a_working_node_that_is_not_listed_has_the_ring_until_it_says_otherwise() {
+    let mut world = World::default();
+    (0..3).for_each(|_| world.join());
+    world.nodes.get_mut("n0").unwrap().network = Some(crate::node::Network::Up);
+    for machine in &mut world.machines {
+        (machine.nodes, machine.side) = (world.nodes.clone(), machine.own.node == "n0");
+    }
+    (0..6).for_each(|_| world.step(1));
+    assert_eq!(world.rings, 0);
+    [0, 0, 1, 1].into_iter().for_each(|index| world.step(index));
+    assert_eq!(world.rings, 1);
+}
