@@ -91,7 +91,7 @@ pub struct KubernetesOptions {
     pub is_standby: bool,
     /// Whether the start went ahead without learning from the API server if this peer was removed.
     pub is_unchecked: bool,
-    /// Whether the daemon of another pod gave way for this one.
+    /// Whether the daemon of another pod gave way for this one, and can take the node back.
     pub follows_daemon: bool,
     /// The size of a new cluster, if the API server decides who creates the ring.
     pub founders: Option<kube::ring::Size>,

@@ -6,6 +6,7 @@
 mod admission;
 
 use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -27,6 +28,8 @@ use crate::runtime::kubernetes::{self, Client, GIVE_WAY_ROUTE, Kubernetes, PodSt
 
 /// The variable that is set for a process that has given way.
 pub const STANDBY_VARIABLE: &str = "WEFT_KUBE_STANDBY";
+/// The file in the run directory that a pod locks while it stands by.
+const STANDBY_FILE: &str = "weft.standby";
 /// How long no daemon must have run before a process that stands by starts one.
 const STANDBY_PATIENCE: Duration = Duration::from_secs(3);
 /// The same for a pod that has given the node back, so that the previous pod comes first.
@@ -106,10 +109,15 @@ async fn try_lock(host: &HostOptions) -> anyhow::Result<Option<Lock>> {
 
 async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     tracing::info!("another pod runs this node's daemon; standing by in case it ends");
-    let patience = if PodState::read() == PodState::Standby {
-        STANDBY_PATIENCE
+    let (patience, _announced) = if PodState::read() == PodState::Standby {
+        let file = File::create(host.run_dir.join(STANDBY_FILE));
+        // Without the lock, only a new pod whose daemon has restarted does not know of this one.
+        (
+            STANDBY_PATIENCE,
+            file.ok().filter(|it| it.lock_shared().is_ok()),
+        )
     } else {
-        FAILED_PATIENCE
+        (FAILED_PATIENCE, None)
     };
     let mut last_seen = clock::now();
     loop {
@@ -122,16 +130,17 @@ async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     }
 }
 
-/// Returns the lock, and whether a daemon gave way for it.
+/// Returns the lock, and whether a daemon gave way for it or stands by.
 async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(Lock, bool)> {
-    if settings.switches_encryption() && has_daemon_with_peers(host).await {
-        // The previous pod could not get the node back, because encryption is never turned off unasked.
-        PodState::wait(
-            "this pod turns encryption on or off, which would cut its node off from the others: replace all pods at once with \
-             'kubectl -n kube-system delete pods -l name=weave-net'".to_owned(),
-        );
+    let targets = targets_of_daemon(host).await;
+    if (targets.is_some() || has_standby(host))
+        && let Some(why) = settings.refuse_takeover(targets.is_none_or(|it| !it.trim().is_empty()))
+    {
+        PodState::wait(why);
         loop {
-            if let Some(lock) = try_lock(host).await? {
+            if !has_standby(host)
+                && let Some(lock) = try_lock(host).await?
+            {
                 return Ok((lock, false));
             }
             sleep(STANDBY_POLL_PERIOD).await;
@@ -149,7 +158,7 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
             Err(RequestError::Connect { .. }) => {}
         }
         if let Some(lock) = try_lock(host).await? {
-            return Ok((lock, was_asked));
+            return Ok((lock, was_asked || has_standby(host)));
         }
         attempts += 1;
         if attempts == 10 {
@@ -159,10 +168,17 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
     }
 }
 
-async fn has_daemon_with_peers(host: &HostOptions) -> bool {
+/// Returns the peers of the running daemon, one on each line, or `None` if no daemon answers.
+async fn targets_of_daemon(host: &HostOptions) -> Option<String> {
     let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
     let targets = task::aside(move || daemon.probe("/status/targets", TARGETS_TIMEOUT)).await;
-    targets.is_ok_and(|it| !it.body.trim().is_empty())
+    targets.ok().map(|it| it.body)
+}
+
+/// Returns whether a pod whose daemon was ready stands by.
+fn has_standby(host: &HostOptions) -> bool {
+    let file = File::open(host.run_dir.join(STANDBY_FILE));
+    file.is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
 /// Ends the process without stopping the kernel's forwarding. With `stands_by`, it runs its program again.

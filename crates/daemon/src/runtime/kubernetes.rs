@@ -127,6 +127,7 @@ impl Kubernetes {
                 "preparing the node",
                 own().prepare_node(context.endpoints.clone(), context.driver.clone()),
             ),
+            tasks.spawn("giving the node back", own().give_back_on_fault()),
             tasks.spawn("watching Nodes", own().watch_nodes()),
             tasks.spawn(
                 "connecting to Nodes",
@@ -231,8 +232,7 @@ async fn ready(State(kubernetes): State<Arc<Kubernetes>>) -> Response {
     if kubernetes.is_ready.load(Ordering::Acquire) {
         return text(StatusCode::OK, "ready\n".to_owned());
     }
-    let why = locked(&kubernetes.obstacle).clone();
-    let why = why.or_else(|| locked(&kubernetes.api.failures).values().next().cloned());
+    let why = kubernetes.fault();
     text(
         StatusCode::SERVICE_UNAVAILABLE,
         format!("{}\n", why.as_deref().unwrap_or("starting")),

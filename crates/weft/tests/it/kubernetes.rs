@@ -237,28 +237,8 @@ fn change_the_passphrase(site: &Site, guide: &mut Guide, [from, to]: [&Pod; 2]) 
     );
 }
 
-#[test]
-fn the_guide_gives_an_encrypted_network_that_survives_updates() {
-    let Some(site) = Lab::encrypted().and_then(Site::new) else {
-        return;
-    };
-    let mut guide = guide(&["Install", "Check", "Change the passphrase", "Upgrade"]);
-    for node in &site.cluster.nodes {
-        node.run("iptables -P FORWARD DROP");
-    }
-    health::with_wrong_surroundings(&site, || drop(site.run(&guide.take("Install"))));
-    let workload = Workload::start(&site);
-    workload.check_both_modes();
-    workload.check_weave_command();
-    assert!(
-        site.run(&guide.take("Check"))
-            .contains("Encryption: enabled")
-    );
-    let [from, to] = workload.pods_on_two_nodes();
-    change_the_passphrase(&site, &mut guide, [from, to]);
-    site.roll(from, to);
-
-    // A pod with a mistake in its settings leaves the old one in place.
+/// A pod with a mistake in its settings leaves the old one in place.
+fn make_mistakes(site: &Site, from: &Pod, to: &Pod) {
     let set = "kubectl -n kube-system set env daemonset/weave-net";
     for (mistake, message) in [
         ("IPALLOC_RANGE=10.32.0.0/11", "pods use 10.32.0.0/12"),
@@ -289,6 +269,43 @@ fn the_guide_gives_an_encrypted_network_that_survives_updates() {
             mistake.split('=').next().unwrap()
         ));
     }
+    site.run(&format!("{set} HOSTNAME=typo"));
+    let logs = "kubectl -n kube-system logs -l name=weave-net";
+    site.cluster
+        .control
+        .wait(&format!("{logs} | grep 'but HOSTNAME is'"))
+        .unwrap();
+    site.run(&format!(
+        "kubectl -n kube-system rollout undo daemonset/weave-net; {ROLLOUT}"
+    ));
+    site.cluster
+        .control
+        .wait("test $(kubectl -n kube-system get pods -o name | wc -l) = 3")
+        .unwrap();
+}
+
+#[test]
+fn the_guide_gives_an_encrypted_network_that_survives_updates() {
+    let Some(site) = Lab::encrypted().and_then(Site::new) else {
+        return;
+    };
+    let mut guide = guide(&["Install", "Check", "Change the passphrase", "Upgrade"]);
+    for node in &site.cluster.nodes {
+        node.run("iptables -P FORWARD DROP");
+    }
+    health::with_wrong_surroundings(&site, || drop(site.run(&guide.take("Install"))));
+    let workload = Workload::start(&site);
+    workload.check_both_modes();
+    workload.check_weave_command();
+    assert!(
+        site.run(&guide.take("Check"))
+            .contains("Encryption: enabled")
+    );
+    let [from, to] = workload.pods_on_two_nodes();
+    change_the_passphrase(&site, &mut guide, [from, to]);
+    site.roll(from, to);
+
+    make_mistakes(&site, from, to);
     let refused = site
         .cluster
         .control

@@ -58,11 +58,9 @@ impl Kubernetes {
                 let has_news = written
                     .as_ref()
                     .is_none_or(|(old, at)| *old != message && now >= *at + MESSAGE_PERIOD);
-                match network {
-                    Network::Up => own.network != Some(network),
-                    _ if own.is_network_up && !has_lasted => false,
-                    _ => own.network != Some(network) || has_news,
-                }
+                let is_fault = network != Network::Up;
+                let may_pass = is_fault && own.is_network_up && !has_lasted;
+                !may_pass && (own.network != Some(network) || is_fault && has_news)
             });
             let mut pause = if network == Network::Up {
                 PERIOD_UP
@@ -95,7 +93,7 @@ impl Kubernetes {
         let reached = reached(driver).await?;
         let conditions = conditions.borrow().clone();
         if !self.is_prepared.load(Ordering::Acquire) {
-            let why = locked(&self.obstacle).clone();
+            let why = self.fault();
             return Ok((
                 Network::Down,
                 why.unwrap_or_else(|| "Weft is starting".to_owned()),
@@ -168,11 +166,13 @@ fn delay(kind: Kind) -> Duration {
     ];
     // Every node sees these of a node that reboots, and Kubernetes reports that by itself.
     let is_about_peer = [Kind::TcpBlocked, Kind::PeerNotListening];
-    Duration::from_secs(match kind {
-        _ if is_certain.contains(&kind) => 0,
-        _ if is_about_peer.contains(&kind) => 60,
-        _ => 15,
-    })
+    if is_certain.contains(&kind) {
+        Duration::ZERO
+    } else if is_about_peer.contains(&kind) {
+        Duration::from_secs(60)
+    } else {
+        Duration::from_secs(15)
+    }
 }
 
 /// Formats a condition, with another remedy where the usual one names commands that do not apply to a pod.

@@ -17,9 +17,10 @@ use crate::endpoint::{Endpoints, Request};
 
 /// The interval between attempts to make the node ready.
 const PREPARE_PAUSE: Duration = Duration::from_millis(500);
-/// How long a daemon may lack its peers before that is a health condition, and before it gives the node back to the previous pod.
+/// How long a daemon may lack its peers before that is a health condition.
 const PEERING_QUIET: Duration = Duration::from_secs(5);
-const PEERING_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a fault may keep a new daemon from being ready before it gives the node back to the previous pod.
+const FAULT_PATIENCE: Duration = Duration::from_secs(25);
 
 impl Kubernetes {
     pub(super) async fn prepare_node(self: Arc<Self>, endpoints: Endpoints, driver: Handle) {
@@ -42,7 +43,38 @@ impl Kubernetes {
         tracing::info!(node = self.options.node, "the node is ready for pods");
     }
 
+    /// Gives the node back to the previous pod if a fault keeps this one from being ready. A long list of pods is no fault.
+    pub(super) async fn give_back_on_fault(self: Arc<Self>) {
+        let mut since = None;
+        while self.options.follows_daemon && !self.is_ready.load(Ordering::Acquire) {
+            let (fault, now) = (self.fault(), clock::now());
+            since = fault.as_ref().map(|_| since.unwrap_or(now));
+            if let Some(fault) =
+                fault.filter(|_| since.is_some_and(|it| now >= it + FAULT_PATIENCE))
+            {
+                PodState::wait(format!(
+                    "this pod gave the node back to the previous one: {fault}; undo the update, or delete this pod to try again"
+                ));
+                return self.asked_to_give_way.notify_one();
+            }
+            sleep(PREPARE_PAUSE).await;
+        }
+    }
+
+    /// Returns what keeps this pod from becoming ready, unless that only takes time.
+    pub(super) fn fault(&self) -> Option<String> {
+        let obstacle = locked(&self.obstacle).clone();
+        obstacle.or_else(|| {
+            let failures = locked(&self.api.failures);
+            let (activity, why) = failures
+                .iter()
+                .find(|(activity, _)| activity.starts_with("watch"))?;
+            Some(format!("cannot {activity}: {why}"))
+        })
+    }
+
     async fn try_to_prepare(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
+        self.need_own_node()?;
         if self.policies.is_none() {
             let run_dir = self.run_dir.clone();
             task::aside(move || policies::turn_off(&run_dir)).await?;
@@ -68,9 +100,20 @@ impl Kubernetes {
             .wait_for(Option::is_some)
             .await
             .map(drop)?;
+        self.need_own_node()?;
         if let Some(policies) = &self.policies {
             policies.wait_until_enforced().await?;
         }
+        Ok(())
+    }
+
+    /// A daemon that follows another has not asked for its Node before it started.
+    fn need_own_node(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.is_node_deleted(),
+            "there is no Node {:?}; HOSTNAME must be this node's name",
+            self.options.node
+        );
         Ok(())
     }
 
@@ -84,13 +127,6 @@ impl Kubernetes {
             }
             if clock::now() >= began + PEERING_QUIET {
                 *locked(&self.obstacle) = Some(format!("{reach}; see 'weft status connections'"));
-            }
-            if self.options.follows_daemon && clock::now() >= began + PEERING_PATIENCE {
-                PodState::wait(format!(
-                    "this pod gave the node back to the previous one, because with its settings {reach}: undo the update, or delete this pod to try again"
-                ));
-                self.asked_to_give_way.notify_one();
-                return std::future::pending().await;
             }
             sleep(PREPARE_PAUSE / 2).await;
         }

@@ -20,6 +20,9 @@ pub(crate) struct Settings {
     /// Empty after the ring was discarded.
     range: String,
     is_encrypted: bool,
+    /// The Node's name. Release 0.2.0 does not record it.
+    #[serde(default)]
+    node: String,
 }
 
 impl Settings {
@@ -32,6 +35,11 @@ impl Settings {
                 .map(|it| it.universe.to_string())
                 .unwrap_or_default(),
             is_encrypted: config.mesh.password.is_some(),
+            node: config
+                .kubernetes
+                .as_ref()
+                .map(|it| it.node.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -61,10 +69,20 @@ impl Settings {
         }
     }
 
-    /// Returns whether only one of this daemon and the last has a passphrase.
-    pub(crate) fn switches_encryption(&self) -> bool {
-        self.stored()
-            .is_some_and(|it| it.is_encrypted != self.is_encrypted)
+    /// Says why a daemon with these settings must not take the place of a running one, if that is so.
+    pub(crate) fn refuse_takeover(&self, has_peers: bool) -> Option<String> {
+        let stored = self.stored()?;
+        if !stored.node.is_empty() && stored.node != self.node {
+            return Some(format!(
+                "this node's daemon runs as the Node {:?}, but HOSTNAME is {:?}: undo the update",
+                stored.node, self.node
+            ));
+        }
+        // The previous pod could not get the node back, because encryption is never turned off unasked.
+        (has_peers && stored.is_encrypted != self.is_encrypted).then(|| {
+            "this pod turns encryption on or off, which would cut its node off from the others: replace all pods at once with \
+             'kubectl -n kube-system delete pods -l name=weave-net'".to_owned()
+        })
     }
 
     fn stored(&self) -> Option<Self> {
