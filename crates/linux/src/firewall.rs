@@ -157,6 +157,7 @@ fn exists() -> bool {
 /// rules belong are returned as they are.
 fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
     let (mut tables, mut errors) = (Vec::new(), Vec::new());
+    let is_first = previous.is_empty();
     let mut take_previous = |backend: Backend| {
         let at = previous.iter().position(|it| it.backend == backend)?;
         Some(previous.swap_remove(at))
@@ -186,7 +187,15 @@ fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
     };
     for name in names {
         let previous = take_previous(Backend::Nftables(name.clone()));
-        match reader.read(&name, of_iptables.contains(&name), previous) {
+        let is_of_iptables = of_iptables.contains(&name);
+        let may_have_leftovers = is_of_iptables && (is_first || previous.is_some());
+        let table = reader
+            .read(&name, is_of_iptables, previous)
+            .and_then(|table| match table {
+                None if may_have_leftovers => reader.read_leftovers(&name),
+                found => Ok(found),
+            });
+        match table {
             Ok(table) => tables.extend(table),
             Err(error) => errors.push(error.into()),
         }

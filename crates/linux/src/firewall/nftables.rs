@@ -73,6 +73,16 @@ impl Reader {
         if previous.as_ref().is_some_and(Table::is_open) && self.skim(name, empty)?.is_open() {
             return Ok(previous);
         }
+        self.read_all(name, is_read_by_iptables).map(Some)
+    }
+
+    /// Reads a table of iptables if it has rules from a daemon that lacked that program, so that those are removed.
+    pub(super) fn read_leftovers(&mut self, name: &str) -> io::Result<Option<Table>> {
+        let table = self.read_all(name, true)?;
+        Ok(Some(table).filter(|it| !it.own.is_empty()))
+    }
+
+    fn read_all(&mut self, name: &str, is_read_by_iptables: bool) -> io::Result<Table> {
         let mut table = self.without_rules(name, is_read_by_iptables);
         let rules = self.client.rules(name, None)?;
         let chains = BTreeSet::from_iter(rules.iter().map(|rule| rule.chain.as_str()));
@@ -81,7 +91,7 @@ impl Reader {
                 self.client.inline_elements(name, set)
             })?;
         }
-        Ok(Some(table))
+        Ok(table)
     }
 
     /// Adds the rules of the chains that a packet passes if no specific rule matches it.

@@ -163,6 +163,24 @@ fn a_firewall_with_a_set_of_a_newer_nft_is_opened() {
     assert_eq!(left.trim(), "table inet wall {");
 }
 
+/// A daemon that lacks the program iptables writes such a rule.
+#[test]
+fn a_rule_that_netlink_added_to_the_table_of_iptables_is_removed() {
+    let Some(lab) = Lab::plain() else { return };
+    let Some(site) = Site::new(&lab) else { return };
+    site.run(
+        r#"iptables-nft -P FORWARD DROP
+        nft add rule ip filter FORWARD iifname weave oifname weave accept comment "\"weft: iifname 'weave' oifname 'weave'\"""#,
+    );
+    site.launch();
+    site.wait(PING);
+    assert!(
+        !site
+            .run("weft reset >&2; nft list ruleset")
+            .contains("weave")
+    );
+}
+
 #[test]
 fn traffic_that_stays_blocked_is_reported_with_a_command_that_allows_it() {
     let Some(lab) = Lab::plain() else { return };
