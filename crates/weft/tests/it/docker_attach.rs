@@ -230,10 +230,12 @@ fn docker_and_another_runtime_do_not_free_each_others_addresses() {
         "Docker's list ends only its own"
     );
 
+    // An empty list proves nothing of an endpoint without a namespace, because CRI-O sends one behind Multus.
+    let keep = [json!({"container": "other", "interface": "eth0"})];
     post(
         host,
         "gc",
-        &json!({"runtime": "cni", "network": "weave", "keep": []}),
+        &json!({"runtime": "cni", "network": "weave", "keep": keep}),
     );
     assert_eq!(owners(host), [web.trim()]);
 }
