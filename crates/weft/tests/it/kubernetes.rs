@@ -327,6 +327,7 @@ fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
         "weft kube manifest --image $IMAGE | kubectl apply -f -; {ROLLOUT}"
     ));
     health::two_nodes_without_the_ring_wait_behind_a_firewall(&site);
+    health::a_node_that_is_cut_off_is_marked(&site);
     assert_eq!(site.listed().len(), 3);
     let workload = Workload::start(&site);
     workload.check_both_modes();

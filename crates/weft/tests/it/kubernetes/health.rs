@@ -1,6 +1,22 @@
 //! What `kubectl` shows and repairs. These scenarios run in the clusters of other tests.
 
+use lab::troubles::wait_trouble;
+
 use super::*;
+
+/// Drops Weft's ports in both directions.
+const WALL: &str = "nft 'table inet wall { chain in { type filter hook input priority -50; iif lo accept; th dport 6783-6785 drop; th sport 6783-6785 drop; }; }'";
+
+/// Copies the log of each node's pod to where `weft log` looks, from now on.
+fn follow_logs(site: &Site) {
+    for node in &site.cluster.nodes {
+        let started = node.start(
+            "run/weft",
+            "tail -q -n +1 -F /var/log/pods/kube-system_weave-net-*/weave/*.log",
+        );
+        started.expect("it starts");
+    }
+}
 
 /// Waits until the nodes' conditions `NetworkUnavailable` have these reasons, and just the unavailable ones are tainted.
 fn wait_reasons(site: &Site, reasons: [&str; 3]) {
@@ -39,6 +55,10 @@ pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
     start_proxy("--cluster-cidr 10.244.0.0/16");
     install();
     site.create(&[site.pod_object("stray", "n2")]);
+    follow_logs(site);
+    wait_trouble(&site.nodes[0], "cni-files-wrong");
+    wait_trouble(&site.nodes[1], "pod-bypasses-plugin");
+    wait_trouble(&site.nodes[2], "kube-proxy-hides-clients");
     wait_described(site, "n1", "CniFilesWrong.*no plugin portmap");
     wait_described(site, "n2", "CniFilesWrong.*05-old.conf");
     wait_described(
@@ -70,7 +90,7 @@ pub(super) fn two_nodes_without_the_ring_wait_behind_a_firewall(site: &Site) {
     wait_reasons(site, ["WeaveIsUp"; 3]);
     let (mut guide, first) = (guide(&[REPAIR]), &site.cluster.nodes[0]);
     site.run(&format!("NODES='n2 n3'\n{}", guide.take(REPAIR)));
-    first.run("nft 'table inet wall { chain in { type filter hook input priority -50; th dport 6783-6785 drop; th sport 6783-6785 drop; }; }'");
+    first.run(WALL);
     site.run(&format!("NODES='n2 n3'\n{}", guide.take(REPAIR)));
     for node in ["n2", "n3"] {
         wait_described(site, node, "has not reached n1");
@@ -85,6 +105,18 @@ pub(super) fn two_nodes_without_the_ring_wait_behind_a_firewall(site: &Site) {
             ipam.contains("(n1)") && ipam.lines().count() == 3
         });
     }
+}
+
+/// A firewall on one node keeps new pods away from that node alone.
+pub(super) fn a_node_that_is_cut_off_is_marked(site: &Site) {
+    let last = &site.cluster.nodes[2];
+    follow_logs(site);
+    last.run(WALL);
+    wait_trouble(&site.nodes[2], "node-isolated");
+    wait_reasons(site, ["WeaveIsUp", "WeaveIsUp", "WeftIsIsolated"]);
+    last.run("nft delete table inet wall");
+    wait_reasons(site, ["WeaveIsUp"; 3]);
+    site.nodes.iter().for_each(|node| node.wait_established(2));
 }
 
 /// Follows the guide, and sees that the first new pod leaves its node alone until all are replaced.
