@@ -251,7 +251,7 @@ fn make_mistakes(site: &Site, from: &Pod, to: &Pod) {
             .wait(&format!(
                 "kubectl -n kube-system logs -l name=weave-net --tail 1000 | grep '{message}'"
             ))
-            .unwrap();
+            .expect("it happens");
         holds_for(
             Duration::from_secs(20),
             "every node keeps its old pod",
@@ -266,7 +266,7 @@ fn make_mistakes(site: &Site, from: &Pod, to: &Pod) {
         wait_ping(&from.namespace, &to.address);
         site.run(&format!(
             "{set} {}-; {ROLLOUT}",
-            mistake.split('=').next().unwrap()
+            mistake.split('=').next().expect("a variable")
         ));
     }
     site.run(&format!("{set} HOSTNAME=typo"));
@@ -274,14 +274,14 @@ fn make_mistakes(site: &Site, from: &Pod, to: &Pod) {
     site.cluster
         .control
         .wait(&format!("{logs} | grep 'but HOSTNAME is'"))
-        .unwrap();
+        .expect("it happens");
     site.run(&format!(
         "kubectl -n kube-system rollout undo daemonset/weave-net; {ROLLOUT}"
     ));
     site.cluster
         .control
         .wait("test $(kubectl -n kube-system get pods -o name | wc -l) = 3")
-        .unwrap();
+        .expect("it happens");
 }
 
 #[test]
