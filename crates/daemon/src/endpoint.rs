@@ -3,27 +3,28 @@
 //! An endpoint is an owner with its addresses, its interface and its DNS names. HTTP and the runtimes are thin callers.
 //!
 //! ```text
-//!  request ─► sandbox ─► worker, one per endpoint ─► steps ─┬─► addresses (the allocator, through the driver)
-//!                          ▲                                ├─► names
-//!  interfaces, runtimes ─► gc ─► the node                   ├─► veth (the kernel)
-//!                                                           └─► changes
+//!  request ─► operation ─► worker, one per endpoint ─► steps ─┬─► addresses (the allocator, through the driver)
+//!                            ▲                                ├─► names
+//!  interfaces, runtimes ───► gc ─► the node                   ├─► veth (the kernel)
+//!  ports and their peers ─────────────────────────────────────┴─► table ─► listings, policy, subscribers
 //! ```
 //!
-//! [`host::Attachment`] decides the order of the steps. The allocator stores the addresses, and a tag on the host end of
-//! each interface records its owner.
+//! [`host::WorkQueue`] decides the order of the steps. The allocator stores the addresses, and a tag on the host end of
+//! each interface records its owner. The table joins the two for readers, and is rebuilt from them at a start.
 
 mod addresses;
 mod admission;
 mod allocated;
-mod changes;
 mod expiry;
 mod gateway;
 mod gc;
 mod gc_handle;
 mod managed;
 mod names;
+mod operation;
 mod pairs;
 mod pods;
+mod rebuild;
 mod record;
 mod refresh;
 mod refusal;
@@ -35,15 +36,15 @@ mod runtime;
 mod sandbox;
 mod service;
 mod steps;
+mod table;
 mod unnamed;
 mod veth;
 mod worker;
 
 pub(crate) use addresses::{AddressError, Wanted};
-pub(crate) use admission::{Admission, Admitted};
-pub(crate) use changes::Change;
+pub(crate) use admission::{Admission, Admitted, Candidate};
 pub(crate) use names::hostname_of;
-pub(crate) use pairs::PairUser;
+pub(crate) use pods::pod_name;
 pub(crate) use record::{Gateway, Record};
 pub(crate) use refresh::Refresh;
 pub(crate) use request::{

@@ -13,7 +13,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use host::{Change, Desired, IfaliasTag, Notice, Observed, Reconciler, Resource, differences};
+use host::{
+    Change, Desired, EndpointId, IfaliasTag, Notice, Observed, Reconciler, Resource, differences,
+};
 use linux::bridge::BridgeError;
 use linux::firewall::Services;
 use linux::kernel::{ChangeError, Kernel, Ports, Surroundings};
@@ -209,7 +211,7 @@ pub struct Host {
     /// When all containers were last checked, and whether notifications have been lost since.
     inside: (Instant, bool),
     /// The ids of the endpoints that have an interface.
-    plugged: news::Sender<BTreeSet<String>>,
+    plugged: news::Sender<BTreeSet<EndpointId>>,
 }
 
 impl Host {
@@ -345,10 +347,9 @@ impl Host {
 
     fn tell_plugged(&self, observed: &Observed) {
         let labels = observed.links.iter().filter_map(|link| link.label.as_ref());
-        let mut plugged: BTreeSet<String> =
-            labels.map(IfaliasTag::ident).map(str::to_owned).collect();
+        let mut plugged: BTreeSet<EndpointId> = labels.map(IfaliasTag::id).collect();
         // Include endpoints whose interface or ifalias tag was removed externally.
-        plugged.extend(self.containers.holders());
+        plugged.extend(self.containers.owners());
         // Publish even an unchanged set: subscribers know of endpoints that came and went since the last pass.
         self.plugged.send_replace(plugged);
     }
@@ -575,7 +576,7 @@ pub struct HostHandle {
     troubles: Troubles,
     bridge: String,
     containers: Containers,
-    plugged: news::Receiver<BTreeSet<String>>,
+    plugged: news::Receiver<BTreeSet<EndpointId>>,
 }
 
 impl HostHandle {
@@ -620,7 +621,7 @@ impl HostHandle {
     }
 
     /// Subscribes to the ids of the endpoints that have an interface.
-    pub fn plugged(&self) -> news::Receiver<BTreeSet<String>> {
+    pub fn plugged(&self) -> news::Receiver<BTreeSet<EndpointId>> {
         self.plugged.clone()
     }
 

@@ -10,5 +10,7 @@ mod endpoint;
 pub mod host;
 mod http;
 pub mod lifecycle;
+#[cfg(test)]
+mod netns_endpoint_table;
 pub mod runtime;
 pub mod status;

@@ -61,7 +61,7 @@ const PROCESS: &str = "pid:";
 const ENDPOINT: &str = "endpoint:";
 
 impl EndpointId {
-    /// Parses the text form. Every string is a valid id.
+    /// Parses the text form. Every string is a valid id, and is displayed as it was given.
     pub fn parse(text: &str) -> Self {
         if text == BRIDGE {
             return Self::Bridge;
@@ -73,7 +73,9 @@ impl EndpointId {
             return Self::Libnetwork(endpoint.to_owned());
         }
         match text.strip_prefix(NAMESPACE) {
-            Some(id) => Self::parse_namespace(id).unwrap_or_else(|| Self::Named(text.to_owned())),
+            Some(id) => Self::parse_namespace(id)
+                .filter(|id| id.to_string() == text)
+                .unwrap_or_else(|| Self::Named(text.to_owned())),
             None if text.starts_with(PROCESS) => Self::Named(text.to_owned()),
             None => ManagedId::parse(text)
                 .map_or_else(|| Self::Container(text.to_owned()), Self::Managed),
@@ -86,6 +88,20 @@ impl EndpointId {
             Some((id, interface)) => Self::Interface(NamespaceId::parse(id)?, interface.to_owned()),
             None => Self::Namespace(NamespaceId::parse(text)?),
         })
+    }
+
+    /// Returns the parts of the id, if a runtime other than Docker added the endpoint.
+    pub const fn managed(&self) -> Option<&ManagedId> {
+        if let Self::Managed(id) = self {
+            Some(id)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether the endpoint, or the address that is reserved for one, is in a Docker network.
+    pub const fn is_libnetwork(&self) -> bool {
+        matches!(self, Self::Libnetwork(_))
     }
 
     /// Returns whether the endpoint ends when its interface disappears, which this host can observe.
@@ -117,6 +133,12 @@ impl EndpointId {
             Self::Managed(id) => Some(id.interface()),
             Self::Bridge | Self::Libnetwork(_) | Self::Anonymous => None,
         }
+    }
+}
+
+impl From<ManagedId> for EndpointId {
+    fn from(id: ManagedId) -> Self {
+        Self::Managed(id)
     }
 }
 
@@ -228,6 +250,7 @@ mod tests {
             "netns:0000000000000123-+1",
             "netns:0000000000000123-1F",
             "netns:123-1",
+            "netns:0000000000000123-01",
             "netns:0000000000000123-1/",
             "netns:0000000000000123-1/ethwe",
         ] {

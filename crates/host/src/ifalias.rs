@@ -49,6 +49,16 @@ impl IfaliasTag {
         &self.ident
     }
 
+    /// Returns the owner.
+    pub fn id(&self) -> EndpointId {
+        EndpointId::parse(&self.ident)
+    }
+
+    /// Returns the id of the container that uses an endpoint of a Docker network, which takes the display name's place.
+    pub fn pair_user(&self) -> Option<&str> {
+        Some(self.called()).filter(|user| !user.is_empty() && self.id().is_libnetwork())
+    }
+
     /// Returns the display name.
     pub fn called(&self) -> &str {
         &self.called
@@ -56,7 +66,7 @@ impl IfaliasTag {
 
     /// Returns whether the tag belongs to the interface that is created with this name.
     pub fn is_on(&self, interface: &str) -> bool {
-        EndpointId::parse(&self.ident).interface() == Some(interface)
+        self.id().interface() == Some(interface)
     }
 
     /// Returns whether the owner was added by a runtime other than Docker.
@@ -66,7 +76,7 @@ impl IfaliasTag {
 
     /// Returns whether the owner is a Docker container, rather than an endpoint that ends with its interface.
     pub fn is_container(&self) -> bool {
-        !EndpointId::parse(&self.ident).ends_with_its_interface()
+        !self.id().ends_with_its_interface()
     }
 }
 

@@ -9,17 +9,21 @@
 //! `linux` collects [`Observed`] and applies each [`Change`]; the daemon's host thread runs the loop between them.
 //! Startup, steady state and crash recovery all use this one comparison.
 //!
-//! The crate also has the state machines for address owners: the work queue of one endpoint ([`Attachment`]), which
-//! endpoints are alive ([`Liveness`]), and the addresses in use when the daemon starts ([`Claims`]).
+//! The crate also has the pure parts of the endpoint service: the table of endpoints ([`EndpointTable`]), the work queue
+//! of one endpoint ([`WorkQueue`]), which endpoints are alive ([`Liveness`]), and the addresses in use when the daemon
+//! starts ([`Claims`]).
 
 #![forbid(unsafe_code)]
 
-mod attachment;
 mod change;
 mod claims;
 mod desired;
+#[cfg(test)]
+mod dice;
 mod difference;
+mod endpoint_entry;
 mod endpoint_id;
+mod endpoint_table;
 #[cfg(test)]
 mod fake;
 pub mod firewall;
@@ -28,15 +32,18 @@ mod liveness;
 mod managed_id;
 mod observed;
 mod reconciler;
+mod work_queue;
 
-pub use attachment::{Attachment, End, Grant, Job, JobId, Outcome, Step};
 pub use change::{Change, Property, Repair, Resource};
 pub use claims::{Claims, InUse, believable};
 pub use desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Bridge, Desired, Kept};
 pub use difference::differences;
+pub use endpoint_entry::{Assignment, Entry, PairUser, Peer, Placement, Pod, Port};
 pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
+pub use endpoint_table::{Allocation, EndpointTable, EntryChange, TableEvent};
 pub use ifalias::IfaliasTag;
 pub use liveness::{Liveness, LivenessEvent};
 pub use managed_id::{CNI, DOCKER, InvalidId, ManagedId};
 pub use observed::{Inside, Link, LinkKind, Observed, Rules};
 pub use reconciler::{Notice, Reconciler, Trouble};
+pub use work_queue::{End, Grant, OperationId, Outcome, Step, WorkQueue};

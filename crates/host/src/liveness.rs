@@ -24,12 +24,12 @@ pub enum LivenessEvent {
 #[derive(Debug, Default)]
 pub struct Liveness {
     /// The owners that have an interface.
-    plugged: BTreeSet<String>,
+    plugged: BTreeSet<EndpointId>,
     /// Containers that their runtime reports as exited, but whose namespace still exists.
-    ending: BTreeMap<String, LivenessEvent>,
+    ending: BTreeMap<EndpointId, LivenessEvent>,
     /// Namespaces that were reported as ended, until they are seen again.
-    ended: BTreeSet<String>,
-    events: VecDeque<(String, LivenessEvent)>,
+    ended: BTreeSet<EndpointId>,
+    events: VecDeque<(EndpointId, LivenessEvent)>,
 }
 
 /// The maximum number of ended namespaces to remember. An evicted one gets no `Started` event if it reappears.
@@ -37,93 +37,91 @@ const ENDED_MAX: usize = 1024;
 
 impl Liveness {
     /// Records that an endpoint was just attached, possibly after the last scan.
-    pub fn handle_attached(&mut self, ident: &str) {
-        self.plugged.insert(ident.to_owned());
+    pub fn handle_attached(&mut self, id: &EndpointId) {
+        self.plugged.insert(id.clone());
     }
 
     /// Handles a scan of the host; `plugged` lists the owners that have an interface.
-    pub fn handle_look(&mut self, plugged: BTreeSet<String>) {
+    pub fn handle_look(&mut self, plugged: BTreeSet<EndpointId>) {
         let before = std::mem::replace(&mut self.plugged, plugged);
-        for ident in before.difference(&self.plugged) {
-            if ends_with_its_interface(ident) {
+        for id in before.difference(&self.plugged) {
+            if id.ends_with_its_interface() {
                 if self.ended.len() >= ENDED_MAX {
                     self.ended.pop_first();
                 }
-                self.ended.insert(ident.clone());
-                self.events.push_back((ident.clone(), LivenessEvent::Died));
-            } else if let Some(event) = self.ending.remove(ident) {
-                self.events.push_back((ident.clone(), event));
+                self.ended.insert(id.clone());
+                self.events.push_back((id.clone(), LivenessEvent::Died));
+            } else if let Some(event) = self.ending.remove(id) {
+                self.events.push_back((id.clone(), event));
             }
         }
-        for ident in &self.plugged {
-            if self.ended.remove(ident) {
-                self.events
-                    .push_back((ident.clone(), LivenessEvent::Started));
+        for id in &self.plugged {
+            if self.ended.remove(id) {
+                self.events.push_back((id.clone(), LivenessEvent::Started));
             }
         }
     }
 
     /// Returns whether a container has exited, and only its interface keeps it from having ended.
-    pub fn is_ending(&self, ident: &str) -> bool {
-        self.ending.contains_key(ident)
+    pub fn is_ending(&self, id: &EndpointId) -> bool {
+        self.ending.contains_key(id)
     }
 
     /// Handles the news that the interface of an exited container is gone, ahead of the next scan.
-    pub fn handle_vacated(&mut self, ident: &str) {
-        if let Some(event) = self.ending.remove(ident) {
-            self.plugged.remove(ident);
-            self.events.push_back((ident.to_owned(), event));
+    pub fn handle_vacated(&mut self, id: &EndpointId) {
+        if let Some(event) = self.ending.remove(id) {
+            self.plugged.remove(id);
+            self.events.push_back((id.clone(), event));
         }
     }
 
     /// A runtime reports an event of a container. It is ignored unless that runtime owns the endpoint.
-    pub fn handle_runtime(&mut self, runtime: &str, ident: &str, event: LivenessEvent) {
-        if reporter_of(&EndpointId::parse(ident)) != Some(runtime) {
+    pub fn handle_runtime(&mut self, runtime: &str, id: &EndpointId, event: LivenessEvent) {
+        if reporter_of(id) != Some(runtime) {
             return;
         }
         if event == LivenessEvent::Started {
-            self.ending.remove(ident);
-        } else if self.plugged.contains(ident) {
-            self.ending.insert(ident.to_owned(), event);
+            self.ending.remove(id);
+        } else if self.plugged.contains(id) {
+            self.ending.insert(id.clone(), event);
             return;
         }
-        self.events.push_back((ident.to_owned(), event));
+        self.events.push_back((id.clone(), event));
     }
 
     /// Handles a runtime's list of running containers. Its other `owners` exited while it was not being watched.
     pub fn handle_running(
         &mut self,
         runtime: &str,
-        running: &BTreeSet<String>,
-        owners: &BTreeSet<String>,
+        running: &BTreeSet<EndpointId>,
+        owners: &BTreeSet<EndpointId>,
     ) {
-        for ident in owners {
-            let event = if running.contains(ident) {
+        for id in owners {
+            let event = if running.contains(id) {
                 LivenessEvent::Started
             } else {
                 LivenessEvent::Died
             };
-            self.handle_runtime(runtime, ident, event);
+            self.handle_runtime(runtime, id, event);
         }
     }
 
     /// Returns the `owners` that may be alive. `running` has the containers of each runtime that could be asked.
     pub fn living(
         &self,
-        owners: BTreeSet<String>,
-        running: &BTreeMap<&str, BTreeSet<String>>,
-    ) -> BTreeSet<String> {
-        let lives = |ident: &String| {
-            let id = EndpointId::parse(ident);
-            let reported = reporter_of(&id).and_then(|runtime| running.get(runtime));
-            let may_run = reported.is_none_or(|running| running.contains(ident));
-            self.plugged.contains(ident) || (!id.ends_with_its_interface() && may_run)
+        owners: BTreeSet<EndpointId>,
+        running: &BTreeMap<&str, BTreeSet<EndpointId>>,
+    ) -> BTreeSet<EndpointId> {
+        let lives = |id: &EndpointId| {
+            let reported = reporter_of(id).and_then(|runtime| running.get(runtime));
+            let may_run = reported.is_none_or(|running| running.contains(id));
+            self.plugged.contains(id) || (!id.ends_with_its_interface() && may_run)
         };
         owners.into_iter().filter(lives).collect()
     }
 
     /// Returns the next liveness event.
-    pub fn poll_event(&mut self) -> Option<(String, LivenessEvent)> {
+    pub fn poll_event(&mut self) -> Option<(EndpointId, LivenessEvent)> {
         self.events.pop_front()
     }
 }
@@ -133,10 +131,6 @@ fn reporter_of(id: &EndpointId) -> Option<&str> {
     id.runtime().filter(|_| !id.ends_with_its_interface())
 }
 
-fn ends_with_its_interface(ident: &str) -> bool {
-    EndpointId::parse(ident).ends_with_its_interface()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,16 +138,20 @@ mod tests {
 
     const SPACE: &str = "netns:0000000000000123-1f";
 
-    fn set(idents: &[&str]) -> BTreeSet<String> {
-        idents.iter().map(|&ident| ident.to_owned()).collect()
+    fn id(text: &str) -> EndpointId {
+        EndpointId::parse(text)
     }
 
-    fn told(life: &mut Liveness) -> Vec<(String, LivenessEvent)> {
+    fn set(idents: &[&str]) -> BTreeSet<EndpointId> {
+        idents.iter().map(|&ident| id(ident)).collect()
+    }
+
+    fn told(life: &mut Liveness) -> Vec<(EndpointId, LivenessEvent)> {
         std::iter::from_fn(|| life.poll_event()).collect()
     }
 
-    fn one(ident: &str, event: LivenessEvent) -> Vec<(String, LivenessEvent)> {
-        vec![(ident.to_owned(), event)]
+    fn one(ident: &str, event: LivenessEvent) -> Vec<(EndpointId, LivenessEvent)> {
+        vec![(id(ident), event)]
     }
 
     #[test]
@@ -172,7 +170,7 @@ mod tests {
     #[test]
     fn one_that_ended_before_anybody_looked_is_told_too() {
         let mut life = Liveness::default();
-        life.handle_attached(SPACE);
+        life.handle_attached(&id(SPACE));
         life.handle_look(BTreeSet::new());
         assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Died));
     }
@@ -181,9 +179,9 @@ mod tests {
     fn a_container_whose_namespace_another_one_keeps_has_not_ended() {
         let mut life = Liveness::default();
         life.handle_look(set(&["web"]));
-        life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
+        life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Died);
         assert_eq!(told(&mut life), []);
-        life.handle_runtime(DOCKER, "web", LivenessEvent::Destroyed);
+        life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Destroyed);
         assert_eq!(told(&mut life), []);
         life.handle_look(BTreeSet::new());
         assert_eq!(told(&mut life), one("web", LivenessEvent::Destroyed));
@@ -193,13 +191,13 @@ mod tests {
     fn a_container_that_is_started_again_has_not_ended_whatever_becomes_of_its_old_interface() {
         let mut life = Liveness::default();
         life.handle_look(set(&["web"]));
-        life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
-        life.handle_runtime(DOCKER, "web", LivenessEvent::Started);
+        life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Died);
+        life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Started);
         assert_eq!(told(&mut life), one("web", LivenessEvent::Started));
         life.handle_look(BTreeSet::new());
         assert_eq!(told(&mut life), []);
         // Without an interface, the runtime's report takes effect immediately.
-        life.handle_runtime(DOCKER, "web", LivenessEvent::Died);
+        life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Died);
         assert_eq!(told(&mut life), one("web", LivenessEvent::Died));
     }
 
@@ -234,7 +232,7 @@ mod tests {
         let mut life = Liveness::default();
         let owners = set(&["0a1b", "pod@cni/weave/eth0"]);
         life.handle_running("cni", &BTreeSet::new(), &owners);
-        life.handle_runtime("cni", "0a1b", LivenessEvent::Destroyed);
+        life.handle_runtime("cni", &id("0a1b"), LivenessEvent::Destroyed);
         assert_eq!(told(&mut life), []);
         let running = BTreeMap::from([("cni", BTreeSet::new())]);
         assert_eq!(life.living(set(&["0a1b"]), &running), set(&["0a1b"]));

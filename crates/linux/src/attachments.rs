@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 
-use host::{ManagedId, NamespaceId};
+use host::{EndpointId, IfaliasTag, ManagedId, NamespaceId};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
@@ -66,6 +66,17 @@ impl Attachment {
             is_up: link.up,
             interface: link.name,
         }))
+    }
+
+    /// Returns the port's ifalias tag, or one that names the namespace if the port was never tagged.
+    pub fn tag(&self) -> IfaliasTag {
+        self.port.label.clone().unwrap_or_else(|| {
+            let called = match self.pid {
+                Some(pid) => format!("pid:{pid}"),
+                None => self.netns.label().to_owned(),
+            };
+            IfaliasTag::new(&EndpointId::Namespace(self.id), &called)
+        })
     }
 
     /// Lists the IPv4 routes in the container, of all interfaces and tables.
@@ -132,13 +143,13 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
 
 /// Deletes the interfaces of these owners whose namespace has no process and no name any more, which the kernel can take
 /// long to do. Returns the owners that have no interface left.
-pub fn remove_vacated(mut owners: BTreeSet<String>) -> Result<BTreeSet<String>, LinkError> {
+pub fn remove_vacated(mut owners: BTreeSet<EndpointId>) -> Result<BTreeSet<EndpointId>, LinkError> {
     let mut host = Netlink::open()?;
     let mut ports = crate::netlink::cached_links()?;
     ports.retain(|port| {
         port.label
             .as_ref()
-            .is_some_and(|tag| owners.contains(tag.ident()))
+            .is_some_and(|tag| owners.contains(&tag.id()))
     });
     if ports.is_empty() {
         return Ok(owners);
@@ -151,7 +162,7 @@ pub fn remove_vacated(mut owners: BTreeSet<String>) -> Result<BTreeSet<String>, 
         if port.peer_netns_id.is_some_and(|id| !in_use.contains(&id)) {
             host.delete_link(&port)?;
         } else if let Some(tag) = &port.label {
-            owners.remove(tag.ident());
+            owners.remove(&tag.id());
         }
     }
     Ok(owners)

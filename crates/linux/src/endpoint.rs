@@ -60,13 +60,14 @@ impl Endpoint {
         &self.guest
     }
 
-    /// Creates the pair, with the given MAC address if any, and attaches the host end to the bridge.
+    /// Creates the pair, with the given MAC address if any, and attaches the host end to the bridge. Returns the host
+    /// end, and the MAC address of the other.
     pub fn create(
         &self,
         bridge: &str,
         mac: Option<MacAddr>,
         label: &IfaliasTag,
-    ) -> Result<MacAddr, AttachError> {
+    ) -> Result<(Link, MacAddr), AttachError> {
         let mut netlink = Netlink::open()?;
         let bridge = need_bridge(&mut netlink, bridge)?;
         let veth = VethConfig {
@@ -95,7 +96,7 @@ impl Endpoint {
         bridge: &Link,
         mac: Option<MacAddr>,
         label: &IfaliasTag,
-    ) -> Result<MacAddr, AttachError> {
+    ) -> Result<(Link, MacAddr), AttachError> {
         sysctl::ignore_router_advertisements(&self.port);
         let port = netlink.need_link(&self.port)?;
         let changes = [
@@ -109,7 +110,7 @@ impl Endpoint {
         if let Some(mac) = mac {
             netlink.change(&guest, &[LinkProperty::Mac(mac)])?;
         }
-        mac.or(guest.mac).ok_or(AttachError::LinkNotFound)
+        Ok((port, mac.or(guest.mac).ok_or(AttachError::LinkNotFound)?))
     }
 
     /// Removes the pair if it exists.

@@ -46,6 +46,7 @@ pub mod path;
 pub mod peer_name;
 pub mod policy_tables;
 pub mod port;
+pub mod port_monitor;
 pub mod proc;
 mod program;
 pub mod reset;

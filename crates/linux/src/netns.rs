@@ -50,6 +50,20 @@ impl Way {
         found.ok().filter(|netns| netns.identity == self.identity)
     }
 
+    /// Returns whether the process, or the name under `/run/netns`, still leads to the namespace. It opens nothing, and
+    /// returns `false` for any other path, because a user's file system may hang.
+    pub(crate) fn is_valid(&self) -> bool {
+        let mut directories = ["/run/netns/", "/var/run/netns/"].into_iter();
+        let name = directories.find_map(|directory| self.label.strip_prefix(directory));
+        let file = match (self.pid, name.unwrap_or(&self.label)) {
+            (Some(pid), _) => std::fs::metadata(format!("/proc/{pid}/ns/net")),
+            (None, name) if name.contains('/') => return false,
+            (None, name) => std::fs::symlink_metadata(Path::new(NETNS_DIR).join(name)),
+        };
+        let Identity { device, inode } = self.identity;
+        file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode))
+    }
+
     /// What tells the namespace from others.
     pub fn identity(&self) -> Identity {
         self.identity

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use host::{IfaliasTag, Inside, Kept, NamespaceId, Rules};
+use host::{EndpointId, IfaliasTag, Inside, Kept, NamespaceId, Rules};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
@@ -20,7 +20,7 @@ use crate::nft::{self, NftError};
 /// The maximum number of subnets whose multicast one container may receive.
 const SUBNETS_MAX: usize = 256;
 /// The number of addresses above which a container is expensive to inspect.
-const CROWD: usize = 1024;
+pub(crate) const CROWD: usize = 1024;
 
 /// The containers attached to this host. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -274,12 +274,12 @@ impl Containers {
 
     /// Removes one address, or all, from an owner's desired state. Its interfaces are not changed.
     pub fn release(&self, ident: &str, address: Option<IpAddr>) {
-        let known: Vec<Container> = self.lock().values().cloned().collect();
         let is_meant = |container: &&Container| {
             let label = container.label.as_ref();
             label.is_some_and(|label| label.ident() == ident)
         };
-        for container in known.iter().filter(is_meant) {
+        let known = Vec::from_iter(self.lock().values().filter(is_meant).cloned());
+        for container in known {
             let addresses = &mut container.lock().config.addresses;
             addresses.retain(|cidr| address.is_some_and(|address| address != cidr.address()));
         }
@@ -290,11 +290,23 @@ impl Containers {
         follow(&mut self.at(port.index)?.lock().way)
     }
 
+    /// Returns how the namespace behind a host end was last opened, unless its container is being changed.
+    pub(crate) fn way_to(&self, index: u32) -> Option<Way> {
+        Some(self.at(index)?.given.try_lock().ok()?.way.clone())
+    }
+
     /// Returns the owner ids of all known containers.
-    pub fn holders(&self) -> BTreeSet<String> {
+    pub fn owners(&self) -> BTreeSet<EndpointId> {
         let known = self.lock();
         let labels = known.values().filter_map(|known| known.label.as_ref());
-        labels.map(|label| label.ident().to_owned()).collect()
+        labels.map(IfaliasTag::id).collect()
+    }
+
+    /// Returns whether a known container has this owner.
+    pub fn has_owner(&self, ident: &str) -> bool {
+        let known = self.lock();
+        let mut labels = known.values().filter_map(|known| known.label.as_ref());
+        labels.any(|label| label.ident() == ident)
     }
 
     /// Returns the desired state of each container, by the index of its host end.
@@ -532,8 +544,6 @@ fn warn_unless(done: Result<(), NftError>, interface: &str) {
 
 #[cfg(test)]
 mod tests {
-    use host::EndpointId;
-
     use super::*;
 
     /// A container with two addresses behind a host end, in the namespace of this test.
@@ -574,7 +584,8 @@ mod tests {
     #[test]
     fn what_is_given_back_is_no_longer_put_back() {
         let (containers, port) = one(7, 3);
-        assert_eq!(containers.holders(), BTreeSet::from(["web".to_owned()]));
+        assert_eq!(containers.owners(), [EndpointId::parse("web")].into());
+        assert!(containers.has_owner("web") && !containers.has_owner("another"));
         let kept = |containers: &Containers| containers.given()[&port.index].addresses.len();
         containers.release("another", None);
         assert_eq!(kept(&containers), 2);

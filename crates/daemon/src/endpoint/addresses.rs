@@ -3,10 +3,10 @@
 use std::future::Future;
 use std::net::Ipv4Addr;
 
-use host::Grant;
+use host::{EndpointId, Grant};
 use ipam::address::{Subnet, SubnetError};
 use ipam::refusal::NoRing;
-use ipam::{Allocate, Ask, Claim, Free, Holding, List, Lookup, Order, Refusal, WaitPolicy};
+use ipam::{Allocate, Ask, Claim, Free, List, Lookup, Order, Refusal, WaitPolicy};
 use report::health::Condition;
 use wire::Ipv4Cidr;
 use wire::cidr::ParseCidrError;
@@ -108,17 +108,32 @@ impl From<Refusal> for AddressError {
 /// The owner of addresses.
 #[derive(Debug, Clone)]
 pub(super) struct Owner {
-    /// The owner's id in the allocator.
-    pub(super) ident: String,
+    pub(super) id: EndpointId,
     /// Whether its addresses are released when it ends.
     pub(super) is_container: bool,
 }
 
 impl Owner {
-    pub(super) fn new(id: &(impl ToString + ?Sized), is_container: bool) -> Self {
+    pub(super) const fn new(id: EndpointId, is_container: bool) -> Self {
+        Self { id, is_container }
+    }
+}
+
+/// The addresses that one owner holds in the allocator.
+#[derive(Debug, Clone)]
+pub(super) struct Holding {
+    pub(super) id: EndpointId,
+    /// Whether they are released when the owner ends.
+    pub(super) is_container: bool,
+    pub(super) cidrs: Vec<Ipv4Cidr>,
+}
+
+impl From<ipam::Holding> for Holding {
+    fn from(holding: ipam::Holding) -> Self {
         Self {
-            ident: id.to_string(),
-            is_container,
+            id: EndpointId::parse(&holding.ident),
+            is_container: holding.is_container,
+            cidrs: holding.cidrs,
         }
     }
 }
@@ -159,17 +174,22 @@ impl Allocator {
 
     /// Returns the addresses of all owners, or `None` if allocation is off.
     pub(super) async fn holdings(&self) -> Result<Option<Vec<Holding>>, AddressError> {
+        let all = self.list().await?;
+        Ok(all.map(|all| all.into_iter().map(Holding::from).collect()))
+    }
+
+    /// Returns what one owner holds, if anything.
+    pub(super) async fn holding(&self, id: &EndpointId) -> Result<Option<Holding>, AddressError> {
+        let (ident, mut all) = (id.to_string(), self.list().await?.into_iter().flatten());
+        Ok(all.find(|it| it.ident == ident).map(Holding::from))
+    }
+
+    async fn list(&self) -> Result<Option<Vec<ipam::Holding>>, AddressError> {
         match self.ask(List).await {
             Ok(holdings) => Ok(Some(holdings)),
             Err(AddressError::NotEnabled) => Ok(None),
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns what one owner holds, if anything.
-    pub(super) async fn holding(&self, id: &str) -> Result<Option<Holding>, AddressError> {
-        let mut holdings = self.holdings().await?.into_iter().flatten();
-        Ok(holdings.find(|holding| holding.ident == id))
     }
 
     /// Obtains an address for an owner. If `unwanted` completes first, the request is cancelled, and the result still
@@ -181,14 +201,13 @@ impl Allocator {
         wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Grant, AddressError> {
-        let ident = &owner.ident;
         let subnet = match wanted {
             Wanted::Exactly(cidr) => Some(around(cidr.address())),
             Wanted::In(subnet) => subnet,
         };
         // Both requests are sent before either is answered, and are answered in order.
         let lookup = Lookup {
-            ident: ident.clone(),
+            ident: owner.id.to_string(),
             subnet,
         };
         let (before, cidr) = tokio::join!(
@@ -215,11 +234,7 @@ impl Allocator {
         wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Ipv4Cidr, AddressError> {
-        let Owner {
-            ref ident,
-            is_container,
-        } = *owner;
-        let ident = ident.clone();
+        let (ident, is_container) = (owner.id.to_string(), owner.is_container);
         match wanted {
             Wanted::Exactly(cidr) => {
                 let claim = Claim {
@@ -252,7 +267,7 @@ impl Allocator {
     /// Resolves what the user typed to addresses. Returns `None`, meaning all, if none is named and allocation is off.
     pub(super) async fn look_up(
         &self,
-        ident: &str,
+        id: &EndpointId,
         wanted: &[Wanted],
     ) -> Result<Option<Vec<Ipv4Cidr>>, AddressError> {
         let default = [Wanted::In(None)];
@@ -266,7 +281,7 @@ impl Allocator {
                 }
                 Wanted::In(subnet) => subnet,
             };
-            let ident = ident.to_owned();
+            let ident = id.to_string();
             match self.ask(Lookup { ident, subnet }).await {
                 Ok(found) => cidrs.extend(found),
                 Err(AddressError::NotEnabled) if is_default => return Ok(None),
@@ -277,10 +292,11 @@ impl Allocator {
     }
 
     /// Releases those of the addresses that the owner holds.
-    pub(super) async fn free(&self, ident: &str, cidrs: &[Ipv4Cidr]) {
+    pub(super) async fn free(&self, id: &EndpointId, cidrs: &[Ipv4Cidr]) {
+        let ident = id.to_string();
         for cidr in cidrs {
             let free = Free {
-                ident: ident.to_owned(),
+                ident: ident.clone(),
                 address: cidr.address(),
             };
             match self.ask(free).await {

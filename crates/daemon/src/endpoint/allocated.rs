@@ -28,7 +28,7 @@ impl Endpoints {
             }
             // An address that was allocated without an endpoint is noticed at the reconciler's next pass.
             tokio::select! {
-                _ = changes.recv() => changes = changes.resubscribe(),
+                _ = changes.next_of_addresses() => changes = self.subscribe(),
                 passed = passes.changed() => if passed.is_err() {
                     return;
                 },

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use host::{Job, ManagedId};
-use ipam::WaitPolicy;
+use host::EndpointId;
+use wire::Ipv4Cidr;
 
-use super::addresses::{AddressError, Owner};
-use super::request::Request;
-use super::steps::{Place, Spec, Steps};
+use super::addresses::AddressError;
+use super::operation::Operation;
+use super::steps::Steps;
 use super::worker::Workers;
 use crate::base::task;
 
@@ -23,10 +23,10 @@ const SCAN_PERIOD: Duration = Duration::from_secs(15);
 pub(super) async fn keep_scanning(steps: Steps, workers: Workers) -> Result<(), Infallible> {
     loop {
         let holdings = steps.allocator.holdings().await.unwrap_or_default();
-        let owners = holdings.into_iter().flatten().map(|holding| holding.ident);
+        let owners = holdings.into_iter().flatten().map(|holding| holding.id);
         let mut suspects = BTreeSet::from_iter(owners.chain(steps.records.ids().await));
         let plugged = steps.host.plugged().borrow().clone();
-        suspects.retain(|id| ManagedId::parse(id).is_some() && !plugged.contains(id));
+        suspects.retain(|id| id.managed().is_some() && !plugged.contains(id));
         for id in suspects {
             end_if_gone(workers.clone(), id).await;
         }
@@ -35,40 +35,25 @@ pub(super) async fn keep_scanning(steps: Steps, workers: Workers) -> Result<(), 
 }
 
 /// Has the worker of an endpoint delete it if its namespace has ended.
-pub(super) async fn end_if_gone(workers: Workers, id: String) {
+pub(super) async fn end_if_gone(workers: Workers, id: EndpointId) {
     // After an error the next scan tries again.
-    if let Err(error) = check(&workers, &id).await {
-        tracing::debug!(id, %error, "cannot check whether the endpoint has ended");
+    if let Err(error) = workers.run(&id, Operation::Expire).await {
+        tracing::debug!(%id, %error, "cannot check whether the endpoint has ended");
     }
-}
-
-/// Like [`end_if_gone`], for a caller that handles the error.
-pub(super) async fn check(workers: &Workers, id: &str) -> Result<(), AddressError> {
-    let spec = Spec {
-        owner: Owner::new(id, false),
-        request: Request::new(Vec::new(), WaitPolicy::Short),
-        place: Place::Expiry,
-    };
-    // Unlike a `Leave`, this cancels no request.
-    workers.run(Job::Join { count: 0 }, spec).await.map(drop)
 }
 
 impl Steps {
-    /// Deletes an endpoint if its namespace has ended. Only its worker may call this.
-    pub(super) async fn expire(&self, id: &str) -> Result<(), AddressError> {
-        if !self.is_gone(id).await? {
-            return Ok(());
+    /// Deletes an endpoint if its namespace has ended, and returns its addresses to be released. Only its worker may call this.
+    pub(super) async fn expire(&self, id: &EndpointId) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        if self.is_gone(id).await? {
+            self.delete(id).await
+        } else {
+            Ok(Vec::new())
         }
-        let cidrs = self.delete_managed(id).await?;
-        self.release(id, &cidrs).await;
-        for cidr in cidrs {
-            tracing::info!(ident = id, address = %cidr, "released, because the namespace has ended");
-        }
-        Ok(())
     }
 
-    async fn is_gone(&self, id: &str) -> Result<bool, AddressError> {
-        let (veths, own) = (self.veths.clone(), id.to_owned());
+    async fn is_gone(&self, id: &EndpointId) -> Result<bool, AddressError> {
+        let (veths, own) = (self.veths.clone(), id.clone());
         if task::aside(move || veths.has_interface(&own)).await? {
             return Ok(false);
         }

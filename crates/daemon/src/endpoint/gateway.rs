@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use host::EndpointId;
+use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
 use tokio::sync::Mutex;
@@ -69,7 +69,7 @@ impl Steps {
         let Some(subnet) = subnet.ipv4().and_then(|cidr| Subnet::new(cidr).ok()) else {
             return Ok(None);
         };
-        let owner = Owner::new(&EndpointId::Bridge, false);
+        let owner = Owner::new(EndpointId::Bridge, false);
         let cidr = match self.allocate_gateway(&owner, subnet).await {
             Ok(cidr) => cidr,
             Err(AddressError::NotEnabled | AddressError::Refused(Refusal::OutOfRange { .. })) => {
@@ -85,7 +85,7 @@ impl Steps {
             Ok(())
         };
         self.host.call(expose).await?;
-        self.changes.add(&owner.ident, &[cidr.address()]);
+        self.table.assign(&owner.id, &[cidr], Placement::Interface);
         Ok(Some(cidr.into()))
     }
 
@@ -113,13 +113,13 @@ impl Steps {
         }
         // The allocator answers with the address that the host has in a smaller subnet, so another owner has to ask.
         let _alone = ALONE.lock().await;
-        let held = self.allocator.holding(&host.ident).await?;
+        let held = self.allocator.holding(&host.id).await?;
         if let Some(cidr) = held.into_iter().flat_map(|it| it.cidrs).find(covers) {
             return Ok(cidr);
         }
-        let finder = Owner::new(&FINDER, true);
+        let finder = Owner::new(EndpointId::Container(FINDER.to_owned()), true);
         let free = grant(&finder, Wanted::In(Some(subnet))).await?;
-        self.release(FINDER, &[free]).await;
+        self.release(&finder.id, &[free]).await;
         grant(host, Wanted::Exactly(free)).await
     }
 }

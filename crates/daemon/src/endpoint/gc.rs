@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use host::{Liveness, LivenessEvent, ManagedId};
+use host::{EndpointId, Liveness, LivenessEvent, TableEvent};
 use ipam::ContainerEvent;
 use linux::attachments::remove_vacated;
-use names::Remove;
 use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
 
@@ -31,7 +30,7 @@ pub(crate) struct GarbageCollector {
     pub(super) steps: Steps,
     pub(super) workers: Workers,
     /// The endpoints that have an interface, as of the reconciler's last pass.
-    pub(super) plugged: watch::Receiver<BTreeSet<String>>,
+    pub(super) plugged: watch::Receiver<BTreeSet<EndpointId>>,
     pub(super) reports: mpsc::Receiver<Report>,
 }
 
@@ -39,7 +38,7 @@ impl GarbageCollector {
     /// Releases the addresses of owners that ended while no daemon ran and are not `present`, and then keeps running.
     pub(super) async fn start(
         mut self,
-        present: &BTreeSet<String>,
+        present: &BTreeSet<EndpointId>,
         runtimes: &Runtimes,
         tasks: &Tasks,
     ) -> Task {
@@ -63,31 +62,25 @@ impl GarbageCollector {
         let living = liveness.living(owners.clone(), &running);
         // A handover passes on the name table, with the names of owners that ended meanwhile.
         for ended in owners.difference(&living) {
-            let container = Some(ended.clone());
-            self.steps
-                .names
-                .remove_matching(Remove {
-                    container,
-                    ..Remove::default()
-                })
-                .await;
+            self.steps.names.remove_all(ended).await;
         }
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let released = holdings.into_iter().filter(|holding| {
-            let is_managed = ManagedId::parse(&holding.ident).is_some();
-            is_managed && holding.is_container && !living.contains(&holding.ident)
+            let is_managed = holding.id.managed().is_some();
+            is_managed && holding.is_container && !living.contains(&holding.id)
         });
         let released = released.flat_map(|holding| holding.cidrs);
         let released = Vec::from_iter(released.map(|cidr| cidr.address()));
         task::aside(move || forget_connections(&released)).await;
+        let living = living.iter().map(EndpointId::to_string).collect();
         Ok(self.steps.names.driver.ask(Running(living)).await?)
     }
 
     /// Returns the owners whose addresses are released when they end.
-    async fn owners(&self) -> Result<BTreeSet<String>, AddressError> {
+    async fn owners(&self) -> Result<BTreeSet<EndpointId>, AddressError> {
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let owners = holdings.into_iter().filter(|holding| holding.is_container);
-        Ok(owners.map(|holding| holding.ident).collect())
+        Ok(owners.map(|holding| holding.id).collect())
     }
 
     async fn run(mut self, mut liveness: Liveness, tasks: Tasks) -> Result<(), Infallible> {
@@ -130,7 +123,7 @@ impl GarbageCollector {
                 },
             }
             while let Some((id, event)) = liveness.poll_event() {
-                if ManagedId::parse(&id).is_some() {
+                if id.managed().is_some() {
                     let workers = self.workers.clone();
                     tasks.detach("expiry of an endpoint", expiry::end_if_gone(workers, id));
                 } else if self.pass_on(id, event).await.is_err() {
@@ -140,7 +133,8 @@ impl GarbageCollector {
         }
     }
 
-    async fn pass_on(&self, ident: String, event: LivenessEvent) -> Result<(), Stopped> {
+    async fn pass_on(&self, id: EndpointId, event: LivenessEvent) -> Result<(), Stopped> {
+        let ident = id.to_string();
         tracing::debug!(ident, ?event, "container");
         let event = match event {
             LivenessEvent::Started => ContainerEvent::Started,
@@ -148,19 +142,13 @@ impl GarbageCollector {
             LivenessEvent::Destroyed => ContainerEvent::Destroyed,
         };
         if event != ContainerEvent::Started {
-            self.workers.tell_death(&ident);
-            self.steps.changes.remove(&ident, |_| true);
+            self.workers.tell_death(&id);
+            self.steps.table.apply(TableEvent::ReleasedAll(id.clone()));
         }
         let names = &self.steps.names;
-        names
-            .driver
-            .ask(Container {
-                ident: ident.clone(),
-                event,
-            })
-            .await?;
+        names.driver.ask(Container { ident, event }).await?;
         if event != ContainerEvent::Started {
-            names.forget(&ident);
+            names.forget(&id);
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use host::LivenessEvent;
+use host::{DOCKER, EndpointId, LivenessEvent};
 use tokio::sync::mpsc;
 
 /// How many reports may wait for the garbage collector.
@@ -11,15 +11,15 @@ const REPORTS_MAX: usize = 256;
 /// A report about the liveness of endpoints.
 pub(super) enum Report {
     /// An endpoint got its interface just now.
-    Attached(String),
+    Attached(EndpointId),
     Event {
         runtime: &'static str,
-        id: String,
+        id: EndpointId,
         event: LivenessEvent,
     },
     Running {
         runtime: &'static str,
-        ids: BTreeSet<String>,
+        ids: BTreeSet<EndpointId>,
     },
 }
 
@@ -36,17 +36,26 @@ impl GcHandle {
         (Self(sender), receiver)
     }
 
-    pub(super) async fn attached(&self, id: &str) {
-        self.send(Report::Attached(id.to_owned())).await;
+    pub(super) async fn attached(&self, id: &EndpointId) {
+        self.send(Report::Attached(id.clone())).await;
+    }
+
+    /// Reports that a reservation in a Docker network has got its interface, and is therefore alive.
+    pub(super) async fn pair_created(&self, id: &EndpointId) {
+        self.attached(id).await;
+        let (runtime, id, event) = (DOCKER, id.clone(), LivenessEvent::Started);
+        self.send(Report::Event { runtime, id, event }).await;
     }
 
     /// Reports an event of one of the runtime's containers.
     pub(crate) async fn event(&self, runtime: &'static str, id: String, event: LivenessEvent) {
+        let id = EndpointId::Container(id);
         self.send(Report::Event { runtime, id, event }).await;
     }
 
     /// Reports all running containers of a runtime. The endpoints of other runtimes are not affected.
     pub(crate) async fn running(&self, runtime: &'static str, ids: BTreeSet<String>) {
+        let ids = ids.into_iter().map(EndpointId::Container).collect();
         self.send(Report::Running { runtime, ids }).await;
     }
 

@@ -3,23 +3,29 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use api::v1::endpoint::Pod;
-use host::{CNI, EndpointId, Job, ManagedId};
-use ipam::WaitPolicy;
+use futures_util::{StreamExt as _, stream};
+use host::{CNI, EndpointId, IfaliasTag, ManagedId, Placement, Pod};
 use linux::attachments::Attachment;
 use linux::namespace_watch::Watched;
 use linux::netlink::Route;
 use wire::{Cidr, Ipv4Cidr};
 
-use super::addresses::{AddressError, Owner};
+use super::addresses::AddressError;
+use super::operation::Operation;
 use super::record::{Gateway, NamespaceRecord, Record};
 use super::request::{Endpoint, EndpointResult, Request, Sandbox};
 use super::routing::Routing;
 use super::service::Endpoints;
-use super::steps::{Place, Spec};
-use super::{expiry, sandbox, veth};
+use super::{sandbox, veth};
 use crate::base::task;
 use crate::host::HostError;
+
+/// How many endpoints a garbage collection deletes concurrently. They share the commits of the store and the kernel's RCU
+/// grace periods, and leave room for new containers.
+const COLLECTED_AT_ONCE: usize = 32;
+
+/// An endpoint that has no interface of Weft's, with its addresses and its pod.
+pub(crate) type Addressed = (EndpointId, Vec<Cidr>, Option<Pod>);
 
 /// The result of checking an endpoint.
 pub(crate) struct Checked {
@@ -68,34 +74,24 @@ impl Endpoints {
         if !self.is_allocating().await? {
             return Err(AddressError::NotEnabled);
         }
-        let owner = Owner::new(id, false);
-        self.join(Spec {
-            owner,
-            request,
-            place: Place::Nowhere,
-        })
-        .await
+        self.run(&id.clone().into(), Operation::Delegate(request))
+            .await
     }
 
     /// Lists the endpoints that are missing from [`list`](Self::list), with their addresses: the host itself, and those
     /// added by [`add_addresses`](Self::add_addresses).
-    pub(crate) async fn list_without_interface(
-        &self,
-    ) -> Result<Vec<(String, Vec<Cidr>)>, AddressError> {
-        let (_, exposed) = self.bridge().await?;
-        let mut all = Vec::from_iter(
-            (!exposed.is_empty()).then(|| (EndpointId::Bridge.to_string(), exposed)),
-        );
-        for holding in self.steps.allocator.holdings().await?.unwrap_or_default() {
-            if !holding.is_container
-                && matches!(EndpointId::parse(&holding.ident), EndpointId::Managed(_))
-            {
-                all.push((
-                    holding.ident,
-                    holding.cidrs.into_iter().map(Cidr::from).collect(),
-                ));
-            }
-        }
+    pub(crate) async fn list_without_interface(&self) -> Result<Vec<Addressed>, HostError> {
+        let exposed = self.steps.host.call(|host| Ok(host.exposed())).await?;
+        let mut all = vec![(EndpointId::Bridge, exposed, None)];
+        self.steps.table.read(|table| {
+            all.extend(table.entries().filter_map(|entry| {
+                let cidrs = Vec::from_iter(entry.placed(Placement::Delegated));
+                let is_listed = !cidrs.is_empty() && entry.ports.is_empty();
+                is_listed.then(|| (entry.id.clone(), cidrs, entry.pod.clone()))
+            }));
+        });
+        all[1..].sort_by_cached_key(|(id, ..)| id.to_string());
+        all.retain(|(_, cidrs, _)| !cidrs.is_empty());
         Ok(all)
     }
 
@@ -104,37 +100,31 @@ impl Endpoints {
         &self,
         id: &ManagedId,
     ) -> Result<EndpointResult, AddressError> {
-        let spec = Spec {
-            owner: Owner::new(id, true),
-            request: Request::new(Vec::new(), WaitPolicy::Short),
-            place: Place::AnySandbox,
-        };
-        let deleted = self.workers.run(Job::Leave, spec).await?;
+        let deleted = self
+            .workers
+            .run(&id.clone().into(), Operation::Delete)
+            .await?;
         // Weave Net's plugin allocated under the container's id, and its containers outlive a migration.
+        let of_weave = EndpointId::Container(id.container().to_owned());
         if deleted.cidrs.is_empty()
             && id.runtime() == CNI
-            && let Some(holding) = self.steps.allocator.holding(id.container()).await?
+            && let Some(holding) = self.steps.allocator.holding(&of_weave).await?
             && !holding.is_container
             && (id.interface() == "eth0" || !has_weave_port(id.container()).await)
         {
-            self.forget(id.container(), None).await?;
+            self.forget(&of_weave, None).await?;
         }
         Ok(deleted)
     }
 
-    /// Returns the pod that an endpoint belongs to.
-    pub(crate) async fn pod_of(&self, id: &str) -> Option<Pod> {
-        ManagedId::parse(id)?;
-        self.steps.records.get(id).await?.pod
-    }
-
-    /// Returns the ids of the endpoints that runtimes added for a container and that have addresses.
-    pub(crate) async fn ids_of(&self, container: &str) -> Result<Vec<String>, AddressError> {
-        let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
-        let ids = holdings.into_iter().map(|holding| holding.ident);
-        let is_meant =
-            |id: &String| ManagedId::parse(id).is_some_and(|it| it.container() == container);
-        Ok(ids.filter(is_meant).collect())
+    /// Returns the ids of the endpoints that runtimes added for a container, in the order of their text.
+    pub(crate) fn ids_of(&self, container: &str) -> BTreeSet<String> {
+        self.steps.table.read(|table| {
+            let ids = table
+                .of_container(container)
+                .filter_map(|it| it.id.managed());
+            ids.map(ManagedId::to_string).collect()
+        })
     }
 
     /// Compares an endpoint in the kernel with what is allocated to it. Its interface must be in `sandbox`, if that is given.
@@ -143,7 +133,7 @@ impl Endpoints {
         id: &ManagedId,
         sandbox: Option<Sandbox>,
     ) -> Result<Checked, AddressError> {
-        let (ident, name) = (id.to_string(), id.interface());
+        let (ident, name) = (EndpointId::from(id.clone()), id.interface());
         let holding = self.steps.allocator.holding(&ident).await?;
         let (veths, own) = (self.steps.veths.clone(), ident.clone());
         let (port, attachment, routes) = task::aside(move || {
@@ -214,19 +204,20 @@ impl Endpoints {
     ) -> Result<Collected, AddressError> {
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let tags = task::aside(veth::tags).await?;
-        let ids = holdings.iter().map(|holding| holding.ident.as_str());
-        let ids: BTreeSet<&str> = ids.chain(tags.iter().map(|tag| tag.ident())).collect();
+        let ids = holdings.into_iter().map(|holding| holding.id);
+        let ids = ids.chain(tags.iter().map(IfaliasTag::id));
+        let mut ids = Vec::from_iter(ids.filter_map(|id| id.managed().cloned()));
+        ids.retain(|id| (id.runtime(), id.network()) == (runtime, network) && !keep.contains(id));
+        ids.sort_by_cached_key(ManagedId::to_string);
+        ids.dedup();
+        let collect = async |id: ManagedId| (self.collect(&id, !keep.is_empty()).await, id);
+        let mut results = stream::iter(ids).map(collect).buffered(COLLECTED_AT_ONCE);
         let mut collected = Collected::default();
-        for id in ids {
-            if let EndpointId::Managed(id) = EndpointId::parse(id)
-                && (id.runtime(), id.network()) == (runtime, network)
-                && !keep.contains(&id)
-            {
-                match self.collect(&id, !keep.is_empty()).await {
-                    Ok(true) => collected.deleted.push(id),
-                    Ok(false) => collected.spared.push(id),
-                    Err(error) => collected.failed.push((id, error)),
-                }
+        while let Some((result, id)) = results.next().await {
+            match result {
+                Ok(true) => collected.deleted.push(id),
+                Ok(false) => collected.spared.push(id),
+                Err(error) => collected.failed.push((id, error)),
             }
         }
         Ok(collected)
@@ -238,8 +229,8 @@ impl Endpoints {
     /// namespace decides, and the list only for an endpoint that has neither an interface nor a namespace to watch.
     async fn collect(&self, id: &ManagedId, lists_others: bool) -> Result<bool, AddressError> {
         if id.runtime() == CNI {
-            let ident = id.to_string();
-            expiry::check(&self.workers, &ident).await?;
+            let ident = EndpointId::from(id.clone());
+            self.workers.run(&ident, Operation::Expire).await?;
             let (veths, own) = (self.steps.veths.clone(), ident.clone());
             if task::aside(move || veths.has_interface(&own)).await? {
                 return Ok(false);

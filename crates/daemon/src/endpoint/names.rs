@@ -1,22 +1,46 @@
 //! The DNS names of endpoints: registered with their addresses, removed with them, and restored at a start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use host::{EndpointId, TableEvent};
 use names::{Add, Hostname, Refusal, Remove, Retain, Suspend};
 use node::Register;
 use tokio::task::JoinSet;
 
 use super::runtime::OwnNames;
+use super::table::Table;
 use super::unnamed::Unnamed;
 use crate::base::store::Store;
 use crate::base::task;
 use crate::cluster::driver::Handle;
 use crate::cluster::given_names;
 
-/// The own names that each address of each owner was last given.
-type Assigned = BTreeMap<(String, Ipv4Addr), Vec<String>>;
+/// An endpoint, with the id under which the name table has its names.
+pub(super) struct NameOwner {
+    endpoint: EndpointId,
+    ident: String,
+}
+
+impl NameOwner {
+    /// The names of a pair in a Docker network belong to its container.
+    pub(super) fn of_pair(endpoint: &EndpointId, container: &str) -> Self {
+        Self {
+            endpoint: endpoint.clone(),
+            ident: container.to_owned(),
+        }
+    }
+}
+
+impl From<&EndpointId> for NameOwner {
+    fn from(endpoint: &EndpointId) -> Self {
+        Self {
+            endpoint: endpoint.clone(),
+            ident: endpoint.to_string(),
+        }
+    }
+}
 
 /// Which of an owner's own names are registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,28 +66,47 @@ pub(super) struct Names {
     pub(super) driver: Handle,
     /// False with `--no-dns`.
     is_enabled: bool,
-    assigned: Arc<Mutex<Assigned>>,
-    pub(super) unnamed: Unnamed,
+    table: Table,
+    unnamed: Unnamed,
 }
 
 impl Names {
-    pub(super) fn new(driver: Handle, is_enabled: bool, store: Arc<Store>) -> Self {
+    pub(super) fn new(driver: Handle, is_enabled: bool, store: Arc<Store>, table: Table) -> Self {
         Self {
             driver,
             is_enabled,
-            assigned: Arc::default(),
+            table,
             unnamed: Unnamed::load(store),
         }
     }
 
-    fn assigned(&self) -> MutexGuard<'_, Assigned> {
-        self.assigned.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Records whether an owner's addresses are to have no names of their own.
+    pub(super) async fn set_unnamed(
+        &self,
+        owner: &NameOwner,
+        addresses: &[Ipv4Addr],
+        is_unnamed: bool,
+    ) {
+        self.unnamed.set(&owner.ident, addresses, is_unnamed).await;
+    }
+
+    /// Records the own names of an address in the table, and returns those that it had.
+    fn note(
+        &self,
+        owner: &NameOwner,
+        address: Ipv4Addr,
+        names: Option<Vec<String>>,
+    ) -> Option<Vec<String>> {
+        let (id, address) = (owner.endpoint.clone(), address.into());
+        let before = self.table.get(&id);
+        self.table.apply(TableEvent::OwnNames(id, address, names));
+        before?.own_names.get(&address).cloned()
     }
 
     /// Gives addresses their owner's own names, and removes outdated ones. Returns a warning if a name is refused.
     pub(super) async fn assign(
         &self,
-        id: &str,
+        owner: &NameOwner,
         addresses: &[Ipv4Addr],
         own: &OwnNames,
         adding: Adding,
@@ -71,6 +114,7 @@ impl Names {
         if !self.is_enabled {
             return None;
         }
+        let id = &owner.ident;
         let suspend = Suspend {
             container: id.to_owned(),
             is_suspended: own.is_suspended,
@@ -78,9 +122,7 @@ impl Names {
         self.driver.ask(suspend).await.ok()?;
         let mut warning = None;
         for &address in addresses {
-            let before = self
-                .assigned()
-                .insert((id.to_owned(), address), own.hostnames.clone());
+            let before = self.note(owner, address, Some(own.hostnames.clone()));
             for name in &own.hostnames {
                 let is_new = before.as_ref().is_none_or(|before| !before.contains(name));
                 if (adding == Adding::All || is_new) && !self.unnamed.contains(id, address) {
@@ -112,36 +154,43 @@ impl Names {
     }
 
     /// Records that an owner has ended, and the node has removed its names.
-    pub(super) fn forget(&self, id: &str) {
-        self.assigned().retain(|(owner, _), _| owner != id);
-        self.unnamed.retain(|(owner, _)| owner != id);
+    pub(super) fn forget(&self, id: &EndpointId) {
+        let ident = id.to_string();
+        self.table.apply(TableEvent::NamesRemoved(id.clone()));
+        self.unnamed.retain(|(owner, _)| *owner != ident);
     }
 
     /// Registers the host name of a process, if that is in the network's domain. Returns a warning if it cannot.
     pub(super) async fn add_hostname(
         &self,
-        id: &str,
+        owner: &NameOwner,
         pid: u32,
         addresses: &[Ipv4Addr],
     ) -> Option<String> {
         if !self.is_enabled {
             return None;
         }
-        self.register(id, &hostname_of(pid).await?, addresses, Origin::Own)
-            .await
+        self.register(
+            &owner.ident,
+            &hostname_of(pid).await?,
+            addresses,
+            Origin::Own,
+        )
+        .await
     }
 
     /// Registers and stores a name that the user gave. Returns a warning if it cannot.
     pub(super) async fn add_alias(
         &self,
-        id: &str,
+        owner: &NameOwner,
         name: &str,
         addresses: &[Ipv4Addr],
     ) -> Option<String> {
         if !self.is_enabled {
             return Some(format!("{name} was not registered: DNS is disabled"));
         }
-        self.register(id, name, addresses, Origin::User).await
+        self.register(&owner.ident, name, addresses, Origin::User)
+            .await
     }
 
     async fn register(
@@ -182,17 +231,26 @@ impl Names {
     }
 
     /// Removes all names that an endpoint has for an address.
-    pub(super) async fn remove(&self, id: &str, address: Ipv4Addr) {
+    pub(super) async fn remove(&self, owner: &NameOwner, address: Ipv4Addr) {
         self.remove_matching(Remove {
             hostname: None,
-            container: Some(id.to_owned()),
+            container: Some(owner.ident.clone()),
             address: Some(address),
         })
         .await;
-        self.assigned().remove(&(id.to_owned(), address));
+        self.note(owner, address, None);
     }
 
-    pub(super) async fn remove_matching(&self, which: Remove) {
+    /// Removes all names of an endpoint.
+    pub(super) async fn remove_all(&self, id: &EndpointId) {
+        self.remove_matching(Remove {
+            container: Some(id.to_string()),
+            ..Remove::default()
+        })
+        .await;
+    }
+
+    async fn remove_matching(&self, which: Remove) {
         if self.is_enabled
             && let Err(error) = self.driver.ask(which).await
         {

@@ -1,123 +1,92 @@
 //! Endpoints whose runtime moves the interface into the sandbox and configures it, as Docker's libnetwork does.
 //!
 //! The runtime first reserves an address, then creates the veth pair, and names the container only after it has started.
+//! It knows a pair by an id of its own; the pair's tag leads from that to the endpoint and its worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use host::{DOCKER, EndpointId, IfaliasTag, LivenessEvent};
+use host::{EndpointId, IfaliasTag, PairUser, Placement, TableEvent};
+use linux::attach::AttachError;
 use linux::endpoint::Endpoint as VethPair;
-use wire::Ipv4Cidr;
 use wire::ethernet::MacAddr;
+use wire::{Cidr, Ipv4Cidr};
 
-use super::names::Adding;
-use super::reservations::{PairError, is_reservation, new_id};
+use super::addresses::AddressError;
+use super::names::{Adding, NameOwner};
+use super::operation::Operation;
+use super::request::Interface;
+use super::reservations::{PairError, new_id};
+use super::routing::Routing;
 use super::runtime::OwnNames;
 use super::service::Endpoints;
+use super::steps::Steps;
+use super::table::ipv4;
 use crate::base::task;
-
-/// The container that uses a pair, and its DNS names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PairUser {
-    pub(crate) container: String,
-    pub(crate) address: Ipv4Addr,
-    pub(crate) names: OwnNames,
-}
-
-/// The users of all pairs, by the runtime's id of the pair. The runtime reports them again after a restart.
-#[derive(Clone, Default)]
-pub(super) struct PairUsers(Arc<Mutex<BTreeMap<String, PairUser>>>);
-
-impl PairUsers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PairUser>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+use crate::host::HostError;
 
 impl Endpoints {
-    /// Creates a pair and returns its MAC address. `reserved` is its address, unless the runtime allocates those itself.
+    /// Creates a pair and returns its MAC address. `is_reserved` says whether its address comes from Weft's allocator.
     pub(crate) async fn create_pair(
         &self,
         pair: &str,
-        reserved: Option<Ipv4Cidr>,
+        (cidr, is_reserved): (Option<Ipv4Cidr>, bool),
         mac: Option<MacAddr>,
     ) -> Result<MacAddr, PairError> {
-        let id = match reserved {
+        let id = match cidr.filter(|_| is_reserved) {
             Some(cidr) => self.reservation_for_pair(cidr).await?,
             None => new_id()?,
         };
-        let (veth, bridge) = (VethPair::new(pair)?, self.steps.veths.bridge.clone());
-        let tag = IfaliasTag::new(&EndpointId::parse(&id), "");
-        let mac = task::aside(move || veth.create(&bridge, mac, &tag)).await?;
-        // The garbage collector may have taken the reservation for dead while it had no interface.
-        self.gc().attached(&id).await;
-        self.gc().event(DOCKER, id, LivenessEvent::Started).await;
-        Ok(mac)
+        let create = Operation::CreatePair {
+            pair: pair.to_owned(),
+            cidr,
+            mac,
+        };
+        let mut created = self.workers.run(&id, create).await?;
+        created.cidrs.extend(cidr);
+        let undo = Operation::DeletePair(pair.to_owned());
+        self.admit(&id, None, &created, undo).await?;
+        Ok(created.interface.ok_or(AttachError::LinkNotFound)?.mac)
+    }
+
+    /// Records that the runtime gives a pair's container a route for multicast.
+    pub(crate) async fn note_multicast_route(&self, pair: &str) {
+        if let Ok(Some(id)) = owner_of(pair).await {
+            self.steps.table.apply(TableEvent::MulticastRoute(id, true));
+        }
     }
 
     /// Returns the addresses of a container's pairs.
     pub(crate) fn pair_addresses(&self, container: &str) -> Vec<Ipv4Addr> {
-        let users = self.pair_users.lock();
-        let own = users.values().filter(|user| user.container == container);
-        own.map(|user| user.address).collect()
+        self.steps.table.pair_addresses(container)
     }
 
     /// Records the user of a pair, and brings its DNS names up to date. Returns whether the pair exists and had no user.
-    pub(crate) async fn set_pair_user(&self, pair: &str, user: PairUser) -> bool {
-        let Some(id) = tag_pair(pair, &user.container).await else {
+    pub(crate) async fn set_pair_user(&self, pair: &str, user: PairUser, names: OwnNames) -> bool {
+        let Ok(Some(id)) = owner_of(pair).await else {
             return false;
         };
-        let names = &self.steps.names;
-        let before = self.pair_users.lock().insert(pair.to_owned(), user.clone());
-        if let Some(warning) = names
-            .assign(
-                &user.container,
-                &[user.address],
-                &user.names,
-                Adding::NewOfPair,
-            )
-            .await
-        {
-            tracing::warn!(id = user.container, "{warning}");
-        }
-        self.steps.changes.add(&id, &[user.address]);
-        if tag_pair(pair, &user.container).await.is_none() {
-            // The pair was deleted before it had its names.
-            self.pair_users.lock().remove(pair);
-            names.remove(&user.container, user.address).await;
-            self.steps.changes.remove(&id, |_| true);
-        }
-        before.is_none()
+        let before = self.steps.user_of(&id, pair);
+        let operation = Operation::SetPairUser(pair.to_owned(), user, names);
+        // It is cancelled if the pair is being deleted.
+        let result = self.workers.run(&id, operation).await;
+        result.is_ok() && before.is_none() && self.steps.user_of(&id, pair).is_some()
     }
 
     /// Deletes a pair and its DNS names. The runtime releases the address afterwards.
     pub(crate) async fn delete_pair(&self, pair: &str) -> Result<(), PairError> {
-        let veth = VethPair::new(pair)?;
-        let delete = move || {
-            let tag = veth.label()?;
-            veth.remove().map(|()| tag)
-        };
-        let tag = task::aside(delete).await?;
-        let users = Vec::from_iter(
-            self.pair_users
-                .lock()
-                .extract_if(.., |id, _| id.starts_with(pair)),
-        );
-        for (_, user) in &users {
-            self.steps.names.remove(&user.container, user.address).await;
-        }
-        let Some(tag) = tag else {
-            return Ok(());
-        };
-        self.steps.changes.remove(tag.ident(), |_| true);
-        // After a handover, a pair has its names before the runtime has reported its user.
-        if let Some(container) = user_of(&tag).filter(|_| users.is_empty()) {
-            for cidr in self.reserved_for(&tag).await? {
-                self.steps.names.remove(container, cidr.address()).await;
-            }
-        }
-        Ok(())
+        // The kernel may have removed the pair with its container's namespace.
+        let id = owner_of(pair).await?.or_else(|| {
+            self.steps.table.read(|table| {
+                let mut all = table.entries();
+                let entry = all.find(|it| it.users.keys().any(|id| id.starts_with(pair)))?;
+                Some(entry.id.clone())
+            })
+        });
+        // A daemon that was killed can leave a pair without a tag.
+        let id = id.unwrap_or(EndpointId::Anonymous);
+        let delete = Operation::DeletePair(pair.to_owned());
+        Ok(self.workers.run(&id, delete).await.map(drop)?)
     }
 
     /// Deletes the pairs that their container has left while no daemon ran, and releases their addresses. The runtime also
@@ -127,14 +96,13 @@ impl Endpoints {
         suspects: &mut BTreeSet<String>,
     ) -> Result<(), PairError> {
         let before = std::mem::take(suspects);
-        let unused = task::aside(VethPair::unused).await?;
-        for (pair, tag) in unused.into_iter().filter(|(_, tag)| user_of(tag).is_some()) {
+        let mut unused = task::aside(VethPair::unused).await?;
+        unused.retain(|(_, tag)| tag.pair_user().is_some());
+        for (pair, tag) in unused {
             if before.contains(&pair) {
                 self.delete_pair(&pair).await?;
-                self.steps
-                    .allocator
-                    .free(tag.ident(), &self.reserved_for(&tag).await?)
-                    .await;
+                let reserved = self.steps.reserved_for(&tag.id()).await?;
+                self.steps.allocator.free(&tag.id(), &reserved).await;
                 tracing::info!(
                     endpoint = pair,
                     "removed an interface that its container has left"
@@ -145,30 +113,144 @@ impl Endpoints {
         }
         Ok(())
     }
+}
 
-    async fn reserved_for(&self, tag: &IfaliasTag) -> Result<Vec<Ipv4Cidr>, PairError> {
-        let holding = self.steps.allocator.holding(tag.ident()).await?;
+/// The operations on pairs. Only the endpoint's worker may call them.
+impl Steps {
+    pub(super) async fn create_pair(
+        &self,
+        id: &EndpointId,
+        pair: &str,
+        cidr: Option<Ipv4Cidr>,
+        mac: Option<MacAddr>,
+    ) -> Result<Interface, HostError> {
+        let (veth, bridge) = (VethPair::new(pair)?, self.veths.bridge.clone());
+        let (name, tag) = (veth.guest().to_owned(), IfaliasTag::new(id, ""));
+        let create = move || veth.create(&bridge, mac, &tag);
+        let (port, mac) = self.in_turn(create).await?;
+        // The garbage collector may have taken the reservation for dead while it had no interface.
+        self.gc.pair_created(id).await;
+        self.table.catch_up().await;
+        self.table.assign(id, cidr.as_slice(), Placement::Interface);
+        Ok(Interface {
+            name,
+            host_name: port.name,
+            host_mac: port.mac,
+            mac,
+            mtu_bytes: port.mtu_bytes,
+            routes: Vec::new(),
+            routing: Routing::default(),
+        })
+    }
+
+    pub(super) async fn set_pair_user(
+        &self,
+        id: &EndpointId,
+        pair: &str,
+        user: &PairUser,
+        names: &OwnNames,
+    ) {
+        let set = |user| {
+            let event = TableEvent::User(id.clone(), pair.to_owned(), user);
+            self.table.apply(event);
+        };
+        // This comes first, so that a deletion finds the endpoint if the kernel removes the pair meanwhile.
+        let before = self.user_of(id, pair);
+        set(Some(user.clone()));
+        if tag_pair(pair, &user.container).await.is_none() {
+            return set(before);
+        }
+        let owner = NameOwner::of_pair(id, &user.container);
+        let addresses = Vec::from_iter(ipv4(user.address));
+        let assigned = self
+            .names
+            .assign(&owner, &addresses, names, Adding::NewOfPair);
+        if let Some(warning) = assigned.await {
+            tracing::warn!(id = user.container, "{warning}");
+        }
+        // The garbage collector may have released the address just as the pair was created.
+        if !self
+            .table
+            .get(id)
+            .is_some_and(|it| it.has_address(user.address))
+        {
+            let found = self.table.list(Some(id.clone())).await.unwrap_or_default();
+            let cidrs = found.into_iter().flat_map(|endpoint| endpoint.addresses);
+            let cidrs = cidrs.filter(|cidr| cidr.address() == user.address);
+            let cidrs = Vec::from_iter(cidrs.filter_map(Cidr::ipv4));
+            self.table.assign(id, &cidrs, Placement::Interface);
+        }
+    }
+
+    /// `pair` may be the start of the runtime's id.
+    pub(super) async fn delete_pair(
+        &self,
+        id: &EndpointId,
+        pair: &str,
+    ) -> Result<(), AddressError> {
+        let veth = VethPair::new(pair).map_err(HostError::from)?;
+        let delete = move || {
+            let tag = veth.label()?;
+            veth.remove().map(|()| tag)
+        };
+        let tag = self.in_turn(delete).await.map_err(HostError::from)?;
+        let mut users = self
+            .table
+            .get(id)
+            .map(|it| it.users.clone())
+            .unwrap_or_default();
+        users.retain(|known, _| known.starts_with(pair));
+        // After a handover, a pair has its names before the runtime has reported its user.
+        let tagged = tag.as_ref().and_then(IfaliasTag::pair_user);
+        if let Some(container) = tagged.filter(|_| users.is_empty()) {
+            let owner = NameOwner::of_pair(id, container);
+            for cidr in self.reserved_for(id).await? {
+                self.names.remove(&owner, cidr.address()).await;
+            }
+        }
+        // The pairs that Weave Net created for one container all have the container's id.
+        if id.is_libnetwork() || users.is_empty() {
+            self.table.apply(TableEvent::ReleasedAll(id.clone()));
+        }
+        for (pair, user) in users {
+            if let Some(address) = ipv4(user.address) {
+                let owner = NameOwner::of_pair(id, &user.container);
+                self.names.remove(&owner, address).await;
+                self.table.release(id, [address]);
+            }
+            self.table.apply(TableEvent::User(id.clone(), pair, None));
+        }
+        Ok(())
+    }
+
+    fn user_of(&self, id: &EndpointId, pair: &str) -> Option<PairUser> {
+        self.table.get(id)?.users.get(pair).cloned()
+    }
+
+    async fn reserved_for(&self, id: &EndpointId) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        let holding = self.allocator.holding(id).await?;
         Ok(holding.map(|holding| holding.cidrs).unwrap_or_default())
     }
 }
 
-/// Returns the id of the container that uses a pair, which is the owner of its DNS names.
-pub(super) fn user_of(tag: &IfaliasTag) -> Option<&str> {
-    Some(tag.called()).filter(|user| !user.is_empty() && is_reservation(tag.ident()))
+/// Returns the endpoint of a pair, if the pair exists and has a tag.
+async fn owner_of(pair: &str) -> Result<Option<EndpointId>, AttachError> {
+    let veth = VethPair::new(pair)?;
+    Ok(task::aside(move || veth.label()).await?.map(|tag| tag.id()))
 }
 
-/// Writes the container's id into the tag of a pair. Returns the endpoint's id, if the pair exists.
-async fn tag_pair(pair: &str, container: &str) -> Option<String> {
+/// Writes the container's id into the tag of a pair. Returns `None` if the pair does not exist.
+async fn tag_pair(pair: &str, container: &str) -> Option<()> {
     let (veth, container) = (VethPair::new(pair).ok()?, container.to_owned());
     task::aside(move || {
         let before = veth.label().ok()??;
-        let tag = IfaliasTag::new(&EndpointId::parse(before.ident()), &container);
+        let tag = IfaliasTag::new(&before.id(), &container);
         if tag != before
             && let Err(error) = veth.set_label(&tag)
         {
             tracing::debug!(container, %error, "cannot tag the interface");
         }
-        Some(tag.ident().to_owned())
+        Some(())
     })
     .await
 }

@@ -4,10 +4,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use api::v1::endpoint::{Pod, Route};
-use host::NamespaceId;
+use host::{EndpointId, NamespaceId, TableEvent};
 use linux::namespace_watch::Watched;
 use serde::{Deserialize, Serialize};
 
+use super::table::Table;
 use crate::base::store::{Batch, Store};
 use crate::base::task;
 
@@ -23,6 +24,17 @@ pub(crate) struct Record {
     pub(crate) routes: Vec<Route>,
     /// The namespace whose end releases the addresses of an endpoint without an interface.
     pub(crate) namespace: Option<NamespaceRecord>,
+}
+
+impl Record {
+    /// Returns the pod as the table has it.
+    pub(super) fn pod(&self) -> Option<host::Pod> {
+        self.pod.clone().map(|pod| host::Pod {
+            namespace: pod.namespace,
+            name: pod.name,
+            uid: pod.uid,
+        })
+    }
 }
 
 /// The gateway of an endpoint.
@@ -57,38 +69,60 @@ impl NamespaceRecord {
 
 /// Reads and writes the records; cheap to clone. The store may be busy with a commit, so every call waits on a thread.
 #[derive(Clone)]
-pub(super) struct Records(pub(super) Arc<Store>);
+pub(super) struct Records {
+    store: Arc<Store>,
+    /// It has the pod of each record.
+    table: Table,
+}
 
 impl Records {
+    pub(super) const fn new(store: Arc<Store>, table: Table) -> Self {
+        Self { store, table }
+    }
+
+    /// Enters the pods of all records in the table.
+    pub(super) async fn load(&self) {
+        for id in self.ids().await {
+            self.publish(&id, self.get(&id).await.as_ref());
+        }
+    }
+
+    fn publish(&self, id: &EndpointId, record: Option<&Record>) {
+        let pod = record.and_then(Record::pod);
+        self.table.apply(TableEvent::Pod(id.clone(), pod));
+    }
+
     /// Returns an endpoint's record. An unreadable one counts as absent.
-    pub(super) async fn get(&self, id: &str) -> Option<Record> {
-        let (store, name) = (Arc::clone(&self.0), format!("{ROWS}{id}"));
+    pub(super) async fn get(&self, id: &EndpointId) -> Option<Record> {
+        let (store, name) = (Arc::clone(&self.store), format!("{ROWS}{id}"));
         task::aside(move || store.get(&name).ok()?).await
     }
 
     /// Lists the ids of the endpoints that have a record.
-    pub(super) async fn ids(&self) -> Vec<String> {
-        let store = Arc::clone(&self.0);
+    pub(super) async fn ids(&self) -> Vec<EndpointId> {
+        let store = Arc::clone(&self.store);
         let rows = task::aside(move || store.rows(ROWS).unwrap_or_default()).await;
-        let id = |(name, _): (String, _)| name[ROWS.len()..].to_owned();
+        let id = |(name, _): (String, _)| EndpointId::parse(&name[ROWS.len()..]);
         rows.into_iter().map(id).collect()
     }
 
     /// Has the allocator's next commit write a record, or remove it, so that a crash cannot separate it from the addresses.
-    pub(super) async fn stage(&self, id: &str, record: Option<&Record>) {
-        let (store, batch) = (Arc::clone(&self.0), self.batch(id, record));
+    pub(super) async fn stage(&self, id: &EndpointId, record: Option<&Record>) {
+        let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
         task::aside(move || store.stage(&batch)).await;
+        self.publish(id, record);
     }
 
     /// Writes a record, or removes it.
-    pub(super) async fn save(&self, id: &str, record: Option<&Record>) {
-        let (store, batch) = (Arc::clone(&self.0), self.batch(id, record));
+    pub(super) async fn save(&self, id: &EndpointId, record: Option<&Record>) {
+        let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
         // The store logs a failure, and retries.
         let _ = task::aside(move || store.commit_eventually(&batch)).await;
+        self.publish(id, record);
     }
 
-    fn batch(&self, id: &str, record: Option<&Record>) -> Batch {
-        let (mut batch, name) = (self.0.batch(), format!("{ROWS}{id}"));
+    fn batch(&self, id: &EndpointId, record: Option<&Record>) -> Batch {
+        let (mut batch, name) = (self.store.batch(), format!("{ROWS}{id}"));
         match record.filter(|record| **record != Record::default()) {
             Some(record) => batch.put(&name, record),
             None => batch.remove(&name),

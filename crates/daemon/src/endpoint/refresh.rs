@@ -2,29 +2,28 @@
 
 use std::net::Ipv4Addr;
 
-use host::DEFAULT_INTERFACE;
+use host::{DEFAULT_INTERFACE, EndpointId};
 use linux::attach::{AttachError, Sandbox};
 use linux::netns::Netns;
 
-use super::changes::Changes;
 use super::names::{Adding, Names};
 use super::runtime::OwnNames;
+use super::table::Table;
 use crate::base::task;
 
 /// A runtime's report on a running container.
 #[derive(Debug, Clone)]
 pub(crate) struct Refresh {
+    pub(crate) container: String,
     pub(crate) pid: u32,
     pub(crate) names: OwnNames,
     /// Whether the container has just started. The addresses of its previous run then lose the names from `dns-add` too.
     pub(crate) has_started: bool,
-    /// The addresses of its pairs, which have names of their own.
-    pub(crate) pair_addresses: Vec<Ipv4Addr>,
 }
 
 /// The default interface of a namespace.
 pub(super) struct Found {
-    pub(super) owner: String,
+    pub(super) owner: EndpointId,
     pub(super) addresses: Vec<Ipv4Addr>,
 }
 
@@ -38,7 +37,7 @@ pub(super) async fn interface_of(pid: u32) -> Result<Option<Found>, AttachError>
             .into_iter()
             .filter_map(|cidr| Some(cidr.ipv4()?.address()));
         Some(Found {
-            owner: state.label?.ident().to_owned(),
+            owner: state.label?.id(),
             addresses: addresses.collect(),
         })
     }))
@@ -46,43 +45,44 @@ pub(super) async fn interface_of(pid: u32) -> Result<Option<Found>, AttachError>
 
 impl Refresh {
     /// Names those addresses of an owner that are on the interface, and no others. Only the owner's worker may call this,
-    /// because an attachment in progress has its names before its addresses.
-    pub(super) async fn apply(&self, id: &str, names: &Names, changes: &Changes) {
+    /// because an attachment in progress has its names before its addresses. The container's pairs have names of their own.
+    pub(super) async fn apply(&self, id: &EndpointId, names: &Names, table: &Table) {
         // The garbage collector handles a container that has exited.
         let Ok(found) = interface_of(self.pid).await else {
             return;
         };
         let present = found
-            .filter(|found| found.owner == id)
+            .filter(|found| found.owner == *id)
             .map(|found| found.addresses)
             .unwrap_or_default();
-        let known = changes
-            .addresses(id)
+        let (owner, of_pairs) = (id.into(), table.pair_addresses(&self.container));
+        let known = table
+            .configured(id)
             .into_iter()
-            .filter(|address| !self.pair_addresses.contains(address));
+            .filter(|address| !of_pairs.contains(address));
         let (kept, lost): (Vec<_>, Vec<_>) = known.partition(|address| present.contains(address));
         if self.has_started {
-            changes.remove(id, |address| lost.contains(address));
+            table.release(id, lost.iter().copied());
             for address in lost {
-                names.remove(id, address).await;
+                names.remove(&owner, address).await;
             }
         } else if !lost.is_empty() {
             let none = OwnNames {
                 hostnames: Vec::new(),
                 ..self.names
             };
-            names.assign(id, &lost, &none, Adding::New).await;
+            names.assign(&owner, &lost, &none, Adding::New).await;
         }
-        if let Some(warning) = names.assign(id, &kept, &self.names, Adding::New).await {
-            tracing::warn!(id, "{warning}");
+        if let Some(warning) = names.assign(&owner, &kept, &self.names, Adding::New).await {
+            tracing::warn!(id = id.to_string(), "{warning}");
         }
         // The garbage collector may have removed the owner's names just before they were assigned.
-        let still_known = changes.addresses(id);
+        let still_known = table.configured(id);
         for address in kept
             .into_iter()
             .filter(|address| !still_known.contains(address))
         {
-            names.remove(id, address).await;
+            names.remove(&owner, address).await;
         }
     }
 }

@@ -1,11 +1,12 @@
 //! The requests and results of the endpoint service.
 
+use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use host::{DEFAULT_INTERFACE, IfaliasTag};
+use host::{DEFAULT_INTERFACE, Entry, IfaliasTag, Pod, Port};
 use ipam::{Order, WaitPolicy};
-use linux::netns::Identity;
+use linux::attachments::Attachment;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
@@ -142,11 +143,63 @@ pub(crate) struct Interface {
 pub(crate) struct Endpoint {
     /// Its id, and the name that the user knows it by.
     pub(crate) tag: IfaliasTag,
-    /// Its namespace, if the daemon can find that.
-    pub(crate) netns: Option<Identity>,
-    /// A process in its namespace, if there is one.
-    pub(crate) pid: Option<u32>,
+    /// The id (nsid) that the host has for its namespace.
+    pub(crate) netns_id: Option<i32>,
     pub(crate) interface: Interface,
     pub(crate) is_up: bool,
     pub(crate) addresses: Vec<Cidr>,
+    pub(crate) pod: Option<Pod>,
+}
+
+impl Endpoint {
+    /// Describes one port of an entry. Returns `None` if its other end is in no container.
+    pub(super) fn of(entry: &Entry, port: &Port) -> Option<Self> {
+        let peer = port.peer.as_ref()?;
+        Some(Self {
+            tag: port.tag.clone(),
+            netns_id: Some(peer.netns_id),
+            interface: Interface {
+                name: peer.name.clone(),
+                host_name: port.name.clone(),
+                host_mac: port.mac,
+                routing: Routing::default(),
+                mac: peer.mac,
+                mtu_bytes: peer.mtu_bytes,
+                routes: routes(&peer.addresses, entry.has_multicast_route && peer.is_up),
+            },
+            is_up: peer.is_up,
+            addresses: peer.addresses.clone(),
+            pod: entry.pod.clone(),
+        })
+    }
+}
+
+impl From<Attachment> for Endpoint {
+    fn from(attachment: Attachment) -> Self {
+        Self {
+            tag: attachment.tag(),
+            netns_id: attachment.port.peer_netns_id,
+            interface: Interface {
+                name: attachment.interface,
+                host_name: attachment.port.name,
+                host_mac: attachment.port.mac,
+                routing: Routing::default(),
+                mac: attachment.mac,
+                mtu_bytes: attachment.mtu_bytes,
+                routes: routes(&attachment.addresses, attachment.multicast_route),
+            },
+            is_up: attachment.is_up,
+            addresses: attachment.addresses,
+            pod: None,
+        }
+    }
+}
+
+/// Returns the routes of an interface: the subnet of each address, and multicast.
+pub(super) fn routes(addresses: &[Cidr], has_multicast: bool) -> Vec<Cidr> {
+    let subnets: BTreeSet<Cidr> = addresses.iter().map(Cidr::network).collect();
+    subnets
+        .into_iter()
+        .chain(has_multicast.then_some(Cidr::MULTICAST_V4))
+        .collect()
 }

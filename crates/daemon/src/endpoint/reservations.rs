@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use host::EndpointId;
-use ipam::{Allocate, Claim, Free, Holding, List, Refusal, WaitPolicy};
+use ipam::{Allocate, Claim, Free, Refusal, WaitPolicy};
 use linux::attach::AttachError;
 use wire::Ipv4Cidr;
 
-use super::addresses::{AddressError, Wanted};
-use super::service::Endpoints;
+use super::addresses::{AddressError, Holding, Wanted};
+use super::service::{EndpointError, Endpoints};
 use super::veth;
 use crate::base::{random, task};
 
@@ -23,6 +23,8 @@ pub(crate) enum PairError {
     Address(#[from] AddressError),
     #[error(transparent)]
     Interface(#[from] AttachError),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
     #[error("address {0} is already in use on this host")]
     InUse(Ipv4Addr),
     #[error("cannot generate an endpoint id: {0}")]
@@ -32,11 +34,11 @@ pub(crate) enum PairError {
 impl Endpoints {
     /// Reserves an address for a pair that does not exist yet.
     pub(crate) async fn reserve_address(&self, wanted: Wanted) -> Result<Ipv4Addr, PairError> {
-        let ident = new_id()?;
+        let id = new_id()?;
         let cidr = match wanted {
             Wanted::In(subnet) => {
                 self.ask(Allocate {
-                    ident,
+                    ident: id.to_string(),
                     subnet,
                     order: ipam::Order::Lowest,
                     is_container: true,
@@ -44,7 +46,7 @@ impl Endpoints {
                 })
                 .await?
             }
-            Wanted::Exactly(cidr) => self.ask(claim(ident, cidr, true)).await.map(|()| cidr)?,
+            Wanted::Exactly(cidr) => self.ask(claim(&id, cidr, true)).await.map(|()| cidr)?,
         };
         Ok(cidr.address())
     }
@@ -53,14 +55,14 @@ impl Endpoints {
     /// host; the caller repeats the request in case that use ends.
     pub(crate) async fn reserve_lasting(&self, cidr: Ipv4Cidr) -> Result<(), PairError> {
         let address = cidr.address();
-        let claimed = self.ask(claim(new_id()?, cidr, false));
+        let claimed = self.ask(claim(&new_id()?, cidr, false));
         let claimed = match self.holder_of(address).await? {
             None => claimed.await,
             Some(holder)
                 if holder.is_container && self.is_idle_reservation(&holder, address).await? =>
             {
                 // Both requests are sent before either is answered.
-                tokio::join!(biased; self.ask(Free { ident: holder.ident, address }), claimed).1
+                tokio::join!(biased; self.ask(Free { ident: holder.id.to_string(), address }), claimed).1
             }
             Some(_) => Ok(()),
         };
@@ -87,7 +89,7 @@ impl Endpoints {
     /// Releases all lasting reservations except these.
     pub(crate) async fn retain_lasting(&self, keep: &BTreeSet<Ipv4Addr>) -> Result<(), PairError> {
         for holder in self
-            .ask(List)
+            .holdings()
             .await?
             .iter()
             .filter(|holder| is_lasting(holder))
@@ -116,7 +118,7 @@ impl Endpoints {
         let Some(holder) = self.holder_of(address).await? else {
             return Ok(false);
         };
-        if !is_reservation(&holder.ident)
+        if !holder.id.is_libnetwork()
             || holder
                 .cidrs
                 .iter()
@@ -132,7 +134,7 @@ impl Endpoints {
         holder: &Holding,
         address: Ipv4Addr,
     ) -> Result<(), AddressError> {
-        let ident = holder.ident.clone();
+        let ident = holder.id.to_string();
         if self.is_idle_reservation(holder, address).await? {
             return self.ask(Free { ident, address }).await;
         }
@@ -141,22 +143,30 @@ impl Endpoints {
     }
 
     /// Returns the id under which a new pair holds its address.
-    pub(super) async fn reservation_for_pair(&self, cidr: Ipv4Cidr) -> Result<String, PairError> {
+    pub(super) async fn reservation_for_pair(
+        &self,
+        cidr: Ipv4Cidr,
+    ) -> Result<EndpointId, PairError> {
         let address = cidr.address();
         let Some(holder) = self.holder_of(address).await? else {
             // The runtime has remembered the address longer than the daemon.
             let id = new_id()?;
-            self.ask(claim(id.clone(), cidr, true)).await?;
+            self.ask(claim(&id, cidr, true)).await?;
             return Ok(id);
         };
         if is_lasting(&holder) || !self.is_idle_reservation(&holder, address).await? {
             return Err(PairError::InUse(address));
         }
-        Ok(holder.ident)
+        Ok(holder.id)
+    }
+
+    async fn holdings(&self) -> Result<Vec<Holding>, AddressError> {
+        let holdings = self.steps.allocator.holdings().await?;
+        holdings.ok_or(AddressError::NotEnabled)
     }
 
     async fn holder_of(&self, address: Ipv4Addr) -> Result<Option<Holding>, AddressError> {
-        let mut holdings = self.ask(List).await?.into_iter();
+        let mut holdings = self.holdings().await?.into_iter();
         Ok(holdings.find(|holding| holding.cidrs.iter().any(|cidr| cidr.address() == address)))
     }
 
@@ -167,7 +177,7 @@ impl Endpoints {
         address: Ipv4Addr,
     ) -> Result<bool, AddressError> {
         // Weave Net's driver holds an address under its own text, which no interface has as its tag.
-        if holder.ident == address.to_string() {
+        if holder.id == EndpointId::Container(address.to_string()) {
             let mut in_use = self
                 .list()
                 .await?
@@ -176,13 +186,13 @@ impl Endpoints {
             return Ok(in_use.all(|cidr| cidr.address() != address));
         }
         let tags = task::aside(veth::tags).await?;
-        Ok(is_reservation(&holder.ident) && tags.iter().all(|tag| tag.ident() != holder.ident))
+        Ok(holder.id.is_libnetwork() && tags.iter().all(|tag| tag.id() != holder.id))
     }
 }
 
-const fn claim(ident: String, cidr: Ipv4Cidr, is_container: bool) -> Claim {
+fn claim(id: &EndpointId, cidr: Ipv4Cidr, is_container: bool) -> Claim {
     Claim {
-        ident,
+        ident: id.to_string(),
         cidr,
         is_container,
         no_error_on_unknown: false,
@@ -190,16 +200,12 @@ const fn claim(ident: String, cidr: Ipv4Cidr, is_container: bool) -> Claim {
     }
 }
 
-pub(super) fn is_reservation(id: &str) -> bool {
-    matches!(EndpointId::parse(id), EndpointId::Libnetwork(_))
-}
-
 fn is_lasting(holder: &Holding) -> bool {
-    !holder.is_container && is_reservation(&holder.ident)
+    !holder.is_container && holder.id.is_libnetwork()
 }
 
 /// Returns a random endpoint id, because the runtime asks for an address before it says for whom.
-pub(super) fn new_id() -> std::io::Result<String> {
+pub(super) fn new_id() -> std::io::Result<EndpointId> {
     let number = u64::from_ne_bytes(random::bytes()?);
-    Ok(EndpointId::Libnetwork(format!("{number:016x}")).to_string())
+    Ok(EndpointId::Libnetwork(format!("{number:016x}")))
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use host::{Claims, DEFAULT_INTERFACE, EndpointId, IfaliasTag, InUse, believable};
-use ipam::{Holding, Keep};
+use ipam::Keep;
 use linux::attach_config::PORT_PREFIX;
 use linux::attachments::Attachment;
 use linux::netlink::Netlink;
@@ -17,6 +17,7 @@ use super::addresses::{AddressError, Allocator};
 use super::record::Records;
 use super::routing::Routing;
 use super::runtime::Runtimes;
+use super::table::Table;
 use super::veth::{self, Veths};
 use crate::base::clock;
 use crate::base::store::Store;
@@ -61,15 +62,23 @@ pub(super) struct Restorer {
     pub(super) veths: Veths,
     pub(super) runtimes: Runtimes,
     pub(super) records: Records,
+    pub(super) table: Table,
+}
+
+/// What a start has found by entering the containers' namespaces.
+#[derive(Default)]
+pub(super) struct Adopted {
+    /// The owners that have an interface.
+    pub(super) present: BTreeSet<EndpointId>,
+    pub(super) with_multicast_route: BTreeSet<EndpointId>,
+    /// A process in the namespace behind each port, by the port's name.
+    pub(super) pids: BTreeMap<String, u32>,
 }
 
 impl Restorer {
     /// Tags every interface with its owner, and adopts the addresses that the allocator remembers for it. Returns the
-    /// claims to make, and the ids of the owners that are present.
-    pub(super) async fn adopt(
-        &self,
-        store: &Store,
-    ) -> Result<(Claims, BTreeSet<String>), AddressError> {
+    /// claims to make, and what it has found.
+    pub(super) async fn adopt(&self, store: &Store) -> Result<(Claims, Adopted), AddressError> {
         let old: BTreeMap<String, OldTag> = store
             .get(OLD_TAGS)
             .map_err(HostError::from)?
@@ -81,8 +90,16 @@ impl Restorer {
             store.put_eventually(OLD_TAGS, &BTreeMap::<String, OldTag>::new());
         }
         let held = self.held().await?;
-        let idents = found.iter().map(|(_, label)| label.ident().to_owned());
-        let idents = idents.collect();
+        let mut adopted = Adopted::default();
+        for (attachment, label) in &found {
+            adopted.present.insert(label.id());
+            let routed = attachment.multicast_route.then(|| label.id());
+            adopted.with_multicast_route.extend(routed);
+            let pid = attachment
+                .pid
+                .map(|pid| (attachment.port.name.clone(), pid));
+            adopted.pids.extend(pid);
+        }
         let mut records = BTreeMap::new();
         for id in self.records.ids().await {
             records.extend(self.records.get(&id).await.map(|record| (id, record)));
@@ -95,10 +112,10 @@ impl Restorer {
                 let (believed, rest) = believed(&attachment, &label, &held);
                 left_out += rest;
                 // Addresses that a container added itself are not adopted, so it may remove them again.
-                let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
+                let remembered = held.get(&label.id()).map_or(&[][..], Vec::as_slice);
                 let given = believed.iter().filter(|cidr| remembered.contains(cidr));
                 let addresses: Vec<Cidr> = given.copied().map(Cidr::from).collect();
-                let record = records.remove(label.ident()).unwrap_or_default();
+                let record = records.remove(&label.id()).unwrap_or_default();
                 let routing = Routing::new(&record, &addresses, &exposed);
                 veths.adopt(&attachment, &label, addresses, routing);
                 in_use.extend(in_use_by(&label, believed));
@@ -107,7 +124,7 @@ impl Restorer {
         })
         .await;
         in_use.extend(self.exposed().await?);
-        Ok((Claims::new(in_use, left_out), idents))
+        Ok((Claims::new(in_use, left_out), adopted))
     }
 
     /// Returns each interface with its tag. Untagged ones are tagged from the old record, the runtimes, or a guess.
@@ -133,14 +150,14 @@ impl Restorer {
                     .map(IfaliasTag::from);
                 let identity = attachment.netns.identity();
                 let known = known.or_else(|| of_runtimes.get(&identity).cloned());
-                let label = known.unwrap_or_else(|| veth::tag_of(&attachment));
+                let label = known.unwrap_or_else(|| attachment.tag());
                 // Tag it even if an unreachable runtime would know better: the tag shows that its owner is alive.
                 if let Err(error) = veth::set_tag(&attachment, &label) {
                     tracing::warn!(%label, %error, "cannot label container interface");
                 }
                 labelled.push((attachment, label));
             } else {
-                let label = veth::tag_of(&attachment);
+                let label = attachment.tag();
                 labelled.push((attachment, label));
             }
         }
@@ -170,10 +187,9 @@ impl Restorer {
         tags
     }
 
-    async fn held(&self) -> Result<BTreeMap<String, Vec<Ipv4Cidr>>, AddressError> {
+    async fn held(&self) -> Result<BTreeMap<EndpointId, Vec<Ipv4Cidr>>, AddressError> {
         let holdings = self.allocator.holdings().await?.unwrap_or_default();
-        let by_ident = |holding: Holding| (holding.ident, holding.cidrs);
-        Ok(holdings.into_iter().map(by_ident).collect())
+        Ok(holdings.into_iter().map(|it| (it.id, it.cidrs)).collect())
     }
 
     /// Returns the host's own addresses.
@@ -190,8 +206,7 @@ impl Restorer {
 
     /// Returns every address that is in use now.
     async fn in_use(&self) -> Result<BTreeSet<InUse>, HostError> {
-        let veths = self.veths.clone();
-        let found = task::aside(move || veths.found()).await?;
+        let found = self.table.list(None).await?;
         let containers = found.into_iter().flat_map(|found| {
             let addresses = found.addresses.iter().copied().filter_map(Cidr::ipv4);
             in_use_by(&found.tag, addresses.collect())
@@ -283,10 +298,10 @@ fn keep(claim: &InUse) -> Keep {
 fn believed(
     attachment: &Attachment,
     label: &IfaliasTag,
-    held: &BTreeMap<String, Vec<Ipv4Cidr>>,
+    held: &BTreeMap<EndpointId, Vec<Ipv4Cidr>>,
 ) -> (Vec<Ipv4Cidr>, usize) {
     let addresses = attachment.addresses.iter().copied().filter_map(Cidr::ipv4);
-    let remembered = held.get(label.ident()).map_or(&[][..], Vec::as_slice);
+    let remembered = held.get(&label.id()).map_or(&[][..], Vec::as_slice);
     believable(addresses.collect(), remembered)
 }
 

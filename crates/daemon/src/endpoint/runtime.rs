@@ -108,12 +108,17 @@ impl Runtimes {
     pub(super) async fn running(
         &self,
         timeout: Duration,
-    ) -> BTreeMap<&'static str, BTreeSet<String>> {
+    ) -> BTreeMap<&'static str, BTreeSet<EndpointId>> {
         let mut all = BTreeMap::new();
         for runtime in self.0.iter() {
             let name = runtime.name();
             match tokio::time::timeout(timeout, runtime.running()).await {
-                Ok(Ok(running)) => drop(all.insert(name, running)),
+                Ok(Ok(running)) => {
+                    all.insert(
+                        name,
+                        running.into_iter().map(EndpointId::Container).collect(),
+                    );
+                }
                 Ok(Err(error)) => {
                     tracing::debug!(runtime = name, %error, "cannot list running containers")
                 }

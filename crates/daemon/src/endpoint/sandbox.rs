@@ -111,9 +111,7 @@ impl OpenSandbox {
                 // A runtime could never delete an endpoint that has another id than the one it asked for.
                 if is_attached
                     && !is_unclaimed
-                    && existing
-                        .as_ref()
-                        .is_none_or(|tag| tag.ident() != id.to_string())
+                    && existing.as_ref().is_none_or(|tag| tag.id() != id)
                 {
                     let owner = existing
                         .as_ref()
@@ -124,7 +122,7 @@ impl OpenSandbox {
                 id
             }
             // A restarted container gets a new id if other containers still run in its old namespace.
-            Some(id) if is_default && (is_attached || !veths.lives_on(&id.to_string())?) => id,
+            Some(id) if is_default && (is_attached || !veths.lives_on(&id)?) => id,
             Some(_) | None if is_default => EndpointId::Namespace(namespace.id()),
             Some(_) | None => EndpointId::Interface(namespace.id(), interface.clone()),
         };

@@ -2,29 +2,28 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use host::{EndpointId, IfaliasTag, Job};
+use host::{EndpointId, IfaliasTag, Placement, Pod};
 use ipam::{Ask, Refusal, WaitPolicy};
-use linux::netns::Identity;
-use tokio::sync::broadcast;
+use linux::netlink::Netlink;
 use wire::Cidr;
 
-use super::addresses::{AddressError, Owner, Wanted};
-use super::admission::Admission;
-use super::changes::Change;
+use super::addresses::{AddressError, Wanted};
+use super::admission::{Admission, Candidate};
 use super::expiry;
-use super::gc::{GarbageCollector, RUNTIME_TIMEOUT};
+use super::gc::GarbageCollector;
 use super::gc_handle::GcHandle;
-use super::names::{Adding, Names};
-use super::pairs::{PairUsers, user_of};
+use super::operation::Operation;
+use super::record::Record;
 use super::refresh::{Refresh, interface_of};
 use super::request::{Endpoint, EndpointResult, Request, Sandbox, Target};
-use super::restore::Restorer;
+use super::restore::{Adopted, Restorer};
 use super::runtime::{Runtime, RuntimeError, Runtimes};
 use super::sandbox::{self, OpenSandbox, TargetError};
-use super::steps::{Place, Spec, Steps};
-use super::veth;
+use super::steps::Steps;
+use super::table::Changes;
 use super::worker::Workers;
 use crate::base::store::Store;
 use crate::base::task::{self, Task, Tasks};
@@ -42,10 +41,8 @@ const RETRIES_MAX: usize = 3;
 pub(crate) struct Endpoints {
     pub(super) steps: Steps,
     pub(super) workers: Workers,
-    pub(super) pair_users: PairUsers,
-    pub(super) admission: Option<Arc<dyn Admission>>,
-    runtimes: Runtimes,
-    gc: GcHandle,
+    admission: Option<Arc<dyn Admission>>,
+    pub(super) runtimes: Runtimes,
 }
 
 /// Why an endpoint was not added or deleted.
@@ -61,7 +58,7 @@ pub(crate) enum EndpointError {
 
 /// The endpoint that a target means, whether or not it exists.
 pub(crate) struct Resolved {
-    pub(crate) id: String,
+    pub(crate) id: EndpointId,
     /// The process by which its namespace was found.
     pub(crate) pid: Option<u32>,
     /// The addresses on its interface.
@@ -81,8 +78,7 @@ impl Endpoints {
     ) -> (Self, GarbageCollector) {
         let (gc, reports) = GcHandle::new();
         let plugged = host.plugged();
-        let names = Names::new(driver, dns.is_some(), Arc::clone(&store));
-        let steps = Steps::new(host, names, dns, store, gc.clone());
+        let steps = Steps::new(driver, host, (dns.is_some(), dns), store, gc);
         let workers = Workers::new(steps.clone(), tasks.clone());
         let collector = GarbageCollector {
             steps: steps.clone(),
@@ -93,15 +89,13 @@ impl Endpoints {
         let service = Self {
             steps,
             workers,
-            pair_users: PairUsers::default(),
             admission,
             runtimes: Runtimes(runtimes.into()),
-            gc,
         };
         (service, collector)
     }
 
-    /// Claims the addresses in use, releases those of ended owners, registers the names again, and starts the collector.
+    /// Claims the addresses in use, releases those of ended owners, rebuilds the table and the names, and starts the collector.
     /// Names without an endpoint are kept if `keeps_extern_names` is true.
     pub(crate) async fn restore(
         &self,
@@ -116,135 +110,57 @@ impl Endpoints {
             veths: self.steps.veths.clone(),
             runtimes: self.runtimes.clone(),
             records: self.steps.records.clone(),
+            table: self.steps.table.clone(),
         };
         let mut kept = Vec::new();
-        let present = match restorer.adopt(store).await {
-            Ok((claims, present)) => {
+        let adopted = match restorer.adopt(store).await {
+            Ok((claims, adopted)) => {
                 kept.push(restorer.claim(claims, tasks).await);
-                present
+                adopted
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot claim the addresses of existing containers");
-                BTreeSet::new()
+                Adopted::default()
             }
         };
-        kept.push(collector.start(&present, &self.runtimes, tasks).await);
-        self.restore_names(store, keeps_extern_names).await;
+        kept.push(
+            collector
+                .start(&adopted.present, &self.runtimes, tasks)
+                .await,
+        );
+        let living = self.rebuild_table(&adopted).await;
+        self.restore_names((&living, &adopted), store, keeps_extern_names)
+            .await;
+        let following = self.steps.table.clone().follow(self.steps.host.plugged());
+        kept.push(tasks.spawn("endpoint table", following));
         let scanning = expiry::keep_scanning(self.steps.clone(), self.workers.clone());
         kept.push(tasks.keep("expiry of endpoints", scanning));
         kept.push(tasks.spawn("allocated addresses", self.clone().publish_allocated()));
         kept
     }
 
-    /// Registers the host names and stored names of the existing endpoints (docs/protocol/dns.md 4).
-    async fn restore_names(&self, store: &Store, keeps_extern: bool) {
-        let mut present = BTreeSet::new();
-        let mut record = |id: &str, cidrs: Vec<Cidr>| {
-            let addresses = cidrs
-                .into_iter()
-                .filter_map(|cidr| Some(cidr.ipv4()?.address()));
-            let addresses: Vec<Ipv4Addr> = addresses.take(ADDRESSES_MAX).collect();
-            present.extend(addresses.iter().map(|address| (id.to_owned(), *address)));
-            self.steps.changes.add(id, &addresses);
-            addresses
-        };
-        let exposed = self.steps.host.call(|host| Ok(host.exposed())).await;
-        record(&EndpointId::Bridge.to_string(), exposed.unwrap_or_default());
-        for holding in self
-            .steps
-            .allocator
-            .holdings()
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or_default()
-        {
-            // These may have no interface, or a namespace that `list` cannot find.
-            if matches!(EndpointId::parse(&holding.ident), EndpointId::Managed(_)) {
-                record(
-                    &holding.ident,
-                    holding.cidrs.into_iter().map(Cidr::from).collect(),
-                );
-            }
-        }
-        let (mut of_pairs, mut is_responsive) = (Vec::new(), true);
-        for endpoint in self.list().await.unwrap_or_default() {
-            let addresses = record(endpoint.tag.ident(), endpoint.addresses.clone());
-            if let Some(container) = user_of(&endpoint.tag) {
-                of_pairs.extend(
-                    addresses
-                        .iter()
-                        .map(|address| (container.to_owned(), *address)),
-                );
-            }
-            if let Some(warning) = self
-                .restore_own_names(&endpoint, &addresses, &mut is_responsive)
-                .await
-            {
-                tracing::warn!(ident = endpoint.tag.ident(), "{warning}");
-            }
-        }
-        present.extend(of_pairs);
-        self.steps
-            .names
-            .restore(store, &present, keeps_extern)
-            .await;
-    }
-
-    /// Registers an endpoint's own names: those that its runtime reports, or else its host name. After one timeout, the
-    /// runtimes are not asked again.
-    async fn restore_own_names(
-        &self,
-        endpoint: &Endpoint,
-        addresses: &[Ipv4Addr],
-        is_responsive: &mut bool,
-    ) -> Option<String> {
-        let (tag, names) = (&endpoint.tag, &self.steps.names);
-        let id = user_of(tag).unwrap_or_else(|| tag.ident());
-        // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
-        let is_named_later = matches!(
-            EndpointId::parse(tag.ident()),
-            EndpointId::Libnetwork(_) | EndpointId::Managed(_)
-        );
-        let addresses = if is_named_later { &[] } else { addresses };
-        if tag.is_container() && *is_responsive {
-            match tokio::time::timeout(RUNTIME_TIMEOUT, self.runtimes.inspect(id)).await {
-                Ok(Ok(found)) => {
-                    return names.assign(id, addresses, &found.names, Adding::All).await;
-                }
-                Ok(Err(error)) => tracing::debug!(id, %error, "cannot inspect the container"),
-                Err(_) => *is_responsive = false,
-            }
-        }
-        names
-            .add_hostname(id, endpoint.pid.filter(|_| !is_named_later)?, addresses)
-            .await
-    }
-
     /// Brings the names of a running container's default interface up to date.
-    pub(crate) async fn refresh(&self, container: &str, refresh: Refresh) {
+    pub(crate) async fn refresh(&self, refresh: Refresh) {
         // The interface may have been attached under the id of its namespace.
         let found = interface_of(refresh.pid).await.ok().flatten();
         let mut owners = BTreeSet::from_iter(found.map(|found| found.owner));
-        owners.retain(|id| !matches!(EndpointId::parse(id), EndpointId::Managed(_)));
-        if !self.steps.changes.addresses(container).is_empty() {
-            owners.insert(container.to_owned());
+        owners.retain(|id| id.managed().is_none());
+        let container = EndpointId::Container(refresh.container.clone());
+        if !self.steps.table.configured(&container).is_empty() {
+            owners.insert(container);
         }
         for id in owners {
-            let spec = Spec {
-                owner: Owner::new(&id, true),
-                request: Request::new(Vec::new(), WaitPolicy::Forever),
-                place: Place::Names(refresh.clone()),
-            };
-            if let Err(error) = self.join(spec).await {
-                tracing::debug!(id, %error, "cannot refresh DNS names");
+            let operation = Operation::RefreshNames(refresh.clone());
+            if let Err(error) = self.run(&id, operation).await {
+                tracing::debug!(%id, %error, "cannot refresh DNS names");
             }
         }
     }
 
     /// Returns whether a process has the placeholder interface of an attachment that waited for its address.
     pub(crate) async fn has_placeholder(&self, container: &str, pid: u32) -> bool {
-        self.steps.changes.addresses(container).is_empty()
+        let id = EndpointId::Container(container.to_owned());
+        self.steps.table.configured(&id).is_empty()
             && matches!(interface_of(pid).await, Ok(Some(found)) if found.addresses.is_empty())
     }
 
@@ -282,20 +198,51 @@ impl Endpoints {
         let mut retries = 0..RETRIES_MAX;
         loop {
             let sandbox = self.enter(target).await?;
-            let id = sandbox.tag.ident().to_owned();
-            let spec = Spec {
-                owner: Owner::new(&id, true),
-                request: request.clone(),
-                place: Place::Sandbox(sandbox),
-            };
-            match self.join(spec).await {
-                Err(AddressError::Host(error)) if error.is_taken() && retries.next().is_some() => {}
-                result => {
-                    let (added, pod) = (result?, request.record.and_then(|record| record.pod));
-                    return self.admit(&id, pod.as_ref(), &added).await.map(|()| added);
+            let id = sandbox.tag.id();
+            let attach = Operation::Attach(Arc::clone(&sandbox), request.clone());
+            let added = match self.run(&id, attach).await {
+                Err(AddressError::Host(error)) if error.is_taken() && retries.next().is_some() => {
+                    continue;
                 }
-            }
+                result => result?,
+            };
+            let undo = match id.managed() {
+                Some(_) => Operation::Delete,
+                None => Operation::Detach(
+                    sandbox,
+                    added.cidrs.iter().copied().map(Wanted::Exactly).collect(),
+                ),
+            };
+            let pod = request.record.as_ref().and_then(Record::pod);
+            return self.admit(&id, pod, &added, undo).await.map(|()| added);
         }
+    }
+
+    /// Has the rules of a new interface loaded. After a refusal, the endpoint's worker runs `undo`.
+    pub(super) async fn admit(
+        &self,
+        id: &EndpointId,
+        pod: Option<Pod>,
+        added: &EndpointResult,
+        undo: Operation,
+    ) -> Result<(), EndpointError> {
+        let (Some(admission), Some(interface)) = (&self.admission, &added.interface) else {
+            return Ok(());
+        };
+        let candidate = Candidate {
+            id: id.clone(),
+            pod: pod.clone(),
+            port: interface.host_name.clone(),
+            mac: interface.mac,
+            addresses: added.cidrs.iter().copied().map(Cidr::from).collect(),
+        };
+        let Err(why) = admission.admit(candidate).await else {
+            return Ok(());
+        };
+        let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
+        tracing::warn!(namespace, pod, "{}: {why}", api::v1::policy::NOT_ADMITTED);
+        self.workers.run(id, undo).await?;
+        Err(EndpointError::NotAdmitted(why))
     }
 
     /// Allocates addresses for a later [`add`](Self::add). Until then the interface exists but is down.
@@ -306,13 +253,8 @@ impl Endpoints {
         wait: WaitPolicy,
     ) -> Result<EndpointResult, EndpointError> {
         let sandbox = self.enter(target).await?;
-        let owner = Owner::new(sandbox.tag.ident(), true);
-        let spec = Spec {
-            owner,
-            request: Request::new(addresses, wait),
-            place: Place::Reserved(sandbox),
-        };
-        Ok(self.join(spec).await?)
+        let (id, request) = (sandbox.tag.id(), Request::new(addresses, wait));
+        Ok(self.run(&id, Operation::Reserve(sandbox, request)).await?)
     }
 
     /// Claims addresses for a target without putting them on an interface.
@@ -323,17 +265,12 @@ impl Endpoints {
         wait: WaitPolicy,
     ) -> Result<EndpointResult, EndpointError> {
         let sandbox = self.enter(target).await?;
-        // Nothing would notice the end of a bare namespace without an interface.
-        let owner = Owner::new(
-            sandbox.tag.ident(),
-            sandbox.is_attached || sandbox.tag.is_container(),
-        );
-        let spec = Spec {
-            owner,
+        let claim = Operation::Claim {
             request: Request::new(addresses, wait),
-            place: Place::Nowhere,
+            // Nothing would notice the end of a bare namespace without an interface.
+            ends_with_owner: sandbox.is_attached || sandbox.tag.is_container(),
         };
-        Ok(self.join(spec).await?)
+        Ok(self.run(&sandbox.tag.id(), claim).await?)
     }
 
     /// Removes addresses with their names, and the interface with the last one. It never waits for other peers.
@@ -343,10 +280,8 @@ impl Endpoints {
         addresses: Vec<Wanted>,
     ) -> Result<EndpointResult, EndpointError> {
         let sandbox = self.enter(target).await?;
-        let owner = Owner::new(sandbox.tag.ident(), true);
-        Ok(self
-            .leave(owner, addresses, Place::Sandbox(sandbox))
-            .await?)
+        let id = sandbox.tag.id();
+        Ok(self.run(&id, Operation::Detach(sandbox, addresses)).await?)
     }
 
     /// Gives the host itself addresses and names, on the bridge.
@@ -355,13 +290,11 @@ impl Endpoints {
         request: Request,
         masquerade: bool,
     ) -> Result<EndpointResult, AddressError> {
-        let owner = Owner::new(&EndpointId::Bridge, false);
-        self.join(Spec {
-            owner,
+        let expose = Operation::Expose {
             request,
-            place: Place::Bridge { masquerade },
-        })
-        .await
+            masquerade,
+        };
+        self.run(&EndpointId::Bridge, expose).await
     }
 
     /// Puts an address that the caller has allocated on the bridge. Returns it with the prefix length that it has there.
@@ -378,10 +311,10 @@ impl Endpoints {
                 .unwrap_or(cidr))
         });
         let exposed = exposed.await?;
-        let address = cidr.ipv4().map(|cidr| cidr.address());
+        let cidr = exposed.ipv4();
         self.steps
-            .changes
-            .add(&EndpointId::Bridge.to_string(), address.as_slice());
+            .table
+            .assign(&EndpointId::Bridge, cidr.as_slice(), Placement::Interface);
         Ok(exposed)
     }
 
@@ -398,26 +331,23 @@ impl Endpoints {
         &self,
         addresses: Vec<Wanted>,
     ) -> Result<EndpointResult, AddressError> {
-        let owner = Owner::new(&EndpointId::Bridge, false);
-        self.leave(owner, addresses, Place::Bridge { masquerade: false })
+        self.run(&EndpointId::Bridge, Operation::Hide(addresses))
             .await
     }
 
     /// Has the allocator release one address of an owner, or all, whatever its interface has.
     pub(crate) async fn forget(
         &self,
-        id: &str,
+        id: &EndpointId,
         address: Option<Ipv4Addr>,
     ) -> Result<(), AddressError> {
-        let result = self
-            .leave(Owner::new(id, false), Vec::new(), Place::List(address))
-            .await;
-        name_the_owner(result).await.map(drop)
+        self.run(id, Operation::Release(address)).await.map(drop)
     }
 
     /// Sends a request straight to the allocator. Dropping the future cancels it.
     pub(crate) async fn ask<Q: Ask>(&self, request: Q) -> Result<Q::Answer, AddressError> {
-        name_the_owner(self.steps.allocator.ask(request).await).await
+        self.name_the_owner(self.steps.allocator.ask(request).await)
+            .await
     }
 
     /// Returns whether address allocation is on.
@@ -427,8 +357,12 @@ impl Endpoints {
 
     /// Lists the endpoints that have an interface.
     pub(crate) async fn list(&self) -> Result<Vec<Endpoint>, HostError> {
-        let veths = self.steps.veths.clone();
-        task::aside(move || veths.found()).await
+        self.steps.table.list(None).await
+    }
+
+    /// Lists the interfaces of one endpoint.
+    pub(crate) async fn inspect(&self, id: EndpointId) -> Result<Vec<Endpoint>, HostError> {
+        self.steps.table.list(Some(id)).await
     }
 
     /// Returns the MAC address of the bridge, if that exists, and the host's addresses on it.
@@ -440,13 +374,19 @@ impl Endpoints {
     }
 
     /// Subscribes to the changes from now on. A subscriber that falls behind is told so, and must list again.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Change> {
-        self.steps.changes.subscribe()
+    pub(crate) fn subscribe(&self) -> Changes {
+        self.steps.table.subscribe()
+    }
+
+    /// Returns a copy of the table.
+    #[cfg(test)]
+    pub(crate) fn table(&self) -> host::EndpointTable {
+        self.steps.table.read(Clone::clone)
     }
 
     /// Returns the handle through which runtimes report the liveness of their containers.
     pub(crate) fn gc(&self) -> GcHandle {
-        self.gc.clone()
+        self.steps.gc.clone()
     }
 
     /// Asks the runtimes where a running container is. The target has the default interface.
@@ -472,16 +412,20 @@ impl Endpoints {
     pub(crate) async fn resolve(&self, target: &Target) -> Result<Resolved, TargetError> {
         let (sandbox, veths) = (self.enter(target).await?, self.steps.veths.clone());
         let resolve = move || Resolved {
-            id: sandbox.tag.ident().to_owned(),
+            id: sandbox.tag.id(),
             pid: sandbox.pid,
             addresses: veths.addresses(&sandbox),
         };
         Ok(task::aside(resolve).await)
     }
 
-    /// Returns the identity of a namespace, for comparison with [`Endpoint::netns`].
-    pub(crate) async fn identity(sandbox: Sandbox) -> Result<Identity, HostError> {
-        task::aside(move || sandbox::open(&sandbox).map(|netns| netns.identity())).await
+    /// Returns the host's id for a namespace, for comparison with [`Endpoint::netns_id`]. One without an interface may have none.
+    pub(crate) async fn netns_id(sandbox: Sandbox) -> Result<Option<i32>, HostError> {
+        task::aside(move || {
+            let netns = sandbox::open(&sandbox)?;
+            Ok(Netlink::open()?.netns_id(netns.as_fd())?)
+        })
+        .await
     }
 
     /// Returns the name of a container, if a runtime knows it.
@@ -507,47 +451,32 @@ impl Endpoints {
         task::aside(move || OpenSandbox::enter(target, &veths).map(Arc::new)).await
     }
 
-    pub(super) async fn join(&self, spec: Spec) -> Result<EndpointResult, AddressError> {
-        let count = spec.request.addresses.len();
-        name_the_owner(self.workers.run(Job::Join { count }, spec).await).await
-    }
-
-    async fn leave(
+    /// Has an endpoint's worker carry out an operation.
+    pub(super) async fn run(
         &self,
-        owner: Owner,
-        addresses: Vec<Wanted>,
-        place: Place,
+        id: &EndpointId,
+        operation: Operation,
     ) -> Result<EndpointResult, AddressError> {
-        let request = Request::new(addresses, WaitPolicy::Short);
-        self.workers
-            .run(
-                Job::Leave,
-                Spec {
-                    owner,
-                    request,
-                    place,
-                },
-            )
+        self.name_the_owner(self.workers.run(id, operation).await)
             .await
     }
-}
 
-/// Replaces the id in an "already owned" refusal by the name that the user knows.
-async fn name_the_owner<T>(result: Result<T, AddressError>) -> Result<T, AddressError> {
-    match result {
-        Err(AddressError::Refused(Refusal::OwnedHere { cidr, holder })) => {
-            let tags = task::aside(veth::tags).await.unwrap_or_default();
-            let tag = tags.iter().find(|tag| tag.ident() == holder);
-            let holder = tag.map_or_else(|| holder.clone(), display_name);
-            Err(Refusal::OwnedHere { cidr, holder }.into())
-        }
-        other => other,
+    /// Replaces the id in an "already owned" refusal by the name that the user knows.
+    async fn name_the_owner<T>(&self, result: Result<T, AddressError>) -> Result<T, AddressError> {
+        let Err(AddressError::Refused(Refusal::OwnedHere { cidr, holder })) = result else {
+            return result;
+        };
+        self.steps.table.catch_up().await;
+        let entry = self.steps.table.get(&EndpointId::parse(&holder));
+        let tag = entry.as_ref().and_then(|entry| entry.tag());
+        let holder = tag.map_or(holder, display_name);
+        Err(Refusal::OwnedHere { cidr, holder }.into())
     }
 }
 
 /// Names a container by its id, and a bare namespace as the user gave it.
 fn display_name(tag: &IfaliasTag) -> String {
-    if EndpointId::parse(tag.ident()).runtime().is_some() {
+    if tag.id().runtime().is_some() {
         return tag.ident().to_owned();
     }
     let called = tag.called();

@@ -1,6 +1,5 @@
 //! Sets up and removes the veth pairs of endpoints. Every call blocks; calls for different sandboxes may run in parallel.
 
-use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use linux::sandbox_reconcile::Containers;
 use rustix::fs::fstat;
 use wire::Cidr;
 
-use super::request::{Endpoint, Interface, Request};
+use super::request::{Interface, Request, routes};
 use super::routing::Routing;
 use super::sandbox::OpenSandbox;
 use crate::host::HostError;
@@ -79,8 +78,8 @@ impl Veths {
     fn config(&self, sandbox: &OpenSandbox) -> AttachConfig {
         let handle = fstat(sandbox.lock().netns()).expect("an open handle has a state");
         let interface = &sandbox.interface;
-        let (id, spare_id) = match ManagedId::parse(sandbox.tag.ident()) {
-            Some(id) => managed_port_ids(handle.st_ino, &id),
+        let (id, spare_id) = match sandbox.tag.id().managed() {
+            Some(id) => managed_port_ids(handle.st_ino, id),
             None => port_ids(handle.st_ino, sandbox.pid, interface),
         };
         AttachConfig {
@@ -131,14 +130,13 @@ impl Veths {
     }
 
     /// Deletes the interface of an endpoint, wherever it is, and returns the addresses that it had.
-    pub(super) fn delete(&self, id: &str) -> Result<Vec<Cidr>, HostError> {
+    pub(super) fn delete(&self, id: &EndpointId) -> Result<Vec<Cidr>, HostError> {
         // This comes first, so that the reconciler does not create the interface again.
-        self.containers.release(id, None);
+        self.release(id, None);
         let Some(port) = port_of(id)? else {
             return Ok(Vec::new());
         };
-        let own = EndpointId::parse(id);
-        let interface = own.interface().unwrap_or(DEFAULT_INTERFACE);
+        let interface = id.interface().unwrap_or(DEFAULT_INTERFACE);
         let mut addresses = Vec::new();
         // A detach also removes the rules in the namespace, if that can still be entered.
         if let Ok(Some(attachment)) = self.attachment_at(&port, None) {
@@ -148,7 +146,7 @@ impl Veths {
                     sandbox.detach(&self.containers, interface, None, &addresses)
                 });
             if let Err(error) = detached {
-                tracing::debug!(id, %error, "cannot detach inside the namespace");
+                tracing::debug!(%id, %error, "cannot detach inside the namespace");
             }
         }
         Netlink::open()?.delete_link(&port)?;
@@ -168,14 +166,15 @@ impl Veths {
     }
 
     /// Returns whether an endpoint has an interface, or lost one that the reconciler will restore.
-    pub(super) fn has_interface(&self, id: &str) -> Result<bool, HostError> {
+    pub(super) fn has_interface(&self, id: &EndpointId) -> Result<bool, HostError> {
         // The reconciler forgets the lost interface only after it has created the new one.
-        Ok(self.containers.holders().contains(id) || port_of(id)?.is_some())
+        Ok(self.containers.has_owner(&id.to_string()) || port_of(id)?.is_some())
     }
 
     /// Stops the reconciler from restoring one address of an owner, or all of them.
-    pub(super) fn release(&self, ident: &str, address: Option<Ipv4Addr>) {
-        self.containers.release(ident, address.map(IpAddr::V4));
+    pub(super) fn release(&self, id: &EndpointId, address: Option<Ipv4Addr>) {
+        self.containers
+            .release(&id.to_string(), address.map(IpAddr::V4));
     }
 
     /// Adopts an interface that predates this daemon: its state, with only these addresses, becomes the desired state.
@@ -189,7 +188,7 @@ impl Veths {
         let Attachment {
             port, netns, id, ..
         } = attachment;
-        let own = EndpointId::parse(label.ident());
+        let own = label.id();
         // If the pair is created again, the host end keeps its name.
         let name = port.name.strip_prefix(PORT_PREFIX).unwrap_or(&port.name);
         let config = AttachConfig {
@@ -221,7 +220,8 @@ impl Veths {
 
     /// Returns whether a namespace in which the owner is attached is still in use. A namespace without processes counts
     /// as gone, although the kernel may take seconds to remove its interfaces.
-    pub(super) fn lives_on(&self, ident: &str) -> Result<bool, HostError> {
+    pub(super) fn lives_on(&self, id: &EndpointId) -> Result<bool, HostError> {
+        let ident = id.to_string();
         let is_meant = |label: &IfaliasTag| label.ident() == ident;
         for _ in 0..ENDING_LOOKS {
             // Check the tags first: finding every namespace is expensive if there are many.
@@ -242,44 +242,6 @@ impl Veths {
     pub(super) fn attachments(&self) -> Result<Vec<Attachment>, HostError> {
         Ok(find_attachments(&self.bridge)?)
     }
-
-    /// Lists the interfaces that are attached to the bridge, as endpoints.
-    pub(super) fn found(&self) -> Result<Vec<Endpoint>, HostError> {
-        let mut found = Vec::from_iter(self.attachments()?.into_iter().map(Endpoint::from));
-        let seen = BTreeSet::from_iter(found.iter().map(|it| it.interface.host_name.clone()));
-        let (mut netlink, links) = (Netlink::open()?, linux::netlink::cached_links()?);
-        let bridge = links.iter().find(|link| link.name == self.bridge);
-        let bridge = bridge.map(|link| link.index);
-        let unseen = links
-            .iter()
-            .filter(|it| it.master == bridge && !seen.contains(&it.name));
-        found.extend(unseen.filter_map(|port| read_from_outside(&mut netlink, port)));
-        Ok(found)
-    }
-}
-
-/// Reads an endpoint that a runtime added in a namespace that the daemon cannot find. A daemon in a container sees only
-/// those under `/run/netns`.
-fn read_from_outside(netlink: &mut Netlink, port: &Link) -> Option<Endpoint> {
-    let tag = port.label.clone().filter(IfaliasTag::is_managed)?;
-    // This fails if the namespace is ending.
-    let (peer, addresses) = netlink.veth_peer(port).ok()??;
-    Some(Endpoint {
-        tag,
-        netns: None,
-        pid: None,
-        interface: Interface {
-            name: peer.name,
-            host_name: port.name.clone(),
-            host_mac: port.mac,
-            routing: Routing::default(),
-            mac: peer.mac?,
-            mtu_bytes: peer.mtu_bytes,
-            routes: routes(&addresses, false),
-        },
-        is_up: peer.up,
-        addresses,
-    })
 }
 
 /// Returns the id in the name of the host end, and a fallback if that name is taken. For `ethwe` the id is the process
@@ -309,47 +271,6 @@ fn managed_port_ids(inode: u64, id: &ManagedId) -> (String, String) {
     }
 }
 
-impl From<Attachment> for Endpoint {
-    fn from(attachment: Attachment) -> Self {
-        Self {
-            tag: tag_of(&attachment),
-            netns: Some(attachment.netns.identity()),
-            pid: attachment.pid,
-            interface: Interface {
-                name: attachment.interface,
-                host_name: attachment.port.name,
-                host_mac: attachment.port.mac,
-                routing: Routing::default(),
-                mac: attachment.mac,
-                mtu_bytes: attachment.mtu_bytes,
-                routes: routes(&attachment.addresses, attachment.multicast_route),
-            },
-            is_up: attachment.is_up,
-            addresses: attachment.addresses,
-        }
-    }
-}
-
-/// Returns the routes of an interface: the subnet of each address, and multicast.
-fn routes(addresses: &[Cidr], has_multicast: bool) -> Vec<Cidr> {
-    let subnets: BTreeSet<Cidr> = addresses.iter().map(Cidr::network).collect();
-    subnets
-        .into_iter()
-        .chain(has_multicast.then_some(Cidr::MULTICAST_V4))
-        .collect()
-}
-
-/// Returns the ifalias tag of an interface, or a guess if it was never tagged.
-pub(super) fn tag_of(attachment: &Attachment) -> IfaliasTag {
-    attachment.port.label.clone().unwrap_or_else(|| {
-        let called = match attachment.pid {
-            Some(pid) => format!("pid:{pid}"),
-            None => attachment.netns.label().to_owned(),
-        };
-        IfaliasTag::new(&EndpointId::Namespace(attachment.id), &called)
-    })
-}
-
 /// Writes the ifalias tag that names the owner of an interface.
 pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(), HostError> {
     let mut netlink = Netlink::open()?;
@@ -357,8 +278,9 @@ pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(),
 }
 
 /// Returns the host end of an endpoint's interface.
-pub(super) fn port_of(id: &str) -> Result<Option<Link>, HostError> {
-    let is_meant = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == id);
+pub(super) fn port_of(id: &EndpointId) -> Result<Option<Link>, HostError> {
+    let ident = id.to_string();
+    let is_meant = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == ident);
     Ok(linux::netlink::cached_links()?.into_iter().find(is_meant))
 }
 
@@ -385,15 +307,5 @@ mod tests {
         assert_ne!(second.0, port_ids(inode, Some(42), "eth2").0);
         assert_ne!(second.0, port_ids(inode + 1, Some(42), "eth1").0);
         assert_eq!(second.0.len(), 7);
-    }
-
-    #[test]
-    fn without_a_bridge_it_is_not_said_that_nobody_is_there() {
-        let veths = Veths {
-            bridge: "no-such-bridge".to_owned(),
-            containers: Containers::default(),
-        };
-        let error = veths.found().expect_err("no bridge");
-        assert!(matches!(error, HostError::Bridge(_)), "{error}");
     }
 }

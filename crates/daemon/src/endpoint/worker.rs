@@ -1,6 +1,6 @@
 //! Per-endpoint workers: one task with a work queue for each endpoint that has requests.
 //!
-//! A worker performs the steps that its [`host::Attachment`] names, one at a time, and ends when its queue is empty. So
+//! A worker performs the steps that its [`host::WorkQueue`] names, one at a time, and ends when its queue is empty. So
 //! endpoints do not wait for each other, and two requests for one endpoint never overlap.
 
 use std::collections::BTreeMap;
@@ -8,15 +8,15 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use host::{Attachment, End, Job, JobId, Step};
-use ipam::{PATIENCE, WaitPolicy};
+use host::{End, EndpointId, OperationId, Step, WorkQueue};
+use ipam::PATIENCE;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
-use wire::Ipv4Cidr;
 
 use super::addresses::AddressError;
+use super::operation::Operation;
 use super::request::{EndpointResult, Interface};
-use super::steps::{Place, Spec, Steps};
+use super::steps::Steps;
 use crate::base::clock;
 use crate::base::task::Tasks;
 use crate::host::HostError;
@@ -28,7 +28,7 @@ type Answer = Result<EndpointResult, AddressError>;
 
 /// A message to a worker.
 enum Message {
-    Job(Job, Arc<Spec>, oneshot::Sender<Answer>),
+    Run(Arc<Operation>, oneshot::Sender<Answer>),
     /// The owner has ended.
     Death,
 }
@@ -36,15 +36,15 @@ enum Message {
 /// All workers; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Workers {
-    workers: Arc<Mutex<BTreeMap<String, Queue>>>,
+    workers: Arc<Mutex<BTreeMap<EndpointId, Mailbox>>>,
     steps: Steps,
     tasks: Tasks,
 }
 
 /// The sending end of a worker's queue.
-struct Queue {
+struct Mailbox {
     messages: mpsc::UnboundedSender<Message>,
-    /// Whether one of the worker's jobs has opened a sandbox.
+    /// Whether one of the worker's operations has opened a sandbox.
     has_sandbox: bool,
 }
 
@@ -57,82 +57,80 @@ impl Workers {
         }
     }
 
-    /// Runs a job after the earlier jobs of the same owner. A job that waits for an address is cancelled if the caller
+    /// Runs an operation after the earlier ones of the same endpoint. One that waits for an address is cancelled if the caller
     /// goes away.
-    pub(super) async fn run(&self, job: Job, spec: Spec) -> Answer {
+    pub(super) async fn run(&self, id: &EndpointId, operation: Operation) -> Answer {
         let (reply, answer) = oneshot::channel();
-        let ident = spec.owner.ident.clone();
-        self.tell(&ident, Message::Job(job, Arc::new(spec), reply));
+        self.tell(id, Message::Run(Arc::new(operation), reply));
         answer.await.map_err(|_| HostError::Stopped)?
     }
 
     /// Sends a message to a worker, and starts one if there is none. Workers exit under the same lock, so no message is
     /// lost. The queue is unbounded because a detach must get through however many requests wait. It holds no more
     /// requests than there are callers, which the listeners limit.
-    fn tell(&self, ident: &str, message: Message) {
+    fn tell(&self, id: &EndpointId, message: Message) {
         let mut workers = self.lock();
-        let worker = workers.entry(ident.to_owned()).or_insert_with(|| Queue {
-            messages: self.begin(ident),
+        let worker = workers.entry(id.clone()).or_insert_with(|| Mailbox {
+            messages: self.begin(id),
             has_sandbox: false,
         });
         worker.has_sandbox |=
-            matches!(&message, Message::Job(_, spec, _) if spec.place.sandbox().is_some());
+            matches!(&message, Message::Run(operation, _) if operation.sandbox().is_some());
         // A worker exits early only if the daemon stops.
         let _ = worker.messages.send(message);
     }
 
     /// Returns the ids of the owners whose worker holds a sandbox open.
-    pub(super) fn with_sandbox(&self) -> Vec<String> {
+    pub(super) fn with_sandbox(&self) -> Vec<EndpointId> {
         let all = self.lock();
         let holding = all.iter().filter(|(_, queue)| queue.has_sandbox);
         holding.map(|(id, _)| id.clone()).collect()
     }
 
     #[cfg(test)]
-    fn ids(&self) -> Vec<String> {
+    fn ids(&self) -> Vec<EndpointId> {
         self.lock().keys().cloned().collect()
     }
 
     /// Reports that an owner has ended, which cancels its pending requests.
-    pub(super) fn tell_death(&self, ident: &str) {
-        if let Some(worker) = self.lock().get(ident) {
+    pub(super) fn tell_death(&self, id: &EndpointId) {
+        if let Some(worker) = self.lock().get(id) {
             // A worker exits early only if the daemon stops.
             let _ = worker.messages.send(Message::Death);
         }
     }
 
-    fn begin(&self, ident: &str) -> mpsc::UnboundedSender<Message> {
+    fn begin(&self, id: &EndpointId) -> mpsc::UnboundedSender<Message> {
         let (sender, messages) = mpsc::unbounded_channel();
         let worker = Worker {
-            ident: ident.to_owned(),
+            endpoint: id.clone(),
             workers: self.clone(),
             messages,
-            attachment: Attachment::default(),
-            jobs: BTreeMap::new(),
+            queue: WorkQueue::default(),
+            operations: BTreeMap::new(),
             next: 0,
         };
         self.tasks.detach("addresses of a container", worker.run());
         sender
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Queue>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<EndpointId, Mailbox>> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 struct Worker {
-    ident: String,
+    endpoint: EndpointId,
     workers: Workers,
     messages: mpsc::UnboundedReceiver<Message>,
-    attachment: Attachment,
-    jobs: BTreeMap<JobId, PendingRequest>,
+    queue: WorkQueue,
+    operations: BTreeMap<OperationId, PendingRequest>,
     next: u64,
 }
 
-/// A job and the caller that waits for it.
+/// An operation and the caller that waits for it.
 struct PendingRequest {
-    job: Job,
-    spec: Arc<Spec>,
+    operation: Arc<Operation>,
     reply: oneshot::Sender<Answer>,
     has_hung_up: bool,
     /// When the request was queued.
@@ -143,37 +141,10 @@ struct PendingRequest {
     error: Option<AddressError>,
 }
 
-impl PendingRequest {
-    /// Logs one line for a completed request, from any caller and even if the caller has gone.
-    fn log(&self, cidrs: &[Ipv4Cidr]) {
-        let addresses: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
-        let addresses = addresses.join(",");
-        let (ident, is_leave) = (&self.spec.owner.ident, self.job == Job::Leave);
-        match &self.spec.place {
-            Place::Sandbox(sandbox) => {
-                let what = if is_leave { "detached" } else { "attached" };
-                let container = sandbox.tag.called();
-                let record = self.spec.request.record.as_ref();
-                let pod_uid = record.and_then(|record| record.pod.as_ref()?.uid.as_deref());
-                tracing::info!(container, addresses, ident, pod_uid, "{what}");
-            }
-            Place::AnySandbox if !cidrs.is_empty() => tracing::info!(addresses, ident, "detached"),
-            Place::Bridge { .. } if is_leave => tracing::info!(addresses, "hidden"),
-            Place::Bridge { .. } => tracing::info!(addresses, "exposed"),
-            Place::Reserved(_)
-            | Place::AnySandbox
-            | Place::Nowhere
-            | Place::List(_)
-            | Place::Names(_)
-            | Place::Expiry => {}
-        }
-    }
-}
-
 impl Worker {
     async fn run(mut self) {
         loop {
-            match self.attachment.poll_step() {
+            match self.queue.poll_step() {
                 Some((id, Step::End(end))) => self.answer(id, end),
                 Some((id, step)) => self.perform(id, step).await,
                 None => match self.messages.try_recv() {
@@ -190,19 +161,19 @@ impl Worker {
         let mut workers = self.workers.lock();
         let is_idle = self.messages.is_empty();
         if is_idle {
-            workers.remove(&self.ident);
+            workers.remove(&self.endpoint);
         }
         is_idle
     }
 
     fn hear(&mut self, message: Message) {
         match message {
-            Message::Job(job, spec, reply) => {
-                let id = JobId(self.next);
+            Message::Run(operation, reply) => {
+                let id = OperationId(self.next);
                 self.next += 1;
+                operation.push(id, &mut self.queue);
                 let pending = PendingRequest {
-                    job,
-                    spec,
+                    operation,
                     reply,
                     has_hung_up: false,
                     since: clock::now(),
@@ -211,30 +182,29 @@ impl Worker {
                     warnings: Vec::new(),
                     error: None,
                 };
-                self.jobs.insert(id, pending);
-                self.attachment.handle_job(id, job);
+                self.operations.insert(id, pending);
             }
-            Message::Death => self.attachment.handle_death(),
+            Message::Death => self.queue.cancel_all(),
         }
     }
 
     /// Performs one step. Meanwhile it accepts new requests and notices callers that go away.
-    async fn perform(&mut self, id: JobId, step: Step) {
-        let Some(pending) = self.jobs.get_mut(&id) else {
+    async fn perform(&mut self, id: OperationId, step: Step) {
+        let Some(pending) = self.operations.get_mut(&id) else {
             return;
         };
         pending.is_under_way = true;
-        let spec = Arc::clone(&pending.spec);
-        let unwanted = Arc::new(Notify::new());
+        let (endpoint, operation) = (self.endpoint.clone(), Arc::clone(&pending.operation));
+        let unwanted = Notify::new();
         let steps = self.workers.steps.clone();
-        let mut performing = pin!(steps.perform(spec, step, Arc::clone(&unwanted)));
+        let mut performing = pin!(steps.perform(&endpoint, &operation, step, &unwanted));
         let mut is_heard = true;
         // The interval is created outside the loop, so that messages do not reset it.
         let mut look = tokio::time::interval(LOOK_PERIOD);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let performed = loop {
             let waits = self
-                .jobs
+                .operations
                 .get_mut(&id)
                 .filter(|pending| !pending.has_hung_up);
             let hung_up = async {
@@ -252,47 +222,48 @@ impl Worker {
                     Some(message) => self.hear(message),
                     None => is_heard = false,
                 },
-                () = hung_up => self.attachment.handle_hang_up(id),
+                () = hung_up => self.queue.handle_hang_up(id),
                 _ = look.tick() => self.give_up_late(),
             }
             self.answer_dropped();
-            if self.attachment.is_unwanted() {
+            if self.queue.is_unwanted() {
                 unwanted.notify_one();
             }
         };
-        if let Some(pending) = self.jobs.get_mut(&id) {
+        if let Some(pending) = self.operations.get_mut(&id) {
             pending.warnings.extend(performed.warnings);
             pending.interface = performed.interface;
             pending.error = performed.error.or_else(|| pending.error.take());
         }
-        self.attachment.handle_outcome(performed.outcome);
+        self.queue.handle_outcome(performed.outcome);
     }
 
     /// Cancels the queued requests whose caller has gone, or whose wait for an address has timed out.
     fn give_up_late(&mut self) {
-        for (id, pending) in &mut self.jobs {
-            let is_short = pending.spec.request.wait == WaitPolicy::Short;
-            let is_late = is_short && clock::now() - pending.since >= PATIENCE;
+        for (id, pending) in &mut self.operations {
+            let is_late =
+                pending.operation.has_timeout() && clock::now() - pending.since >= PATIENCE;
             if !pending.is_under_way && (pending.reply.is_closed() || is_late) {
                 pending.error = is_late.then_some(AddressError::Busy);
-                self.attachment.handle_hang_up(*id);
+                self.queue.handle_hang_up(*id);
             }
         }
     }
 
-    /// Answers the jobs that were cancelled before they began, without waiting for the running one.
+    /// Answers the operations that were cancelled before they began, without waiting for the running one.
     fn answer_dropped(&mut self) {
-        while let Some(id) = self.attachment.poll_dropped() {
+        while let Some(id) = self.queue.poll_dropped() {
             self.answer(id, End::Cancelled);
         }
     }
 
-    fn answer(&mut self, id: JobId, end: End) {
-        let Some(pending) = self.jobs.remove(&id) else {
+    fn answer(&mut self, id: OperationId, end: End) {
+        let Some(pending) = self.operations.remove(&id) else {
             return;
         };
         if let End::Done(cidrs) = &end {
-            pending.log(cidrs);
+            // This is logged for any caller, and even if the caller has gone.
+            pending.operation.log(&self.endpoint, cidrs);
         }
         let answer = match end {
             End::Done(cidrs) => Ok(EndpointResult {

@@ -193,12 +193,12 @@ async fn ps(
             list_expose = true;
             continue;
         }
-        let identity = match locate(&app, &ps_target(kind, value)?, None).await {
-            Ok(target) => Some(Endpoints::identity(target.sandbox).await?),
+        let netns_id = match locate(&app, &ps_target(kind, value)?, None).await {
+            Ok(target) => Endpoints::netns_id(target.sandbox).await?,
             Err(TargetError::NotRunning(_)) => None,
             Err(error) => return Err(error.into()),
         };
-        wanted.push((value.clone(), identity));
+        wanted.push((value.clone(), netns_id));
     }
     let mut listed = Vec::new();
     if list_expose {
@@ -214,8 +214,8 @@ async fn ps(
     if query.is_empty() {
         listed.extend(all.iter().map(|endpoint| entry(endpoint, None)));
     }
-    for (text, identity) in wanted {
-        let found = identity.and_then(|id| all.iter().find(|it| it.netns == Some(id)));
+    for (text, netns_id) in wanted {
+        let found = netns_id.and_then(|id| all.iter().find(|it| it.netns_id == Some(id)));
         listed.push(match found {
             Some(endpoint) => entry(endpoint, Some(&text)),
             None => Attachment {
@@ -256,7 +256,7 @@ async fn add_names(app: &Api, all: &[Endpoint], listed: &mut [Attachment]) {
 
 /// Returns whether an endpoint is on a Docker network. Its tag then has the container's id in place of a name.
 fn is_libnetwork(tag: &IfaliasTag) -> bool {
-    matches!(EndpointId::parse(tag.ident()), EndpointId::Libnetwork(_))
+    tag.id().is_libnetwork()
 }
 
 /// Describes an endpoint under its own name, or under the one that was `asked` for.

@@ -19,8 +19,8 @@ use super::descriptor::Passed;
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::endpoint::{
-    AddressError, CallersNetns, Change, Container, Endpoint, EndpointResult, Gateway, Interface,
-    Sandbox, Target,
+    AddressError, CallersNetns, Container, Endpoint, EndpointResult, Gateway, Interface, Sandbox,
+    Target,
 };
 use crate::status::metrics::cni::Operation;
 
@@ -159,16 +159,13 @@ async fn check(
 async fn list(State(app): Shared) -> Answer<Vec<v1::Endpoint>> {
     let attached = app.endpoints.list().await?.into_iter().map(describe);
     let others = app.endpoints.list_without_interface().await?.into_iter();
-    let others = others.map(|(owner, addresses)| v1::Endpoint {
-        owner,
+    let others = others.map(|(id, addresses, pod)| v1::Endpoint {
+        owner: id.to_string(),
         addresses: texts(&addresses),
+        pod: pod.map(describe_pod),
         ..v1::Endpoint::default()
     });
-    let mut all = Vec::from_iter(attached.chain(others));
-    for endpoint in &mut all {
-        endpoint.pod = app.endpoints.pod_of(&endpoint.owner).await;
-    }
-    Ok(Json(all))
+    Ok(Json(attached.chain(others).collect()))
 }
 
 async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Collected> {
@@ -202,11 +199,11 @@ async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Co
 /// Streams one JSON object per line. The stream ends if the client falls behind; it must then subscribe and list again.
 async fn changes(State(app): Shared) -> Response {
     let lines = futures_util::stream::unfold(app.endpoints.subscribe(), async |mut changes| {
-        let Change { id, added, removed } = changes.recv().await.ok()?;
+        let change = changes.next_of_addresses().await.ok()?;
         let change = v1::Change {
-            owner: id,
-            added: texts(&added),
-            removed: texts(&removed),
+            owner: change.id.to_string(),
+            added: texts(&change.added()),
+            removed: texts(&change.removed()),
         };
         Some((
             Ok::<_, Infallible>(api::json::compact(&change) + "\n"),
@@ -250,7 +247,16 @@ fn describe(endpoint: Endpoint) -> v1::Endpoint {
         owner: endpoint.tag.ident().to_owned(),
         addresses: texts(&endpoint.addresses),
         interface: Some(interface(endpoint.interface)),
+        pod: endpoint.pod.map(describe_pod),
         ..v1::Endpoint::default()
+    }
+}
+
+fn describe_pod(pod: host::Pod) -> v1::Pod {
+    v1::Pod {
+        namespace: pod.namespace,
+        name: pod.name,
+        uid: pod.uid,
     }
 }
 

@@ -14,6 +14,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
+use host::EndpointId;
 use ipam::address::Subnet;
 use ipam::{Allocate, Ask, Claim, Holding, Leave, List, Lookup, Prime, TakeOver, WaitPolicy};
 use serde::Serialize;
@@ -273,7 +274,7 @@ async fn look_up_for(
         .await?;
     // Weave Net's CNI plugin allocated under the container's id, and scripts look addresses up by it.
     if cidrs.is_empty() {
-        for ident in app.endpoints.ids_of(&ident).await.unwrap_or_default() {
+        for ident in app.endpoints.ids_of(&ident) {
             cidrs.extend(app.ask(Lookup { ident, subnet }).await?);
         }
     }
@@ -324,7 +325,11 @@ async fn free(State(app): Shared, Path((ident, ip)): Path<(String, String)>) -> 
             let error = format!("invalid IP Address: {ip}");
             return Err(app.misunderstood(error).await);
         };
-        match app.endpoints.forget(&ident, Some(address)).await {
+        match app
+            .endpoints
+            .forget(&EndpointId::parse(&ident), Some(address))
+            .await
+        {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
             Err(error) => Err(refusal(&error, "Unable to free: ")),
         }
@@ -334,7 +339,7 @@ async fn free(State(app): Shared, Path((ident, ip)): Path<(String, String)>) -> 
 
 async fn delete_all(State(app): Shared, Path(ident): Path<String>) -> Response {
     let delete = async {
-        let forgotten = app.endpoints.forget(&ident, None).await;
+        let forgotten = app.endpoints.forget(&EndpointId::parse(&ident), None).await;
         forgotten.map_err(|error| refusal(&error, ""))?;
         Ok(StatusCode::NO_CONTENT.into_response())
     };

@@ -67,7 +67,7 @@ async fn server(State(app): Shared) -> Response {
     let attached = app.endpoints.list().await.unwrap_or_default();
     let is_bare = |found: &&Endpoint| {
         !matches!(
-            EndpointId::parse(found.tag.ident()),
+            found.tag.id(),
             EndpointId::Container(_) | EndpointId::Libnetwork(_)
         )
     };
@@ -260,14 +260,15 @@ async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
         Some(pid) if request.hostname.is_none() => hostname_of(pid).await,
         Some(_) | None => None,
     };
-    let of_pairs = app.endpoints.pair_addresses(&resolved.id);
+    let ident = resolved.id.to_string();
+    let of_pairs = app.endpoints.pair_addresses(&ident);
     let of_interface = resolved
         .addresses
         .into_iter()
         .filter_map(v4)
         .filter(|address| !of_pairs.contains(address));
     Ok(Owner {
-        ident: resolved.id,
+        ident,
         addresses: of_interface.collect(),
         of_pairs,
         hostname,

@@ -194,14 +194,14 @@ impl Means<'_> {
             .ok()
             .and_then(Result::ok)
             .unwrap_or_else(|| Target::bare(Sandbox::Netns(word.to_owned())));
-        let netns = Endpoints::identity(target.sandbox).await.ok()?;
+        let netns = Endpoints::netns_id(target.sandbox).await.ok()??;
         let endpoint = self
             .endpoints
             .list()
             .await
             .ok()?
             .into_iter()
-            .find(|endpoint| endpoint.netns == Some(netns))?;
+            .find(|endpoint| endpoint.netns_id == Some(netns))?;
         Some(
             endpoint
                 .addresses

@@ -133,6 +133,12 @@ impl Watch {
         true
     }
 
+    /// Returns whether changes in other namespaces are reported, which needs `CAP_NET_BROADCAST`.
+    pub(crate) fn hears_other_namespaces(&self) -> bool {
+        // Older kernels cannot read this option back.
+        self.socket.set_listen_all_namespaces(true).is_ok()
+    }
+
     fn open(protocol: isize, groups: u32) -> Result<Self, LinkError> {
         let mut socket = Socket::new(protocol).map_err(LinkError::Socket)?;
         if let Err(error) = socket.set_listen_all_namespaces(true) {

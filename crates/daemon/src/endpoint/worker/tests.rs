@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use ipam::List;
+use ipam::{List, WaitPolicy};
 
 use super::*;
 use crate::base::scratch::Scratch;
 use crate::base::store::Store;
 use crate::base::task::Task;
 use crate::cluster::driver::fake;
-use crate::endpoint::addresses::Owner;
 use crate::endpoint::gc::GarbageCollector;
 use crate::endpoint::gc_handle::GcHandle;
-use crate::endpoint::names::Names;
 use crate::endpoint::runtime::Runtimes;
 use crate::endpoint::{Request, Wanted};
 use crate::host::HostHandle;
@@ -22,25 +20,45 @@ fn workers(has_quorum: bool) -> Workers {
     let scratch = Scratch::new(&format!("workers-{:?}", std::thread::current().id()));
     let store = Store::open(scratch.path()).expect("an empty directory");
     let store = Arc::new(store);
-    let names = Names::new(fake::alone(has_quorum), true, Arc::clone(&store));
-    let steps = Steps::new(HostHandle::ended(), names, None, store, GcHandle::new().0);
+    let (driver, gc) = (fake::alone(has_quorum), GcHandle::new().0);
+    let steps = Steps::new(driver, HostHandle::ended(), (true, None), store, gc);
     Workers::new(steps, Tasks::default())
 }
 
-fn spec(ident: &str, wanted: &[&str], place: Place) -> Spec {
-    let wanted = wanted
-        .iter()
-        .map(|text| Wanted::parse(text).expect("an address"));
-    Spec {
-        owner: Owner::new(ident, true),
-        request: Request::new(wanted.collect(), WaitPolicy::Forever),
-        place,
+fn id(text: &str) -> EndpointId {
+    EndpointId::parse(text)
+}
+
+fn request(wanted: &str) -> Request {
+    let wanted = Wanted::parse(wanted).expect("an address");
+    Request::new(vec![wanted], WaitPolicy::Forever)
+}
+
+fn claim(request: Request) -> Operation {
+    Operation::Claim {
+        request,
+        ends_with_owner: true,
     }
 }
 
+fn expose(request: Request) -> Operation {
+    Operation::Expose {
+        request,
+        masquerade: false,
+    }
+}
+
+fn run(
+    workers: &Workers,
+    ident: &str,
+    operation: Operation,
+) -> impl Future<Output = Answer> + use<> {
+    let (workers, id) = (workers.clone(), id(ident));
+    async move { workers.run(&id, operation).await }
+}
+
 fn join(workers: &Workers, ident: &str, wanted: &str) -> impl Future<Output = Answer> + use<> {
-    let (workers, spec) = (workers.clone(), spec(ident, &[wanted], Place::Nowhere));
-    async move { workers.run(Job::Join { count: 1 }, spec).await }
+    run(workers, ident, claim(request(wanted)))
 }
 
 /// Runs a request in the background until the task is dropped.
@@ -70,10 +88,8 @@ async fn a_holder_has_its_address_until_it_leaves() {
         .expect("it has one");
     assert_eq!(again, joined);
     assert_eq!(holders(&workers).await, ["web"]);
-    let left = workers
-        .run(Job::Leave, spec("web", &[], Place::Nowhere))
-        .await;
-    assert_eq!(left.expect("it leaves").cidrs, joined.cidrs);
+    let left = run(&workers, "web", Operation::Release(None)).await;
+    left.expect("it leaves");
     assert_eq!(holders(&workers).await, Vec::<String>::new());
 }
 
@@ -85,8 +101,9 @@ async fn who_waits_for_an_address_keeps_others_of_other_holders_from_nothing() {
     assert_eq!(quick.expect("it is claimed").cidrs.len(), 1);
     assert!(waiting.try_recv().is_err());
     // A detach does not queue behind a request that waits for an address.
-    let left = workers.run(Job::Leave, spec("slow", &["10.32.0.8/24"], Place::Nowhere));
-    left.await.expect("there is nothing in its way");
+    let left = run(&workers, "slow", Operation::Release(None));
+    let error = left.await.expect_err("it has no address");
+    assert!(matches!(error, AddressError::Refused(_)), "{error}");
     let waited = waiting.await.expect("an answer");
     assert!(matches!(waited, Err(AddressError::Cancelled)), "{waited:?}");
 }
@@ -100,7 +117,7 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
     }
     assert_eq!(
         workers.with_sandbox(),
-        [""; 0],
+        [],
         "it must not look like an interface"
     );
     drop(caller);
@@ -111,7 +128,7 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
     while workers.ids().is_empty() {
         tokio::task::yield_now().await;
     }
-    workers.tell_death("web");
+    workers.tell_death(&id("web"));
     let died = dying.await.expect("an answer");
     assert!(matches!(died, Err(AddressError::Cancelled)), "{died:?}");
 }
@@ -122,7 +139,7 @@ async fn however_many_wait_for_an_address_who_wants_the_holder_to_leave_is_heard
     let all = (0..100).map(|_| begin(join(&workers, "web", "net:default")));
     let (_callers, all): (Vec<_>, Vec<_>) = all.unzip();
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let left = workers.run(Job::Leave, spec("web", &[], Place::Nowhere));
+    let left = run(&workers, "web", Operation::Release(None));
     let left = tokio::time::timeout(Duration::from_secs(10), left).await;
     // The allocator is not ready, so the owner's addresses are unknown.
     assert!(left.is_ok(), "it waits behind them");
@@ -136,12 +153,9 @@ async fn however_many_wait_for_an_address_who_wants_the_holder_to_leave_is_heard
 async fn who_would_not_wait_so_long_is_told_though_others_keep_coming() {
     let workers = workers(false);
     let (_first, _) = begin(join(&workers, "web", "net:default"));
-    let mut hurried = spec("web", &["net:default"], Place::Nowhere);
-    hurried.request.wait = WaitPolicy::Short;
-    let (_second, mut told) = begin({
-        let workers = workers.clone();
-        async move { workers.run(Job::Join { count: 1 }, hurried).await }
-    });
+    let mut hurried = request("net:default");
+    hurried.wait = WaitPolicy::Short;
+    let (_second, mut told) = begin(run(&workers, "web", claim(hurried)));
     let answer = loop {
         let _another = begin(join(&workers, "web", "net:default"));
         let next = Duration::from_millis(50);
@@ -155,11 +169,7 @@ async fn who_would_not_wait_so_long_is_told_though_others_keep_coming() {
 #[tokio::test]
 async fn what_cannot_be_plugged_in_is_given_back() {
     let workers = workers(true);
-    let place = Place::Bridge { masquerade: false };
-    let exposed = workers.run(
-        Job::Join { count: 1 },
-        spec("weave:expose", &["net:default"], place),
-    );
+    let exposed = run(&workers, "weave:expose", expose(request("net:default")));
     let error = exposed.await.expect_err("the host's thread has ended");
     assert!(
         matches!(error, AddressError::Host(HostError::Stopped)),
@@ -197,20 +207,14 @@ async fn live_names(workers: &Workers) -> Vec<String> {
 #[tokio::test]
 async fn names_come_and_go_with_their_address() {
     let workers = workers(true);
-    let named = |place| {
-        let mut spec = spec("web", &["net:default"], place);
-        spec.request.aliases = vec!["web.weave.local".to_owned()];
-        spec
-    };
-    let join = |place| workers.run(Job::Join { count: 1 }, named(place));
-    join(Place::Nowhere).await.expect("one is free");
+    let mut named = request("net:default");
+    named.aliases = vec!["web.weave.local".to_owned()];
+    let joined = run(&workers, "web", claim(named.clone())).await;
+    let cidrs = joined.expect("one is free").cidrs;
     assert_eq!(live_names(&workers).await, ["web.weave.local."]);
-    workers
-        .run(Job::Leave, named(Place::Nowhere))
-        .await
-        .expect("it leaves");
+    workers.steps.release(&id("web"), &cidrs).await;
     assert_eq!(live_names(&workers).await, [""; 0]);
-    join(Place::Bridge { masquerade: false })
+    run(&workers, "web", expose(named))
         .await
         .expect_err("the host's thread has ended");
     assert_eq!(live_names(&workers).await, [""; 0]);
@@ -219,10 +223,9 @@ async fn names_come_and_go_with_their_address() {
 #[tokio::test]
 async fn an_owner_that_ended_during_a_handover_loses_its_names() {
     let workers = workers(true);
-    let mut spec = spec("pod@cni/weave/eth0", &["net:default"], Place::Nowhere);
-    spec.request.aliases = vec!["pod.weave.local".to_owned()];
-    workers
-        .run(Job::Join { count: 1 }, spec)
+    let mut named = request("net:default");
+    named.aliases = vec!["pod.weave.local".to_owned()];
+    run(&workers, "pod@cni/weave/eth0", claim(named))
         .await
         .expect("one is free");
     let collector = GarbageCollector {

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use docker::container::{Container, HEALTH_LABEL};
-use host::{DOCKER, LivenessEvent};
+use host::{DOCKER, LivenessEvent, PairUser};
 use linux::netns::Netns;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -26,7 +26,7 @@ use super::libnetwork::Plugin;
 use super::process;
 use super::proxy::Proxy;
 use crate::base::task::{self, Task, Tasks};
-use crate::endpoint::{Endpoints, PairUser, Refresh};
+use crate::endpoint::{Endpoints, Refresh};
 
 /// The interval between passes over everything. The first one after a subscription comes sooner, for what was in progress.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -280,12 +280,12 @@ impl Reconciler {
         // The refresh may have to wait for an attachment.
         drop(permit);
         let refresh = Refresh {
+            container: id.to_owned(),
             pid,
             names: self.containers.names(&container, None),
             has_started,
-            pair_addresses: self.endpoints.pair_addresses(id),
         };
-        self.endpoints.refresh(id, refresh).await;
+        self.endpoints.refresh(refresh).await;
         Ok(())
     }
 
@@ -299,9 +299,13 @@ impl Reconciler {
             let user = PairUser {
                 container: container.id.clone(),
                 address,
-                names: self.containers.names(container, Some(endpoint)),
             };
-            if self.endpoints.set_pair_user(&endpoint.id, user).await {
+            let names = self.containers.names(container, Some(endpoint));
+            if self
+                .endpoints
+                .set_pair_user(&endpoint.id, user, names)
+                .await
+            {
                 plugin.remember_network(&endpoint.network).await;
                 has_new = true;
             }

@@ -132,7 +132,7 @@ impl Policies {
             if is_settled {
                 tokio::select! {
                     () = self.has_mail.notified() => {}
-                    _ = changes.recv() => {}
+                    _ = changes.next_of_addresses() => {}
                     ready = notifications.wait() => ready?,
                     () = sleep(CHECK_PERIOD) => {}
                 }

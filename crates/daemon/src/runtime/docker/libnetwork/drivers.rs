@@ -190,10 +190,9 @@ impl Plugin {
                 })?),
             };
         let address: Option<Ipv4Cidr> = interface.address.parse().ok();
-        let reserved = address.filter(|_| kind == Kind::Mesh);
         let created = self
             .endpoints
-            .create_pair(&request.endpoint, reserved, given)
+            .create_pair(&request.endpoint, (address, kind == Kind::Mesh), given)
             .await;
         let mac = created.map_err(Complaint::refused)?;
         tracing::info!(
@@ -213,6 +212,9 @@ impl Plugin {
         let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
         let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
         let is_multicast = self.is_multicast(&request.network).await?;
+        if is_multicast {
+            self.endpoints.note_multicast_route(&request.endpoint).await;
+        }
         Ok(json!({
             "Err": "",
             "InterfaceName": {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use docker::call::{Asked, Call};
 use docker::object::Object;
 use docker::rewrite::{self, Address, Creation, Image, Injection, Names, RewriteError};
+use host::EndpointId;
 use wire::Cidr;
 
 use super::joins::Joins;
@@ -192,8 +193,11 @@ impl Changes {
             .text(if is_process { "ContainerID" } else { "Id" })
             .ok()?;
         self.joins.settled(&id).await;
-        let found = self.endpoints.list().await.ok()?;
-        let found = found.into_iter().find(|found| found.tag.ident() == id)?;
+        let found = self
+            .endpoints
+            .inspect(EndpointId::Container(id.clone()))
+            .await;
+        let found = found.ok()?.into_iter().next()?;
         let cidr = found.addresses.into_iter().find_map(Cidr::ipv4)?;
         let address = Address {
             mac: found.interface.mac.to_string(),

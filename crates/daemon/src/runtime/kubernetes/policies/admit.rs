@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use policy::{Interface, PodName};
 use tokio::time::sleep;
+use wire::Cidr;
 
 use super::Policies;
 use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER};
 use crate::base::{clock, task};
-use crate::endpoint::{Admission, Admitted, forget_connections};
+use crate::endpoint::{Admission, Admitted, Candidate, forget_connections, pod_name};
 use crate::runtime::kubernetes::follow::locked;
 
 /// How long a new pod waits for the watches. The kubelet tries again after a refusal.
@@ -23,13 +24,27 @@ enum Attempt {
 }
 
 impl Admission for Policies {
-    fn admit<'a>(&'a self, id: &'a str, interface: Interface) -> Admitted<'a> {
+    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
         Box::pin(async move {
+            // NetworkPolicies apply to pods alone.
+            let (Some(id), Some(pod)) = (candidate.id.managed(), candidate.pod) else {
+                return Ok(());
+            };
+            let interface = Interface {
+                pod: Some(pod_name(pod)),
+                port: candidate.port,
+                mac: Some(candidate.mac),
+                addresses: candidate
+                    .addresses
+                    .into_iter()
+                    .filter_map(Cidr::ipv4)
+                    .collect(),
+            };
             let deadline = clock::now() + PATIENCE;
             loop {
                 // This is read before the turn takes the changes, so those are at least as new.
                 let is_live = locked(&self.inbox).is_live(clock::now());
-                let (id, own) = (id.to_owned(), interface.clone());
+                let (id, own) = (id.to_string(), interface.clone());
                 let is_last = clock::now() >= deadline;
                 let attempt = self
                     .turn(move |it| attempt(it, id, own, is_live, is_last))

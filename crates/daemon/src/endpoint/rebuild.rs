@@ -1,0 +1,108 @@
+//! Rebuilds the endpoint table and the endpoints' DNS names when the daemon starts.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use host::{Allocation, Placement, TableEvent};
+use wire::Cidr;
+
+use super::gc::RUNTIME_TIMEOUT;
+use super::names::{Adding, NameOwner};
+use super::request::Endpoint;
+use super::restore::Adopted;
+use super::service::{ADDRESSES_MAX, Endpoints};
+use crate::base::store::Store;
+
+impl Endpoints {
+    /// Fills the table from the kernel, the allocator and the records. Returns the interfaces of living containers.
+    pub(super) async fn rebuild_table(&self, adopted: &Adopted) -> Vec<Endpoint> {
+        let table = &self.steps.table;
+        let living = self.list().await.unwrap_or_default();
+        let exposed = self.steps.host.call(|host| Ok(host.exposed())).await;
+        let holdings = self.steps.allocator.holdings().await.ok().flatten();
+        let allocations = holdings.into_iter().flatten().map(|holding| Allocation {
+            id: holding.id,
+            cidrs: holding.cidrs.into_iter().map(Cidr::from).collect(),
+            ends_with_owner: holding.is_container,
+        });
+        let observed = living.iter().map(|it| (it.tag.id(), it.addresses.clone()));
+        let exposed = (host::EndpointId::Bridge, exposed.unwrap_or_default());
+        let in_use = observed.chain([exposed]).collect();
+        for event in table.read(|table| table.restore(allocations.collect(), in_use)) {
+            table.apply(event);
+        }
+        for id in &adopted.with_multicast_route {
+            table.apply(TableEvent::MulticastRoute(id.clone(), true));
+        }
+        self.steps.records.load().await;
+        living
+    }
+
+    /// Registers the host names and stored names of the existing endpoints (docs/protocol/dns.md 4).
+    pub(super) async fn restore_names(
+        &self,
+        (living, adopted): (&[Endpoint], &Adopted),
+        store: &Store,
+        keeps_extern: bool,
+    ) {
+        let mut present = BTreeSet::new();
+        self.steps.table.read(|table| {
+            for entry in table.entries() {
+                let in_use = entry.placed(Placement::Interface);
+                let addresses = ipv4_addresses(in_use.chain(entry.placed(Placement::Delegated)));
+                present.extend(addresses.into_iter().map(|it| (entry.id.to_string(), it)));
+            }
+        });
+        let mut is_responsive = true;
+        for endpoint in living {
+            let addresses = ipv4_addresses(endpoint.addresses.iter().copied());
+            if let Some(container) = endpoint.tag.pair_user() {
+                present.extend(addresses.iter().map(|it| (container.to_owned(), *it)));
+            }
+            let pid = adopted.pids.get(&endpoint.interface.host_name).copied();
+            let restored = self.restore_own_names(endpoint, pid, &addresses, &mut is_responsive);
+            if let Some(warning) = restored.await {
+                tracing::warn!(ident = endpoint.tag.ident(), "{warning}");
+            }
+        }
+        self.steps
+            .names
+            .restore(store, &present, keeps_extern)
+            .await;
+    }
+
+    /// Registers an endpoint's own names: those that its runtime reports, or else the host name of its process. After one
+    /// timeout, the runtimes are not asked again.
+    async fn restore_own_names(
+        &self,
+        Endpoint { tag, .. }: &Endpoint,
+        pid: Option<u32>,
+        addresses: &[Ipv4Addr],
+        is_responsive: &mut bool,
+    ) -> Option<String> {
+        let (endpoint, names) = (tag.id(), &self.steps.names);
+        let id = tag.pair_user().unwrap_or_else(|| tag.ident());
+        let owner = NameOwner::of_pair(&endpoint, id);
+        // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
+        let is_named_later = endpoint.is_libnetwork() || endpoint.managed().is_some();
+        let addresses = if is_named_later { &[] } else { addresses };
+        if tag.is_container() && *is_responsive {
+            match tokio::time::timeout(RUNTIME_TIMEOUT, self.runtimes.inspect(id)).await {
+                Ok(Ok(found)) => {
+                    return names
+                        .assign(&owner, addresses, &found.names, Adding::All)
+                        .await;
+                }
+                Ok(Err(error)) => tracing::debug!(id, %error, "cannot inspect the container"),
+                Err(_) => *is_responsive = false,
+            }
+        }
+        let pid = pid.filter(|_| !is_named_later)?;
+        names.add_hostname(&owner, pid, addresses).await
+    }
+}
+
+fn ipv4_addresses(cidrs: impl Iterator<Item = Cidr>) -> Vec<Ipv4Addr> {
+    let addresses = cidrs.filter_map(|cidr| Some(cidr.ipv4()?.address()));
+    addresses.take(ADDRESSES_MAX).collect()
+}

@@ -1,0 +1,250 @@
+//! The steps that allocate addresses and put them in place.
+
+use std::net::Ipv4Addr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use host::{EndpointId, Outcome, Placement, TableEvent};
+use tokio::sync::Notify;
+use wire::{Cidr, Ipv4Cidr};
+
+use super::{Performed, Steps};
+use crate::endpoint::addresses::{AddressError, Owner, Wanted, refuse_other_prefix};
+use crate::endpoint::names::Adding;
+use crate::endpoint::operation::Operation;
+use crate::endpoint::request::Request;
+use crate::endpoint::sandbox::OpenSandbox;
+use crate::endpoint::veth::Veths;
+use crate::host::{Host, HostError};
+
+/// How long a sandbox waits for an address before it gets a placeholder interface without one.
+const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
+/// The delay before a failed attempt to create the placeholder is repeated.
+const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
+
+impl Steps {
+    /// Allocates the `nth` address of a request.
+    pub(super) async fn allocate(
+        &self,
+        id: &EndpointId,
+        operation: &Operation,
+        (request, nth): (&Request, usize),
+        unwanted: &Notify,
+    ) -> Performed {
+        let ended = async {
+            match operation.sandbox() {
+                Some(sandbox) => sandbox.ended().await,
+                None => std::future::pending().await,
+            }
+        };
+        let is_over = async {
+            tokio::select! {
+                () = unwanted.notified() => {}
+                () = ended => {}
+            }
+        };
+        // A repeated request may fail, so it replaces the record only at its end.
+        if request.record.is_some() && nth == 0 && self.records.get(id).await.is_none() {
+            self.records.stage(id, request.record.as_ref()).await;
+        }
+        let owner = Owner::new(id.clone(), operation.ends_with_owner());
+        let wanted = (request.addresses[nth], request.order());
+        let mut granted = pin!(self.allocator.grant(&owner, wanted, request.wait, is_over));
+        let mut pause = ANNOUNCED_AFTER;
+        let answer = loop {
+            if let Ok(answer) = tokio::time::timeout(pause, &mut granted).await {
+                break answer;
+            }
+            let Some(sandbox) = operation.sandbox() else {
+                break granted.await;
+            };
+            match self.announce(sandbox).await {
+                Ok(()) => break granted.await,
+                Err(error) if error.is_death() => {}
+                Err(error) => {
+                    let who = &sandbox.tag;
+                    tracing::warn!(%who, %error, "cannot create interface yet");
+                }
+            }
+            pause = ANNOUNCED_AGAIN;
+        };
+        let performed = match answer {
+            Ok(grant) => return Outcome::Granted(grant).into(),
+            Err(AddressError::Cancelled) => Outcome::Cancelled.into(),
+            Err(error) => Performed::failed(Outcome::Failed, error),
+        };
+        if let Some(sandbox) = operation.sandbox() {
+            self.withdraw(sandbox).await;
+        }
+        performed
+    }
+
+    /// Puts the addresses and names in place. If that fails, [`release`](Self::release) undoes what was new.
+    pub(super) async fn configure(
+        &self,
+        id: &EndpointId,
+        operation: &Operation,
+        request: &Request,
+        cidrs: &[Ipv4Cidr],
+    ) -> Performed {
+        if let Some(refused) = self.other_prefix(operation, request, cidrs).await {
+            return refused;
+        }
+        let (mut performed, placement) = if let Operation::Attach(sandbox, _) = operation {
+            let attached = self.attach(id, sandbox, request, cidrs).await;
+            (attached, Placement::Interface)
+        } else if let Operation::Expose { masquerade, .. } = operation {
+            (self.expose(cidrs, *masquerade).await, Placement::Interface)
+        } else if let Operation::Reserve(sandbox, _) = operation
+            && let Err(error) = self.announce(sandbox).await
+        {
+            return Performed::not_configured(error, &[]);
+        } else if let Operation::Delegate(_) = operation {
+            (Outcome::Configured.into(), Placement::Delegated)
+        } else {
+            (Outcome::Configured.into(), Placement::Reserved)
+        };
+        if performed.error.is_some() {
+            return performed;
+        }
+        let addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
+        for alias in &request.aliases {
+            let warning = self.names.add_alias(&id.into(), alias, &addresses).await;
+            performed.warnings.extend(warning);
+        }
+        if let Some(record) = &request.record {
+            self.records.save(id, Some(record)).await;
+        }
+        self.table.assign(id, cidrs, placement);
+        performed
+    }
+
+    async fn attach(
+        &self,
+        id: &EndpointId,
+        sandbox: &Arc<OpenSandbox>,
+        request: &Request,
+        cidrs: &[Ipv4Cidr],
+    ) -> Performed {
+        let addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
+        let owner = id.into();
+        // Names come first, because a container that waits for its interface may look itself up at once.
+        let warning = match (&sandbox.names, sandbox.pid, request.register_hostname) {
+            (Some(own), _, is_named) => {
+                let is_unnamed = !is_named && !own.hostnames.is_empty();
+                self.names.set_unnamed(&owner, &addresses, is_unnamed).await;
+                self.names
+                    .assign(&owner, &addresses, own, Adding::All)
+                    .await
+            }
+            (None, Some(pid), true) => self.names.add_hostname(&owner, pid, &addresses).await,
+            (None, _, _) => None,
+        };
+        let cidrs = cidrs.iter().copied().map(Cidr::from).collect();
+        let mut performed = self.plug(sandbox, request, cidrs).await;
+        if performed.error.is_none() {
+            performed.warnings.extend(warning);
+            self.gc.attached(id).await;
+            self.table.catch_up().await;
+            // A repeated request leaves a route that exists.
+            if request.multicast_route || !sandbox.is_attached {
+                let event = TableEvent::MulticastRoute(id.clone(), request.multicast_route);
+                self.table.apply(event);
+            }
+        }
+        performed
+    }
+
+    async fn plug(
+        &self,
+        sandbox: &Arc<OpenSandbox>,
+        request: &Request,
+        addresses: Vec<Cidr>,
+    ) -> Performed {
+        let (routing, warning) = match &request.record {
+            Some(record) => match self.prepare_routing(record, &addresses).await {
+                Ok(prepared) => prepared,
+                Err(error) => {
+                    self.withdraw(sandbox).await;
+                    return Performed::failed(Outcome::NotConfigured(Vec::new()), error);
+                }
+            },
+            None => Default::default(),
+        };
+        let (veths, sandbox, request) = (self.veths.clone(), Arc::clone(sandbox), request.clone());
+        let attach = move || {
+            let attached = veths.overlaps(&addresses).and_then(|mut warnings| {
+                let interface = veths.attach(&sandbox, &addresses, &request, routing)?;
+                let actual = interface.mtu_bytes;
+                let too_large = request.mtu_bytes.filter(|bytes| *bytes > actual);
+                warnings.extend(warning.into_iter().chain(too_large.map(|bytes| {
+                    format!("the MTU is {actual} instead of {bytes}: it cannot exceed that of the bridge")
+                })));
+                Ok(Performed {
+                    interface: Some(interface),
+                    warnings,
+                    ..Outcome::Configured.into()
+                })
+            });
+            attached.unwrap_or_else(|it| Performed::not_configured(it, &veths.addresses(&sandbox)))
+        };
+        self.in_turn(attach).await
+    }
+
+    async fn expose(&self, cidrs: &[Ipv4Cidr], masquerade: bool) -> Performed {
+        let cidrs = cidrs.to_vec();
+        let expose = move |host: &mut Host| {
+            let mut all = cidrs.into_iter();
+            Ok(
+                match all.try_for_each(|it| host.expose(it.into(), masquerade)) {
+                    Ok(()) => Outcome::Configured.into(),
+                    Err(error) => Performed::not_configured(error, &host.exposed()),
+                },
+            )
+        };
+        let exposed = self.host.call(expose).await;
+        exposed.unwrap_or_else(|error| Performed::not_configured(error, &[]))
+    }
+
+    /// Gives a sandbox that waits for an address an interface that is down. The program that waits in the container
+    /// then knows that the request is in progress (docs/protocol/docker.md B).
+    async fn announce(&self, sandbox: &Arc<OpenSandbox>) -> Result<(), HostError> {
+        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        self.in_turn(move || veths.announce(&sandbox)).await
+    }
+
+    async fn withdraw(&self, sandbox: &Arc<OpenSandbox>) {
+        let sandbox = Arc::clone(sandbox);
+        if let Err(error) = self.in_turn(move || Veths::withdraw(&sandbox)).await {
+            tracing::debug!(%error, "interface without address not removed");
+        }
+    }
+
+    /// Returns a failure if a requested address is present with another prefix length. The allocator may not know of
+    /// the address, or may be off.
+    async fn other_prefix(
+        &self,
+        operation: &Operation,
+        request: &Request,
+        cidrs: &[Ipv4Cidr],
+    ) -> Option<Performed> {
+        let mut wanted = request.addresses.iter();
+        wanted.find(|wanted| matches!(wanted, Wanted::Exactly(_)))?;
+        let present = if let Operation::Attach(sandbox, _) = operation {
+            let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+            self.in_turn(move || veths.addresses(&sandbox)).await
+        } else if let Operation::Expose { .. } = operation {
+            self.host.call(|host| Ok(host.exposed())).await.ok()?
+        } else {
+            return None;
+        };
+        let present: Vec<Ipv4Cidr> = present.into_iter().filter_map(Cidr::ipv4).collect();
+        let all = || present.iter().chain(cidrs).copied();
+        let error = cidrs
+            .iter()
+            .find_map(|cidr| refuse_other_prefix(all(), *cidr).err())?;
+        let present = present.iter().map(|cidr| cidr.address()).collect();
+        Some(Performed::failed(Outcome::NotConfigured(present), error))
+    }
+}

@@ -1,0 +1,114 @@
+//! The steps that take addresses away and release them. They ask the kernel and the allocator, never the table.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use host::{EndpointId, TableEvent};
+use ipam::{Delete, Free};
+use wire::{Cidr, Ipv4Cidr};
+
+use super::{Steps, forget_connections};
+use crate::endpoint::addresses::{AddressError, Wanted};
+use crate::endpoint::sandbox::OpenSandbox;
+use crate::host::{Host, HostError};
+
+impl Steps {
+    /// Takes addresses off a sandbox's interface, and returns them to be released.
+    pub(super) async fn detach(
+        &self,
+        id: &EndpointId,
+        sandbox: &Arc<OpenSandbox>,
+        wanted: &[Wanted],
+    ) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        let chosen = self.allocator.look_up(id, wanted).await?;
+        let addresses = chosen.as_deref().map(widen);
+        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        let detach = move || veths.detach(&sandbox, addresses);
+        let detached = self.in_turn(detach).await;
+        if detached.as_ref().is_err_and(HostError::is_link_gone) {
+            // Without an interface nobody uses the addresses.
+            self.release(id, &chosen.unwrap_or_default()).await;
+        }
+        Ok(detached?.into_iter().filter_map(Cidr::ipv4).collect())
+    }
+
+    /// Takes addresses off the bridge, and returns them to be released.
+    pub(super) async fn hide(
+        &self,
+        id: &EndpointId,
+        wanted: &[Wanted],
+    ) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        let chosen = self.allocator.look_up(id, wanted).await?;
+        let hide = move |host: &mut Host| {
+            let addresses = chosen.as_deref().map_or_else(|| host.exposed(), widen);
+            addresses.iter().try_for_each(|cidr| host.hide(*cidr))?;
+            Ok(addresses)
+        };
+        let hidden = self.host.call(hide).await?;
+        Ok(hidden.into_iter().filter_map(Cidr::ipv4).collect())
+    }
+
+    /// Deletes the interface, names and record of an endpoint that a runtime added, and returns the addresses that it had or
+    /// that are allocated to it. The caller releases those.
+    pub(in crate::endpoint) async fn delete(
+        &self,
+        id: &EndpointId,
+    ) -> Result<Vec<Ipv4Cidr>, AddressError> {
+        let holding = self.allocator.holding(id).await?;
+        let mut cidrs = holding.map(|it| it.cidrs).unwrap_or_default();
+        let (veths, own) = (self.veths.clone(), id.clone());
+        let removed = self.in_turn(move || veths.delete(&own)).await?;
+        // Without an interface and an allocator, nothing else knows the addresses of these names.
+        self.names.remove_all(id).await;
+        self.table.apply(TableEvent::ReleasedAll(id.clone()));
+        for cidr in removed.into_iter().filter_map(Cidr::ipv4) {
+            if !cidrs.contains(&cidr) {
+                cidrs.push(cidr);
+            }
+        }
+        let addresses = Vec::from_iter(cidrs.iter().map(Ipv4Cidr::address));
+        self.in_turn(move || forget_connections(&addresses)).await;
+        // The record goes with the last address: without it, nothing would release the others after a crash.
+        if cidrs.len() == 1 {
+            self.records.stage(id, None).await;
+        } else if cidrs.is_empty() {
+            self.records.save(id, None).await;
+        }
+        Ok(cidrs)
+    }
+
+    /// Has the allocator release one address, or all. The interface and its names stay, as in Weave Net.
+    pub(super) async fn forget(
+        &self,
+        id: &EndpointId,
+        address: Option<Ipv4Addr>,
+    ) -> Result<(), AddressError> {
+        let ident = id.to_string();
+        if let Some(address) = address {
+            self.allocator.ask(Free { ident, address }).await?;
+            self.table.release(id, [address]);
+        } else {
+            self.allocator.ask(Delete { ident }).await?;
+            self.table.apply(TableEvent::ReleasedAll(id.clone()));
+        }
+        let (veths, id) = (self.veths.clone(), id.clone());
+        self.in_turn(move || veths.release(&id, address)).await;
+        Ok(())
+    }
+
+    /// Removes the names of these addresses, and then releases them.
+    pub(in crate::endpoint) async fn release(&self, id: &EndpointId, cidrs: &[Ipv4Cidr]) {
+        for cidr in cidrs {
+            self.names.remove(&id.into(), cidr.address()).await;
+        }
+        self.table.release(id, cidrs.iter().map(Ipv4Cidr::address));
+        self.allocator.free(id, cidrs).await;
+        if id.managed().is_some() && matches!(self.allocator.holding(id).await, Ok(None)) {
+            self.records.save(id, None).await;
+        }
+    }
+}
+
+fn widen(cidrs: &[Ipv4Cidr]) -> Vec<Cidr> {
+    cidrs.iter().copied().map(Cidr::from).collect()
+}

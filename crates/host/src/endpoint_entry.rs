@@ -1,0 +1,174 @@
+//! One row of the [endpoint table](crate::EndpointTable): an owner with its addresses, its interfaces and its workload.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use wire::Cidr;
+use wire::ethernet::MacAddr;
+
+use crate::{EndpointId, IfaliasTag};
+
+/// What this host knows about one endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The owner.
+    pub id: EndpointId,
+    /// The addresses that Weft gave it, oldest first. A container can put others on its interface; see [`Peer::addresses`].
+    pub addresses: Vec<Assignment>,
+    /// Its bridge ports by interface index. A restarted container has two until the kernel has removed the old one.
+    pub ports: BTreeMap<u32, Port>,
+    /// The Kubernetes pod that its runtime named.
+    pub pod: Option<Pod>,
+    /// What Docker Engine has reported on its veth pair in a Docker network since the daemon started, by Docker's id of the
+    /// pair. Only a container that was taken over from Weave Net has several pairs in one entry.
+    pub users: BTreeMap<String, PairUser>,
+    /// The host names that each address was last given from its container's configuration.
+    pub own_names: BTreeMap<IpAddr, Vec<String>>,
+    /// Whether its interface was given a route for multicast.
+    pub has_multicast_route: bool,
+}
+
+/// An address of an endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// The address with its prefix length.
+    pub cidr: Cidr,
+    /// Where it is configured.
+    pub placement: Placement,
+}
+
+/// Where an address is configured. An address that is assigned twice keeps the greater value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Placement {
+    /// Nowhere yet: the address is only allocated.
+    Reserved,
+    /// On an interface that the runtime creates itself, as with a CNI IPAM plugin.
+    Delegated,
+    /// On Weft's bridge, or on an interface that is attached to it.
+    Interface,
+}
+
+/// The host end of a container's veth pair, as the kernel has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Port {
+    /// Interface index.
+    pub index: u32,
+    /// Interface name.
+    pub name: String,
+    /// Hardware address.
+    pub mac: Option<MacAddr>,
+    /// The owner's id and display name.
+    pub tag: IfaliasTag,
+    /// Whether it is attached to Weft's bridge.
+    pub is_on_bridge: bool,
+    /// The other end, unless that is in the host's namespace or in one that is ending.
+    pub peer: Option<Peer>,
+}
+
+/// The container's end of a veth pair. The container can change all of it, so policy must not rely on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// The id (nsid) that the host has for the container's network namespace.
+    pub netns_id: i32,
+    /// Interface name.
+    pub name: String,
+    /// Hardware address.
+    pub mac: MacAddr,
+    /// MTU in bytes.
+    pub mtu_bytes: u32,
+    /// Whether it is administratively up.
+    pub is_up: bool,
+    /// Its addresses, excluding IPv6 link-local ones.
+    pub addresses: Vec<Cidr>,
+}
+
+/// A Kubernetes pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pod {
+    /// Its Kubernetes namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its UID. Old runtimes do not pass it.
+    pub uid: Option<String>,
+}
+
+/// Docker Engine's report on which container uses a veth pair of a Docker network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PairUser {
+    /// The container's id, under which the pair's DNS names are registered.
+    pub container: String,
+    /// The address that has those names.
+    pub address: IpAddr,
+}
+
+impl Entry {
+    pub(crate) const fn new(id: EndpointId) -> Self {
+        Self {
+            id,
+            addresses: Vec::new(),
+            ports: BTreeMap::new(),
+            pod: None,
+            users: BTreeMap::new(),
+            own_names: BTreeMap::new(),
+            has_multicast_route: false,
+        }
+    }
+
+    /// Returns the runtime's id of the container. The host and a bare namespace have none, and an endpoint in a Docker
+    /// network has none until its container has started.
+    pub fn container(&self) -> Option<&str> {
+        match &self.id {
+            EndpointId::Container(id) => Some(id),
+            EndpointId::Managed(id) => Some(id.container()),
+            EndpointId::Libnetwork(_) => match self.users.values().next() {
+                Some(user) => Some(&user.container),
+                None => self.tag()?.pair_user(),
+            },
+            EndpointId::Bridge
+            | EndpointId::Namespace(_)
+            | EndpointId::Interface(..)
+            | EndpointId::Anonymous
+            | EndpointId::Named(_) => None,
+        }
+    }
+
+    /// Returns its newest port.
+    pub fn port(&self) -> Option<&Port> {
+        self.ports.values().next_back()
+    }
+
+    /// Returns the tag of its newest port, which has its display name.
+    pub fn tag(&self) -> Option<&IfaliasTag> {
+        self.port().map(|port| &port.tag)
+    }
+
+    /// Returns its addresses with this placement.
+    pub fn placed(&self, placement: Placement) -> impl Iterator<Item = Cidr> {
+        let all = self.addresses.iter();
+        all.filter(move |it| it.placement == placement)
+            .map(|it| it.cidr)
+    }
+
+    /// Returns whether an address is assigned to it.
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|it| it.cidr.address() == address)
+    }
+
+    pub(crate) fn assign(&mut self, cidr: Cidr, placement: Placement) {
+        let mut all = self.addresses.iter_mut();
+        match all.find(|it| it.cidr.address() == cidr.address()) {
+            Some(known) => known.placement = placement.max(known.placement),
+            None => self.addresses.push(Assignment { cidr, placement }),
+        }
+    }
+
+    /// Returns whether nothing is left of the endpoint.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.addresses.is_empty()
+            && self.ports.is_empty()
+            && self.pod.is_none()
+            && self.users.is_empty()
+            && self.own_names.is_empty()
+    }
+}
